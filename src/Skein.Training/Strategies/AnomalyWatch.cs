@@ -4,22 +4,24 @@ using static TorchSharp.torch;
 namespace Skein.Training;
 
 /// <summary>
-/// Looks at what every module of a model returns, and at the gradients between them. What is no number there may well be meant, as in a
-/// mask: the first place is remembered, and told once the loss or a gradient is none either. Not thread-safe.
+/// Finds the module in which a NaN or infinity first appears, like PyTorch's <c>detect_anomaly</c>. It hooks every module's output and
+/// input gradient. A non-finite output may be intended, as in an attention mask, so the first one is only recorded, and is thrown once the
+/// loss or a gradient is non-finite too. Not thread-safe.
 /// </summary>
 internal sealed class AnomalyWatch : IDisposable
 {
     private readonly StepBatch batch;
     private readonly int rank;
     private readonly Action? unhook;
+    // The inputs of the module calls that are running.
     private readonly Stack<object?[]> calls = [];
     private NonFiniteValueException? firstAnomaly;
     private long step;
 
-    /// <summary>Follows a model.</summary>
-    /// <param name="model">The attached one.</param>
-    /// <param name="batch">What it is run on.</param>
-    /// <param name="rank">This one's.</param>
+    /// <summary>Hooks all modules of a model.</summary>
+    /// <param name="model">The attached model.</param>
+    /// <param name="batch">The batch that the model runs, which identifies the affected samples.</param>
+    /// <param name="rank">This rank, for the error message.</param>
     public AnomalyWatch(nn.Module model, StepBatch batch, int rank)
     {
         (this.batch, this.rank) = (batch, rank);
@@ -29,16 +31,18 @@ internal sealed class AnomalyWatch : IDisposable
     /// <summary>The anomaly that was found in a backward pass, where nothing may throw.</summary>
     public BackwardFailure Failure { get; } = new();
 
-    /// <summary>Begins with a step, counted from 1.</summary>
+    /// <summary>Starts a step, counted from 1.</summary>
     public void Begin(long number)
     {
-        (step, firstAnomaly) = (number, null);
+        step = number;
+        firstAnomaly = null;
         calls.Clear();
     }
 
-    /// <summary>The loss of a micro-batch is no number.</summary>
+    /// <summary>Reports that the loss of a micro-batch is NaN or infinite.</summary>
     /// <exception cref="NonFiniteValueException">Always.</exception>
-    public void ThrowForNonFiniteLoss() => throw firstAnomaly ?? CreateError(null, "the loss, although the model's outputs were finite", null);
+    public void ThrowForNonFiniteLoss() =>
+        throw firstAnomaly ?? CreateError(null, "the loss, although the model's outputs were finite", null);
 
     /// <inheritdoc/>
     public void Dispose() => unhook?.Invoke();
@@ -51,9 +55,9 @@ internal sealed class AnomalyWatch : IDisposable
             firstAnomaly = CreateError(null, "the input samples", bad);
         }
 
-        // A module with children may change its input in place, which what tells of a backward pass does not allow.
+        // Only leaves get a backward hook. A module with children may change its input in place, which the hook's output forbids.
         int input = isLeaf ? Array.FindIndex(inputs, static input => input is Tensor { requires_grad: true }) : -1;
-        if (input >= 0) inputs[input] = BackwardNotice.At((Tensor)inputs[input]!, gradient => Failure.Run(() => CheckGradient(gradient, name)));
+        if (input >= 0) inputs[input] = BackwardNotice.At((Tensor)inputs[input]!, grad => Failure.Run(() => CheckGradient(grad, name)));
         calls.Push([.. inputs]);
     }
 
@@ -61,21 +65,29 @@ internal sealed class AnomalyWatch : IDisposable
     {
         if (!is_grad_enabled() || !calls.TryPop(out object?[]? inputs) || firstAnomaly is not null) return;
         if (ModuleCalls.TensorsOf(output).FirstOrDefault(HasNonFinite) is not { } bad) return;
+        firstAnomaly = CreateError(name, DescribeSource(name, module, inputs), bad);
+    }
+
+    /// <summary>Says whether a module's non-finite output comes from its parameters, its inputs or its own computation.</summary>
+    private static string DescribeSource(string name, nn.Module module, object?[] inputs)
+    {
         string what = name.Length == 0 ? "the model" : $"module '{name}'";
         string? parameter = module.named_parameters(recurse: false).FirstOrDefault(static entry => HasNonFinite(entry.parameter)).name;
-        firstAnomaly = CreateError(name, parameter is not null ? $"the parameter '{parameter}' of {what}, which the last update made non-finite"
-            : ModuleCalls.TensorsOf(inputs).Any(HasNonFinite) ? $"the computation before {what}"
-            : $"the output of {what} ({module.GetType().Name}), whose inputs and parameters were finite", bad);
+        if (parameter is not null) return $"the parameter '{parameter}' of {what}, which the last update made non-finite";
+        if (ModuleCalls.TensorsOf(inputs).Any(HasNonFinite)) return $"the computation before {what}";
+        return $"the output of {what} ({module.GetType().Name}), whose inputs and parameters were finite";
     }
 
     private void CheckGradient(Tensor gradient, string name)
     {
-        if (HasNonFinite(gradient)) throw firstAnomaly ?? CreateError(name, $"the backward pass of module '{name}', whose outputs were finite", gradient);
+        if (!HasNonFinite(gradient)) return;
+        throw firstAnomaly ?? CreateError(name, $"the backward pass of module '{name}', whose outputs were finite", gradient);
     }
 
-    private NonFiniteValueException CreateError(string? layer, string place, Tensor? value) => new(rank, step, layer, place, FindNonFiniteSamples(value));
+    private NonFiniteValueException CreateError(string? layer, string place, Tensor? value) =>
+        new(rank, step, layer, place, FindNonFiniteSamples(value));
 
-    /// <summary>The samples whose rows are no numbers.</summary>
+    /// <summary>Returns the dataset indices of the samples whose rows of a tensor have a NaN or infinity; none if unknown.</summary>
     private long[] FindNonFiniteSamples(Tensor? value)
     {
         ReadOnlySpan<long> samples = batch.CurrentSamples;
@@ -83,8 +95,8 @@ internal sealed class AnomalyWatch : IDisposable
         using var scope = NewDisposeScope();
         using var noGradient = no_grad();
         // Some models have several rows for a sample, as one for each token.
-        bool[] rows = [.. value.isfinite().reshape(samples.Length, -1).all(1).cpu().data<bool>()];
-        return [.. samples.ToArray().Where((_, i) => !rows[i])];
+        bool[] isFinite = [.. value.isfinite().reshape(samples.Length, -1).all(1).cpu().data<bool>()];
+        return [.. samples.ToArray().Where((_, i) => !isFinite[i])];
     }
 
     private static bool HasNonFinite(Tensor tensor)

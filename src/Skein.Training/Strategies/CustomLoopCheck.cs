@@ -12,10 +12,15 @@ internal sealed class CustomLoopCheck(Strategy strategy)
 {
     private const string Remedy = "replace optimizer.step() with strategy.Step(optimizer), which synchronizes the gradients";
 
-    private bool hasStepped, isChecked;
+    private bool hasStepped;
+
+    // Whether the end of the loop has been checked, so that no second warning follows.
+    private bool isChecked;
+
+    // The number of calls of Strategy.PartOf.
     private int batches;
 
-    /// <summary>Receives the warnings. Null: standard error.</summary>
+    /// <summary>The logger for the warnings; null for standard error.</summary>
     public ILogger? Logger { get; set; }
 
     /// <summary>Whether a <see cref="DistributedLoop"/> drives the strategy, and makes its own checks.</summary>
@@ -23,6 +28,7 @@ internal sealed class CustomLoopCheck(Strategy strategy)
 
     public void OnBatch() => batches++;
 
+    /// <summary>Warns at the first step about launcher options that this kind of training ignores.</summary>
     public void OnStep(bool isCustom)
     {
         if (isCustom && !hasStepped && Environment.GetEnvironmentVariable("SKEIN_CHECKPOINT_DIR") is { Length: > 0 } directory)
@@ -40,7 +46,7 @@ internal sealed class CustomLoopCheck(Strategy strategy)
     }
 
     /// <summary>Compares the ranks' final parameters. All ranks must call it.</summary>
-    /// <exception cref="InvalidOperationException">They differ.</exception>
+    /// <exception cref="InvalidOperationException">The ranks' parameters differ.</exception>
     public void OnComplete()
     {
         // Other strategies build one model from the ranks' parts or copies, so a comparison would show nothing.
@@ -64,6 +70,7 @@ internal sealed class CustomLoopCheck(Strategy strategy)
     /// <summary>Returns whether all ranks have the same hash. Collective.</summary>
     public bool IsEqualOnAllRanks(ulong hash)
     {
+        // Two halves, because a double cannot hold 64 bits.
         double[][] hashes = strategy.Gather([hash >> 32, hash & uint.MaxValue]);
         return hashes.All(rankHash => rankHash.SequenceEqual(hashes[0]));
     }
@@ -73,10 +80,8 @@ internal sealed class CustomLoopCheck(Strategy strategy)
     {
         if (hasStepped || isChecked || (strategy.WorldSize == 1 && !strategy.ShardsParameters)) return;
         isChecked = true;
-        if ((batches > 1 && strategy.AttachedOptimizer is not null) || strategy.Trained.Any(HasGradient))
-        {
-            Warn($"the training loop never called Step, so the ranks have not trained one model together: {Remedy}");
-        }
+        bool seemsToHaveTrained = (batches > 1 && strategy.AttachedOptimizer is not null) || strategy.Trained.Any(HasGradient);
+        if (seemsToHaveTrained) Warn($"the training loop never called Step, so the ranks have not trained one model together: {Remedy}");
     }
 
     /// <summary>Logs a warning on the main rank.</summary>

@@ -20,7 +20,7 @@ internal static class DeclaredTraits
 
     public static StrategyTraits BackupWorkers => Grouped with
     {
-        // Otherwise the share of a worker that is always late would never be trained.
+        // Otherwise the samples of a worker that is always late would never be trained.
         FetchesSamples = true,
         AllowsSmallerTeam = true,
         IsExact = true,
@@ -63,6 +63,7 @@ internal static class DeclaredTraits
         ObstacleToMuon = "parameter servers, which split the matrices",
     };
 
+    // The bases of the traits above. Grouped: the workers form a process group.
     private static StrategyTraits Grouped => new()
     {
         HasGroup = true,
@@ -72,14 +73,18 @@ internal static class DeclaredTraits
         CanValidate = true,
     };
 
+    // All ranks apply the exact gradient of the global batch in every step.
     private static StrategyTraits Synchronous => Grouped with { StepsInLockstep = true, IsExact = true };
 
+    // Synchronous, and every step all-reduces the loss.
     private static StrategyTraits Collective => Synchronous with { SharesLosses = true, IsElastic = true };
 
+    // Each worker updates its local copy of the model between synchronizations.
     private static StrategyTraits LocalSteps =>
         Grouped with { WhyNotRepeatable = "in which a failed worker loses its local progress since the last synchronization" };
 
-    // The launcher prepares their data. Parameter servers need the defaults that suit it before any worker starts.
+    // Workers without a process group. The launcher prepares their data, because parameter servers need the defaults that depend on the
+    // data before any worker starts.
     private static StrategyTraits Independent =>
         LocalSteps with { HasGroup = false, NeedsEveryWorker = false, PreparesDataOnWorkers = false };
 

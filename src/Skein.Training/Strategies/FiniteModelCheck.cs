@@ -6,9 +6,9 @@ using static TorchSharp.torch;
 namespace Skein.Training;
 
 /// <summary>
-/// Checks that the model's values are finite. It reads this rank's shards, never parameters that a strategy has
-/// released. It skips frozen parameters. Buffers may be masks, so they may hold −∞, and +∞ if they did from the start.
-/// A parameter may keep the −∞ that it had from the start, like the forbidden transitions of a conditional random field.
+/// Checks that a model has no NaN or infinite values, so that a diverged training does not end as a success. It reads this rank's shards,
+/// and skips frozen parameters. Masks are allowed: a buffer may hold −∞, and +∞ if it did from the start. A parameter may keep the −∞ that
+/// it had from the start, like the forbidden transitions of a conditional random field.
 /// </summary>
 internal sealed class FiniteModelCheck(Strategy strategy, nn.Module model)
 {
@@ -21,11 +21,13 @@ internal sealed class FiniteModelCheck(Strategy strategy, nn.Module model)
     private readonly HashSet<string> maskedParameters =
         [.. model.named_parameters().Where(static entry => IsMasked(entry.parameter)).Select(static entry => entry.name)];
 
-    /// <summary>Runs the check, after the strategy has completed the model. Collective if the ranks divide the model.</summary>
+    /// <summary>Runs the check, after the strategy has completed the model. Collective if the model is sharded.</summary>
     /// <exception cref="InvalidOperationException">A tensor is NaN or infinite; the same on every rank.</exception>
     public void Run(string remedy) => ThrowIfAny(FindNonFiniteParameter(remedy) ?? FindNonFiniteBuffer(remedy));
 
-    /// <summary>Checks the parameters between two steps, because of a symptom that the error names. Collective like a whole run.</summary>
+    /// <summary>
+    /// Checks only the parameters, between two steps. The error starts with the symptom. Collective if the model is sharded.
+    /// </summary>
     public void CheckParameters(string symptom, string remedy) =>
         ThrowIfAny(FindNonFiniteParameter(remedy) is { } fault ? $"{symptom}, and {fault}" : null);
 
@@ -41,7 +43,7 @@ internal sealed class FiniteModelCheck(Strategy strategy, nn.Module model)
 
     private void ThrowIfAny(string? fault)
     {
-        // Equal replicas come to the same result.
+        // Every rank must throw if any shard has a fault. Equal replicas find the same fault without communicating.
         if (strategy.ShardsParameters) fault = Agreement.Gather(strategy.Others.Groups, fault).All.OfType<string>().FirstOrDefault();
         if (fault is not null) throw new Core.DivergenceException(fault);
     }
@@ -49,7 +51,7 @@ internal sealed class FiniteModelCheck(Strategy strategy, nn.Module model)
     private static bool IsMasked(Tensor parameter) =>
         parameter.requires_grad && !DeferredWeights.IsDeferred(parameter) && double.IsNegativeInfinity(FindRange(parameter).Min);
 
-    // Both are NaN if any element is. Unlike isfinite, they need no memory of the tensor's size.
+    // Min and Max are both NaN if any element is. Unlike isfinite, they need no memory of the tensor's size.
     private static (double Min, double Max) FindRange(Tensor tensor)
     {
         using DisposeScope scope = NewDisposeScope();
@@ -67,8 +69,8 @@ internal sealed class FiniteModelCheck(Strategy strategy, nn.Module model)
             {
                 using Tensor values = part.Value;
                 (double min, double max) = FindRange(values);
-                bool isSound = max < double.PositiveInfinity && (double.IsFinite(min) || maskedParameters.Contains(part.Parameter));
-                if (!isSound) return $"the parameter '{part.Parameter}' has NaN or infinite values; {remedy}";
+                bool isFiniteOrMask = max < double.PositiveInfinity && (double.IsFinite(min) || maskedParameters.Contains(part.Parameter));
+                if (!isFiniteOrMask) return $"the parameter '{part.Parameter}' has NaN or infinite values; {remedy}";
             }
         }
 

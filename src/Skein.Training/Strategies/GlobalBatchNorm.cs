@@ -16,7 +16,7 @@ internal sealed class GlobalBatchNorm(ProcessGroup group) : IBatchNormalizer, ID
 
     public BackwardFailure Failure { get; } = new();
 
-    /// <summary>Whether the running pass exchanges nothing, because some rank does not run it.</summary>
+    /// <summary>Whether the running pass must use only local statistics, because some rank does not run that pass.</summary>
     public bool IsAlone { get; set; }
 
     public Tensor Normalize(BatchNorm norm, Tensor input) => Normalize(
@@ -36,29 +36,35 @@ internal sealed class GlobalBatchNorm(ProcessGroup group) : IBatchNormalizer, ID
 
         using DisposeScope scope = NewDisposeScope();
         bool isAlone = IsAlone || collectives.WorldSize == 1;
+        // A rank without samples runs a dummy micro-batch, only to take part in the collectives. Its rows must not count.
         bool isDummy = !isAlone && PassCollectives.Join() == PassRole.Dummy;
-        long channels = input.shape[1];
-        long[] dimensions = [0, .. Enumerable.Range(2, (int)input.dim() - 2).Select(static dimension => (long)dimension)];
-        long[] shape = [1, channels, .. Enumerable.Repeat(1L, (int)input.dim() - 2)];
+
+        long channels = input.shape[1];   // input: [rows, channels, ...]
+        long[] reducedDims = [0, .. Enumerable.Range(2, (int)input.dim() - 2).Select(static dimension => (long)dimension)];
+        long[] channelShape = [1, channels, .. Enumerable.Repeat(1L, (int)input.dim() - 2)];
         Tensor input32 = input.to(float32);
-        Tensor localCount = full(1, (float)(input.numel() / channels), device: input.device);
-        Tensor sums = SumUnlessAlone(ZeroIfDummy(cat([input32.sum(dimensions), localCount])));                                 // [channels + 1]
+
+        // The first all-reduce gives the mean: it sums each channel, and the number of values per channel.
+        Tensor localCount = full(1, (float)(input.numel() / channels), device: input.device);           // [1]
+        Tensor sums = SumUnlessAlone(ZeroIfDummy(cat([input32.sum(reducedDims), localCount])));         // [channels + 1]
         Tensor count = sums[channels].detach().clamp_min(1);
-        Tensor mean = sums.narrow(0, 0, channels) / count;
-        // A single value has no variance, so the running statistics stand in, as in BatchNormHooks. The host need not wait for the count.
+        Tensor mean = sums.narrow(0, 0, channels) / count;                                              // [channels]
+        // A single value has no variance, so the running statistics stand in. With where(), the host need not wait for the count.
         Tensor hasVariance = count.gt(1);
         if (layer.RunningMean is not null) mean = where(hasVariance, mean, layer.RunningMean.to(float32));
-        // From the mean, and not from the sum of squares, whose digits it would take.
-        Tensor centred = ZeroIfDummy(input32 - mean.view(shape));
-        Tensor variance = SumUnlessAlone(centred.square().sum(dimensions)) / count;
+
+        // The second all-reduce gives the variance. It uses centred values, because E[x²] − E[x]² would lose digits.
+        Tensor centred = ZeroIfDummy(input32 - mean.view(channelShape));
+        Tensor variance = SumUnlessAlone(centred.square().sum(reducedDims)) / count;                    // [channels]
         if (layer.RunningVariance is not null) variance = where(hasVariance, variance, layer.RunningVariance.to(float32));
         if (isTraining && layer.RunningMean is not null) UpdateRunningStatistics(layer, mean, variance, count);
-        Tensor output = centred * (variance + layer.Epsilon).rsqrt().view(shape);
-        if (layer.Weight is not null) output = output * layer.Weight.to(float32).view(shape);
-        if (layer.Bias is not null) output = output + layer.Bias.to(float32).view(shape);
+
+        Tensor output = centred * (variance + layer.Epsilon).rsqrt().view(channelShape);
+        if (layer.Weight is not null) output = output * layer.Weight.to(float32).view(channelShape);
+        if (layer.Bias is not null) output = output + layer.Bias.to(float32).view(channelShape);
         return output.to(input.dtype).MoveToOuterDisposeScope();
 
-        // Multiplied, not replaced, so that a dummy pass still reaches the collectives of the backward pass.
+        // The values are multiplied by 0, not replaced, so that a dummy pass still reaches the collectives of the backward pass.
         Tensor ZeroIfDummy(Tensor values) => isDummy ? values * 0 : values;
 
         Tensor SumUnlessAlone(Tensor part) => isAlone ? part : Sum(part);
@@ -66,7 +72,7 @@ internal sealed class GlobalBatchNorm(ProcessGroup group) : IBatchNormalizer, ID
 
     public void Dispose() => collectives.Dispose();
 
-    // Without a variance, the given statistics are the running ones, which therefore stay.
+    // For a single value, the given statistics are the running ones, which therefore do not change.
     private static void UpdateRunningStatistics(BatchNormValues layer, Tensor mean, Tensor variance, Tensor count)
     {
         using var noGradient = no_grad();
@@ -79,7 +85,9 @@ internal sealed class GlobalBatchNorm(ProcessGroup group) : IBatchNormalizer, ID
 
     private Tensor Sum(Tensor part) => SumOverRanks.apply(part, this);
 
-    /// <summary>Adds up over the ranks, in the backward pass too, since every rank's loss depends on every rank's part.</summary>
+    /// <summary>
+    /// A differentiable all-reduce. The gradient is all-reduced too, since every rank's loss depends on every rank's input.
+    /// </summary>
     private sealed class SumOverRanks : autograd.SingleTensorFunction<SumOverRanks>
     {
         public override string Name => nameof(SumOverRanks);
@@ -95,9 +103,9 @@ internal sealed class GlobalBatchNorm(ProcessGroup group) : IBatchNormalizer, ID
             var norm = (GlobalBatchNorm)ctx.get_data(nameof(GlobalBatchNorm));
             if (norm.IsAlone) return [grad_output, null!];
             Tensor? sum = null;
-            // Through the function again, so that a gradient penalty can differentiate this pass.
+            // With create_graph, the sum must be differentiable itself, as a gradient penalty needs.
             norm.Failure.Run(() => sum = is_grad_enabled() ? norm.Sum(grad_output) : norm.collectives.AllReduce(grad_output));
-            // After an error anything of its shape will do.
+            // After an error, which Failure throws later, any tensor of the right shape will do.
             return [sum ?? grad_output, null!];
         }
     }

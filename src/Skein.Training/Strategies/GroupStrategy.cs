@@ -1,4 +1,3 @@
-using System.Diagnostics;
 using Skein.Collectives;
 using static TorchSharp.torch;
 
@@ -34,6 +33,7 @@ public abstract partial class GroupStrategy : IDeclaresTraits
 
     private protected StrategyTraits GroupTraits => AddGroupState(new() { StepsInLockstep = !AveragesParameters });
 
+    /// <summary>Adds the traits that follow from the strategy's current state to its declared ones.</summary>
     private protected StrategyTraits AddGroupState(StrategyTraits declared) => AddState(declared) with
     {
         HasReplicas = !ShardsParameters,
@@ -41,7 +41,8 @@ public abstract partial class GroupStrategy : IDeclaresTraits
     };
 
     /// <summary>
-    /// Lets the ranks meet after they have updated their parameters. A loss is told by the next step, since this one is done and counts.
+    /// Runs a synchronization that follows the optimizer step. That step is complete and must count, so a lost rank is not reported now,
+    /// but by <see cref="ThrowIfLost"/> in the next step.
     /// </summary>
     private protected void SynchronizeAfterUpdate(Action synchronize)
     {
@@ -55,8 +56,9 @@ public abstract partial class GroupStrategy : IDeclaresTraits
         }
     }
 
-    /// <exception cref="PeerLostException">A rank was lost when they last met.</exception>
-    /// <exception cref="CollectiveTimeoutException">A rank did not come to that meeting.</exception>
+    /// <summary>Throws the failure that <see cref="SynchronizeAfterUpdate"/> has deferred, if any.</summary>
+    /// <exception cref="PeerLostException">A rank was lost during the last synchronization.</exception>
+    /// <exception cref="CollectiveTimeoutException">A rank did not reach that synchronization in time.</exception>
     private protected void ThrowIfLost()
     {
         if (deferredFailure is CollectiveTimeoutException) throw new CollectiveTimeoutException(deferredFailure.Message, deferredFailure);
@@ -89,18 +91,13 @@ public abstract partial class GroupStrategy : IDeclaresTraits
     protected StepOutcome Average(StepOutcome own)
     {
         if (WorldSize == 1) return own;
-        long start = Stopwatch.GetTimestamp();
-        StepOutcome mean = Agreement.Average(Group, own);
-        CommunicationTime += Stopwatch.GetElapsedTime(start);
-        return mean;
+        using (TimeCommunication()) return Agreement.Average(Group, own);
     }
 
     /// <inheritdoc/>
     protected internal sealed override void Sum(Span<double> values)
     {
-        long start = Stopwatch.GetTimestamp();
-        Group.AllReduce(values);
-        CommunicationTime += Stopwatch.GetElapsedTime(start);
+        using (TimeCommunication()) Group.AllReduce(values);
     }
 
     /// <inheritdoc/>

@@ -2,12 +2,14 @@ using Skein.Training.Checkpointing;
 
 namespace Skein.Training;
 
-/// <summary>A strategy that changes its method of synchronization while it trains.</summary>
+/// <summary>A strategy that switches between synchronization methods, such as data parallel and local SGD, while it trains.</summary>
 internal interface IChoosesMethod
 {
-    /// <summary>Whether the current method takes local steps.</summary>
+    /// <summary>Whether the current method is local SGD, under which the ranks' parameters differ between synchronizations.</summary>
     bool IsLocal { get; }
 
-    /// <summary>Changes to the saved method, so that <see cref="Strategy.State"/> lists the tensors that were saved. Collective.</summary>
+    /// <summary>
+    /// Switches to a checkpoint's method, so that <see cref="Strategy.State"/> lists the tensors that were saved. Collective.
+    /// </summary>
     void PrepareToRestore(TrainingState saved);
 }

@@ -3,20 +3,22 @@ using Skein.Training.Checkpointing;
 namespace Skein.Training;
 
 /// <summary>
-/// A model whose parameters, and what the optimizer remembers, are kept elsewhere than on the ranks, of which the first knows all then.
-/// Values that a program gives its copy count for nothing.
+/// A strategy whose parameters and optimizer state live on parameter servers. Rank 0 pulls and pushes that state for checkpoints. A
+/// worker's model is only a copy, which the next pull overwrites.
 /// </summary>
 internal interface IServedModel
 {
-    /// <summary>Whether <see cref="Salvage"/> has given this rank the whole state, so that it can save alone.</summary>
+    /// <summary>Whether <see cref="Salvage"/> has copied the servers' full state to this rank, so that it can save alone.</summary>
     bool IsSalvaged { get; }
 
     /// <summary>After a failure, ends the job and copies its state to this rank. Does nothing if the job continues without it.</summary>
     void Salvage(Exception cause, Action<string> warn);
 
-    /// <summary>Returns the state besides the parameters; nothing on other ranks than the first, unless it is salvaged.</summary>
+    /// <summary>
+    /// Pulls the servers' state other than the parameters. It is empty except on rank 0, and on a rank that has salvaged it.
+    /// </summary>
     IEnumerable<StateTensor> PullState();
 
-    /// <summary>Hands over what was saved, after the model has got its parameters. Collective.</summary>
+    /// <summary>Pushes a checkpoint's state to the servers, after the model has loaded its parameters. Collective.</summary>
     void PushState(TrainingState saved);
 }

@@ -4,7 +4,10 @@ using Skein.Training.Compression;
 
 namespace Skein.Training;
 
-/// <summary>The strategy that <c>skein launch</c> has chosen for a <see cref="DistributedLoop"/>, and passes in a variable.</summary>
+/// <summary>
+/// The strategy that <c>skein launch</c> has chosen for a <see cref="DistributedLoop"/>, and passes to the workers as JSON in an
+/// environment variable.
+/// </summary>
 internal sealed record LaunchedStrategy
 {
     public const string Variable = "SKEIN_LOOP_STRATEGY";

@@ -4,8 +4,8 @@ using static TorchSharp.torch;
 namespace Skein.Training;
 
 /// <summary>
-/// Measures this rank's gradient before it is averaged, in a few of a trainer's steps. Only these norms can show a machine that computes
-/// wrong gradients, because the average gives every replica the same error. Not thread-safe.
+/// Measures the norm of this rank's gradient before the all-reduce, in a few of a trainer's steps. Only these norms can reveal a faulty
+/// machine, because the average gives every replica the same error. Not thread-safe.
 /// </summary>
 internal sealed class LocalGradientNorm
 {
@@ -38,12 +38,14 @@ internal sealed class LocalGradientNorm
         End(outcome);
     }
 
-    /// <summary>Returns the last step's measurement, once; null if it has none.</summary>
+    /// <summary>Returns the last step's measurement, and clears it; null if that step was not measured.</summary>
     public LocalGradient? ReadAndReset(int modelPart)
     {
         bool hasValue = isMeasuring && local.Weight > 0;
         isMeasuring = false;
-        return hasValue ? new(Math.Sqrt(squaredNorm) / (local.Weight * lossScale), local.Loss / local.Weight, modelPart) : null;
+        if (!hasValue) return null;
+        double norm = Math.Sqrt(squaredNorm) / (local.Weight * lossScale);
+        return new(norm, local.Loss / local.Weight, modelPart);
     }
 
     /// <summary>Adds the dense gradients that are about to be reduced.</summary>

@@ -3,12 +3,12 @@ using Skein.Training.Checkpointing;
 namespace Skein.Training;
 
 /// <summary>
-/// The dynamic loss scale of float16 training. It depends only on the norm of the synchronized gradient, which all ranks share, so they
-/// agree on every skipped step without further messages.
+/// The dynamic loss scale of float16 training, like PyTorch's <c>GradScaler</c>. It depends only on the norm of the synchronized gradient,
+/// which is the same on all ranks, so they all skip the same steps without further messages.
 /// </summary>
 /// <remarks>
-/// The scale is that of the mean loss. The backward pass of a <see cref="LossSum"/> runs before the ranks know its total weight, so the
-/// weight of the first step stands in for it.
+/// The scale applies to the mean loss. A <see cref="LossSum"/> is a sum over weighted samples, such as tokens, and its backward pass runs
+/// before the ranks know the total weight. The first step's mean weight per sample therefore stands in for it.
 /// </remarks>
 internal sealed class LossScaler(MixedPrecision options)
 {
@@ -17,12 +17,13 @@ internal sealed class LossScaler(MixedPrecision options)
     // Gradients that still overflow at this scale would be useless in float32 too.
     private const double MinScale = 1.0 / 65536;
 
-    // For the first step: about a context's tokens. If samples weigh 1, the gradients of a new model are still large enough.
+    // The weight per sample that the first step assumes: about a context's tokens. If samples weigh 1 instead, the gradients of a new model
+    // are still large enough.
     private const double AssumedSampleWeight = 1024;
 
     private long stepsSinceChange;
 
-    // A power of two, so that it rounds nothing; 0 until a step has had any weight.
+    // The estimated weight per sample. It is a power of two, so dividing by it is exact; 0 until a step has had any weight.
     private double sampleWeight;
 
     /// <summary>The factor of the mean loss in the next backward pass.</summary>
@@ -32,7 +33,7 @@ internal sealed class LossScaler(MixedPrecision options)
     public long SkippedSteps { get; private set; }
 
     /// <summary>Checks that all ranks of a strategy see the same gradient in every step.</summary>
-    /// <exception cref="NotSupportedException">They do not.</exception>
+    /// <exception cref="NotSupportedException">The strategy compresses gradients, or its ranks step independently.</exception>
     public static void CheckSupport(Strategy strategy)
     {
         while (strategy.NestedStrategy is { } inner) strategy = inner;
@@ -45,7 +46,9 @@ internal sealed class LossScaler(MixedPrecision options)
             $"float16 loss scaling is not supported, because {obstacle}: use {nameof(MixedPrecision)}.{nameof(MixedPrecision.BFloat16)}");
     }
 
-    /// <summary>Returns the factor of a loss that is divided by the number of samples, and not by their weight if it is a sum.</summary>
+    /// <summary>
+    /// Returns the factor by which to multiply the loss. A sum has been divided only by its number of samples, not by their weight.
+    /// </summary>
     public double FindFactor(bool isSum)
     {
         if (!isSum) return Scale;
@@ -61,7 +64,7 @@ internal sealed class LossScaler(MixedPrecision options)
         if (sampleWeight == 0 && weight > 0) sampleWeight = Math.ScaleB(1, (int)Math.Round(Math.Log2(weight)));
         if (isFinite)
         {
-            if (++stepsSinceChange >= options.GrowthInterval) (Scale, stepsSinceChange) = (Math.Min(2 * Scale, MaxScale), 0);
+            if (++stepsSinceChange >= options.GrowthInterval) SetScale(Math.Min(2 * Scale, MaxScale));
             return true;
         }
 
@@ -72,7 +75,7 @@ internal sealed class LossScaler(MixedPrecision options)
                 + "learning rate");
         }
 
-        (Scale, stepsSinceChange) = (Scale / 2, 0);
+        SetScale(Scale / 2);
         SkippedSteps++;
         return false;
     }
@@ -89,6 +92,13 @@ internal sealed class LossScaler(MixedPrecision options)
         ];
     }
 
+    private void SetScale(double scale)
+    {
+        Scale = scale;
+        stepsSinceChange = 0;
+    }
+
+    // The saved numbers are those of State: the scale's bits, the steps since it changed, and the skipped steps.
     private void Restore(long[] saved)
     {
         Scale = Math.Clamp(BitConverter.Int64BitsToDouble(saved[0]), MinScale, MaxScale);

@@ -9,9 +9,10 @@ namespace Skein.Training;
 internal sealed class ModelChangeCheck
 {
     private readonly NamedParameter[] frozen;
+    // The parameters that parameter servers hold, and the version counter of each after the last pull.
     private readonly NamedParameter[] served;
     private readonly Tensor[] servedValues;
-    private long[] writes = [];
+    private long[] versions = [];
 
     /// <param name="model">The model, as it has just been attached.</param>
     /// <param name="isServed">Whether parameter servers hold its values.</param>
@@ -24,10 +25,12 @@ internal sealed class ModelChangeCheck
         AcceptWrites();
     }
 
-    /// <summary>Notes that the parameters' current values come from the strategy.</summary>
+    /// <summary>
+    /// Records that the strategy itself has written the parameters' current values, so that <see cref="CheckWrites"/> accepts them.
+    /// </summary>
     public void AcceptWrites()
     {
-        if (served.Length > 0) writes = ParameterData.ListWrites(servedValues);
+        if (served.Length > 0) versions = ParameterData.ListWrites(servedValues);
     }
 
     /// <exception cref="InvalidOperationException">A parameter was unfrozen; names it.</exception>
@@ -47,10 +50,10 @@ internal sealed class ModelChangeCheck
     public void CheckWrites()
     {
         if (served.Length == 0) return;
-        int unchanged = writes.AsSpan().CommonPrefixLength(ParameterData.ListWrites(servedValues));
-        if (unchanged == served.Length) return;
+        int written = versions.AsSpan().CommonPrefixLength(ParameterData.ListWrites(servedValues));
+        if (written == served.Length) return;
         throw new InvalidOperationException(
-            $"the parameter '{served[unchanged].Name}' was modified on this worker, but the parameter servers would overwrite the change: "
+            $"the parameter '{served[written].Name}' was modified on this worker, but the parameter servers would overwrite the change: "
             + "modify it between two fits (in a custom training loop, between Complete and Attach), or use DataParallel");
     }
 }

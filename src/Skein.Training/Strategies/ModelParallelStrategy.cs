@@ -43,7 +43,7 @@ public abstract partial class ModelParallelStrategy : IDeclaresTraits
     /// <inheritdoc cref="Strategy.ModelPart"/>
     internal int NestedPart => (Inner.ModelPart * Group.WorldSize) + Group.Rank;
 
-    /// <summary>The ranks that divide a model.</summary>
+    /// <summary>The ranks that hold the partitions of one model replica.</summary>
     private protected ProcessGroup Group { get; }
 
     StrategyTraits IDeclaresTraits.Traits => AddState(DeclaredTraits.ForModelParallel(Inner.Traits, Group.WorldSize));
@@ -61,7 +61,7 @@ public abstract partial class ModelParallelStrategy : IDeclaresTraits
         base.Dispose(disposing);
     }
 
-    /// <summary>The step as the strategy inside makes it: each part of it that concerns the whole model goes on to the outer one.</summary>
+    /// <summary>The step that the inner strategy runs. It forwards everything that concerns the full model to the outer step.</summary>
     private protected abstract class PartitionStep(TrainingStep outer) : TrainingStep(outer)
     {
         protected TrainingStep Outer { get; } = outer;

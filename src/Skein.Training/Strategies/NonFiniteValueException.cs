@@ -27,7 +27,7 @@ public sealed class NonFiniteValueException : Exception
 
     private static string Describe(int rank, long step, string place, IReadOnlyList<long> samples)
     {
-        string shown = string.Join(", ", samples.Take(SamplesShown).Select(static at => at.ToString(CultureInfo.InvariantCulture)));
+        string shown = string.Join(", ", samples.Take(SamplesShown).Select(static index => index.ToString(CultureInfo.InvariantCulture)));
         string rest = samples.Count > SamplesShown ? $" and {samples.Count - SamplesShown} more" : "";
         string whose = samples.Count == 0 ? "" : $", for sample {shown}{rest} of the data";
         return $"the first NaN or infinite value appeared in step {step} on rank {rank} in {place}{whose}";

@@ -3,14 +3,16 @@ using static TorchSharp.torch;
 
 namespace Skein.Training.Optimizers;
 
-/// <summary>Changes which parameters an optimizer updates.</summary>
+/// <summary>
+/// Changes which parameters a TorchSharp optimizer updates, for example to redirect it from a model's parameters to their shards.
+/// </summary>
 internal static class OptimizerParameters
 {
     /// <summary>
-    /// Leaves each parameter in an optimizer once, so that a step updates it once: TorchSharp lists one that layers share as often as they
-    /// do. Lists also save the walk over the module tree that TorchSharp would make in every step. What was disposed is left out.
+    /// Removes duplicate and disposed parameters from an optimizer, so that a step updates each one once. TorchSharp lists a tied parameter
+    /// once for each layer. Storing lists also saves the walk over the module tree that TorchSharp would make in every step.
     /// </summary>
-    /// <returns>All of them.</returns>
+    /// <returns>The optimizer's parameters.</returns>
     public static IReadOnlySet<Parameter> Distinct(optim.Optimizer optimizer)
     {
         var seen = new HashSet<Parameter>(ModelParameters.Identity);
@@ -22,12 +24,12 @@ internal static class OptimizerParameters
         return seen;
     }
 
-    /// <summary>Tells whether it has a parameter that is no more, as the weight of a layer that has got another one.</summary>
+    /// <summary>Returns whether an optimizer has a disposed parameter, such as a layer's weight that was replaced.</summary>
     public static bool HasDisposed(optim.Optimizer optimizer) =>
         optimizer.ParamGroups.OfType<ParamGroup>().Any(static group => group.Parameters.Any(static parameter => parameter.IsInvalid));
 
     /// <summary>Adds parameters that an optimizer does not have yet to its first group, with fresh state.</summary>
-    /// <exception cref="NotSupportedException">It takes no more.</exception>
+    /// <exception cref="NotSupportedException">The optimizer accepts no new parameters.</exception>
     public static void Add(optim.Optimizer optimizer, Parameter[] added, OptimizedParameters all)
     {
         if (added.Length == 0) return;
@@ -38,44 +40,40 @@ internal static class OptimizerParameters
                 + "make a new Trainer");
         }
 
-        (optimizer as Muon)?.MarkMatrices(Muon.Classify(all)[true].Intersect<Parameter>(added, ModelParameters.Identity));
+        if (optimizer is Muon muon) muon.MarkMatrices(Muon.Classify(all)[true].Intersect<Parameter>(added, ModelParameters.Identity));
         CreateState(optimizer, groups, groups[0], added);
         groups[0].Parameters = [.. groups[0].Parameters, .. added];
     }
 
     /// <summary>
-    /// Lets an optimizer that was made over a model's own parameters update what a strategy has in their place. Each group keeps its
-    /// options, and has what belongs to its parameters.
+    /// Prepares to redirect an optimizer from a model's parameters to this rank's shards, by recording each group's parameter names before
+    /// the model is sharded. Each group later gets the shards of those parameters, and keeps its options.
     /// </summary>
-    /// <param name="optimizer">A new one.</param>
-    /// <param name="model">Before the strategy divides it.</param>
+    /// <param name="optimizer">An optimizer over the model's parameters that has not stepped yet.</param>
+    /// <param name="model">The model, before the strategy shards it.</param>
     /// <returns>
-    /// What to call with the strategy's parameters; returns the same optimizer, or throws a <see cref="NotSupportedException"/> where it
-    /// takes no others, or has made steps, which it would forget.
+    /// The function to call with the shards, which returns the same optimizer. It throws a <see cref="NotSupportedException"/> if the
+    /// optimizer accepts no new parameters, or has state from earlier steps that would be lost.
     /// </returns>
     public static Func<OptimizedParameters, optim.Optimizer> Move(optim.Optimizer optimizer, nn.Module model)
     {
         Distinct(optimizer);
         IReadOnlyList<TorchSharp.Modules.OptimizerState>? states = (optimizer as OptimizerHelper)?.state_dict().State;
-        (string Name, Parameter Parameter)[] own =
+        (string Name, Parameter Parameter)[] named =
             [.. model.named_parameters().DistinctBy(static entry => entry.parameter, ModelParameters.Identity)];
         ILookup<Tensor, string> names =
-            own.ToLookup(static entry => entry.Parameter, static entry => entry.Name, ModelParameters.Identity);
-        (ParamGroup Group, string[] Names, Parameter[] Foreign)[] groups =
-        [
-            .. optimizer.ParamGroups.OfType<ParamGroup>().Select(group => (
-                group,
-                group.Parameters.SelectMany(parameter => names[parameter]).ToArray(),
-                group.Parameters.Where(parameter => !names.Contains(parameter)).ToArray())),
-        ];
-        var muon = optimizer as Muon;
-        string[] matrices = [.. own.Where(entry => muon?.IsMatrix(entry.Parameter) == true).Select(static entry => entry.Name)];
-        bool isWhole = muon is null && groups.Length == 1
-            && own.All(entry => !entry.Parameter.requires_grad || groups[0].Names.Contains(entry.Name));
+            named.ToLookup(static entry => entry.Parameter, static entry => entry.Name, ModelParameters.Identity);
+        NamedGroup[] groups = [.. optimizer.ParamGroups.OfType<ParamGroup>().Select(group => NameParameters(group, names))];
 
-        return parameters =>
+        var muon = optimizer as Muon;
+        string[] matrixNames = [.. named.Where(entry => muon?.IsMatrix(entry.Parameter) == true).Select(static entry => entry.Name)];
+        // If one group has all trained parameters, the shards need not be split by parameter.
+        bool keepsFlatShards = muon is null && groups.Length == 1
+            && named.All(entry => !entry.Parameter.requires_grad || groups[0].Names.Contains(entry.Name));
+
+        return shards =>
         {
-            if (states is null || optimizer.ParamGroups is not IList<ParamGroup> list || states.Any(HasMadeSteps))
+            if (states is null || optimizer.ParamGroups is not IList<ParamGroup> groupList || states.Any(HasMadeSteps))
             {
                 throw new NotSupportedException(
                     $"the parameters are sharded, and this {optimizer.GetType().Name} cannot be moved to this rank's shards "
@@ -84,15 +82,16 @@ internal static class OptimizerParameters
                     + "strategy.OptimizedParameters(model)");
             }
 
-            foreach (Tensor whole in states.SelectMany(ValuesOf).OfType<Tensor>()) whole.Dispose();
-            ILookup<string, Parameter>? parts = isWhole ? null
-                : parameters.ByName().ToLookup(static entry => entry.Name, static entry => entry.Parameter);
-            muon?.MarkMatrices(matrices.SelectMany(name => parts![name]));
-            foreach ((ParamGroup group, string[] had, Parameter[] foreign) in groups)
+            foreach (Tensor unshardedState in states.SelectMany(ValuesOf).OfType<Tensor>()) unshardedState.Dispose();
+            ILookup<string, Parameter>? shardsByName =
+                keepsFlatShards ? null : shards.ByName().ToLookup(static entry => entry.Name, static entry => entry.Parameter);
+            muon?.MarkMatrices(matrixNames.SelectMany(name => shardsByName![name]));
+            foreach ((ParamGroup group, string[] groupNames, Parameter[] outsideModel) in groups)
             {
-                Parameter[] now = [.. parts is null ? parameters : had.SelectMany(name => parts[name]), .. foreign];
-                CreateState(optimizer, list, group, now);
-                group.Parameters = now;
+                IEnumerable<Parameter> groupShards = shardsByName is null ? shards : groupNames.SelectMany(name => shardsByName[name]);
+                Parameter[] parameters = [.. groupShards, .. outsideModel];
+                CreateState(optimizer, groupList, group, parameters);
+                group.Parameters = parameters;
             }
 
             return optimizer;
@@ -112,6 +111,12 @@ internal static class OptimizerParameters
         }
     }
 
+    private static NamedGroup NameParameters(ParamGroup group, ILookup<Tensor, string> names) => new(
+        group,
+        Names: [.. group.Parameters.SelectMany(parameter => names[parameter])],
+        OutsideModel: [.. group.Parameters.Where(parameter => !names.Contains(parameter))]);
+
+    // SGD and Muon have a momentum buffer after a step. The other optimizers count their steps in a field of type long.
     private static bool HasMadeSteps(TorchSharp.Modules.OptimizerState state) =>
         state is SGD.State { momentum_buffer: not null } or MomentumState { momentum_buffer: not null }
         || ValuesOf(state).Any(static value => value is long and not 0);
@@ -119,15 +124,20 @@ internal static class OptimizerParameters
     private static IEnumerable<object?> ValuesOf(TorchSharp.Modules.OptimizerState state) =>
         state.GetType().GetFields().Select(field => field.GetValue(state));
 
-    /// <summary>Makes an optimizer's state for parameters that a group is to have.</summary>
+    /// <summary>Creates the optimizer's state for parameters that are about to join a group.</summary>
     private static void CreateState(optim.Optimizer optimizer, IList<ParamGroup> groups, ParamGroup group, Parameter[] added)
     {
-        // TorchSharp makes state for new groups only; the options, which are shared, would begin anew with one.
+        // TorchSharp creates state only for a new group, so a temporary one is added and removed. That resets the initial learning rate in
+        // the options that both groups share.
         double initial = group.InitialLearningRate;
         var temporary = (ParamGroup)Activator.CreateInstance(group.GetType())!;
-        (temporary.Parameters, temporary.Options) = (added, group.Options);
+        temporary.Parameters = added;
+        temporary.Options = group.Options;
         optimizer.add_param_group(temporary);
         groups.Remove(temporary);
         group.InitialLearningRate = initial;
     }
+
+    /// <summary>A parameter group, with the names of its model parameters, and its other parameters, such as those of a loss.</summary>
+    private sealed record NamedGroup(ParamGroup Group, string[] Names, Parameter[] OutsideModel);
 }

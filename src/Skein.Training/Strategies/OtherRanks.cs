@@ -20,40 +20,40 @@ internal enum ControlRequests
     /// <summary>End the fit normally, as a callback has asked.</summary>
     Finish = 8,
 
-    /// <summary>End the fit with an error, because a rank has met a damaged sample.</summary>
+    /// <summary>End the fit with an error, because a rank has read a damaged sample.</summary>
     Fail = 16,
 }
 
-/// <summary>The others of a job, beside the steps that a strategy makes with them: whom this rank asks and tells.</summary>
+/// <summary>The control messages that a rank exchanges with the rest of its job between steps, such as stop requests.</summary>
 internal interface IOtherRanks
 {
     /// <summary>
-    /// The groups whose ranks train together from the first step on, and have to agree on what they do; none where ranks come and go.
+    /// The process groups whose ranks train together from the first step on; none if ranks can join and leave at any time.
     /// </summary>
     IReadOnlyList<ProcessGroup> Groups { get; }
 
-    /// <summary>Compares what ranks that train together have to have in common. Every rank calls it.</summary>
-    /// <param name="facts">As many on every rank: what each is about and its value, with a tab between.</param>
-    /// <returns>The first that differs, with the ranks' values; null where none does, as far as this rank is to know.</returns>
+    /// <summary>Compares settings that must be equal on all ranks. Every rank calls it.</summary>
+    /// <param name="facts">The settings, equally many on every rank, each as a name and a value with a tab between.</param>
+    /// <returns>The first setting that differs, with the ranks' values; null if this rank knows of none.</returns>
     string? FindDifference(string[] facts);
 
-    /// <summary>Tells the others why this rank may leave them, after an error of its own; null takes it back.</summary>
+    /// <summary>Sends the other ranks the local error because of which this rank may exit; null withdraws it.</summary>
     void ExplainLeaving(Exception? error);
 
-    /// <summary>The first rank's value, on all ranks. Collective.</summary>
+    /// <summary>Returns rank 0's value on all ranks. Collective.</summary>
     long BroadcastFromFirst(long local);
 
-    /// <summary>The requests of all ranks together, after a step in which one had any. Collective.</summary>
+    /// <summary>Returns the union of all ranks' requests, after a step in which some rank had one. Collective.</summary>
     ControlRequests AllReduceRequests(ControlRequests local);
 
-    /// <summary>Tells the ranks that may be waiting for this one that it is still at work. Does not block.</summary>
+    /// <summary>Sends a heartbeat to the ranks that may be waiting for this one. Does not block.</summary>
     void ReportProgress() { }
 
     /// <summary>Fails this rank's waits outside process groups, so that it can save alone. Thread-safe.</summary>
     void Abandon(string reason) { }
 }
 
-/// <summary>The others in process groups.</summary>
+/// <summary>The <see cref="IOtherRanks"/> of a strategy whose ranks form process groups.</summary>
 /// <param name="groups">See <see cref="IOtherRanks.Groups"/>.</param>
 /// <param name="outside">The members of the job that are in none of them, such as servers; null if there are none.</param>
 internal sealed class RanksOfGroups(IReadOnlyList<ProcessGroup> groups, IOtherRanks? outside = null) : IOtherRanks
@@ -62,7 +62,7 @@ internal sealed class RanksOfGroups(IReadOnlyList<ProcessGroup> groups, IOtherRa
 
     public string? FindDifference(string[] facts)
     {
-        // All groups first: ranks of the others wait for this one in theirs.
+        // Every group is compared even after a difference, because the ranks of the later groups are waiting for this one.
         string?[] differences =
             [.. groups.Where(static group => group.WorldSize > 1).Select(group => Replicas.Difference(group, facts))];
         return differences.OfType<string>().FirstOrDefault();
@@ -76,9 +76,13 @@ internal sealed class RanksOfGroups(IReadOnlyList<ProcessGroup> groups, IOtherRa
 
     public void Abandon(string reason) => outside?.Abandon(reason);
 
-    public long BroadcastFromFirst(long local) =>
-        Agreement.Gather(groups, groups.All(static group => group.Rank == 0) ? local : long.MinValue).All.Max();
+    public long BroadcastFromFirst(long local)
+    {
+        // The other ranks contribute the smallest value, so the maximum is that of the first rank.
+        bool isFirst = groups.All(static group => group.Rank == 0);
+        return Agreement.Gather(groups, isFirst ? local : long.MinValue).All.Max();
+    }
 
     public ControlRequests AllReduceRequests(ControlRequests local) =>
-        Agreement.Gather(groups, (long)local).All.Aggregate(local, static (all, requests) => all | (ControlRequests)requests);
+        Agreement.Gather(groups, (long)local).All.Aggregate(local, static (union, requests) => union | (ControlRequests)requests);
 }

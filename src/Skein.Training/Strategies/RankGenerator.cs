@@ -29,11 +29,13 @@ public static class RankGenerator
     internal static void Seed(int stream, long seed)
     {
         var mixed = new SplitMix64(seed, stream);
-        // TorchSharp takes seeds from 0.
+        // TorchSharp accepts no negative seed.
         DeviceGenerator.SeedAll((long)(mixed.NextDouble() * (1L << 53)));
     }
 
-    /// <summary>Returns this rank's generator as a part of the training's state. Other numbers of ranks or stages seed their own.</summary>
+    /// <summary>
+    /// Returns this rank's generator state for a checkpoint. A resume with another number of ranks or stages reseeds instead.
+    /// </summary>
     internal static StateTensor State(Strategy strategy)
     {
         Tensor state = random.get_rng_state().DetachFromDisposeScope();

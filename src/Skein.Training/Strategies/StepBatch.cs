@@ -8,10 +8,11 @@ using static TorchSharp.torch;
 
 namespace Skein.Training;
 
-/// <summary>This rank's share of one global batch, as micro-batches that a <see cref="Strategy"/> runs one after the other.</summary>
+/// <summary>This rank's part of one global batch, as micro-batches that a <see cref="Strategy"/> runs one after the other.</summary>
 [EditorBrowsable(EditorBrowsableState.Never)]
 public abstract class StepBatch
 {
+    // The losses that are still on a GPU. Reading each at once would make the host wait for every micro-batch.
     private readonly List<(LossTerm Term, double Factor, double Count)> unreadLosses = [];
     private double localLossSum;
     private double localWeight;
@@ -27,7 +28,7 @@ public abstract class StepBatch
     /// <summary>The number of samples in the global batch, over all ranks.</summary>
     public abstract int GlobalSize { get; }
 
-    /// <summary>The number of samples of this rank's share.</summary>
+    /// <summary>The number of samples on this rank.</summary>
     public abstract int LocalSize { get; }
 
     /// <summary>The learning rate of this step, for strategies whose optimizer runs in another process.</summary>
@@ -36,7 +37,7 @@ public abstract class StepBatch
     /// <summary>The parameters that get gradients.</summary>
     internal IReadOnlyList<Parameter> Trained { get; init; } = [];
 
-    /// <summary>The micro-batch that is being run.</summary>
+    /// <summary>The index of the micro-batch that is being run.</summary>
     internal int CurrentMicroBatch { get; private set; }
 
     /// <summary>The number of ranks whose passes can call collectives together.</summary>
@@ -51,13 +52,13 @@ public abstract class StepBatch
     /// <inheritdoc cref="Strategy.KeepsSparseGradients"/>
     internal bool KeepsSparseGradients { get; init; }
 
-    /// <summary>The places of its samples in the data; none where these have no places.</summary>
+    /// <summary>The dataset indices of the current micro-batch's samples; empty if the data has no indices.</summary>
     internal abstract ReadOnlySpan<long> CurrentSamples { get; }
 
-    /// <summary>The watch for values that are no numbers; null: nothing.</summary>
+    /// <summary>Finds the source of NaN or infinite values; null without anomaly detection.</summary>
     internal AnomalyWatch? Anomalies { get; set; }
 
-    /// <summary>The clock on which the time of the passes is booked; null: it is not booked.</summary>
+    /// <summary>Records the time of the passes; null if they are not timed.</summary>
     internal StepClock? Clock { get; init; }
 
     /// <summary>The type and device of autocast in the forward passes; null without mixed precision.</summary>
@@ -86,15 +87,15 @@ public abstract class StepBatch
     public double Share(int index) => index < MicroBatches ? (double)SizeOf(index) / GlobalSize : 0;
 
     /// <summary>
-    /// The weight of what <see cref="RunBackward"/> has gone through in this step, times its scale and divided by <see cref="GlobalSize"/>:
-    /// samples, or what a <see cref="LossSum"/> says.
+    /// The total weight of this step's micro-batches so far, times the scale, divided by <see cref="GlobalSize"/>. A micro-batch's weight
+    /// is its number of samples, or the weight that a <see cref="LossSum"/> reports.
     /// </summary>
     internal double Weight { get; private set; }
 
-    /// <summary>True if the loss says its weight, so that gradients are those of a sum.</summary>
+    /// <summary>Whether the loss is a sum that reports its weight, so that the gradients must still be divided by that weight.</summary>
     internal abstract bool IsSum { get; }
 
-    /// <summary>True if a strategy that runs the model is to offer it the labels, through <see cref="ChunkedCrossEntropy"/>.</summary>
+    /// <summary>Whether a strategy that runs the model must pass it the labels, for <see cref="ChunkedCrossEntropy"/>.</summary>
     internal abstract bool OffersLabels { get; }
 
     /// <summary>The number of samples in micro-batch <paramref name="index"/>.</summary>
@@ -104,7 +105,7 @@ public abstract class StepBatch
     public abstract (Tensor Features, Tensor Labels) MicroBatch(int index);
 
     /// <summary>
-    /// The tensors of this step's micro-batches, each with the one in its place in the next step's; none where that is not known.
+    /// Pairs each tensor of this step's micro-batches with its counterpart in the next step; empty if that step is unknown.
     /// </summary>
     internal abstract IReadOnlyList<(Tensor Now, Tensor Next)> PairWithNextBatch();
 
@@ -114,21 +115,21 @@ public abstract class StepBatch
     /// <summary>Runs the model on micro-batch <paramref name="index"/>.</summary>
     private protected abstract LossTerm Run(int index);
 
-    /// <summary>The loss of outputs that a strategy has computed.</summary>
+    /// <summary>Computes the loss of outputs that a strategy has computed.</summary>
     private protected abstract LossTerm LossOf(Tensor output, Tensor labels);
 
     /// <summary>
-    /// Tells whether the loss of the first micro-batch is finite, as far as this rank has it; runs the model without a graph, and counts
-    /// for nothing.
+    /// Returns whether this rank's loss on the first micro-batch is finite. It runs the model without a graph, and records nothing.
     /// </summary>
     internal abstract bool HasFiniteLoss(Strategy strategy);
 
     /// <summary>
-    /// Returns what outputs of micro-batch <paramref name="index"/> add to <paramref name="scale"/> times the global mean loss, counted in
-    /// <see cref="Weight"/>.
+    /// Returns the contribution of micro-batch <paramref name="index"/> to <paramref name="scale"/> times the global mean loss, and adds
+    /// its weight to <see cref="Weight"/>.
     /// </summary>
     /// <returns>
-    /// What to run backward from, and its value; both 0 beyond the micro-batches. A GPU's value is left to <see cref="ReadLosses"/>.
+    /// The tensor to run backward from, and its value; both are 0 for a dummy micro-batch. The value of a loss on a GPU is 0 here, and is
+    /// returned later by <see cref="ReadLosses"/>.
     /// </returns>
     /// <exception cref="InvalidOperationException">The loss is a mean over labels of which none counts.</exception>
     internal (Tensor Part, double Value) Part(Tensor output, Tensor labels, int index, double scale) =>
@@ -136,9 +137,11 @@ public abstract class StepBatch
 
     private (Tensor Part, double Value) Part(LossTerm term, int index, double scale)
     {
-        double factor = scale * Share(index), counts = factor > 0 ? term.Weight ?? SizeOf(index) : 0;
+        double factor = scale * Share(index);
+        double termWeight = factor > 0 ? term.Weight ?? SizeOf(index) : 0;
         if (term.Weight is { } weight)
         {
+            // A summed loss is divided by its number of samples here, and by the global weight in the update.
             factor /= SizeOf(index);
             Weight += factor * weight;
         }
@@ -147,14 +150,15 @@ public abstract class StepBatch
             Weight += factor;
         }
 
-        double value = 0, scaled = factor * LossFactor;
-        // Anomaly detection needs the loss while it still knows the micro-batch.
-        if (factor > 0 && term.Loss.device_type == DeviceType.CUDA && Anomalies is null) unreadLosses.Add((term.Keep(), factor, counts));
-        else if (factor > 0) value = Record(term, counts);
-        return (scaled == 1 ? term.Loss : term.Loss * scaled, factor * value);
+        double value = 0, scaledFactor = factor * LossFactor;
+        // Anomaly detection needs the loss at once, while it still knows the micro-batch.
+        bool readsLater = factor > 0 && term.Loss.device_type == DeviceType.CUDA && Anomalies is null;
+        if (readsLater) unreadLosses.Add((term.Keep(), factor, termWeight));
+        else if (factor > 0) value = Record(term, termWeight);
+        return (scaledFactor == 1 ? term.Loss : term.Loss * scaledFactor, factor * value);
     }
 
-    /// <summary>Returns the sum of the values that are still on a GPU. The host waits once, after all passes are queued.</summary>
+    /// <summary>Returns the sum of the losses that are still on a GPU. The host waits once, after all passes are queued.</summary>
     /// <exception cref="InvalidOperationException">A loss is a mean over labels of which none counts.</exception>
     internal double ReadLosses()
     {
@@ -177,14 +181,15 @@ public abstract class StepBatch
         unreadLosses.Clear();
     }
 
-    private double Record(LossTerm term, double counts)
+    /// <summary>Reads a loss on the host, and adds it to this rank's totals.</summary>
+    private double Record(LossTerm term, double termWeight)
     {
         double value = term.Value;
         LossRead?.Invoke(value);
         if (!double.IsFinite(value)) Anomalies?.ThrowForNonFiniteLoss();
         LocalLossIsFinite &= double.IsFinite(value);
-        localLossSum += term.Weight is null ? value * counts : value;
-        localWeight += counts;
+        localLossSum += term.Weight is null ? value * termWeight : value;
+        localWeight += termWeight;
         return value;
     }
 
@@ -197,25 +202,26 @@ public abstract class StepBatch
     }
 
     /// <summary>Returns the number of passes: one per micro-batch, and dummy passes if other ranks may wait in a collective.</summary>
-    internal int CountPasses() => JointRanks == 1 ? MicroBatches : Collectives.AreCalled switch
+    internal int CountPasses()
     {
-        true => MaxMicroBatches(JointRanks),
-        // A rank that has had no sample yet runs a forward pass to find out.
-        null when HasDummy && !OffersLabels => Math.Max(1, MicroBatches),
-        _ => MicroBatches,
-    };
+        if (JointRanks == 1) return MicroBatches;
+        if (Collectives.AreCalled == true) return MaxMicroBatches(JointRanks);
+        // A rank that has had no sample yet runs a trial forward pass, to find out whether the model calls collectives.
+        bool needsTrial = Collectives.AreCalled is null && HasDummy && !OffersLabels;
+        return needsTrial ? Math.Max(1, MicroBatches) : MicroBatches;
+    }
 
     /// <summary>Opens the scope of a forward pass and its loss; null without mixed precision.</summary>
-    internal Autocast? BeginForward() => Precision is var (type, device) ? new Autocast(type, device) : null;
+    internal Autocast? BeginForward() => Precision is { } precision ? new Autocast(precision.Type, precision.Device) : null;
 
-    /// <summary>Returns what this rank has found in a step, for all to agree on.</summary>
+    /// <summary>Returns this rank's loss, weight and stop request, which the strategy then all-reduces.</summary>
     internal StepOutcome Outcome(float loss) => new(loss, StopRequested, (float)Weight);
 
     /// <summary>
     /// Runs the forward and backward passes of each micro-batch in turn. The accumulated gradient is that of this rank's contribution to
     /// the global mean loss, multiplied by <paramref name="scale"/>.
     /// </summary>
-    /// <param name="scale">What each micro-batch's share is multiplied by.</param>
+    /// <param name="scale">The factor by which each micro-batch's loss is multiplied, besides its fraction of the global batch.</param>
     /// <param name="backward">Runs the backward pass for a loss; its second argument is true for the step's last pass.</param>
     /// <param name="passes">The minimum number of passes; extra passes use dummy micro-batches of weight 0.</param>
     /// <returns><paramref name="scale"/> times this rank's part of the global mean loss.</returns>
@@ -229,7 +235,9 @@ public abstract class StepBatch
             using DisposeScope scope = NewDisposeScope();
             using PassCollectives.Scope pass = BeginPass(i);
             Clock?.Enter(StepPhase.Forward);
-            LossTerm term = Forward(i, isTrial: Math.Max(passes, MicroBatches) == 0 && Collectives.AreCalled is null);
+            bool isTrial = Math.Max(passes, MicroBatches) == 0 && Collectives.AreCalled is null;
+            LossTerm term = Forward(i, isTrial);
+            // Counted again, because the forward pass may have shown whether dummy passes are needed.
             int count = Math.Max(passes, CountPasses());
             if (count == 0) break;
             (Tensor part, double value) = Part(term, i, scale);
@@ -256,22 +264,23 @@ public abstract class StepBatch
         return term;
     }
 
-    /// <summary>The factor by which the computation is made to last longer.</summary>
+    /// <summary>The factor by which the passes are artificially slowed down, to simulate a straggler.</summary>
     internal double Slowdown { get; set; } = 1;
 
-    /// <summary>True if the losses of this rank's samples were numbers in this step.</summary>
+    /// <summary>Whether this rank's losses in this step were all finite.</summary>
     internal bool LocalLossIsFinite { get; private set; } = true;
 
     /// <summary>The mean loss of this rank's samples in this step, by their weights; null where it has computed none.</summary>
     internal double? LocalLoss => localWeight > 0 ? localLossSum / localWeight : null;
 
-    /// <summary>Filled by the strategy that exchanges this rank's gradients or updates, however deeply it is nested.</summary>
+    /// <summary>The norm of the local gradient. The innermost strategy, which exchanges the gradients, measures it.</summary>
     internal LocalGradientNorm LocalNorm { get; } = new();
 
-    /// <summary>Forgets the last step.</summary>
+    /// <summary>Resets the losses and weights of the last step.</summary>
     internal void Restart()
     {
-        (Weight, LocalLossIsFinite, localLossSum, localWeight) = (0, true, 0, 0);
+        Weight = localLossSum = localWeight = 0;
+        LocalLossIsFinite = true;
         DropLosses();
     }
 }

@@ -14,12 +14,15 @@ internal enum StepPhase
     Checkpoint,
 }
 
-/// <summary>Books the time of a training thread: it is always in one phase, less its waits for others and its copies there.</summary>
-/// <param name="strategy">Tells what it waits.</param>
-/// <param name="modules">Learns where passes begin and end; null without a trace.</param>
+/// <summary>
+/// Splits a training thread's time into phases, for the step's time breakdown and the trace. The thread is always in one phase. Its waits
+/// for other ranks and its gradient copies are subtracted from that phase, and reported separately.
+/// </summary>
+/// <param name="strategy">The strategy, which measures the waits and copies.</param>
+/// <param name="modules">Receives the start and end of each backward pass; null without a trace.</param>
 internal sealed class StepClock(Strategy strategy, ModuleSpans? modules = null)
 {
-    // All else is what a trace has between these.
+    // The trace event of each StepPhase. Other has none: it is the gaps between the events.
     private static readonly (TraceKind Kind, string Name)?[] Traced =
     [
         null, (TraceKind.Data, "data"), (TraceKind.Forward, "forward"), (TraceKind.Backward, "backward"),
@@ -27,33 +30,45 @@ internal sealed class StepClock(Strategy strategy, ModuleSpans? modules = null)
     ];
 
     private readonly TimeSpan[] spent = new TimeSpan[Enum.GetValues<StepPhase>().Length];
-    private TimeSpan communicated = strategy.CommunicationTime;
-    private TimeSpan collective = strategy.CollectiveTime;
-    private TimeSpan copied = strategy.GradientCopyTime;
-    private TimeSpan waited;
-    private TimeSpan copies;
-    private long since = Stopwatch.GetTimestamp();
-    private StepPhase phase;
 
-    /// <summary>Begins with a phase.</summary>
-    /// <returns>The one that it was in.</returns>
+    // The strategy's cumulative times when they were last read.
+    private TimeSpan lastCommunicationTime = strategy.CommunicationTime;
+    private TimeSpan lastCollectiveTime = strategy.CollectiveTime;
+    private TimeSpan lastCopyTime = strategy.GradientCopyTime;
+
+    // The totals since the last ReadAndReset.
+    private TimeSpan waited, copies;
+
+    private StepPhase phase;
+    private long phaseStart = Stopwatch.GetTimestamp();
+
+    /// <summary>Ends the current phase, and starts another.</summary>
+    /// <returns>The phase that has ended.</returns>
     public StepPhase Enter(StepPhase next)
     {
         long now = Stopwatch.GetTimestamp();
-        TimeSpan communication = strategy.CommunicationTime, wait = communication - communicated, copy = strategy.GradientCopyTime - copied;
-        spent[(int)phase] += Stopwatch.GetElapsedTime(since, now) - wait - copy;
-        (waited, copies, copied) = (waited + wait, copies + copy, copied + copy);
+        TimeSpan wait = strategy.CommunicationTime - lastCommunicationTime;
+        TimeSpan copy = strategy.GradientCopyTime - lastCopyTime;
+        lastCommunicationTime += wait;
+        lastCopyTime += copy;
+
+        spent[(int)phase] += Stopwatch.GetElapsedTime(phaseStart, now) - wait - copy;
+        waited += wait;
+        copies += copy;
         if (modules is not null) Trace(now, next);
-        (since, communicated) = (now, communication);
-        (StepPhase before, phase) = (phase, next);
-        return before;
+
+        StepPhase previous = phase;
+        phase = next;
+        phaseStart = now;
+        return previous;
     }
 
-    /// <summary>Returns what has been booked, and begins anew.</summary>
+    /// <summary>Returns the time of each phase since the last call.</summary>
     public StepPhases ReadAndReset()
     {
         Enter(phase);
-        // Some strategies tell only at the end of a step how long they have waited in its passes.
+        // Some strategies report the waits in their passes only at the end of a step, which makes a later phase negative. That excess
+        // is subtracted from the forward and backward passes instead, in proportion.
         TimeSpan excess = TimeSpan.Zero;
         foreach (ref TimeSpan time in spent.AsSpan())
         {
@@ -62,16 +77,21 @@ internal sealed class StepClock(Strategy strategy, ModuleSpans? modules = null)
             time = TimeSpan.Zero;
         }
 
-        TimeSpan forward = this[StepPhase.Forward], backward = this[StepPhase.Backward], passes = forward + backward;
-        double rest = passes > TimeSpan.Zero ? Math.Max(0, 1 - (excess / passes)) : 0;
-        TimeSpan inCollectives = strategy.CollectiveTime, beside = inCollectives - collective - waited;
-        collective = inCollectives;
+        TimeSpan forward = this[StepPhase.Forward], backward = this[StepPhase.Backward];
+        TimeSpan passes = forward + backward;
+        double computeFraction = passes > TimeSpan.Zero ? Math.Max(0, 1 - (excess / passes)) : 0;
+
+        // The time in collectives for which this thread did not wait has overlapped with computation.
+        TimeSpan collectiveTime = strategy.CollectiveTime;
+        TimeSpan overlapped = collectiveTime - lastCollectiveTime - waited;
+        lastCollectiveTime = collectiveTime;
+
         var phases = new StepPhases(
-            this[StepPhase.Data], forward * rest, backward * rest, waited, this[StepPhase.Optimizer], this[StepPhase.Checkpoint],
-            this[StepPhase.Other] + copies)
+            this[StepPhase.Data], forward * computeFraction, backward * computeFraction, waited, this[StepPhase.Optimizer],
+            this[StepPhase.Checkpoint], this[StepPhase.Other] + copies)
         {
             Copies = copies,
-            Overlapped = beside > TimeSpan.Zero ? beside : TimeSpan.Zero,
+            Overlapped = overlapped > TimeSpan.Zero ? overlapped : TimeSpan.Zero,
         };
         Array.Clear(spent);
         waited = copies = TimeSpan.Zero;
@@ -81,7 +101,7 @@ internal sealed class StepClock(Strategy strategy, ModuleSpans? modules = null)
     private void Trace(long now, StepPhase next)
     {
         if (phase == StepPhase.Backward) modules!.EndBackward(now);
-        if (Traced[(int)phase] is (var kind, var name) && now > since) TraceLog.OfThisProcess.Add(kind, name, since, now);
+        if (Traced[(int)phase] is (var kind, var name) && now > phaseStart) TraceLog.OfThisProcess.Add(kind, name, phaseStart, now);
         if (next == StepPhase.Backward) modules!.BeginBackward(now);
     }
 

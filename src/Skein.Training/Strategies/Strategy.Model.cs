@@ -18,15 +18,15 @@ public abstract partial class Strategy
     // Cached, so that timing a collective allocates no delegate.
     private Action<TimeSpan>? addCommunicationTime;
 
-    /// <summary>The way in which the attached model lies on the ranks, and is run there.</summary>
+    /// <summary>How the attached model is distributed over the ranks. It is replicated, unless the strategy is a layout itself.</summary>
     internal IModelLayout Layout => this as IModelLayout ?? (replicatedLayout ??= new ReplicatedLayout(this));
 
     /// <summary>
-    /// True if this rank's optimizer is over other parameters than the model's own: those of <see cref="OptimizedParameters"/>.
+    /// Whether the strategy shards or partitions the model, so that the optimizer must be over <see cref="OptimizedParameters"/>.
     /// </summary>
     internal bool ShardsParameters => this is IModelLayout;
 
-    /// <summary>Whether the strategy reads <see cref="DeferredWeights"/> itself, so that attaching must not load them whole.</summary>
+    /// <summary>Whether the strategy reads <see cref="DeferredWeights"/> itself, so that attaching must not load them in full.</summary>
     protected virtual bool ReadsDeferredWeights => false;
 
     /// <summary>What this strategy supports and needs.</summary>
@@ -45,13 +45,15 @@ public abstract partial class Strategy
     /// <summary>The strategy that synchronizes this rank's partition of the model; null unless this one partitions it.</summary>
     internal Strategy? NestedStrategy { get; private protected init; }
 
-    /// <summary>This rank's share of the batch divided by an equal share: the weight of its parameters in a mean over the ranks.</summary>
+    /// <summary>
+    /// This rank's local batch size divided by the mean local batch size: the weight of its parameters in a mean over the ranks.
+    /// </summary>
     internal double RelativeBatchSize { get; set; } = 1;
 
     /// <summary>The settings that this strategy, or the loop around it, has chosen by timing.</summary>
     internal TimedChoices Choices { get; private protected init; } = new();
 
-    /// <summary>The others of the job; none by default.</summary>
+    /// <summary>The job's other ranks, for control messages between steps; none by default.</summary>
     internal IOtherRanks Others { get; private protected init; } = new RanksOfGroups([]);
 
     /// <summary>
@@ -87,10 +89,10 @@ public abstract partial class Strategy
     /// <summary>Whether a step inspects the next step's batch, so that even in-memory data must be prefetched.</summary>
     internal bool UsesNextBatch { get; private protected set; }
 
-    /// <summary>The time that this rank has spent in collectives, beside its computation too.</summary>
+    /// <summary>The time that this rank has spent in collectives, including those that overlapped with computation.</summary>
     internal TimeSpan CollectiveTime => Others.Groups.Aggregate(TimeSpan.Zero, static (sum, group) => sum + group.CollectiveTime);
 
-    /// <summary>Counts a wait for the other ranks that happened outside this strategy.</summary>
+    /// <summary>Adds a wait for other ranks to <see cref="CommunicationTime"/>.</summary>
     internal void AddCommunicationTime(TimeSpan waited) => CommunicationTime += waited;
 
     /// <summary>Returns a scope whose duration is added to <see cref="CommunicationTime"/> when it is disposed.</summary>
@@ -103,15 +105,18 @@ public abstract partial class Strategy
     protected internal virtual StepInfo WithMeasurements(StepInfo step) => step;
 
     /// <summary>
-    /// Set by a strategy around this one whose ranks divide the model: makes what backward passes have left in some parameters' gradients
-    /// the gradients of the whole model, or says that this has to wait until all ranks have made their passes. Null where there is none.
+    /// Set by an outer model-parallel strategy; null without one. The function turns the partial gradients of some parameters into those of
+    /// the full model, or returns false if that must wait until all ranks have run their passes.
     /// </summary>
     internal Func<IEnumerable<Parameter>, bool>? CompleteGradients { get; set; }
+
+    /// <summary>Whether this strategy is inside a model-parallel one, and so sees only one partition of the model.</summary>
+    private protected bool IsInnerStrategy => CompleteGradients is not null;
 
     /// <summary>Numbers the pipeline stage and tensor shard that this rank computes. Data-parallel replicas have the same number.</summary>
     internal int ModelPart => (this as ModelParallelStrategy)?.NestedPart ?? 0;
 
-    /// <summary>The parameters that require a gradient, of the attached model, each once.</summary>
+    /// <summary>The attached model's distinct parameters that require a gradient.</summary>
     internal IReadOnlyList<Parameter> Trained { get; private set; } = [];
 
     /// <summary>The number of steps that this object has begun; those before a resume do not count.</summary>
@@ -131,17 +136,19 @@ public abstract partial class Strategy
         ? [.. Layout.Holders(model).Where(holder => !holder.Pieces.Any(piece => frozen.Contains(piece.Name)))]
         : Layout.Holders(model);
 
-    /// <summary>The copy in single precision that an optimizer updates in place of a parameter, or that itself.</summary>
+    /// <summary>Returns the FP32 master weight of a parameter, or the parameter itself if it has none.</summary>
     private protected Parameter OptimizedOf(Parameter parameter) => masters?.Of(parameter) ?? parameter;
 
-    /// <summary>The same for several; makes missing copies, and takes over values that parameters were given since.</summary>
+    /// <summary>
+    /// Returns the master weights of several parameters. Creates missing ones, and copies newly loaded values to the others.
+    /// </summary>
     private protected IReadOnlyList<Parameter> OptimizedOf(IReadOnlyList<Parameter> parameters)
     {
         if (masters is null && parameters.Any(MasterWeights.IsNeededFor)) masters = new MasterWeights();
         return masters?.Of(parameters) ?? parameters;
     }
 
-    /// <summary>Gives a strategy inside of this one the same copies.</summary>
+    /// <summary>Makes an inner strategy use this strategy's master weights.</summary>
     /// <returns>False if there are none.</returns>
     private protected bool ShareMasterWeights(Strategy? inner)
     {
@@ -149,7 +156,7 @@ public abstract partial class Strategy
         return masters is not null;
     }
 
-    /// <summary>Hands the gradients on to what the optimizer updates.</summary>
+    /// <summary>Moves the gradients of half-precision parameters to their master weights, before the optimizer step.</summary>
     internal void MoveGradientsToMasters()
     {
         // A forward pass may have written to its parameters too.
@@ -157,7 +164,7 @@ public abstract partial class Strategy
         masters?.TakeGradients();
     }
 
-    /// <summary>The model takes what the optimizer, or other ranks, have made of its parameters.</summary>
+    /// <summary>Rounds the master weights into the model's parameters, after the optimizer or other ranks have changed them.</summary>
     internal void CopyMastersToModel()
     {
         masters?.Give();

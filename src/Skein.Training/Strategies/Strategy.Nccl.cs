@@ -1,18 +1,22 @@
 using Skein.Collectives;
+using Skein.Training.LibTorch;
 using static TorchSharp.torch;
 
 namespace Skein.Training;
 
-/// <content>The safeguards for NCCL, whose calls return before they have succeeded.</content>
+/// <content>
+/// The safeguards for NCCL, whose collectives are only enqueued on a GPU, and so can fail after their calls have returned.
+/// </content>
 public abstract partial class Strategy
 {
-    // A forward pass updates running statistics, perhaps from an aborted collective, and an elastic job would resume with them.
+    // Batch norm's buffers, and their values before the step. A forward pass may update them with the output of an aborted collective, so a
+    // failed step restores them before an elastic job resumes.
     private Tensor[] runningStatistics = [], savedStatistics = [];
 
     /// <inheritdoc cref="NcclBackend.Confirm(IReadOnlyList{ProcessGroup})"/>
     internal void ConfirmCollectives() => NcclBackend.Confirm(Others.Groups);
 
-    /// <summary>Creates and tests the communicators, if the job has chosen NCCL.</summary>
+    /// <summary>Creates and tests the NCCL communicators when the model is first attached, if the job uses NCCL.</summary>
     private void ConnectNccl(nn.Module model)
     {
         if (Others.Groups is not [{ Backend: CollectiveBackend.Nccl } group, ..]) return;
@@ -24,7 +28,10 @@ public abstract partial class Strategy
 
         if (this.model is not null) return;
         ModelParameters.CheckOneDevice(model, "NCCL");
+        // The first use of a backend creates its communicator.
         _ = TensorBackend.Of(group, model.parameters().FirstOrDefault()?.device ?? CPU);
+
+        // Only an elastic job continues after a failed step.
         if (group.Communicator.Options.Elastic is null || NestedStrategy is not null) return;
         runningStatistics =
         [
@@ -33,5 +40,15 @@ public abstract partial class Strategy
                 .Select(static entry => entry.buffer),
         ];
         savedStatistics = Array.ConvertAll(runningStatistics, static buffer => empty_like(buffer).DetachFromDisposeScope());
+    }
+
+    private void SaveRunningStatistics()
+    {
+        if (runningStatistics.Length > 0) Foreach.Copy(savedStatistics, runningStatistics);
+    }
+
+    private void RestoreRunningStatistics()
+    {
+        if (runningStatistics.Length > 0) Foreach.Copy(runningStatistics, savedStatistics);
     }
 }

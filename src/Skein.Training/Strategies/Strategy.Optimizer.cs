@@ -3,16 +3,21 @@ using static TorchSharp.torch;
 
 namespace Skein.Training;
 
-/// <content>The support for optimizers that are not elementwise.</content>
+/// <content>The checks of optimizers, and the support for Muon, which updates whole matrices instead of single elements.</content>
 public abstract partial class Strategy
 {
     private IReadOnlySet<string>? hiddenMatrices;
 
+    /// <summary>Refuses optimizers that would give another result under this strategy than in one process.</summary>
     internal OptimizerCheck OptimizerCheck => field ??= new(this);
 
+    /// <summary>Warns about parameters that are in several groups of an optimizer.</summary>
     internal RepeatedParameterCheck RepeatedParameters => field ??= new(this);
 
-    /// <summary>Returns the names of Muon's matrices. For a model that is to be divided, the first call must come before that.</summary>
+    /// <summary>
+    /// Returns the names of the hidden weight matrices, which Muon orthogonalizes. A strategy that shards the model caches them, so the
+    /// first call must come before sharding.
+    /// </summary>
     internal IReadOnlySet<string> FindHiddenMatrices(nn.Module attached) =>
         ShardsParameters ? hiddenMatrices ??= HiddenMatrices.FindNames(attached) : HiddenMatrices.FindNames(attached);
 }

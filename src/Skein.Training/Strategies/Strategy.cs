@@ -7,7 +7,6 @@ using Skein.Training.Data;
 using Skein.Training.LibTorch;
 using Skein.Training.Optimizers;
 using Skein.Training.Telemetry;
-using TorchSharp;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
@@ -17,7 +16,20 @@ namespace Skein.Training;
 /// Defines how training is distributed across ranks. Every rank must make the same calls in the same order, from one thread.
 /// </summary>
 /// <remarks>
+/// A strategy is used in three stages:
+/// <list type="number">
+/// <item>
+/// <see cref="Attach(nn.Module)"/> makes the ranks' models equal, and lets the strategy create its buckets or shards in
+/// <see cref="Prepare"/>.
+/// </item>
+/// <item>
+/// Each step runs <see cref="Step(TrainingStep)"/>: the backward passes, the gradient synchronization, and the optimizer update.
+/// </item>
+/// <item><see cref="Complete"/> gives the model its final parameters on every rank.</item>
+/// </list>
+/// <para>
 /// A custom strategy usually derives from <see cref="GroupStrategy"/> and implements only the step; see <c>samples/OwnStrategy</c>.
+/// </para>
 /// <para>
 /// This is a class, not an interface, because all strategies share logic that keeps state and must run in a fixed order: attaching the
 /// model and optimizer, keeping FP32 master weights, serving both <c>Trainer</c> and custom loops, tracking consistency and leaving the
@@ -29,63 +41,18 @@ namespace Skein.Training;
 public abstract partial class Strategy : IDisposable, IAsyncDisposable
 {
     private nn.Module? model;
+
+    // The FP32 master weights of half-precision parameters; null if there are none.
     private MasterWeights? masters;
+
+    // The last result of OptimizedParameters(model).
     private OptimizedParameters? optimizedParameters;
+
+    // The group that JoinAsync has created; null if the caller owns the group.
     private ProcessGroup? ownedGroup;
+
+    // Traces the modules of a custom training loop; a trainer traces them itself.
     private ModuleSpans? moduleSpans;
-    private AdapterProbe? adapterProbe;
-
-    /// <summary>
-    /// Joins the job started by the launcher and creates a strategy that owns the process group and disposes it. Without a launcher, the
-    /// strategy runs in this process alone. Use it when the program needs the group for nothing else.
-    /// </summary>
-    /// <param name="create">Makes the strategy, as in <c>group => new DataParallel(group)</c>.</param>
-    /// <param name="cancellationToken">Ends the wait for the other ranks.</param>
-    public static async Task<T> JoinAsync<T>(Func<ProcessGroup, T> create, CancellationToken cancellationToken = default)
-        where T : Strategy
-    {
-        ArgumentNullException.ThrowIfNull(create);
-        ProcessGroup group = await ProcessGroup.InitializeAsync(cancellationToken: cancellationToken).ConfigureAwait(false);
-        try
-        {
-            T strategy = create(group);
-            strategy.ownedGroup = group;
-            return strategy;
-        }
-        catch
-        {
-            await group.DisposeAsync().ConfigureAwait(false);
-            throw;
-        }
-    }
-
-    /// <summary>
-    /// Joins the job like <see cref="JoinAsync{T}(Func{ProcessGroup, T}, CancellationToken)"/>, and attaches the model and optimizer
-    /// (<see cref="Attach(nn.Module, optim.Optimizer)"/>) for a custom training loop.
-    /// </summary>
-    /// <param name="create">Makes the strategy, as in <c>group => new DataParallel(group)</c>.</param>
-    /// <param name="model">The model to train.</param>
-    /// <param name="optimizer">Over the model's parameters.</param>
-    /// <param name="cancellationToken">Ends the wait for the other ranks.</param>
-    public static async Task<T> JoinAsync<T>(
-        Func<ProcessGroup, T> create, nn.Module model, optim.Optimizer optimizer, CancellationToken cancellationToken = default)
-        where T : Strategy => await AttachWhenJoinedAsync(JoinAsync(create, cancellationToken), model, optimizer).ConfigureAwait(false);
-
-    private protected static async Task<T> AttachWhenJoinedAsync<T>(Task<T> joining, nn.Module model, optim.Optimizer optimizer)
-        where T : Strategy
-    {
-        T strategy = await joining.ConfigureAwait(false);
-        try
-        {
-            strategy.Attach(model, optimizer);
-            return strategy;
-        }
-        catch
-        {
-            await strategy.DisposeAsync().ConfigureAwait(false);
-            throw;
-        }
-    }
 
     /// <summary>The zero-based data-parallel rank. Ranks that hold parts of the same model replica have the same value.</summary>
     public abstract int Rank { get; }
@@ -128,22 +95,22 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
         ConnectNccl(model);
         if (ReadsDeferredWeights) DeferredWeights.CheckUnmodified(model);
         else DeferredWeights.Load(model);
+
         Parameter[] trained = ModelParameters.Trainable(model);
+        // Updates the master weights with the values that the program has loaded since.
         masters?.Of(trained);
-        if (CompleteGradients is null) Inspect(model, trained);
-        if (ShardsParameters && CompleteGradients is null) FindHiddenMatrices(model);
-        Prepare(model, this.model is null || !trained.SequenceEqual(Trained, ModelParameters.Identity));
+        if (!IsInnerStrategy) InspectFullModel(model, trained);
+
+        Prepare(model, isChanged: this.model is null || !trained.SequenceEqual(Trained, ModelParameters.Identity));
+        // Listed again, because Prepare may have replaced parameters.
         Trained = ModelParameters.Trainable(model);
         this.model = model;
         if (Trained.Count > 0) BackwardThread.UseCaller(Trained[0]);
-        // An inner strategy has only a part of the model.
-        if (CompleteGradients is not null) return;
+        if (IsInnerStrategy) return;
+
         // A custom training loop runs its first forward pass before any step has seeded the GPU.
         DeviceGenerator.FollowCpu();
-        changeCheck = new ModelChangeCheck(model, isServed: this is IServedModel);
-        FrozenBase = FrozenBase.Of(model, () => Layout.Holders(model), Others.Groups, FrozenBase);
-        adapterProbe = FrozenBase is null ? null : new AdapterProbe(model);
-        StepCheck.OnAttach();
+        StartModelChecks(model);
     }
 
     /// <summary>
@@ -162,10 +129,10 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
         ArgumentNullException.ThrowIfNull(optimizer);
         ArgumentNullException.ThrowIfNull(model);
         RepeatedParameters.Run(optimizer, model);
-        // Before others are in the place of the parameters that the optimizer is over.
-        Func<OptimizedParameters, optim.Optimizer>? move = ShardsParameters ? OptimizerParameters.Move(optimizer, model) : null;
+        // The optimizer's groups must be recorded now, because attaching replaces the parameters with shards.
+        Func<OptimizedParameters, optim.Optimizer>? redirect = ShardsParameters ? OptimizerParameters.Move(optimizer, model) : null;
         Attach(model);
-        move?.Invoke(OptimizedParameters(model));
+        redirect?.Invoke(OptimizedParameters(model));
         OptimizerCheck.Run(optimizer, model, isRedirected: true);
         AttachedOptimizer = optimizer;
         Layout.WatchOptimizer(optimizer);
@@ -205,7 +172,7 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
         return [.. batch.Skip(start).Take(count)];
     }
 
-    /// <summary>The optimizer that updates what this rank has of the model already; null where only the model was attached.</summary>
+    /// <summary>The optimizer that was attached with the model; null if only the model was attached.</summary>
     internal optim.Optimizer? AttachedOptimizer { get; private set; }
 
     /// <summary>Returns the distinct parameters that this rank's optimizer should update. Attaches the model if necessary.</summary>
@@ -246,36 +213,19 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
         if (model is null) throw new InvalidOperationException("no model is attached; call Attach before the first step");
         RepeatedParameters.Run(optimizer, model);
         IReadOnlySet<Parameter> updated = OptimizerParameters.Distinct(optimizer);
-        if (updated.Count == 0 && Layout.OptimizesPieces)
-        {
-            // Its zero_grad would reach nothing, so this rank could not know when to discard its own gradients.
-            throw new InvalidOperationException(
-                "the optimizer is empty, because this rank's shards hold no part of its parameters: make their module a unit with "
-                + "ShardedOptions.Units, or give it a strategy of its own");
-        }
-
-        if (Trained.Count > 0 && !(optimizedParameters ?? (ShardsParameters ? Enumerable.Empty<Parameter>() : Trained)).Any(updated.Contains))
-        {
-            throw new InvalidOperationException(
-                "the optimizer has none of the parameters that this rank updates: create it from "
-                + $"strategy.{nameof(OptimizedParameters)}(model)");
-        }
-
+        CheckOptimizerHasParameters(updated);
         LoopCheck.OnStep(isCustom: true);
         OptimizerCheck.Run(optimizer, model, isRedirected: false);
+
         Layout.BeginCustomStep();
         if (weight > 0) adapterProbe?.CheckAnyCalled();
         if (!KeepsSparseGradients) DenseGradients.Make(Trained);
+
         StepCheck.BeforeStep(model, optimizer);
-        long began = Stopwatch.GetTimestamp();
-        moduleSpans?.EndBackward(began);
-        bool stopRequested = Run(new TrainingStep(optimizer, [.. updated], (float)weight, stop) { MaxNorm = maxNorm, MaxValue = maxValue }).Stop;
-        TraceLog.OfThisProcess.Add(TraceKind.Optimizer, "optimizer", began);
-        // A trainer has its own.
-        moduleSpans ??= ModuleSpans.Of(model);
-        moduleSpans?.EndStep();
+        var step = new TrainingStep(optimizer, [.. updated], (float)weight, stop) { MaxNorm = maxNorm, MaxValue = maxValue };
+        StepOutcome outcome = RunAndTrace(step, model);
         StepCheck.AfterStep();
-        return stopRequested;
+        return outcome.Stop;
     }
 
     /// <summary>
@@ -294,10 +244,6 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
         CheckFinite(FiniteModelCheck.DefaultRemedy);
     }
 
-    internal CustomLoopCheck LoopCheck => field ??= new(this);
-
-    internal CustomStepCheck StepCheck => field ??= new(this);
-
     /// <summary>Completes the training of a <see cref="Trainer"/>, which needs no check of its loop.</summary>
     /// <param name="updateBuffers">Called once the model has its final parameters, before its buffers are synchronized.</param>
     internal void CompleteFit(Action? updateBuffers = null)
@@ -309,8 +255,32 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
         SynchronizeBuffers();
     }
 
-    /// <summary>Makes a step, and knows afterwards whether anything has changed.</summary>
+    /// <summary>
+    /// Runs <see cref="Step(TrainingStep)"/> for a trainer or a custom loop. If it throws, this updates <see cref="IsConsistent"/>.
+    /// </summary>
     internal StepOutcome Run(TrainingStep step)
+    {
+        BeginStep(step);
+        try
+        {
+            return Step(step);
+        }
+        catch (Exception error)
+        {
+            if (step.HasChanged) IsConsistent = false;
+            else RestoreRunningStatistics();
+            // LibTorch reports only a symptom of an error in a backward hook, so throw that error instead.
+            if (error is ExternalException) BackwardFailure.Cause?.Throw();
+            throw;
+        }
+        finally
+        {
+            step.Probe?.End();
+            DifferentiableCollectives.EndStep();
+        }
+    }
+
+    private void BeginStep(TrainingStep step)
     {
         step.Owner = this;
         LoopCheck.OnStep(isCustom: false);
@@ -324,55 +294,22 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
         CheckModel(step);
         masters?.TakeWrites();
         BackwardFailure.Cause = null;
-        // The passes of a custom training loop have already run.
+        // The probe watches the passes, and those of a custom training loop have already run.
         step.Probe = step.Batch is null ? null : adapterProbe;
         step.Probe?.Begin();
-        if (runningStatistics.Length > 0) Foreach.Copy(savedStatistics, runningStatistics);
-        try
-        {
-            return Step(step);
-        }
-        catch (Exception error)
-        {
-            if (runningStatistics.Length > 0 && !step.HasChanged) Foreach.Copy(runningStatistics, savedStatistics);
-            IsConsistent &= !step.HasChanged;
-            if (error is ExternalException) BackwardFailure.Cause?.Throw();
-            throw;
-        }
-        finally
-        {
-            step.Probe?.End();
-            DifferentiableCollectives.EndStep();
-        }
+        SaveRunningStatistics();
     }
 
-    private void CheckDevices(nn.Module model)
+    /// <summary>Runs a custom loop's step, and records it in the trace as the optimizer phase.</summary>
+    private StepOutcome RunAndTrace(TrainingStep step, nn.Module model)
     {
-        // Buffers for collectives and checkpoints are created without a device, and must be in host memory.
-        if (!Traits.AcceptsAnyDefaultDevice && get_default_device() is { type: not DeviceType.CPU } device)
-        {
-            throw new NotSupportedException(
-                $"{GetType().Name} needs the CPU as the default device, but it is {device}: call model.to(device) instead of "
-                + "torch.set_default_device");
-        }
-
-        if (Traits.NeedsOneDevice) ModelParameters.CheckOneDevice(model, GetType().Name);
-        // TorchSharp's Linear moves only its own parameters.
-        foreach ((string name, LoraAdapter adapter) in Lora.Adapters(model))
-        {
-            if (adapter.A.device.ToString() == adapter.Weight.device.ToString()) continue;
-            throw new NotSupportedException(
-                $"the layer '{name}' is on {adapter.Weight.device}, but its LoRA adapter is on {adapter.A.device}: call model.to(device) "
-                + "before Lora.Apply");
-        }
-
-        ModelParameters.CheckSupportedDevices(model);
-    }
-
-    private void CheckAdapters(nn.Module model)
-    {
-        if (Traits.RefusesLora) Lora.Refuse(model, GetType().Name);
-        NestedStrategy?.CheckAdapters(model);
+        long start = Stopwatch.GetTimestamp();
+        moduleSpans?.EndBackward(start);
+        StepOutcome outcome = Run(step);
+        TraceLog.OfThisProcess.Add(TraceKind.Optimizer, "optimizer", start);
+        moduleSpans ??= ModuleSpans.Of(model);
+        moduleSpans?.EndStep();
+        return outcome;
     }
 
     /// <summary>Leaves the job cleanly and frees the strategy's memory. A process group supplied by the caller stays open.</summary>

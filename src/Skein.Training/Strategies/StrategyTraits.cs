@@ -1,6 +1,6 @@
 namespace Skein.Training;
 
-/// <summary>A strategy that declares more about itself than follows from its base class.</summary>
+/// <summary>A strategy that declares its traits, instead of having those that follow from its base class.</summary>
 internal interface IDeclaresTraits
 {
     StrategyTraits Traits { get; }
@@ -20,19 +20,19 @@ internal readonly record struct StrategyTraits
     /// <summary>Whether training can continue with another world size.</summary>
     public bool IsElastic { get; init; }
 
-    /// <summary>Whether every worker learns the losses of all in every step.</summary>
+    /// <summary>Whether every step all-reduces the loss, so that every worker knows the global loss.</summary>
     public bool SharesLosses { get; init; }
 
     /// <summary>Whether a step with a non-finite gradient is skipped.</summary>
     public bool SkipsNonFiniteSteps { get; init; }
 
-    /// <summary>The reason why no other run ends with the same bits, to follow the strategy's name; null where one does.</summary>
+    /// <summary>Why runs are not bitwise reproducible, as a clause that follows the strategy's name; null if they are.</summary>
     public string? WhyNotRepeatable { get; init; }
 
-    /// <summary>Whether a worker has parts of the model or of the optimizer's state that no other has.</summary>
+    /// <summary>Whether the model or the optimizer's state is sharded, so that a worker holds parts that no other has.</summary>
     public bool ShardsState { get; init; }
 
-    /// <summary>Whether no worker has the whole model.</summary>
+    /// <summary>Whether the parameters are sharded, so that no worker holds the full model.</summary>
     public bool ShardsModel { get; init; }
 
     /// <summary>Whether the parameters are on servers, which workers of other commands can join.</summary>
@@ -68,7 +68,7 @@ internal readonly record struct StrategyTraits
     /// <summary>Whether gradients are compressed.</summary>
     public bool CompressesGradients { get; init; }
 
-    /// <summary>Whether the ranks may take unequal shares of a batch, because the step weights each rank by its share.</summary>
+    /// <summary>Whether the ranks may have local batches of different sizes, because the step weights each rank by its size.</summary>
     public bool AcceptsUnequalBatches { get; init; }
 
     /// <summary>Whether sparse gradients can stay sparse until the update.</summary>
@@ -104,7 +104,7 @@ internal readonly record struct StrategyTraits
     /// <summary>Whether a job's workers are a process group.</summary>
     public bool HasGroup { get; init; }
 
-    /// <summary>Whether the workers form a process group for their data only if all of them agree.</summary>
+    /// <summary>Whether the workers form a process group for their data only if all of them are able to.</summary>
     public bool MayFormGroup { get; init; }
 
     /// <summary>Whether the end of any worker ends a job that is not elastic.</summary>
@@ -113,7 +113,7 @@ internal readonly record struct StrategyTraits
     /// <summary>Whether the workers can prepare the data together after their rendezvous, instead of their launcher.</summary>
     public bool PreparesDataOnWorkers { get; init; }
 
-    /// <summary>Whether a worker may train any sample, and so gets those of divided data from their owners.</summary>
+    /// <summary>Whether a worker may train any sample, and so fetches the samples of partitioned data from their owners.</summary>
     public bool FetchesSamples { get; init; }
 
     /// <summary>Whether a team of fewer workers can fit the model while the others wait.</summary>
@@ -125,7 +125,7 @@ internal readonly record struct StrategyTraits
     /// <summary>Whether the workers can evaluate the model together during training.</summary>
     public bool CanValidate { get; init; }
 
-    /// <summary>Whether every worker ends with the whole model and is still there, so that they can divide the scoring.</summary>
+    /// <summary>Whether every worker ends with the whole model and is still there, so that each can score a part of the data.</summary>
     public bool ScoresTogether { get; init; }
 
     /// <summary>Whether the only worker scores the module that it has trained.</summary>

@@ -20,7 +20,8 @@ namespace Skein.Training;
 public sealed class SyncBatchNorm : nn.Module<Tensor, Tensor>, IRunsInBackward
 {
     private readonly GlobalBatchNorm normalizer;
-    // In an array, so that TorchSharp does not take it for a module of this one; without it its finalizer would free what is used here.
+    // The replaced layer, kept alive because its finalizer would free the tensors below. It is in an array so that TorchSharp does not
+    // register it as a submodule.
     private readonly BatchNorm[] replaced;
     private readonly double epsilon;
     private readonly Parameter? weight;

@@ -11,8 +11,9 @@ internal sealed record TimedChoice(long Step, string? Name, string? Value)
 }
 
 /// <summary>
-/// The settings that a strategy or the loop chooses by timing, and that change the bits of the result. A run records them, and a replay
-/// follows them. Every rank has its own instance, and makes the same calls. Not thread-safe.
+/// The log of autotuned settings that affect the bits of the result, such as the bucket layout. A run records the values that it chose by
+/// timing, so that a replay can use the same ones and be bitwise equal. Every rank has its own instance, and makes the same calls. Not
+/// thread-safe.
 /// </summary>
 /// <remarks>
 /// Before a step, the owner of a setting calls <see cref="Find"/> if <see cref="IsReplaying"/>, and otherwise times and chooses. In both
@@ -27,10 +28,12 @@ internal sealed class TimedChoices
     /// <summary>Whether the choices are those of an earlier run, so that nothing may be timed.</summary>
     public bool IsReplaying => replayed is not null;
 
-    /// <summary>A value that its owner takes without timing, wherever timing could have chosen it. Checks set it.</summary>
+    /// <summary>
+    /// A value that its setting's owner must use without timing, wherever timing could have chosen it. Strategy checks set it.
+    /// </summary>
     public TimedChoice? Proposal { get; set; }
 
-    /// <summary>Follows the log of an earlier run. Of steps that the run repeated, only the last attempt counts.</summary>
+    /// <summary>Replays the log of an earlier run. Of steps that the run repeated, only the last attempt counts.</summary>
     public void Replay(IEnumerable<TimedChoice> log)
     {
         replayed = [];
@@ -41,7 +44,7 @@ internal sealed class TimedChoices
         }
     }
 
-    /// <summary>Returns the followed run's value after <paramref name="step"/> complete steps; null if it used the default.</summary>
+    /// <summary>Returns the replayed run's value after <paramref name="step"/> complete steps; null if it used the default.</summary>
     public string? Find(long step, string name)
     {
         for (int i = replayed!.Count - 1; i >= 0; i--)
@@ -53,7 +56,7 @@ internal sealed class TimedChoices
         return null;
     }
 
-    /// <summary>Returns the followed run's first value of a setting that does not change; null if it has none.</summary>
+    /// <summary>Returns the replayed run's first value of a setting that does not change; null if it has none.</summary>
     public string? FindFirst(string name) => replayed!.Find(choice => choice.Name == name)?.Value;
 
     /// <summary>Returns a setting's last recorded value; null if it has none.</summary>

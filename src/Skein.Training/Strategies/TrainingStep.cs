@@ -24,11 +24,11 @@ public class TrainingStep
     private readonly float weight;
     private Strategy? owner;
 
-    /// <summary>A step of a trainer, which runs the batch.</summary>
+    /// <summary>Creates a trainer's step, whose passes over the batch the strategy has yet to run.</summary>
     internal TrainingStep(StepBatch batch, optim.Optimizer optimizer, IReadOnlyList<Parameter> updated)
         : this(optimizer, updated, 0, batch.StopRequested) => this.batch = batch;
 
-    /// <summary>A step of a loop of one's own, whose backward passes are done.</summary>
+    /// <summary>Creates the step of a custom training loop, whose backward passes have already run.</summary>
     internal TrainingStep(optim.Optimizer optimizer, IReadOnlyList<Parameter> updated, float weight, bool stop)
     {
         Optimizer = optimizer;
@@ -37,7 +37,7 @@ public class TrainingStep
         StopRequested = stop;
     }
 
-    /// <summary>The same step for a strategy inside of another one.</summary>
+    /// <summary>Creates a view of a step for an inner strategy.</summary>
     private protected TrainingStep(TrainingStep outer)
         : this(outer.Optimizer, outer.updated, outer.weight, outer.StopRequested) => (batch, Position) = (outer.batch, outer.Position);
 
@@ -66,10 +66,10 @@ public class TrainingStep
     /// <summary>See <see cref="Trainer{TBatch}.MaxGradientNorm"/>.</summary>
     internal double? MaxNorm { get; init; }
 
-    /// <summary>The largest absolute value of an element of the gradient.</summary>
+    /// <summary>The absolute value to clip each gradient element to; null for no clipping.</summary>
     internal double? MaxValue { get; init; }
 
-    /// <summary>Looks at what the ranks have agreed on, before anything is updated.</summary>
+    /// <summary>Called with the all-reduced outcome, before anything is updated.</summary>
     internal Action<StepOutcome>? BeforeUpdate { get; init; }
 
     /// <summary>Finds layers that bypass their LoRA adapters; null without adapters.</summary>
@@ -78,26 +78,26 @@ public class TrainingStep
     /// <summary>Changes the normalized gradients before they are clipped.</summary>
     internal Action? AdjustGradients { get; init; }
 
-    /// <summary>True if the norm is to be known even where nothing is clipped.</summary>
+    /// <summary>Whether to measure the gradient norm even without clipping.</summary>
     internal bool MeasuresNorm { get; init; }
 
-    /// <summary>The norm before it was clipped; null where it is neither clipped nor measured.</summary>
+    /// <summary>The gradient norm before clipping; null if it was neither clipped nor measured.</summary>
     internal double? GradientNorm { get; private set; }
 
-    /// <summary>Set by a strategy whose ranks apply one gradient, to divide Muon's work among them.</summary>
+    /// <summary>Set by a strategy whose ranks apply one gradient, to distribute Muon's work among them.</summary>
     internal IOrthogonalizer? Orthogonalizer { get; set; }
 
-    /// <summary>True if parameters may have changed.</summary>
+    /// <summary>Whether the update has begun, so that parameters may have changed.</summary>
     internal virtual bool HasChanged { get; set; }
 
-    /// <summary>The strategy that makes the step.</summary>
+    /// <summary>The strategy that runs the step.</summary>
     internal Strategy Owner
     {
         get => owner ?? throw new InvalidOperationException("no training step is in progress");
         set => owner = value;
     }
 
-    /// <summary>The trainer's share of the global batch; null in a loop of one's own.</summary>
+    /// <summary>This rank's local batch; null in a custom training loop.</summary>
     internal StepBatch? Batch => batch;
 
     /// <summary>Measures this rank's gradient before it is averaged; null if nothing records that.</summary>
@@ -106,16 +106,18 @@ public class TrainingStep
     /// <summary>The weight of the gradients that <see cref="Backward(double)"/> has left.</summary>
     internal double Weight => batch?.Weight ?? weight;
 
-    /// <summary>The part of the global batch that this rank has, where that is known.</summary>
+    /// <summary>This rank's fraction of the global batch. A custom training loop has only its weight to go by.</summary>
     internal double LocalFraction => batch is null ? Math.Min(1, weight) : (double)batch.LocalSize / batch.GlobalSize;
 
-    // A custom training loop does not say how many samples it has, so its shares count as equal.
-    private BatchShare BatchSizes => batch is null ? new(1, Owner.WorldSize) : new(batch.LocalSize, batch.GlobalSize);
+    // A custom training loop does not say how many samples it has, so its local batches count as equal.
+    private SampleCounts SampleCounts => batch is null ? new(1, Owner.WorldSize) : new(batch.LocalSize, batch.GlobalSize);
 
-    /// <summary>True if gradients are those of a sum, and <see cref="StepOutcome.Weight"/> is what to divide them by.</summary>
+    /// <summary>Whether the gradients are those of a summed loss, and must be divided by <see cref="StepOutcome.Weight"/>.</summary>
     internal bool IsSum => batch?.IsSum ?? true;
 
-    /// <summary>Returns whether the next step measures its norm unasked. That of a sharded model would take a collective.</summary>
+    /// <summary>
+    /// Returns whether the next step measures the gradient norm for the log. A sharded model's norm would cost a collective.
+    /// </summary>
     internal static bool IsNormDue(TrainingPosition position, Strategy strategy) =>
         (position.TotalSteps + 1) % StepsBetweenNorms == 0 && !strategy.ShardsParameters;
 
@@ -127,17 +129,18 @@ public class TrainingStep
     public StepOutcome Backward(double scale) => Backward(scale, null);
 
     /// <inheritdoc cref="Backward(double)"/>
-    /// <param name="scale">Of the loss.</param>
-    /// <param name="beforeLastBackward">Told before the only backward pass that leaves whole gradients behind, which may be sent during it.</param>
-    /// <param name="passes">As of <see cref="Run"/>.</param>
+    /// <param name="scale">The factor of the loss.</param>
+    /// <param name="beforeLastBackward">Called before the backward pass that completes the gradients, if they can be sent in it.</param>
+    /// <param name="passes">The minimum number of passes; see <see cref="Run"/>.</param>
     internal StepOutcome Backward(double scale, Action? beforeLastBackward, int passes = 0)
     {
+        // Half-precision gradients are accumulated in float32, and so are complete only after the last pass.
         using var sums = new GradientSums();
         return Run(scale, Accumulate, passes);
 
-        void Accumulate(Tensor loss, bool last)
+        void Accumulate(Tensor loss, bool isLast)
         {
-            if (last && !sums.HasAny)
+            if (isLast && !sums.HasAny)
             {
                 beforeLastBackward?.Invoke();
                 loss.backward();
@@ -150,7 +153,7 @@ public class TrainingStep
                 sums.Take(Owner.Trained);
             }
 
-            if (last) sums.Give();
+            if (isLast) sums.Give();
         }
     }
 
@@ -171,20 +174,20 @@ public class TrainingStep
         foreach (Parameter parameter in Owner.Trained) parameter.grad = null;
     }
 
-    /// <summary>The number of micro-batches on the rank that has the most.</summary>
+    /// <summary>The maximum number of micro-batches on any rank.</summary>
     internal int MaxPasses => batch?.MaxMicroBatches(Owner.WorldSize) ?? 0;
 
-    /// <summary>Runs the micro-batches, with a backward pass of the strategy's own.</summary>
-    /// <param name="scale">Of the loss.</param>
-    /// <param name="backward">Runs the backward pass from a loss; told whether it is this step's last.</param>
-    /// <param name="passes">At least as many passes, those beyond the micro-batches over what counts nothing.</param>
+    /// <summary>Runs the micro-batches with a backward function that the strategy supplies.</summary>
+    /// <param name="scale">The factor of the loss.</param>
+    /// <param name="backward">Runs the backward pass from a loss; its second argument is true for the step's last pass.</param>
+    /// <param name="passes">The minimum number of passes; extra passes use dummy micro-batches of weight 0.</param>
     internal virtual StepOutcome Run(double scale, Action<Tensor, bool> backward, int passes) => batch is null
         ? new StepOutcome(0, StopRequested, weight)
         : batch.Outcome(batch.RunBackward(scale, backward, passes));
 
     /// <summary>
-    /// Tells whether all ranks that hold parts of the same copy of the model can make the step, asked by one that may have to leave it out.
-    /// Collective over these.
+    /// Returns whether <paramref name="canStep"/> is true on all ranks that hold partitions of this model replica, so that they skip a step
+    /// together. Collective over those ranks.
     /// </summary>
     internal virtual bool CanAllPartitionsStep(bool canStep) => canStep;
 
@@ -199,19 +202,22 @@ public class TrainingStep
         return agreed;
     }
 
-    /// <summary>Updates what the optimizer has, once its gradients are there.</summary>
+    /// <summary>Runs the optimizer step, once the optimizer's parameters have their synchronized gradients.</summary>
     internal virtual StepOutcome Apply(StepOutcome outcome)
     {
         Probe?.Check();
         BeforeUpdate?.Invoke(outcome);
-        StepPhase before = batch?.Clock?.Enter(StepPhase.Optimizer) ?? default;
+        StepPhase previousPhase = batch?.Clock?.Enter(StepPhase.Optimizer) ?? default;
         LossScaler? scaler = batch?.Scaler;
         if (Owner.KeepsSparseGradients) PrepareSparseGradients();
+
+        // The gradients are divided by the weight of the global batch, and by the loss scale of float16.
         double batchWeight = IsSum ? outcome.Weight : 1;
-        if (IsSum && Owner.UpdatesLocally) batchWeight = Owner.GlobalBatch.EstimateWeight(batchWeight, BatchSizes);
+        if (IsSum && Owner.UpdatesLocally) batchWeight = Owner.GlobalBatch.EstimateWeight(batchWeight, SampleCounts);
         double divisor = batchWeight * (batch?.LossFactor ?? 1);
         if (!(divisor > 0))
         {
+            // No sample has any weight, so there is nothing to update.
             foreach (Parameter parameter in updated) parameter.grad = null;
         }
 
@@ -220,7 +226,7 @@ public class TrainingStep
         if (scaler is not null) Owner.ConfirmCollectives();
         bool isApplied = scaler is null || scaler.Update(double.IsFinite(squaredNorm!.Value), batchWeight);
         if (isApplied) Optimize(divisor > 0 ? 1 / divisor : 1, squaredNorm);
-        batch?.Clock?.Enter(before);
+        batch?.Clock?.Enter(previousPhase);
         return outcome;
     }
 
@@ -237,10 +243,12 @@ public class TrainingStep
     private void Optimize(double scale, double? squaredNorm)
     {
         double normalization = scale;
+        // These two need the normalized gradients themselves.
         if (AdjustGradients is not null || MaxValue is not null)
         {
             Gradients.Scale(updated, scale);
-            (scale, squaredNorm) = (1, null);
+            scale = 1;
+            squaredNorm = null;
             AdjustGradients?.Invoke();
             if (MaxValue is { } value) Gradients.Clamp(updated, value);
         }
@@ -252,7 +260,8 @@ public class TrainingStep
             GradientNorm = scale * Math.Sqrt(squaredNorm.Value);
             if (MaxNorm is not null && Owner.UpdatesLocally)
             {
-                GradientNorm = normalization * Owner.GlobalBatch.EstimateNorm(updated, GradientNorm.Value / normalization, BatchSizes);
+                // Under local SGD, clip by an estimate of the global batch's norm, as one process would.
+                GradientNorm = normalization * Owner.GlobalBatch.EstimateNorm(updated, GradientNorm.Value / normalization, SampleCounts);
             }
 
             // As in clip_grad_norm_, a NaN norm makes every gradient NaN.
@@ -296,7 +305,7 @@ public class TrainingStep
         muon.StepWith(Orthogonalizer, beforeUpdate, trainsInBFloat16);
     }
 
-    // After the norm: if that was read, the collectives have ended, and the host need not wait again.
+    // Waits for NCCL before the first change. If the norm was read, the collectives have ended, and the host need not wait again.
     private void BeginChanges()
     {
         Owner.ConfirmCollectives();

@@ -1,5 +1,4 @@
 using System.Collections.Concurrent;
-using System.Diagnostics;
 using Skein.Collectives;
 using Skein.Training.Compression;
 using Skein.Training.Optimizers;
@@ -14,30 +13,49 @@ namespace Skein.Training;
 /// "Revisiting distributed synchronous SGD"). A late rank drops its gradient but applies the same update, so all ranks stay bitwise equal.
 /// </summary>
 /// <remarks>
+/// Each rank has a background thread, which takes part in every step's all-reduce even while the training thread is late:
+/// <list type="number">
+/// <item>A rank that has computed its gradient reports that to rank 0.</item>
+/// <item>When enough ranks have reported, rank 0 broadcasts which ranks contribute.</item>
+/// <item>The background threads all-reduce the contributions, and queue the sum for their training threads.</item>
+/// </list>
+/// <para>
 /// Runs are not bitwise reproducible, because timing decides which ranks finish first, and the samples of a dropped gradient do not count
 /// in that epoch. Every rank must take part in each all-reduce, and a late one contributes zeros. The job therefore still waits for a rank
 /// that is frozen, unreachable or more than eight steps behind. Not thread-safe.
-/// <para>With divided data, the job also waits for every rank's samples.</para>
+/// </para>
+/// <para>With partitioned data, the job also waits for every rank's samples.</para>
 /// </remarks>
 public sealed class BackupWorkers : GroupStrategy, IDeclaresTraits
 {
-    // What a late rank still has to catch up with is in its memory, a gradient for each step; with more than this, the others wait.
+    // A late rank queues one summed gradient for each step that it has missed. When its queue is full, the others wait.
     private const int MaxMissed = 8;
 
-    private const long KeepAlive = -1;
-    private const long End = -2;
+    // A message to rank 0 has the number of the step that its sender has finished, or one of these signals.
+    private const long KeepAlive = -1, End = -2;
+
+    // Rank 0 waits for a quarter of the group's timeout before it sends itself a KeepAlive.
+    private const int KeepAlivesPerTimeout = 4;
+
+    // The all-reduced vector: the flattened gradients, a flag for each parameter that has a gradient, and these scalars.
+    private const int ScalarCount = 3;
+    private static readonly Index Loss = ^3, Weight = ^2, StopFlag = ^1;
 
     private readonly ProcessGroup exchangeGroup;
-    private readonly int quorum;
-    private readonly BlockingCollection<(float[] Values, bool HasOwn)> sums = new(MaxMissed);
     private readonly Thread exchangeThread;
-    private readonly HashSet<int> readyRanks = [];
+    private readonly int quorum;
     private Parameter[] parameters = [];
-    private volatile float[] localValues = [];
-    private volatile bool stop;
-    private volatile Exception? failure;
-    private bool isDisposed;
     private long steps;
+    private bool isDisposed;
+
+    // Shared by the training thread and the exchange thread.
+    private readonly BlockingCollection<(float[] Values, bool IncludesLocal)> sums = new(MaxMissed);
+    private volatile float[] localValues = [];
+    private volatile bool stopRequested;
+    private volatile Exception? failure;
+
+    // Used only by rank 0's exchange thread.
+    private readonly HashSet<int> readyRanks = [];
     private long decidedSteps;
     private int endedRanks;
 
@@ -63,7 +81,7 @@ public sealed class BackupWorkers : GroupStrategy, IDeclaresTraits
         ArgumentNullException.ThrowIfNull(group);
         ArgumentOutOfRangeException.ThrowIfLessThan(backups, 1);
         ArgumentOutOfRangeException.ThrowIfGreaterThanOrEqual(backups, group.WorldSize);
-        // Their order is another than that of what the training thread calls.
+        // The exchange thread needs its own group, because its collectives are not ordered with those of the training thread.
         ProcessGroup? exchangeGroup = await group.SplitAsync(0, group.Rank).ConfigureAwait(false);
         return new BackupWorkers(group, exchangeGroup!, backups);
     }
@@ -72,9 +90,9 @@ public sealed class BackupWorkers : GroupStrategy, IDeclaresTraits
     protected override void Prepare(nn.Module model, bool isChanged)
     {
         VectorLimit.CheckTrainable(model, "backup workers");
-        // Before the ranks meet in it: the first to go on may soon need this one's part.
+        // This must precede the collectives of base.Prepare: the first rank to pass them may soon need this rank's vector.
         parameters = ModelParameters.Trainable(model);
-        localValues = new float[checked((int)parameters.Sum(static parameter => parameter.numel()) + parameters.Length + 3)];
+        localValues = new float[checked((int)parameters.Sum(static parameter => parameter.numel()) + parameters.Length + ScalarCount)];
         base.Prepare(model, isChanged);
     }
 
@@ -82,16 +100,18 @@ public sealed class BackupWorkers : GroupStrategy, IDeclaresTraits
     protected override StepOutcome Step(TrainingStep step)
     {
         ArgumentNullException.ThrowIfNull(step);
-        stop = step.StopRequested;
-        if (!sums.TryTake(out (float[] Values, bool HasOwn) sum))
+        stopRequested = step.StopRequested;
+        // If this step's sum is already queued, this rank is late, and skips its passes to catch up.
+        if (!sums.TryTake(out (float[] Values, bool IncludesLocal) sum))
         {
             StepOutcome local = step.BackwardMeasured(1);
-            long start = Stopwatch.GetTimestamp();
-            if (!sums.TryTake(out sum)) sum = Contribute(local);
-            CommunicationTime += Stopwatch.GetElapsedTime(start);
+            using (TimeCommunication())
+            {
+                if (!sums.TryTake(out sum)) sum = Contribute(local);
+            }
         }
 
-        if (!sum.HasOwn) Dropped++;
+        if (!sum.IncludesLocal) Dropped++;
         steps++;
         return step.Update(UnpackAverage(sum.Values, step.IsSum));
     }
@@ -108,10 +128,10 @@ public sealed class BackupWorkers : GroupStrategy, IDeclaresTraits
             }
             catch (SkeinException)
             {
-                // The job has failed, and all know.
+                // The job has failed, and the other ranks have noticed that themselves.
             }
 
-            // What is left holds the other thread up.
+            // Drain the queue, because a full one would block the exchange thread.
             foreach (var _ in sums.GetConsumingEnumerable()) { }
             exchangeThread.Join();
             exchangeGroup.DisposeAsync().AsTask().Wait();
@@ -121,7 +141,8 @@ public sealed class BackupWorkers : GroupStrategy, IDeclaresTraits
         base.Dispose(disposing);
     }
 
-    private (float[] Values, bool HasOwn) Contribute(StepOutcome local)
+    /// <summary>Offers this rank's gradient for the current step, and waits for the step's sum, which may not include it.</summary>
+    private (float[] Values, bool IncludesLocal) Contribute(StepOutcome local)
     {
         PackLocalValues(local);
         SendToCoordinator(steps);
@@ -135,30 +156,33 @@ public sealed class BackupWorkers : GroupStrategy, IDeclaresTraits
         }
     }
 
-    private void SendToCoordinator(long what) => exchangeGroup.Send<long>([Group.Rank, what], destination: 0);
+    private void SendToCoordinator(long stepOrSignal) => exchangeGroup.Send<long>([Group.Rank, stepOrSignal], destination: 0);
 
-    // All gradients, whether each is there, and what else the ranks agree on.
     private void PackLocalValues(StepOutcome local)
     {
         using var noGradient = no_grad();
-        Span<float> there = localValues.AsSpan(^(parameters.Length + 3));
-        Gradients.Flatten(parameters, localValues, there);
-        (there[^3], there[^2], there[^1]) = (local.Loss, local.Weight, local.Stop ? 1 : 0);
+        Span<float> tail = localValues.AsSpan(^(parameters.Length + ScalarCount));
+        Gradients.Flatten(parameters, localValues, tail);
+        tail[Loss] = local.Loss;
+        tail[Weight] = local.Weight;
+        tail[StopFlag] = local.Stop ? 1 : 0;
     }
 
-    private StepOutcome UnpackAverage(float[] sum, bool isSum)
+    /// <summary>Sets the parameters' gradients from an all-reduced vector, and returns the step's outcome.</summary>
+    private StepOutcome UnpackAverage(float[] sum, bool isSummedLoss)
     {
         using var noGradient = no_grad();
-        ReadOnlySpan<float> there = sum.AsSpan(sum.Length - parameters.Length - 3);
-        (float loss, float weight, bool ends) = (there[^3], there[^2], there[^1] > 0);
-        // Of a mean, the weight is the part of the batch that has arrived. A sum is divided by who updates.
-        float scale = isSum || weight == 0 ? 1 : 1 / weight;
+        ReadOnlySpan<float> tail = sum.AsSpan(^(parameters.Length + ScalarCount));
+        float weight = tail[Weight];
+        // For a mean loss, the weight is the fraction of the batch that has arrived. A summed loss is divided in the update.
+        float scale = isSummedLoss || weight == 0 ? 1 : 1 / weight;
         int offset = 0;
         foreach ((int i, Parameter parameter) in parameters.Index())
         {
             int length = (int)parameter.numel();
-            if (there[i] == 0)
+            if (tail[i] == 0)
             {
+                // No contributing rank has a gradient for this parameter.
                 parameter.grad = null;
             }
             else
@@ -172,39 +196,42 @@ public sealed class BackupWorkers : GroupStrategy, IDeclaresTraits
             offset += length;
         }
 
-        return new StepOutcome(loss * scale, ends, isSum ? weight : 1);
+        return new StepOutcome(tail[Loss] * scale, Stop: tail[StopFlag] > 0, isSummedLoss ? weight : 1);
     }
 
-    // On a thread of its own, since the training thread of a late rank has no time for it.
+    /// <summary>The loop of the exchange thread, which all-reduces each step's gradients until a rank is disposed or lost.</summary>
     private void RunExchanges()
     {
-        var arrived = new int[WorldSize];
+        // 1 for each rank that contributes to the step. A negative first element means instead that rank -1 - element has ended.
+        var contributors = new int[WorldSize];
         try
         {
             while (true)
             {
-                if (Group.Rank == 0) SelectContributors(arrived);
-                exchangeGroup.Broadcast(arrived.AsSpan());
-                if (arrived[0] < 0)
+                if (Group.Rank == 0) SelectContributors(contributors);
+                exchangeGroup.Broadcast(contributors.AsSpan());
+                if (contributors[0] < 0)
                 {
-                    failure = new PeerLostException($"rank {-1 - arrived[0]} has stopped training: its strategy was disposed");
+                    failure = new PeerLostException($"rank {-1 - contributors[0]} has stopped training: its strategy was disposed");
                     break;
                 }
 
-                if (Array.TrueForAll(arrived, static there => there == 0)) continue;
+                // Without contributors, the broadcast was only a keep-alive.
+                if (Array.TrueForAll(contributors, static flag => flag == 0)) continue;
+
                 float[] sum = new float[localValues.Length];
-                bool hasOwn = arrived[Group.Rank] != 0;
-                if (hasOwn) localValues.CopyTo(sum, 0);
-                else if (stop) sum[^1] = 1;
+                bool includesLocal = contributors[Group.Rank] != 0;
+                if (includesLocal) localValues.CopyTo(sum, 0);
+                else if (stopRequested) sum[StopFlag] = 1;
                 exchangeGroup.AllReduce(sum.AsSpan());
-                sums.Add((sum, hasOwn));
+                sums.Add((sum, includesLocal));
             }
 
             sums.CompleteAdding();
-            // The others still say that they end; each nothing is a quarter of the job's timeout.
-            for (int nothings = 0; Group.Rank == 0 && endedRanks < WorldSize && nothings < 4;)
+            // Rank 0 must still receive the other ranks' End messages, but waits for at most one timeout.
+            for (int keepAlives = 0; Group.Rank == 0 && endedRanks < WorldSize && keepAlives < KeepAlivesPerTimeout;)
             {
-                if (ReceiveMessage().What == KeepAlive) nothings++;
+                if (ReceiveMessage().StepOrSignal == KeepAlive) keepAlives++;
             }
         }
         catch (SkeinException error)
@@ -215,35 +242,37 @@ public sealed class BackupWorkers : GroupStrategy, IDeclaresTraits
     }
 
     /// <summary>
-    /// Rank 0 hears who is done, and says whom the next step takes: nobody yet, where the others would wait for too long.
+    /// On rank 0, waits until a quorum has finished the next step, and flags those ranks. If that takes long, it flags no rank, so that
+    /// the other ranks' broadcast does not time out.
     /// </summary>
-    private void SelectContributors(int[] arrived)
+    private void SelectContributors(int[] contributors)
     {
-        Array.Clear(arrived);
+        Array.Clear(contributors);
         while (readyRanks.Count < quorum)
         {
-            (int rank, long what) = ReceiveMessage();
-            if (what == KeepAlive) return;
-            if (what == End)
+            (int rank, long stepOrSignal) = ReceiveMessage();
+            if (stepOrSignal == KeepAlive) return;
+            if (stepOrSignal == End)
             {
-                arrived[0] = -1 - rank;
+                contributors[0] = -1 - rank;
                 return;
             }
 
-            if (what == decidedSteps) readyRanks.Add(rank);
+            // A report of an earlier step comes from a late rank.
+            if (stepOrSignal == decidedSteps) readyRanks.Add(rank);
         }
 
-        foreach (int rank in readyRanks) arrived[rank] = 1;
+        foreach (int rank in readyRanks) contributors[rank] = 1;
         readyRanks.Clear();
         decidedSteps++;
     }
 
-    private (int Rank, long What) ReceiveMessage()
+    private (int Rank, long StepOrSignal) ReceiveMessage()
     {
-        long[] message = new long[2];
-        CollectiveHandle next = exchangeGroup.RecvAsync<long>(message);
-        if (Task.WaitAny([next.AsTask()], Group.Timeout / 4) < 0) SendToCoordinator(KeepAlive);
-        next.Wait();
+        long[] message = new long[2];   // [rank, step or signal]
+        CollectiveHandle receive = exchangeGroup.RecvAsync<long>(message);
+        if (Task.WaitAny([receive.AsTask()], Group.Timeout / KeepAlivesPerTimeout) < 0) SendToCoordinator(KeepAlive);
+        receive.Wait();
         if (message[1] == End) endedRanks++;
         return ((int)message[0], message[1]);
     }

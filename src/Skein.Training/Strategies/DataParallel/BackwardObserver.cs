@@ -3,15 +3,15 @@ using static TorchSharp.torch;
 namespace Skein.Training;
 
 /// <summary>
-/// Tells during a backward pass which buckets are complete. Once it comes to the input of a module
-/// (<see cref="BackwardNotice"/>), so it has to everything created after that in the forward pass, gradients of parameters included.
+/// Finds out during a backward pass which gradient buckets are complete. PyTorch's DDP uses a hook on each parameter for that, but
+/// TorchSharp has none. Instead, this class numbers the module calls of the forward pass, and puts a <see cref="BackwardNotice"/> on the
+/// input of about one module per bucket. When the backward pass reaches the input of call n, it has finished all calls from n on.
 /// </summary>
 /// <remarks>
-/// That holds because the autograd engine runs, of all nodes that are ready, first those that accumulate parameters'
-/// gradients, then the one created last, and no node waits for one that was created before it. So it is enough to
-/// number the calls of modules: a parameter is complete once every call of every module that owns it lies at or
-/// behind the call whose identity has just run. What is not known to be complete waits for the end of the pass:
-/// parameters of modules that were not called through <c>call</c>, or that do not map one tensor to one tensor.
+/// That holds because, of all ready nodes, autograd first runs those that accumulate parameters' gradients, and then the one that was
+/// created last. No node waits for one that was created before it. A parameter is therefore complete when the first call of every module
+/// that owns it has a number of at least n. Other parameters wait for the end of the pass: those of modules that were not invoked through
+/// <c>call</c>, or that do not map one tensor to one tensor.
 /// </remarks>
 internal sealed class BackwardObserver : IDisposable
 {
@@ -20,8 +20,13 @@ internal sealed class BackwardObserver : IDisposable
 
     private readonly IReadOnlyList<IReadOnlyList<NamedParameter>> buckets;
     private readonly Action<int> onCallReached;
+
+    // For each module, the number of its first call in this forward pass, or NotCalled or Untracked.
     private readonly int[] firstCall;
+
+    // For each bucket, the indices of the modules that own its parameters.
     private readonly int[][] owners;
+
     private readonly EarlierGradients earlierGradients = new();
     private Action? unhook;
     private int calls;
@@ -41,14 +46,18 @@ internal sealed class BackwardObserver : IDisposable
             .ToLookup(static entry => entry.parameter, static entry => entry.index, ModelParameters.Identity);
         owners = [.. buckets.Select(bucket => bucket.SelectMany(entry => ownersOf[entry.Parameter]).Distinct().ToArray())];
         HashSet<int> tracked = [.. owners.SelectMany(static list => list)];
-        // The module whose backward comes last in a bucket; the last bucket is sent after the pass in any case.
+        // A boundary is the module whose backward comes last in a bucket. The last bucket needs none: it is sent after the pass.
         HashSet<int> boundaries = [.. buckets.SkipLast(1).SelectMany(bucket => ownersOf[bucket[^1].Parameter])];
-        // A module with children may change its input in place, which the identity's output does not allow.
-        foreach (int index in tracked) Hook(modules[index], index, boundaries.Contains(index) && !modules[index].children().Any());
+        foreach (int index in tracked)
+        {
+            // A module with children may change its input in place, which the output of a BackwardNotice forbids.
+            Hook(modules[index], index, isBoundary: boundaries.Contains(index) && !modules[index].children().Any());
+        }
+
         Reset();
     }
 
-    /// <summary>Starts a new forward pass: earlier calls, and backward passes through them, count no more.</summary>
+    /// <summary>Starts a new forward pass. Earlier calls, and backward passes through them, are ignored from now on.</summary>
     public void Reset()
     {
         calls = 0;
@@ -60,13 +69,13 @@ internal sealed class BackwardObserver : IDisposable
     }
 
     /// <summary>
-    /// Call it between a step's last forward and backward pass. Otherwise <see cref="IsComplete"/> takes the gradient of an earlier
-    /// micro-batch for that pass's, and the caller must expect a late part. <see cref="RestoreEarlierGradients()"/> ends it.
+    /// Sets the accumulated gradients aside, until <see cref="RestoreEarlierGradients()"/>. Call it between a step's last forward and
+    /// backward pass. Otherwise <see cref="IsComplete"/> would mistake the gradient of an earlier micro-batch for that of the last one.
     /// </summary>
     public void SetEarlierGradientsAside()
     {
         // Buckets that cannot complete during the pass keep accumulating in place, which takes less memory.
-        for (int bucket = 0; bucket < buckets.Count - 1 && AreOwnersPassed(bucket, call: 0); bucket++)
+        for (int bucket = 0; bucket < buckets.Count - 1 && HasPassedAllOwners(bucket, call: 0); bucket++)
         {
             foreach (NamedParameter entry in buckets[bucket]) earlierGradients.SetAside(entry.Parameter);
         }
@@ -82,14 +91,13 @@ internal sealed class BackwardObserver : IDisposable
     public void RestoreEarlierGradients() => earlierGradients.AddAllBack();
 
     /// <summary>
-    /// Tells whether every gradient of bucket <paramref name="bucket"/> is there once the backward pass has reached
-    /// <paramref name="call"/>.
+    /// Returns whether all gradients of a bucket are complete when the backward pass has reached <paramref name="call"/>.
     /// </summary>
     public bool IsComplete(int bucket, int call)
     {
-        if (!AreOwnersPassed(bucket, call)) return false;
+        if (!HasPassedAllOwners(bucket, call)) return false;
 
-        // A parameter that was also used before its module's call gets its whole gradient later.
+        // A parameter that was also used before its module's call gets its gradient only later.
         foreach (NamedParameter entry in buckets[bucket])
         {
             using Tensor? gradient = entry.Parameter.grad;
@@ -101,7 +109,7 @@ internal sealed class BackwardObserver : IDisposable
 
     public void Dispose() => unhook?.Invoke();
 
-    private bool AreOwnersPassed(int bucket, int call)
+    private bool HasPassedAllOwners(int bucket, int call)
     {
         foreach (int owner in owners[bucket])
         {
@@ -111,7 +119,7 @@ internal sealed class BackwardObserver : IDisposable
         return true;
     }
 
-    private void Hook(nn.Module module, int index, bool boundary)
+    private void Hook(nn.Module module, int index, bool isBoundary)
     {
         if (module is not nn.Module<Tensor, Tensor> mapping)
         {
@@ -119,20 +127,21 @@ internal sealed class BackwardObserver : IDisposable
             return;
         }
 
-        unhook += mapping.register_forward_pre_hook((_, input) => RecordCall(index, boundary, input)).remove;
+        unhook += mapping.register_forward_pre_hook((_, input) => RecordCall(index, isBoundary, input)).remove;
     }
 
-    private Tensor RecordCall(int index, bool boundary, Tensor input)
+    /// <summary>The forward pre-hook: numbers the call, and adds a backward hook to the input of a boundary module.</summary>
+    private Tensor RecordCall(int index, bool isBoundary, Tensor input)
     {
         if (!is_grad_enabled()) return input;
         int call = calls++;
         if (firstCall[index] == NotCalled) firstCall[index] = call;
-        if (!boundary || !input.requires_grad) return input;
-        int current = forwardPassId;
+        if (!isBoundary || !input.requires_grad) return input;
+        int passOfCall = forwardPassId;
         return BackwardNotice.At(input, () =>
         {
             // A pass that records a graph, as for a gradient penalty, is followed by the one that completes the gradients.
-            if (current == forwardPassId && !is_grad_enabled() && !DifferentiableCollectives.AwaitsBackward) onCallReached(call);
+            if (passOfCall == forwardPassId && !is_grad_enabled() && !DifferentiableCollectives.AwaitsBackward) onCallReached(call);
         });
     }
 }

@@ -3,29 +3,28 @@ using Skein.Collectives;
 namespace Skein.Training;
 
 /// <summary>
-/// The process groups over which the buckets travel in turn. A ring waits for every rank at every hop: for the network's delay, and for a
-/// core that the backward pass uses. With several buckets under way, these waits overlap. A bucket's sum is the same on any lane.
+/// Several process groups (lanes) over the same ranks, which carry the gradient buckets in turn, so that several all-reduces can be in
+/// flight. A ring all-reduce waits at every hop, for the network's latency and for a core that the backward pass is using. With several
+/// lanes, these waits overlap. A bucket's sum is the same on any lane.
 /// </summary>
-internal sealed class BucketLanes : IDisposable
+/// <param name="groups">The process group of each lane.</param>
+/// <param name="buckets">The number of buckets.</param>
+internal sealed class BucketLanes(ProcessGroup[] groups, int buckets) : IDisposable
 {
     private const int Max = 4;
 
-    private readonly (ProcessGroup Group, SerialScheduler InOrder)[] lanes;
-    private readonly int buckets;
-
-    private BucketLanes(ProcessGroup[] groups, int buckets)
-    {
-        lanes = Array.ConvertAll(groups, static group => (group, new SerialScheduler($"skein codec {group.Name}")));
-        this.buckets = buckets;
-    }
+    private readonly (ProcessGroup Group, SerialScheduler InOrder)[] lanes =
+        Array.ConvertAll(groups, static group => (group, new SerialScheduler($"skein codec {group.Name}")));
 
     public bool AreSeveral => lanes.Length > 1;
 
     /// <summary>Returns a bucket's group, and a scheduler that keeps that group's calls in order.</summary>
-    /// <remarks>The last bucket has the caller's own group, so that a rank with another call there gets a mismatch at once.</remarks>
+    /// <remarks>
+    /// The last bucket uses the strategy's group, so that a rank which calls another collective there gets an error at once.
+    /// </remarks>
     public (ProcessGroup Group, TaskScheduler InOrder) this[int bucket] => lanes[(buckets - 1 - bucket) % lanes.Length];
 
-    /// <summary>Opens lanes for so many buckets if they wait for a TCP network, and otherwise uses the group alone. Collective.</summary>
+    /// <summary>Opens lanes for the buckets if the group uses TCP, and otherwise uses only the group itself. Collective.</summary>
     public static BucketLanes Open(ProcessGroup group, int buckets, bool mayOverlap)
     {
         // NCCL has channels of its own, and MPI is not known to be thread-safe.
@@ -34,7 +33,7 @@ internal sealed class BucketLanes : IDisposable
         return new(group.OpenLanesAsync(count).Block(), buckets);
     }
 
-    /// <summary>Returns the most buckets that follow each other on one lane.</summary>
+    /// <summary>Returns the maximum number of buckets that one lane carries.</summary>
     public static int CountTurns(int buckets) => (buckets + Max - 1) / Max;
 
     /// <summary>Ends the schedulers' threads. The groups belong to the caller's group.</summary>

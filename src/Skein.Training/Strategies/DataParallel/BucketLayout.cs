@@ -2,7 +2,7 @@ using Skein.Collectives;
 
 namespace Skein.Training;
 
-/// <summary>The ways to divide a model into gradient buckets. Runs record these names.</summary>
+/// <summary>The ways to partition a model into gradient buckets. Runs record these names.</summary>
 internal enum BucketLayout
 {
     /// <summary>As few buckets as their maximum size allows.</summary>
@@ -16,11 +16,12 @@ internal enum BucketLayout
 }
 
 /// <summary>
-/// Chooses a <see cref="BucketLayout"/>. A ring adds up in an order that depends on the buckets, and compression works bucket by bucket, so
-/// a replay on one host needs the layout of the original run.
+/// Chooses a <see cref="BucketLayout"/>. A ring all-reduce sums in an order that depends on the buckets, and compression works bucket by
+/// bucket, so a replay on one host needs the layout of the original run.
 /// </summary>
 internal static class BucketLayouts
 {
+    // The setting's name in the log of TimedChoices.
     private const string Choice = "buckets";
 
     public static BucketLayout Choose(ProcessGroup group, DataParallelOptions options, bool overlaps, TimedChoices choices)
@@ -28,9 +29,10 @@ internal static class BucketLayouts
         // Finer buckets would not fit the stream of SaveCompression, and would change what top-k selects.
         bool mayRefine = options is { RefinesBuckets: true, Compression: null, Overlap: not false };
         BucketLayout coarse = overlaps ? BucketLayout.SmallFirst : BucketLayout.Plain;
+        // The sums in shared memory do not depend on the layout, so nothing is recorded.
         if (group.SharesMemory) return overlaps && mayRefine ? BucketLayout.Refined : coarse;
 
-        // Earlier releases recorded no layout.
+        // A replay uses the recorded layout. Runs of earlier releases have none.
         if (choices.IsReplaying) return Enum.TryParse(choices.FindFirst(Choice), out BucketLayout recorded) ? recorded : coarse;
 
         // Refined even without overlap, so that the bits do not depend on the number of cores.

@@ -3,27 +3,28 @@ using static TorchSharp.torch;
 
 namespace Skein.Training;
 
-/// <summary>The division of the parameters into buckets.</summary>
+/// <summary>Assigns a model's parameters to gradient buckets, as PyTorch's DDP does with <c>bucket_cap_mb</c>.</summary>
 internal static class BucketPlan
 {
-    // A ring pays the latency twice for each rank, so a call of its own needs this many bytes for each.
+    // A ring all-reduce pays the latency twice for each rank, so a separate bucket pays off only from this many bytes per rank.
     private const int MinBytesPerRank = 32 << 10;
 
-    // The link is idle until the first bucket is complete, so no bucket should hold much more than this share of the model.
+    // The link is idle until the first bucket is complete, so no bucket should hold much more than an eighth of the model.
     private const int TargetBucketCount = 8;
 
     /// <summary>
-    /// The model's trainable parameters in reverse order, roughly that in which the backward pass completes them,
-    /// cut into pieces of one element type, device and compression that do not exceed the bucket size.
+    /// Returns the buckets of a model's trainable parameters in reverse order, which is roughly the order in which the backward pass
+    /// completes them. A bucket has one dtype, device and compression method, and does not exceed the bucket size.
     /// </summary>
     /// <param name="model">The model.</param>
-    /// <param name="options">The sizes.</param>
+    /// <param name="options">The bucket sizes and the compression rules.</param>
     /// <param name="smallFirst">Whether the first bucket is small, so that it can be sent early.</param>
-    /// <param name="isExcluded">Finds the parameters that are averaged in another way; null for none.</param>
+    /// <param name="isExcluded">Selects the parameters that are averaged outside the buckets; null for none.</param>
     public static IReadOnlyList<IReadOnlyList<NamedParameter>> Of(
         nn.Module model, DataParallelOptions options, bool smallFirst, Predicate<Tensor>? isExcluded = null)
     {
         var plan = new List<IReadOnlyList<NamedParameter>>();
+        // For each kind of parameter, the bucket that is being filled.
         var open = new Dictionary<(ScalarType, string, CompressionSpec?), (List<NamedParameter> Members, long Bytes)>();
         foreach (NamedParameter entry in ModelParameters.Of(model).Reverse().Where(static entry => entry.Parameter.requires_grad))
         {
@@ -42,8 +43,8 @@ internal static class BucketPlan
             open[kind] = (members, bytes + entry.Bytes);
         }
 
-        // The piece that holds the first parameter completes last, so it goes last.
-        plan.AddRange(open.Values.Select(static piece => (IReadOnlyList<NamedParameter>)piece.Members).Reverse());
+        // The bucket that holds the first parameter completes last, so it goes last.
+        plan.AddRange(open.Values.Select(static bucket => (IReadOnlyList<NamedParameter>)bucket.Members).Reverse());
         return plan;
     }
 
@@ -64,7 +65,7 @@ internal static class BucketPlan
             foreach (NamedParameter entry in bucket)
             {
                 bool isFull = bytes >= minBytes && (bytes >= total / TargetBucketCount || bytes >= 2 * remaining);
-                if (isFull && Layer(members[^1]) != Layer(entry))
+                if (isFull && LayerNameOf(members[^1]) != LayerNameOf(entry))
                 {
                     refined.Add(members);
                     members = [];
@@ -91,5 +92,5 @@ internal static class BucketPlan
 
     private static long CountMinBytes(int ranks) => (long)ranks * MinBytesPerRank;
 
-    private static string Layer(NamedParameter entry) => entry.Name[..(entry.Name.LastIndexOf('.') + 1)];
+    private static string LayerNameOf(NamedParameter entry) => entry.Name[..(entry.Name.LastIndexOf('.') + 1)];
 }

@@ -7,26 +7,28 @@ using static TorchSharp.torch;
 namespace Skein.Training;
 
 /// <summary>
-/// A bucket whose average is compressed. Its owner averages the <see cref="Tail"/>, which must stay exact.
+/// A gradient bucket whose all-reduce is compressed. Its <see cref="Tail"/> of flags and scalars must stay exact, so
+/// <see cref="CompressionHook"/> all-reduces that separately.
 /// </summary>
 internal sealed class CompressedBucket : GradientBucket
 {
     private readonly TaskScheduler inOrder;
     private readonly StagedBuffer<float> buffer;
     private readonly float[] tail;
-    private readonly bool[] used;
+    // For each parameter, whether any rank has used it in any step so far.
+    private readonly bool[] wasEverUsed;
     private Task? pending;
 
-    /// <param name="group">The ranks.</param>
-    /// <param name="parameters">Of one device, Float32.</param>
-    /// <param name="spec">The method; not auto.</param>
-    /// <param name="options">What else compression does.</param>
+    /// <param name="group">The data-parallel ranks.</param>
+    /// <param name="parameters">The bucket's float32 parameters, all on one device.</param>
+    /// <param name="spec">The compression method, which must not be <c>auto</c>.</param>
+    /// <param name="options">The other compression settings, such as the warm-up.</param>
     /// <param name="index">The bucket's number.</param>
-    /// <param name="inOrder">Runs averages in the background, one after the other.</param>
+    /// <param name="inOrder">The scheduler that runs the background all-reduces of this group, one after the other.</param>
     public CompressedBucket(
         ProcessGroup group, IReadOnlyList<NamedParameter> parameters, CompressionSpec spec, CompressionOptions options, int index,
         TaskScheduler inOrder)
-        // A codec whose payload has no zero would give gradients to what lies in between.
+        // No padding: a codec that cannot encode zero, such as a sign, would give the padding a gradient.
         : base(parameters, padded: false)
     {
         Parameter first = parameters[0].Parameter;
@@ -48,7 +50,7 @@ internal sealed class CompressedBucket : GradientBucket
         this.inOrder = inOrder;
         buffer = new StagedBuffer<float>(group, (int)FlagsOffset, 0, ScalarType.Float32, first.device);
         tail = new float[parameters.Count + ScalarCount + 1];
-        used = new bool[parameters.Count];
+        wasEverUsed = new bool[parameters.Count];
         PlaceSlots(buffer.Tensor);
         var places =
             Parameters.Zip(Offsets, static (parameter, offset) => ParameterSlot.Of(parameter.Name, offset, parameter.Parameter.shape));
@@ -57,10 +59,12 @@ internal sealed class CompressedBucket : GradientBucket
 
     public override bool CarriesScalars => true;
 
-    /// <summary>The compression.</summary>
+    /// <summary>The compressed all-reduce, with its error feedback.</summary>
     public CompressedAverage Average { get; }
 
-    /// <summary>The flags and scalars, and whether this rank's gradients were finite; after <see cref="Wait"/>.</summary>
+    /// <summary>
+    /// A used flag for each parameter, the step's scalars, and last a flag for non-finite gradients. Valid after <see cref="Wait"/>.
+    /// </summary>
     public ReadOnlySpan<float> Tail => tail;
 
     /// <summary>True if the gradients of all ranks were finite; after <see cref="SetTail"/>.</summary>
@@ -77,15 +81,15 @@ internal sealed class CompressedBucket : GradientBucket
         buffer.ToHost();
         if (inBackground)
         {
-            pending = Task.Factory.StartNew(Run, CancellationToken.None, TaskCreationOptions.None, inOrder);
+            pending = Task.Factory.StartNew(RunAllReduce, CancellationToken.None, TaskCreationOptions.None, inOrder);
             // The exchange must start now, even if the backward pass occupies every core.
             Thread.Yield();
         }
         else
         {
-            // Those in the background have to have made their calls before.
+            // Wait for the background all-reduces first, so that all ranks call the group in the same order.
             Task.Factory.StartNew(static () => { }, CancellationToken.None, TaskCreationOptions.None, inOrder).Wait();
-            Run();
+            RunAllReduce();
         }
     }
 
@@ -104,25 +108,26 @@ internal sealed class CompressedBucket : GradientBucket
         buffer.Dispose();
     }
 
-    /// <summary>Returns what is kept between two steps, by the parameters' names.</summary>
+    /// <summary>Returns the state to checkpoint, by parameter name: the compressor's residuals, and the used flags.</summary>
     public IEnumerable<StateTensor> State() =>
     [
         .. Average.State(),
         .. Parameters.Select((entry, index) => StateTensor.OfNumber(
-            "compression.used", entry.Name, used[index] ? 1 : 0, Placement.Whole(), restored => used[index] = restored > 0)),
+            "compression.used", entry.Name, wasEverUsed[index] ? 1 : 0, Placement.Whole(), restored => wasEverUsed[index] = restored > 0)),
     ];
 
-    /// <summary>Takes the average of the ranks' <see cref="Tail"/>s.</summary>
+    /// <summary>Replaces <see cref="Tail"/> with its average over the ranks.</summary>
     public void SetTail(ReadOnlySpan<float> average)
     {
         average.CopyTo(tail);
-        // What was kept of a parameter comes later, in steps that may not use it.
-        for (int i = 0; i < used.Length; i++)
+        // Error feedback sends a parameter's residual in later steps, which may not use the parameter. So it stays flagged as used.
+        for (int i = 0; i < wasEverUsed.Length; i++)
         {
-            used[i] |= tail[i] > 0;
-            tail[i] = used[i] ? 1 : 0;
+            wasEverUsed[i] |= tail[i] > 0;
+            tail[i] = wasEverUsed[i] ? 1 : 0;
         }
     }
 
-    private void Run() => tail[^1] = Average.Average(buffer.Span) ? 0 : 1;
+    // Average returns false if this rank's gradients are not finite, which the tail's last element flags.
+    private void RunAllReduce() => tail[^1] = Average.Average(buffer.Span) ? 0 : 1;
 }

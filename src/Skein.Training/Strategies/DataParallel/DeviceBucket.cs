@@ -4,8 +4,8 @@ using static TorchSharp.torch;
 namespace Skein.Training;
 
 /// <summary>
-/// A bucket on an accelerator, or one that is too long for a shared buffer. Its flags and scalars stay on the host, so that reading them
-/// never waits for the device.
+/// A gradient bucket on a GPU, or one that is too large for a shared-memory buffer. Its tail of flags and scalars stays on the host and is
+/// all-reduced separately, so that reading it never waits for the device.
 /// </summary>
 internal sealed class DeviceBucket : GradientBucket
 {

@@ -11,7 +11,7 @@ internal sealed class EarlierGradients
 {
     private readonly Dictionary<Parameter, Tensor> held = new(ModelParameters.Identity);
 
-    /// <summary>Takes a parameter's gradient away, if it has one.</summary>
+    /// <summary>Moves a parameter's gradient into this store, if it has one.</summary>
     public void SetAside(Parameter parameter)
     {
         if (parameter.grad is not { } gradient) return;
@@ -27,6 +27,7 @@ internal sealed class EarlierGradients
         {
             using var noGradient = no_grad();
             using Tensor? latest = parameter.grad;
+            // A sparse tensor cannot hold the sum with a dense one, so the sum then goes into the new gradient.
             if (latest is null) parameter.grad = earlier;
             else if (earlier.is_sparse) latest.add_(earlier);
             else parameter.grad = earlier.add_(latest);

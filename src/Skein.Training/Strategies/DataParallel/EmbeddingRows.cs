@@ -9,15 +9,15 @@ namespace Skein.Training;
 
 /// <summary>
 /// Averages the dense gradients of a model's large embedding tables, which are in no bucket. A batch uses few of a table's rows, and all
-/// others have a gradient of zero. So the ranks agree on the rows that any of them has used, and all-reduce only those. The result is
-/// exact, however the model uses the table. Not thread-safe.
+/// others have a gradient of zero. So the ranks first all-reduce a used flag for each row, and then only the rows that any of them has
+/// used. The result is exact, however the model uses the table. Not thread-safe.
 /// </summary>
 /// <remarks>
 /// The table is half of a small BERT, and its gradient is the last to be complete, so no computation could hide its transfer.
 /// </remarks>
 internal sealed class EmbeddingRows
 {
-    // For smaller tables, and for narrower rows, agreeing on the rows would cost about as much as it saves.
+    // For smaller tables, and for narrower rows, all-reducing the flags would cost about as much as it saves.
     private const long MinBytes = 4 << 20, MinColumns = 16;
 
     // For each table: a flag for each row, and then one that says whether it has a gradient at all.
@@ -100,13 +100,14 @@ internal sealed class EmbeddingRows
         Tensor? gradient = ReadDenseGradient(weight);
         FlagUsedRows(gradient, flags);
         group.AllReduce(flags.AsSpan(), ReduceOperation.Max);
+        // No rank has a gradient for this table.
         if (flags[^1] == 0) return;
 
         gradient ??= zeros(weight.shape, weight.dtype, weight.device);
         weight.grad = gradient;
-        Tensor used = tensor(flags, device: CPU).narrow(0, 0, weight.size(0)).nonzero().flatten();
+        Tensor used = tensor(flags, device: CPU).narrow(0, 0, weight.size(0)).nonzero().flatten();   // [used rows]
         if (used.numel() == 0) return;
-        Tensor rows = gradient.index_select(0, used);
+        Tensor rows = gradient.index_select(0, used);                                                // [used rows, columns]
         group.AllReduce(ValuesOf(rows), ReduceOperation.Average);
         UsedBytes += rows.numel() * sizeof(float);
         AreFinite &= TensorPrimitives.IsFiniteAll<float>(ValuesOf(rows));

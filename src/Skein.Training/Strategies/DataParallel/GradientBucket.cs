@@ -6,14 +6,17 @@ using static TorchSharp.torch;
 namespace Skein.Training;
 
 /// <summary>
-/// Gradients of several parameters of one element type and device, in one piece of memory that a single all-reduce
-/// averages. Behind them come a few more elements that travel along: for each parameter whether this rank has a
-/// gradient for it, then what the step has found (see <see cref="SetScalars"/>).
+/// A flat buffer with the gradients of several parameters of one dtype and device, which a single all-reduce averages, like a bucket of
+/// PyTorch's DDP. A tail follows the gradients: a flag for each parameter that has a gradient on this rank, and then the step's scalars
+/// (see <see cref="SetScalars"/>).
 /// </summary>
 internal abstract class GradientBucket : IDisposable
 {
-    /// <summary>The elements that <see cref="SetScalars"/> takes.</summary>
+    /// <summary>The number of scalars in the tail: the loss, the weight and the stop flag.</summary>
     private protected const int ScalarCount = 3;
+
+    // The scalars' positions after the flags.
+    private const int Loss = 0, Weight = 1, StopFlag = 2;
 
     // Every gradient starts on a cache line, whatever the element type.
     private const int CacheLine = 64;
@@ -21,8 +24,8 @@ internal abstract class GradientBucket : IDisposable
     private readonly List<Slot> slots = [];
     private readonly long scalarsOffset;
 
-    /// <param name="parameters">Of one element type and device.</param>
-    /// <param name="padded">Whether every gradient starts on a cache line; else there is nothing between them.</param>
+    /// <param name="parameters">The bucket's parameters, all of one dtype and device.</param>
+    /// <param name="padded">Whether every gradient starts on a cache line, instead of directly after the previous one.</param>
     private protected GradientBucket(IReadOnlyList<NamedParameter> parameters, bool padded)
     {
         Parameters = parameters;
@@ -41,22 +44,23 @@ internal abstract class GradientBucket : IDisposable
         scalarsOffset = FlagsOffset + parameters.Count;
     }
 
-    /// <summary>The parameters in the order of the memory.</summary>
+    /// <summary>The parameters, in their order in the buffer.</summary>
     public IReadOnlyList<NamedParameter> Parameters { get; }
 
-    /// <summary>True if its scalars are precise enough for a loss.</summary>
+    /// <summary>Whether the tail's dtype is precise enough to carry the loss.</summary>
     public abstract bool CarriesScalars { get; }
 
     /// <summary>The element at which each parameter's gradient begins.</summary>
     private protected IReadOnlyList<long> Offsets { get; }
 
+    /// <summary>The element at which the gradients end and the tail begins.</summary>
     private protected long FlagsOffset { get; }
 
-    /// <summary>A bucket for <paramref name="parameters"/>. Collective: every rank makes the same buckets in the same order.</summary>
+    /// <summary>Creates a bucket. Collective: every rank creates the same buckets in the same order.</summary>
     public static GradientBucket Create(ProcessGroup group, IReadOnlyList<NamedParameter> parameters)
     {
         Parameter first = parameters[0].Parameter;
-        // So large a parameter has a bucket to itself.
+        // Only the first parameter is tested, because one that exceeds the limit has a bucket to itself.
         bool fitsSharedBuffer = HostStaging.IsAddressable(first) && first.numel() <= VectorLimit.MaxLength;
         if (!fitsSharedBuffer && first.is_floating_point()) return new DeviceBucket(group, parameters);
         return first.dtype switch
@@ -72,12 +76,17 @@ internal abstract class GradientBucket : IDisposable
         };
     }
 
-    /// <summary>Sets what is averaged with the gradients; before <see cref="AllReduce"/>.</summary>
-    public void SetScalars(StepOutcome local) =>
-        (this[scalarsOffset], this[scalarsOffset + 1], this[scalarsOffset + 2]) = (local.Loss, local.Weight, local.Stop ? 1 : 0);
+    /// <summary>Writes this rank's loss, weight and stop request to the tail. Call it before <see cref="AllReduce"/>.</summary>
+    public void SetScalars(StepOutcome local)
+    {
+        this[scalarsOffset + Loss] = local.Loss;
+        this[scalarsOffset + Weight] = local.Weight;
+        this[scalarsOffset + StopFlag] = local.Stop ? 1 : 0;
+    }
 
-    /// <summary>The averages, and whether any rank wants to stop; after <see cref="Wait"/>.</summary>
-    public StepOutcome GetScalars() => new(this[scalarsOffset], this[scalarsOffset + 2] > 0, this[scalarsOffset + 1]);
+    /// <summary>Returns the mean loss and weight, and whether any rank wants to stop. Call it after <see cref="Wait"/>.</summary>
+    public StepOutcome GetScalars() =>
+        new(this[scalarsOffset + Loss], Stop: this[scalarsOffset + StopFlag] > 0, this[scalarsOffset + Weight]);
 
     /// <summary>Moves the parameters' gradients into the bucket.</summary>
     public void MoveGradientsIn()
@@ -91,7 +100,7 @@ internal abstract class GradientBucket : IDisposable
     /// <summary>Waits for <see cref="AllReduce"/>.</summary>
     public abstract void Wait();
 
-    /// <summary>Hands the averaged gradients to the parameters.</summary>
+    /// <summary>Makes each parameter's gradient a view of its average in the bucket.</summary>
     /// <exception cref="InvalidOperationException">A parameter got another gradient after <see cref="MoveGradientsIn"/>.</exception>
     public void AssignGradients()
     {
@@ -112,8 +121,10 @@ internal abstract class GradientBucket : IDisposable
         slots.Clear();
     }
 
+    /// <summary>Reads or writes an element of the tail, by its index in the whole bucket.</summary>
     private protected abstract float this[long index] { get; set; }
 
+    /// <summary>Creates each parameter's view of the flat buffer.</summary>
     private protected void PlaceSlots(Tensor flat)
     {
         foreach ((NamedParameter parameter, long offset) in Parameters.Zip(Offsets))
@@ -141,7 +152,7 @@ internal abstract class GradientBucket : IDisposable
         public string Name { get; }
 
         /// <summary>
-        /// Moves the parameter's gradient into the bucket and away from the parameter, so that a later one can be told from it.
+        /// Moves the parameter's gradient into the bucket and away from the parameter, so that a late gradient can be detected.
         /// </summary>
         /// <returns>Whether the parameter had a gradient; the slot is zero if not.</returns>
         public bool MoveGradientsIn()
@@ -168,7 +179,7 @@ internal abstract class GradientBucket : IDisposable
             return true;
         }
 
-        /// <summary>Hands the averaged gradient to the parameter; without one on any rank the parameter stays without.</summary>
+        /// <summary>Makes the slot the parameter's gradient. If no rank had a gradient, it stays null.</summary>
         /// <returns>False when the parameter got another gradient after <see cref="MoveGradientsIn"/>.</returns>
         public bool AssignGradients(bool anyRankHadOne)
         {
@@ -180,7 +191,7 @@ internal abstract class GradientBucket : IDisposable
 
         public void Dispose()
         {
-            // The parameter may outlive the bucket's memory, so it gets a copy of what it still needs.
+            // The parameter may outlive the bucket's memory, so a gradient that is a view of the bucket is replaced by a copy.
             using (Tensor? gradient = parameter.IsInvalid ? null : parameter.grad)
             {
                 if (gradient is not null && BorrowedTensor.Address(gradient) == address)
@@ -203,7 +214,8 @@ internal abstract class GradientBucket : IDisposable
         private readonly StagedBuffer<T> buffer;
         private CollectiveHandle? pending;
 
-        public HostBucket(ProcessGroup group, IReadOnlyList<NamedParameter> parameters, Parameter first, Func<T, float> read, Func<float, T> write)
+        public HostBucket(
+            ProcessGroup group, IReadOnlyList<NamedParameter> parameters, Parameter first, Func<T, float> read, Func<float, T> write)
             : base(parameters, padded: true)
         {
             this.group = group;
@@ -237,14 +249,8 @@ internal abstract class GradientBucket : IDisposable
 
         public override void AllReduce(bool inBackground)
         {
-            if (inBackground)
-            {
-                pending = group.AllReduceAsync(buffer.Memory, ReduceOperation.Average);
-            }
-            else
-            {
-                group.AllReduce(buffer.Span, ReduceOperation.Average);
-            }
+            if (inBackground) pending = group.AllReduceAsync(buffer.Memory, ReduceOperation.Average);
+            else group.AllReduce(buffer.Span, ReduceOperation.Average);
         }
     }
 }

@@ -6,8 +6,8 @@ using static TorchSharp.torch;
 namespace Skein.Training;
 
 /// <summary>
-/// A model's embedding tables with sparse gradients, which are in no bucket. The ranks gather each other's used rows instead, so memory and
-/// traffic follow the batch, not the table. All ranks build the same gradient from the same rows, and stay bitwise equal.
+/// Averages the sparse gradients of a model's embedding tables, which are in no bucket. The ranks all-gather their used rows, so memory and
+/// traffic grow with the batch, not with the table. All ranks build the same gradient from the same rows, and stay bitwise equal.
 /// </summary>
 internal sealed class SparseTables
 {
@@ -32,16 +32,16 @@ internal sealed class SparseTables
         if (tables.Length == 0) return;
         using DisposeScope scope = NewDisposeScope();
         Tensor?[] gradients = Array.ConvertAll(tables, static table => Coalesce(table.grad));
-        var counts = new long[group.WorldSize * tables.Length];
+        var counts = new long[group.WorldSize * tables.Length];   // [ranks, tables]
         group.AllGather(Array.ConvertAll(gradients, CountRows), counts.AsSpan());
         foreach ((int index, Parameter table) in tables.Index())
         {
-            long[] ofTable = [.. counts.Chunk(tables.Length).Select(rank => rank[index])];
-            if (ofTable.All(static count => count == NoGradient)) continue;
+            long[] rowCounts = [.. counts.Chunk(tables.Length).Select(rank => rank[index])];
+            if (rowCounts.All(static count => count == NoGradient)) continue;
             // A table that is also used as a matrix, such as a tied output layer, has a dense gradient.
-            table.grad = ofTable.Contains(DenseGradient)
+            table.grad = rowCounts.Contains(DenseGradient)
                 ? AverageDense(group, table, gradients[index])
-                : AverageRows(group, table, gradients[index], Array.ConvertAll(ofTable, static count => Math.Max(count, 0)));
+                : AverageRows(group, table, gradients[index], Array.ConvertAll(rowCounts, static count => Math.Max(count, 0)));
         }
     }
 
@@ -52,14 +52,14 @@ internal sealed class SparseTables
         _ => DenseGradient,
     };
 
-    // TorchSharp has no coalesce().
+    // Sums the rows with equal indices, like PyTorch's coalesce(), which TorchSharp lacks.
     private static Tensor? Coalesce(Tensor? gradient)
     {
         if (gradient is not { is_sparse: true }) return gradient;
         // The values of a gradient without rows have another number of dimensions.
         Tensor values = gradient.SparseValues.reshape(gradient.SparseIndices.shape[1], gradient.shape[1]);
-        (Tensor ids, Tensor? places, _) = gradient.SparseIndices[0].unique(return_inverse: true);
-        Tensor rows = zeros([ids.shape[0], gradient.shape[1]], gradient.dtype).index_add_(0, places!, values, 1);
+        (Tensor ids, Tensor? inverse, _) = gradient.SparseIndices[0].unique(return_inverse: true);
+        Tensor rows = zeros([ids.shape[0], gradient.shape[1]], gradient.dtype).index_add_(0, inverse!, values, 1);
         return sparse_coo_tensor(ids.unsqueeze(0), rows, gradient.shape, gradient.dtype);
     }
 

@@ -4,31 +4,39 @@ using TorchSharp.Modules;
 
 namespace Skein.Training;
 
-/// <summary>Lets a rank that steps independently normalize and clip like one process, without communicating. Not thread-safe.</summary>
+/// <summary>
+/// Estimates the loss weight and gradient norm of the global batch from one rank's recent local batches. Under local SGD, a rank can then
+/// normalize and clip its gradient like one process, without communicating. Not thread-safe.
+/// </summary>
 /// <remarks>
-/// One process divides by the weight of the global batch, and clips by the norm of its gradient. A rank that used those of its share would
-/// damp exactly the steps that have a heavy or rare sample, and so minimize another objective. Its preceding shares are drawn like the
-/// other ranks' current ones, so they stand in for these, and a sample gets the same factor on average as in one process.
+/// One process divides the loss by the weight of the global batch, such as its number of tokens, and clips by the norm of that batch's
+/// gradient. A rank that used the weight and norm of its local batch would damp exactly the steps that have a heavy or rare sample, and so
+/// minimize another objective. But its previous local batches are drawn like the other ranks' current ones, so they can stand in for those.
+/// A sample then gets the same factor on average as in one process.
 /// <para>
-/// On N ranks, the estimate uses the rank's latest N shares, and at most 65. It assumes that the ranks' data is alike.
+/// On N ranks, the estimate uses the rank's latest N local batches, and at most 65. It assumes that the ranks' data is alike.
 /// <c>MaxGradientValue</c> clips each rank's own gradient.
 /// </para>
 /// </remarks>
 internal sealed class GlobalBatchEstimate
 {
+    // The names of the histories: the loss weight, the gradient's sketch, and the weight of each named loss term.
     private const string LossName = "weight", GradientName = "gradient", TermPrefix = "term.";
 
-    // Successive gradients also cancel when training oscillates, which must not turn the clipping off.
+    // The estimate is at least this fraction of the local batch's contribution to the norm. Successive gradients also cancel when training
+    // oscillates, which must not turn the clipping off.
     private const double MinUncancelledPart = 0.5;
 
     private readonly SortedDictionary<string, LocalBatchHistory> histories = new(StringComparer.Ordinal);
     private readonly GradientSketch sketch = new();
 
-    /// <summary>Returns the global batch's weight per sample, given that of this step's share. Call it once per step.</summary>
-    public double EstimateWeight(double weight, BatchShare sizes) => weight * AddWeight(LossName, weight, sizes);
+    /// <summary>Returns the global batch's weight per sample, given that of the local batch. Call it once per step.</summary>
+    public double EstimateWeight(double weight, SampleCounts sizes) => weight * AddWeight(LossName, weight, sizes);
 
-    /// <summary>Replaces each term's total weight in this step's share by that share's part of the global batch's weight.</summary>
-    public void EstimateTermWeights(Dictionary<string, double> weights, BatchShare sizes)
+    /// <summary>
+    /// Replaces each loss term's total weight in the local batch by the local batch's part of the estimated global weight.
+    /// </summary>
+    public void EstimateTermWeights(Dictionary<string, double> weights, SampleCounts sizes)
     {
         foreach (string name in FindNames(histories.Keys, TermPrefix)) weights.TryAdd(name, 0);
         foreach (string name in weights.Keys) weights[name] *= AddWeight(TermPrefix + name, weights[name] / sizes.Local, sizes);
@@ -36,23 +44,26 @@ internal sealed class GlobalBatchEstimate
 
     /// <summary>Returns the norm of the global batch's mean gradient. Call it once per step.</summary>
     /// <param name="parameters">The parameters, whose gradients give the direction.</param>
-    /// <param name="norm">The norm of the mean gradient over this step's share, before any division by a weight.</param>
-    /// <param name="sizes">The share's size.</param>
-    public double EstimateNorm(IReadOnlyList<Parameter> parameters, double norm, BatchShare sizes)
+    /// <param name="norm">The norm of the mean gradient over the local batch, before any division by a weight.</param>
+    /// <param name="sizes">The sizes of the local and the global batch.</param>
+    public double EstimateNorm(IReadOnlyList<Parameter> parameters, double norm, SampleCounts sizes)
     {
         if (sizes.Local == 0 || !float.IsFinite((float)(norm * norm))) return norm;
+        // Full gradients are too large to keep, so the history holds sketches, each rescaled to its gradient's norm.
         Span<float> local = stackalloc float[GradientSketch.Width];
         Span<float> pooled = stackalloc float[GradientSketch.Width];
         if (norm > 0) sketch.Compute(parameters, local);
         else local.Clear();
         double length = ComputeNorm(local);
         if (length > 0) TensorPrimitives.Multiply(local, (float)(norm / length), local);
-        OpenHistory(GradientName).Add(local, sizes, pooled);
+
+        // The history returns the global batch's mean minus the local one.
+        OpenHistory(GradientName).Add(local, sizes, shift: pooled);
         TensorPrimitives.Add(pooled, local, pooled);
         return Math.Max(ComputeNorm(pooled), MinUncancelledPart * norm * sizes.Local / sizes.Global);
     }
 
-    /// <summary>Forgets all shares.</summary>
+    /// <summary>Clears the histories.</summary>
     public void Clear() => histories.Clear();
 
     /// <summary>Makes <see cref="State"/> list the tensors that were saved.</summary>
@@ -65,8 +76,8 @@ internal sealed class GlobalBatchEstimate
     public IEnumerable<StateTensor> State(Strategy strategy) =>
         histories.Select(entry => entry.Value.State(StateKinds.RecentShares, entry.Key, strategy));
 
-    /// <summary>Records a share's weight per sample, and returns the global batch's divided by it.</summary>
-    private double AddWeight(string name, double weight, BatchShare sizes)
+    /// <summary>Records the local batch's weight per sample, and returns the ratio of the global batch's weight per sample to it.</summary>
+    private double AddWeight(string name, double weight, SampleCounts sizes)
     {
         if (sizes.Local == 0) return 1;
         Span<float> shift = stackalloc float[1];

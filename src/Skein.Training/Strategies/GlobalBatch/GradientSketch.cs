@@ -37,20 +37,23 @@ internal sealed class GradientSketch
         MemoryMarshal.Cast<byte, float>(folded.bytes).CopyTo(sketch);
     }
 
+    /// <summary>
+    /// Adds a gradient that starts at <paramref name="offset"/> in the flattened model: first its full rows, then the remainder.
+    /// </summary>
     private void Add(Parameter parameter, long offset, Tensor rowSigns, Tensor sums)
     {
         using DisposeScope scope = NewDisposeScope();
         if (parameter.grad is not { } gradient) return;
         Tensor flat = gradient.reshape(-1).to(float32, sums.device);
         (long firstRow, long column) = Math.DivRem(offset, Width);
-        (long rows, long rest) = Math.DivRem(flat.numel(), Width);
+        (long rows, long remainder) = Math.DivRem(flat.numel(), Width);
         if (rows > 0)
         {
             Tensor matrix = flat.narrow(0, 0, rows * Width).view(rows, Width);
             sums.narrow(0, column, Width).add_(matrix.t().mv(rowSigns.narrow(0, firstRow, rows)));
         }
 
-        sums.narrow(0, column, rest).add_(flat.narrow(0, rows * Width, rest), signs[firstRow + rows]);
+        sums.narrow(0, column, remainder).add_(flat.narrow(0, rows * Width, remainder), signs[firstRow + rows]);
     }
 
     private void PrepareSigns(long elements)

@@ -3,7 +3,10 @@ using static TorchSharp.torch;
 
 namespace Skein.Training;
 
-/// <summary>Finds ranks that pass <c>PartOf</c> the same dataset in different orders, so that their parts overlap. Thread-safe.</summary>
+/// <summary>
+/// Detects a custom loop whose ranks shuffle the same dataset differently before they call <c>Strategy.PartOf</c>, so that their local
+/// batches overlap. It compares hashes of each rank's samples with rank 0's. Thread-safe.
+/// </summary>
 /// <remarks>
 /// Unequal batches prove nothing: a rank may rightly draw its own noise, augment at random, or sample with replacement. The evidence is
 /// that many of a rank's samples are at other places in rank 0's batches, while neither rank repeats its own samples. Noise is never found
@@ -24,9 +27,16 @@ internal sealed class BatchOrderCheck(Strategy strategy)
     private const int MinMoved = 24;
     private const int MovedPerRepeat = 8;
 
+    // A broadcast batch starts with its call site's three numbers and its number of samples.
+    private const int StepField = 0, CallField = 1, CallsField = 2, LengthField = 3, HeaderLength = 4;
+
     private readonly Lock gate = new();
+
+    // The sample hashes of the coming step's PartOf calls, and those of completed steps.
     private readonly List<(int Thread, double[] Samples)> pending = [];
     private readonly Dictionary<CallSite, double[]> batches = [];
+
+    // The number of samples recorded so far, for a step's first call, second call, and so on.
     private readonly int[] recorded = new int[MaxCallsPerStep];
     private int steps;
     private int calls;
@@ -86,16 +96,16 @@ internal sealed class BatchOrderCheck(Strategy strategy)
     {
         bool differs = false;
         IEnumerable<CallSite> common = batches.Keys
-            .Where(place => place.Step < firstSteps && rank0Batches.GetValueOrDefault(place)?.Length == batches[place].Length);
-        foreach (IGrouping<int, CallSite> call in common.GroupBy(static place => place.Call))
+            .Where(site => site.Step < firstSteps && rank0Batches.GetValueOrDefault(site)?.Length == batches[site].Length);
+        foreach (IGrouping<int, CallSite> call in common.GroupBy(static site => site.Call))
         {
-            double[] local = [.. call.SelectMany(place => batches[place])];
-            double[] first = [.. call.SelectMany(place => rank0Batches[place])];
-            int repeats = CountRepeats(local) + CountRepeats(first);
-            // The ranks agree on their samples, so another call's order is something else, such as the partners of mixup.
-            if (repeats < local.Length && local.AsSpan().SequenceEqual(first)) return false;
-            HashSet<double> known = [.. first];
-            int moved = local.Where((sample, index) => sample != first[index] && known.Contains(sample)).Count();
+            double[] local = [.. call.SelectMany(site => batches[site])];
+            double[] ofRank0 = [.. call.SelectMany(site => rank0Batches[site])];
+            int repeats = CountRepeats(local) + CountRepeats(ofRank0);
+            // The ranks have the same samples in this call, so another call's order means something else, such as the partners of mixup.
+            if (repeats < local.Length && local.AsSpan().SequenceEqual(ofRank0)) return false;
+            HashSet<double> known = [.. ofRank0];
+            int moved = local.Where((sample, index) => sample != ofRank0[index] && known.Contains(sample)).Count();
             differs |= moved >= Math.Max(MinMoved, MovedPerRepeat * repeats);
         }
 
@@ -106,29 +116,33 @@ internal sealed class BatchOrderCheck(Strategy strategy)
     private Dictionary<CallSite, double[]> BroadcastBatches()
     {
         List<double> message = [];
-        foreach ((CallSite place, double[] samples) in strategy.Rank == 0 ? batches : [])
+        foreach ((CallSite site, double[] samples) in strategy.Rank == 0 ? batches : [])
         {
-            message.AddRange([place.Step, place.Call, place.Calls, samples.Length, .. samples]);
+            message.AddRange([site.Step, site.Call, site.Calls, samples.Length, .. samples]);
         }
 
+        // A strategy offers only a sum, which is a broadcast if the other ranks contribute zeros.
         Span<double> length = [message.Count];
         strategy.Sum(length);
         if (length[0] == 0) return [];
-        Span<double> rest = strategy.Rank == 0 ? CollectionsMarshal.AsSpan(message) : new double[(int)length[0]];
-        strategy.Sum(rest);
+        Span<double> unread = strategy.Rank == 0 ? CollectionsMarshal.AsSpan(message) : new double[(int)length[0]];
+        strategy.Sum(unread);
 
         Dictionary<CallSite, double[]> received = [];
-        while (!rest.IsEmpty)
+        while (!unread.IsEmpty)
         {
-            var place = new CallSite((int)rest[0], (int)rest[1], (int)rest[2]);
-            double[] samples = rest.Slice(4, (int)rest[3]).ToArray();
-            received[place] = samples;
-            rest = rest[(4 + samples.Length)..];
+            var site = new CallSite((int)unread[StepField], (int)unread[CallField], (int)unread[CallsField]);
+            double[] samples = unread.Slice(HeaderLength, (int)unread[LengthField]).ToArray();
+            received[site] = samples;
+            unread = unread[(HeaderLength + samples.Length)..];
         }
 
         return received;
     }
 
-    /// <summary>One of a step's calls. Ranks that made unequally many calls in a step are not compared in it.</summary>
+    /// <summary>
+    /// Identifies a <c>PartOf</c> call by its step, its index in that step, and the step's number of calls. Ranks that made different
+    /// numbers of calls in a step are therefore not compared in it.
+    /// </summary>
     private readonly record struct CallSite(int Step, int Call, int Calls);
 }

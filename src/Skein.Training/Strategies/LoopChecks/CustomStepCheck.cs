@@ -6,8 +6,8 @@ using static TorchSharp.torch;
 namespace Skein.Training;
 
 /// <summary>
-/// Watches the public <c>Step</c> of a custom training loop for habits that give a wrong model. It only warns, and reads tensors only in
-/// the first steps and at powers of two.
+/// Watches a custom training loop's calls of <c>Strategy.Step</c> for mistakes that give a wrong model: unequal replicas, unequal batch
+/// orders, and clipping before the all-reduce. It only warns, and reads tensors only in the first steps and at powers of two.
 /// </summary>
 internal sealed class CustomStepCheck(Strategy strategy)
 {
@@ -18,7 +18,7 @@ internal sealed class CustomStepCheck(Strategy strategy)
     private bool isNewlyAttached;
     private bool hasFoundClipping;
 
-    // Of the parameters before the running step; null unless the ranks are to compare it.
+    // The hash of the parameters before the running step; null unless the ranks must compare it after the step.
     private ulong? parameterHash;
 
     /// <summary>The number of calls of the public <c>Step</c> that have returned.</summary>
@@ -64,7 +64,7 @@ internal sealed class CustomStepCheck(Strategy strategy)
         parameterHash = null;
     }
 
-    /// <summary>Compares what could not be compared between the steps. Collective.</summary>
+    /// <summary>Compares the batches that have not been compared between steps. Collective.</summary>
     public void OnComplete()
     {
         // Backup workers, servers and pushing peers need not end together.
@@ -77,7 +77,8 @@ internal sealed class CustomStepCheck(Strategy strategy)
     {
         bool areReplicas = strategy.Traits.HasReplicas || strategy.Traits.KeepsParametersGathered;
         if (!ComparesAfterSteps || !areReplicas) return null;
-        return model.parameters().Where(static parameter => !parameter.IsInvalid).Aggregate(0UL, static (seed, parameter) => Replicas.Hash(parameter, seed));
+        return model.parameters().Where(static parameter => !parameter.IsInvalid)
+            .Aggregate(0UL, static (seed, parameter) => Replicas.Hash(parameter, seed));
     }
 
     private void CompareReplicas(ulong hash)
@@ -100,13 +101,14 @@ internal sealed class CustomStepCheck(Strategy strategy)
 
     private void CheckClipping()
     {
-        if (DescribeClipping() is not var (finding, argument)) return;
+        if (DescribeClipping() is not (string finding, string argument)) return;
         hasFoundClipping = true;
         strategy.LoopCheck.Warn(
             $"{finding} before Step has synchronized them, so the update differs from one process's: remove that call and pass "
             + $"{argument} to Step, or clip through DistributedLoop");
     }
 
+    /// <summary>Returns the evidence of local clipping, and the argument of <c>Step</c> to use instead; null if there is none.</summary>
     private (string Finding, string Argument)? DescribeClipping()
     {
         const string ByValue = nameof(nn.utils.clip_grad_value_);

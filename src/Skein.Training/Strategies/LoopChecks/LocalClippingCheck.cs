@@ -11,8 +11,9 @@ namespace Skein.Training;
 
 /// <summary>Finds a custom loop that clips gradients before <c>Step</c> has synchronized them. It needs no other rank.</summary>
 /// <remarks>
-/// Clipping by norm shows in the values: different gradients have the same round norm, and none has a larger one. This ignores a call
-/// that only measures the norm. Sharded gradients and clipping by value leave no such trace, so the calling method is read instead.
+/// Clipping by norm shows in the values: different gradients have the same round norm, such as 1.0, and none has a larger one. This ignores
+/// a call that only measures the norm. Sharded gradients and clipping by value leave no such trace, so the IL of the calling method is
+/// searched for the call instead.
 /// </remarks>
 internal sealed class LocalClippingCheck
 {
@@ -24,6 +25,7 @@ internal sealed class LocalClippingCheck
 
     // Below this, the epsilon would make any norm look round.
     private const double MinLimit = 1e-3;
+    // The gradients at the limit must differ by this factor in their sums of absolute values.
     private const double MinVariation = 1.005;
 
     private readonly List<(double Norm, double AbsoluteSum)> gradients = [];
@@ -34,7 +36,7 @@ internal sealed class LocalClippingCheck
         IEnumerable<MethodBase> callers = new StackTrace().GetFrames().Select(static frame => frame.GetMethod()).OfType<MethodBase>();
         if (callers.FirstOrDefault(ReachableCode.IsCustom) is not { DeclaringType: not null } caller) return false;
         Instruction[] body = ReachableCode.ReadBody(caller);
-        Instruction[] clips = Array.FindAll(body, one => one.Member?.Name == function && one.Member.Module == typeof(Tensor).Module);
+        Instruction[] clips = Array.FindAll(body, call => call.Member?.Name == function && call.Member.Module == typeof(Tensor).Module);
         Instruction[] steps = Array.FindAll(body, IsStep);
         return steps.Length > 0 && steps.All(step => clips.Any(clip => AlwaysPrecedes(body, clip.Offset, step.Offset)));
     }
@@ -45,6 +47,7 @@ internal sealed class LocalClippingCheck
         if (Measure(parameters) is not { Norm: > 0 and < double.PositiveInfinity } measured) return null;
         gradients.Add(measured);
         double largest = gradients.Max(static gradient => gradient.Norm);
+        // A limit that a person has chosen has at most two significant digits.
         double limit = double.Parse(largest.ToString("G2", CultureInfo.InvariantCulture), CultureInfo.InvariantCulture);
         double margin = (Tolerance * limit) + Epsilon;
         if (largest > limit + margin || limit < MinLimit) return null;
@@ -58,7 +61,7 @@ internal sealed class LocalClippingCheck
     {
         using DisposeScope scope = NewDisposeScope();
         using var noGradient = no_grad();
-        Tensor[] present = [.. parameters.Where(static one => !one.IsInvalid).Select(static one => one.grad).OfType<Tensor>()];
+        Tensor[] present = [.. parameters.Where(static weight => !weight.IsInvalid).Select(static weight => weight.grad).OfType<Tensor>()];
         if (present.Any(static gradient => gradient.is_sparse || !gradient.is_floating_point())) return null;
         double squaredNorm = Gradients.SquaredNorm(present.Select(static gradient => ((Tensor?)gradient, 1.0)));
         // One tensor shows that the gradient varies, and the host then waits only once more for a GPU.
@@ -69,6 +72,7 @@ internal sealed class LocalClippingCheck
     private static bool IsStep(Instruction instruction) => instruction.Member is MethodInfo { Name: nameof(Strategy.Step) } method
         && method.Module == typeof(Strategy).Module;
 
+    /// <summary>Returns whether the IL at one offset always runs before that at another, because no jump lands between them.</summary>
     private static bool AlwaysPrecedes(Instruction[] body, int first, int second)
     {
         bool Bypasses(Instruction jump) => (jump.Offset < first || jump.Offset > second) && jump.Target > first && jump.Target <= second;

@@ -6,12 +6,15 @@ using static TorchSharp.torch;
 
 namespace Skein.Training;
 
-/// <summary>Hashes the first samples of a batch, alike in every process. It runs none of the program's code.</summary>
+/// <summary>
+/// Hashes the first samples of a batch, so that <see cref="BatchOrderCheck"/> can compare the ranks' batches. Equal samples get equal
+/// hashes in every process. It runs none of the program's code.
+/// </summary>
 internal static class SampleHashes
 {
     private const int MaxSamples = 1024;
 
-    // Of a larger sample, evenly spaced elements stand for all.
+    // A larger sample is hashed by this many evenly spaced elements.
     private const int MaxElements = 1024;
 
     /// <summary>Returns a hash for each slice along a dimension; none if the tensor has no values to read.</summary>
@@ -20,7 +23,7 @@ internal static class SampleHashes
         if (!HasValues(batch)) return [];
         using DisposeScope scope = NewDisposeScope();
         int count = (int)Math.Min(MaxSamples, batch.shape[dimension]);
-        Tensor rows = batch.detach().narrow(dimension, 0, count).transpose(0, dimension).reshape(count, -1);
+        Tensor rows = batch.detach().narrow(dimension, 0, count).transpose(0, dimension).reshape(count, -1);   // [count, elements]
         long stride = (rows.shape[1] + MaxElements - 1) / MaxElements;
         Tensor spaced = rows.slice(1, 0, rows.shape[1], stride).clone().contiguous();
         ReadOnlySpan<byte> bytes = HostStaging.ToHost(spaced).view(-1).bytes;

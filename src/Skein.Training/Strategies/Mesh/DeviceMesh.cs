@@ -48,9 +48,10 @@ public sealed class DeviceMesh : IAsyncDisposable
             {
                 stride /= shape.Axes[i].Size;
                 // Ranks with the same color differ in this coordinate only.
-                groups.Add(shape.Axes[i].Size == world.WorldSize
-                    ? world
-                    : (await world.SplitAsync(world.Rank - (coordinates[i] * stride), coordinates[i]).ConfigureAwait(false))!);
+                int color = world.Rank - (coordinates[i] * stride);
+                bool spansAllRanks = shape.Axes[i].Size == world.WorldSize;
+                ProcessGroup? group = spansAllRanks ? world : await world.SplitAsync(color, coordinates[i]).ConfigureAwait(false);
+                groups.Add(group!);
             }
 
             return new DeviceMesh(world, shape, [.. groups]);

@@ -7,7 +7,10 @@ using TensorPrimitives = System.Numerics.Tensors.TensorPrimitives;
 
 namespace Skein.Training;
 
-/// <summary>Sends Muon's results as <c>int8</c>, for replicas that compress their gradients, but cannot repeat each other's work.</summary>
+/// <summary>
+/// All-gathers Muon's orthogonalized updates as <c>int8</c>. Replicas that compress their gradients use it if they cannot each compute all
+/// updates, because their processors would round differently.
+/// </summary>
 internal static class CompressedResults
 {
     /// <summary>Returns whether some ranks' float32 products round differently, as on unequal processors. Collective.</summary>
@@ -15,16 +18,17 @@ internal static class CompressedResults
     public static bool AreNeeded(ProcessGroup group, MatrixUpdate[] updates, MuonKernels kernels, MatrixThreads threads)
     {
         MatrixShape[] shapes = [.. updates.Select(static update => update.Shape).Distinct()];
-        var sums = new int[shapes.Length];
+        var checksums = new int[shapes.Length];
         threads.ForEach(shapes, index =>
         {
             Device device = Array.Find(updates, update => update.Shape == shapes[index])!.Parameter.device;
             Tensor matrix = HostStaging.ToDevice(CreateFixedValues(shapes[index].Length), device);
             Tensor result = HostStaging.ToHost(kernels.Orthogonalize(matrix, shapes[index]));
-            sums[index] = TensorPrimitives.Sum<int>(TensorMemory.Span<int>(result));
+            checksums[index] = TensorPrimitives.Sum<int>(TensorMemory.Span<int>(result));
         });
 
-        int hash = sums.Aggregate(0, static (earlier, sum) => unchecked((31 * earlier) + sum));
+        int hash = checksums.Aggregate(0, static (earlier, sum) => unchecked((31 * earlier) + sum));
+        // The maximum of ~hash is the complement of the minimum. The hashes differ if their maximum is not their minimum.
         Span<int> extremes = [hash, ~hash];
         group.AllReduce(extremes, ReduceOperation.Max);
         return extremes[0] != ~extremes[1];

@@ -11,9 +11,9 @@ namespace Skein.Training.Optimizers;
 /// as a matrix with one row for each filter, and the head is the last layer that the model registers.
 /// </summary>
 /// <remarks>
-/// Under data parallelism and ZeRO, the ranks divide the orthogonalization. Tensor parallelism, parameter servers and backup workers refuse
-/// this optimizer. All parameters form one group with AdamW's options, because TorchSharp's <c>OneCycleLR</c> never anneals a second one.
-/// The <c>state_dict</c> holds those options, but not the matrices' own settings. Not thread-safe.
+/// Under data parallelism and ZeRO, each rank orthogonalizes a part of the matrices. Tensor parallelism, parameter servers and backup
+/// workers refuse this optimizer. All parameters form one group with AdamW's options, because TorchSharp's <c>OneCycleLR</c> never anneals
+/// a second one. The <c>state_dict</c> holds those options, but not the matrices' own settings. Not thread-safe.
 /// <para>
 /// It also orthogonalizes LoRA adapters. The defaults equal <c>torch.optim.Muon</c> with <c>adjust_lr_fn="match_rms_adamw"</c> and no
 /// weight decay. <c>skein train</c> uses a momentum of 0.9 and a <c>Beta2</c> of 0.95 instead.
@@ -83,7 +83,7 @@ public sealed class Muon : OptimizerHelper, optim.IBetas
 
     (double, double) optim.IBetas.Betas { get => adam.Betas; set => adam.Betas = value; }
 
-    // Strategies change this optimizer's groups, so the inner one gets them again for each use.
+    // Strategies change this optimizer's groups, so the inner AdamW gets them again for each use.
     private IList<ParamGroup> AdamGroups => (IList<ParamGroup>)adam.ParamGroups;
 
     /// <summary>Adds an <see cref="AdamW.ParamGroup"/>, whose parameters are trained with AdamW.</summary>
@@ -95,7 +95,7 @@ public sealed class Muon : OptimizerHelper, optim.IBetas
         param_group.Options ??= new AdamW.Options();
         AdamGroups.Clear();
         adam.add_param_group(ExcludeMatrices(param_group));
-        foreach ((Parameter parameter, TorchState state) in adam.parameters().Zip(adam.state_dict().State)) _state[parameter.Handle] = state;
+        foreach ((Parameter weight, TorchState state) in adam.parameters().Zip(adam.state_dict().State)) _state[weight.Handle] = state;
         foreach (Parameter matrix in param_group.Parameters.Where(IsMatrix)) _state[matrix.Handle] = new MomentumState(matrix);
         _parameter_groups.Add(param_group);
     }
@@ -123,8 +123,10 @@ public sealed class Muon : OptimizerHelper, optim.IBetas
     /// <summary>Declares parameters or shards to be matrices, before a group with them is added.</summary>
     internal void MarkMatrices(IEnumerable<Parameter> matrices) => hiddenMatrices.UnionWith(matrices);
 
-    /// <summary>Takes a step. Communication comes before the first change, so a lost rank leaves the last step's state intact.</summary>
-    /// <param name="orthogonalizer">Divides the work among ranks; null to do it all here.</param>
+    /// <summary>
+    /// Runs an optimizer step. Communication comes before the first change, so a lost rank leaves the last step's state intact.
+    /// </summary>
+    /// <param name="orthogonalizer">Distributes the orthogonalization over the ranks; null to do it all on this rank.</param>
     /// <param name="beforeUpdate">Called just before the first change.</param>
     /// <param name="trainsInBFloat16">Whether the model's passes multiply in bfloat16.</param>
     internal void StepWith(IOrthogonalizer? orthogonalizer, Action? beforeUpdate, bool trainsInBFloat16 = false)

@@ -20,8 +20,9 @@ internal enum OptimizerInput
 }
 
 /// <summary>
-/// Refuses an optimizer that would update the model differently under a strategy than in one process. It does not communicate: all ranks
-/// run the same code, and so reach the same verdict.
+/// Refuses an optimizer that would update the model differently under a strategy than in one process, such as one that takes a weight's
+/// norm but gets only a shard of it. It inspects the optimizer's compiled code, and does not communicate: all ranks run the same code, and
+/// so reach the same verdict.
 /// </summary>
 internal sealed class OptimizerCheck(Strategy strategy)
 {
@@ -42,7 +43,7 @@ internal sealed class OptimizerCheck(Strategy strategy)
     /// <param name="optimizer">The optimizer, over the tensors that this rank updates.</param>
     /// <param name="model">The attached model.</param>
     /// <param name="isRedirected">Whether it was created over the model's whole parameters.</param>
-    /// <exception cref="NotSupportedException">The strategy cannot run it.</exception>
+    /// <exception cref="NotSupportedException">The strategy cannot run the optimizer.</exception>
     public void Run(optim.Optimizer optimizer, nn.Module model, bool isRedirected)
     {
         if (accepted.TryGetValue(optimizer, out _)) return;
@@ -53,14 +54,17 @@ internal sealed class OptimizerCheck(Strategy strategy)
         HasOnlySgd &= optimizer.GetType() == typeof(SGD);
     }
 
-    /// <summary>Warns about a factory that seems to group flat shards by their dimensions. It may be reading the model's instead.</summary>
+    /// <summary>
+    /// Warns about an optimizer factory that seems to group flat shards by their dimensions. It only warns, because the factory may be
+    /// reading the dimensions of the model's parameters instead.
+    /// </summary>
     public void InspectFactory(Delegate factory)
     {
         if (Input != OptimizerInput.FlatShards) return;
-        if (new OptimizerCode(ReachableCode.Find(factory)).FindDimensionCount() is not { } use) return;
+        if (new OptimizerCode(ReachableCode.Find(factory)).FindDimensionCount() is not { } dependence) return;
         strategy.LoopCheck.Warn(
-            $"{use} to create the optimizer, but {ShardingDescription}, which have one dimension: choose parameter groups by the Name or "
-            + "Placement.Slice.Shape of parameters.ByName()");
+            $"{dependence} to create the optimizer, but {ShardingDescription}, which have one dimension: choose parameter groups by "
+            + "the Name or Placement.Slice.Shape of parameters.ByName()");
     }
 
     private static ReachableCode ReadStep(optim.Optimizer optimizer) =>
@@ -78,6 +82,7 @@ internal sealed class OptimizerCheck(Strategy strategy)
         strategy.LoopCheck.Warn("the model has no hidden layer for Muon to orthogonalize, so AdamW trains all its parameters");
     }
 
+    /// <summary>Parameter servers never call the optimizer's step. Refuses a custom step that would change the update.</summary>
     private void CheckUncalledStep(optim.Optimizer optimizer)
     {
         ReachableCode step = ReadStep(optimizer);
@@ -91,38 +96,48 @@ internal sealed class OptimizerCheck(Strategy strategy)
         strategy.LoopCheck.Warn($"{problem}: move its own code into a callback");
     }
 
+    /// <summary>
+    /// Refuses a custom optimizer that is not elementwise, since only an elementwise one gives the same result on shards.
+    /// </summary>
     private void CheckElementwise(optim.Optimizer optimizer, nn.Module model, bool isRedirected)
     {
         Type type = optimizer.GetType();
         if (!ReachableCode.IsCustom(type) || type.IsDefined(typeof(ShardableOptimizerAttribute))) return;
         ReachableCode step = ReadStep(optimizer);
         var code = new OptimizerCode(step);
-        string? use = code.OnlyObserves ? null : FindDependence(code);
-        if (!isRedirected) use ??= FindDependence(new OptimizerCode(ReachableCode.Find(optimizer, type.GetConstructors())));
-        if (step.Objects.OfType<Muon>().Any()) use ??= "it wraps Muon";
-        if (use is not null)
+        string? dependence = code.OnlyObserves ? null : FindWholeTensorDependence(code);
+        if (dependence is null && !isRedirected)
+        {
+            // The constructor has seen the shards too.
+            dependence = FindWholeTensorDependence(new OptimizerCode(ReachableCode.Find(optimizer, type.GetConstructors())));
+        }
+
+        if (step.Objects.OfType<Muon>().Any()) dependence ??= "it wraps Muon";
+        if (dependence is not null)
         {
             throw new NotSupportedException(
-                $"the optimizer {type.Name} needs whole parameters ({use}), but {ShardingDescription}: use {nameof(DataParallel)} or an "
-                + $"elementwise optimizer; {Declaration}");
+                $"the optimizer {type.Name} needs whole parameters ({dependence}), but {ShardingDescription}: use "
+                + $"{nameof(DataParallel)} or an elementwise optimizer; {Declaration}");
         }
 
         if (!code.ReadsParameterGroups && HoldsReplacedParameters(step, model))
         {
             throw new NotSupportedException(
-                $"the optimizer {type.Name} keeps its own list of the model's parameters, but {ShardingDescription}: loop over parameters() in "
-                + "its step, pass the Trainer an optimizer factory, or create it over strategy.OptimizedParameters(model)");
+                $"the optimizer {type.Name} keeps its own list of the model's parameters, but {ShardingDescription}: loop over "
+                + "parameters() in its step, pass the Trainer an optimizer factory, or create it over strategy.OptimizedParameters(model)");
         }
 
         if (code.OnlyObserves || code.FindUnclearUse() is not { } unclear) return;
         strategy.LoopCheck.Warn(
-            $"the optimizer {type.Name} may need whole parameters ({unclear}), but {ShardingDescription}: compare it with one process through "
-            + $"StrategyCheck; {Declaration}");
+            $"the optimizer {type.Name} may need whole parameters ({unclear}), but {ShardingDescription}: compare it with one process "
+            + $"through StrategyCheck; {Declaration}");
     }
 
-    private string? FindDependence(OptimizerCode code) =>
+    /// <summary>Describes how the code depends on whole tensors or their shapes; null if it does not.</summary>
+    private string? FindWholeTensorDependence(OptimizerCode code) =>
         code.FindWholeTensorUse() ?? (Input == OptimizerInput.FlatShards ? code.FindDimensionCount() : null);
 
+    /// <summary>Returns whether the step refers to model parameters that the strategy has replaced with shards.</summary>
     private bool HoldsReplacedParameters(ReachableCode step, nn.Module model)
     {
         IEnumerable<Tensor> updated = strategy.Layout.Holders(model).Select(static holder => holder.Parameter);

@@ -2,7 +2,7 @@ using Skein.Training.Optimizers;
 
 namespace Skein.Training;
 
-/// <summary>A stack of Muon's matrices, and the rank that orthogonalizes it.</summary>
+/// <summary>A stack of equally shaped matrices that Muon orthogonalizes in one batch, and the rank (its owner) that does so.</summary>
 /// <remarks>
 /// <para>
 /// A rank needs memory for four to six copies of one stack. It also keeps the results until all have arrived, so that a lost rank cannot
@@ -18,12 +18,12 @@ internal readonly record struct OwnedStack(MatrixStack Stack, int Owner)
     /// <summary>The usual limit of <see cref="SplitIntoExchanges"/>: 1 GiB of float32. It bounds the staging buffers.</summary>
     public const long MaxInExchange = 1 << 28;
 
-    // A round ends once every rank has this many elements, so that no rank of a sharded model holds many whole matrices.
+    // A round ends once every rank has this many elements, so that no rank of a sharded model holds many full matrices.
     private const long EnoughForRank = 1 << 20;
 
     /// <summary>
-    /// Assigns the costliest stacks first, each to the rank with the least work, in rounds during which the ranks compute at the same time.
-    /// The result depends only on the arguments, and each round is sorted by owner.
+    /// Assigns the stacks to ranks greedily: the costliest stack first, each to the rank with the least work. The stacks are grouped into
+    /// rounds, in which the ranks compute at the same time. The result depends only on the arguments, and each round is sorted by owner.
     /// </summary>
     public static IEnumerable<OwnedStack[]> Schedule(IEnumerable<MatrixStack> stacks, int ranks)
     {
@@ -45,10 +45,10 @@ internal readonly record struct OwnedStack(MatrixStack Stack, int Owner)
         }
     }
 
-    /// <summary>Splits a round into the consecutive stacks of one collective each.</summary>
-    /// <param name="round">The round.</param>
-    /// <param name="largestPart">The most elements of a stack that one rank updates.</param>
-    /// <param name="limit">The largest sum of these in a collective. A larger stack goes alone.</param>
+    /// <summary>Splits a round into exchanges: runs of consecutive stacks that are small enough for one collective.</summary>
+    /// <param name="round">One round of <see cref="Schedule"/>.</param>
+    /// <param name="largestPart">Returns the maximum number of a stack's elements that one rank updates.</param>
+    /// <param name="limit">The maximum sum of those numbers in one exchange. A larger stack gets an exchange to itself.</param>
     public static IEnumerable<OwnedStack[]> SplitIntoExchanges(OwnedStack[] round, Func<MatrixStack, long> largestPart, long limit)
     {
         int first = 0;

@@ -19,9 +19,9 @@ internal sealed class RepeatedParameterCheck(Strategy strategy)
     public void Run(optim.Optimizer optimizer, nn.Module model)
     {
         ParamGroup[] groups = [.. optimizer.ParamGroups.OfType<ParamGroup>()];
-        StrongBox<int> known = checkedGroups.GetOrCreateValue(optimizer);
-        if (groups.Length < 2 || groups.Length == known.Value) return;
-        known.Value = groups.Length;
+        StrongBox<int> lastCount = checkedGroups.GetOrCreateValue(optimizer);
+        if (groups.Length < 2 || groups.Length == lastCount.Value) return;
+        lastCount.Value = groups.Length;
 
         var seen = new HashSet<Parameter>(ModelParameters.Identity);
         List<Parameter> repeated = [];

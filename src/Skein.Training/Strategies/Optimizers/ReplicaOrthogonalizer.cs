@@ -7,15 +7,22 @@ using static TorchSharp.torch;
 
 namespace Skein.Training;
 
-/// <summary>Divides Muon's matrices among data-parallel replicas, which all-gather the results. Not thread-safe.</summary>
+/// <summary>Distributes Muon's orthogonalization over data-parallel replicas. Not thread-safe.</summary>
 /// <remarks>
-/// Over a slow link, or from a GPU without NCCL, sending a result can take longer than computing it. But matrix products round differently
-/// with other processors or thread counts, which would let replicas drift apart. So one early step runs both ways, and from then on every
-/// rank repeats a stack only if repeating was faster and gave the same bits everywhere. The timing therefore never changes the result.
+/// Each stack of equally shaped matrices is handled in one of two ways:
+/// <list type="bullet">
+/// <item>Partitioned: one rank orthogonalizes the stack, and the ranks all-gather the results.</item>
+/// <item>Repeated: every rank orthogonalizes the stack. That is faster over a slow link, or on GPUs without NCCL.</item>
+/// </list>
 /// <para>
-/// For ranks that compress their gradients, those early results would take as long as dozens of steps. They compare their bits on fixed
-/// matrices. If these differ, they exchange <see cref="CompressedResults"/>. Otherwise CPUs on a network begin by repeating, and divide
-/// only if the link turns out to be fast enough.
+/// Matrix products round differently with other processors or thread counts, so repeating could let the replicas drift apart. Therefore
+/// stacks start out partitioned, and one early step (the trial) runs both ways. From then on a stack is repeated only if that was faster
+/// and gave the same bits on every rank, so the timing never changes the result.
+/// </para>
+/// <para>
+/// For ranks that compress their gradients, those early all-gathers would take as long as dozens of steps. They compare their bits on fixed
+/// matrices instead. If the bits differ, they exchange <see cref="CompressedResults"/>. Otherwise CPUs on a network begin by repeating, and
+/// partition only if the link turns out to be fast enough.
 /// </para>
 /// </remarks>
 /// <param name="group">The replicas.</param>
@@ -25,10 +32,10 @@ internal sealed class ReplicaOrthogonalizer(ProcessGroup group, Action<TimeSpan>
     // By then the kernels are warm, and gradients have passed the layers that start at zero.
     private const int TrialStep = 4;
 
-    // The height of each repeated stack, by its first matrix. A GPU may choose other kernels for another height.
+    // The number of matrices in each repeated stack, by its first matrix. A GPU may choose other kernels for another number.
     private readonly Dictionary<Tensor, int> repeated = new(ModelParameters.Identity);
     private MatrixShape[] shapesOfTrial = [];
-    private TimeSpan fastest = TimeSpan.MaxValue;
+    private TimeSpan fastestStep = TimeSpan.MaxValue;
     private long steps;
     private bool beginsByRepeating;
 
@@ -41,16 +48,16 @@ internal sealed class ReplicaOrthogonalizer(ProcessGroup group, Action<TimeSpan>
     /// <summary>The size of those results without compression.</summary>
     public long UncompressedBytes { get; private set; }
 
-    /// <summary>The part of <see cref="BytesSent"/> in the last step; 0 until the ranks have decided what to divide.</summary>
+    /// <summary>The part of <see cref="BytesSent"/> in the last step; 0 until the ranks have decided which stacks to partition.</summary>
     public long SteadyBytes { get; private set; }
 
     /// <summary>Whether results are compressed; null until the first step has decided.</summary>
     internal bool? CompressesResults { get; set; }
 
-    /// <summary>Replaces the timing's verdict on whether repeating is faster.</summary>
+    /// <summary>Overrides the timing's verdict on whether repeating is faster; null to use the timing.</summary>
     internal bool? PrefersRepeating { get; init; }
 
-    /// <summary>The most elements in one all-gather.</summary>
+    /// <summary>The maximum number of elements in one all-gather.</summary>
     internal long MaxInExchange { get; init; } = OwnedStack.MaxInExchange;
 
     public Device? NcclDevice => NcclBackend.FindDevice(group);
@@ -62,30 +69,19 @@ internal sealed class ReplicaOrthogonalizer(ProcessGroup group, Action<TimeSpan>
         bool areOnCpu = Array.TrueForAll(updates, static update => update.Parameter.device_type == DeviceType.CPU);
         MatrixThreads threads = kernels.PlanThreads(shapes, areOnCpu, group.WorldSize);
         if (CompressesResults is null) ChooseStart(updates, kernels, threads);
+
         long sentBefore = BytesSent;
         long start = Stopwatch.GetTimestamp();
         // Other shapes may get another plan, for which the trial has proven nothing.
         bool mayRepeat = shapes.AsSpan().SequenceEqual(shapesOfTrial);
-        List<MatrixUpdate[]> partitioned = [];
-        foreach (MatrixUpdate[] alike in updates.GroupBy(static update => Foreach.KindOf(update.Parameter), static (_, all) => all.ToArray()))
-        {
-            ILookup<bool, MatrixStack> isRepeated = kernels.Stack(alike, group.WorldSize)
-                .ToLookup(stack => mayRepeat && repeated.GetValueOrDefault(alike[stack.Indices[0]].Parameter) == stack.Indices.Length);
-            // Single threads need more matrices than one round has.
-            int roundsAtOnce = threads == default ? 1 : alike.Length;
-            foreach (OwnedStack[][] rounds in OwnedStack.Schedule(isRepeated[false], group.WorldSize).Chunk(roundsAtOnce))
-            {
-                RunRounds(rounds, alike, kernels, threads);
-            }
-
-            partitioned.AddRange(isRepeated[false].Select(stack => stack.Pick(alike)));
-            Compute([.. isRepeated[true].Select(stack => Allocate(stack.Pick(alike)))], kernels, threads);
-        }
-
+        List<MatrixUpdate[]> partitioned = OrthogonalizeAll(updates, kernels, threads, mayRepeat);
         TimeSpan elapsed = Stopwatch.GetElapsedTime(start);
-        if (elapsed < fastest) fastest = elapsed;
+        if (elapsed < fastestStep) fastestStep = elapsed;
         if (steps >= TrialStep || CompressesResults is true) SteadyBytes = BytesSent - sentBefore;
-        if (++steps != TrialStep || NcclDevice is not null || CompressesResults is true) return;
+
+        steps++;
+        // The trial runs once, and neither with NCCL nor with compressed results.
+        if (steps != TrialStep || NcclDevice is not null || CompressesResults is true) return;
         if (beginsByRepeating)
         {
             if (!IsRepeatingFaster(shapes)) repeated.Clear();
@@ -96,48 +92,76 @@ internal sealed class ReplicaOrthogonalizer(ProcessGroup group, Action<TimeSpan>
         TryRepeating(partitioned, kernels, threads);
     }
 
+    /// <summary>Orthogonalizes every update, and returns the stacks that were partitioned.</summary>
+    private List<MatrixUpdate[]> OrthogonalizeAll(MatrixUpdate[] updates, MuonKernels kernels, MatrixThreads threads, bool mayRepeat)
+    {
+        List<MatrixUpdate[]> partitioned = [];
+        // Only updates of one dtype and device can share a stack or a collective.
+        var kinds = updates.GroupBy(static update => Foreach.KindOf(update.Parameter), static (_, members) => members.ToArray());
+        foreach (MatrixUpdate[] ofKind in kinds)
+        {
+            ILookup<bool, MatrixStack> byIsRepeated = kernels.Stack(ofKind, group.WorldSize)
+                .ToLookup(stack => mayRepeat && repeated.GetValueOrDefault(ofKind[stack.Indices[0]].Parameter) == stack.Indices.Length);
+            IEnumerable<MatrixStack> toPartition = byIsRepeated[false], toRepeat = byIsRepeated[true];
+
+            // With one thread per matrix, a single round has too few matrices to occupy all threads.
+            int roundsAtOnce = threads == default ? 1 : ofKind.Length;
+            foreach (OwnedStack[][] rounds in OwnedStack.Schedule(toPartition, group.WorldSize).Chunk(roundsAtOnce))
+            {
+                RunRounds(rounds, ofKind, kernels, threads);
+            }
+
+            partitioned.AddRange(toPartition.Select(stack => stack.Pick(ofKind)));
+            Compute([.. toRepeat.Select(stack => Allocate(stack.Pick(ofKind)))], kernels, threads);
+        }
+
+        return partitioned;
+    }
+
+    /// <summary>Decides in the first step whether compressing replicas compress the results, or begin by repeating. Collective.</summary>
     private void ChooseStart(MatrixUpdate[] updates, MuonKernels kernels, MatrixThreads threads)
     {
         bool isProbed = Compresses && Array.TrueForAll(updates, static update => update.Parameter.dtype == float32);
         CompressesResults = isProbed && CompressedResults.AreNeeded(group, updates, kernels, threads);
         if (!isProbed || CompressesResults is true || !LinkSpeed.HasNetwork(group)) return;
-        // A GPU's stacks have other heights than the fixed matrices.
-        beginsByRepeating = Agreement.All(group, Array.TrueForAll(updates, static update => update.Parameter.device_type == DeviceType.CPU));
+        // The fixed matrices prove nothing for a GPU, which stacks several matrices.
+        bool areOnCpu = Array.TrueForAll(updates, static update => update.Parameter.device_type == DeviceType.CPU);
+        beginsByRepeating = Agreement.All(group, areOnCpu);
         if (!beginsByRepeating) return;
         shapesOfTrial = Array.ConvertAll(updates, static update => update.Shape);
         foreach (MatrixUpdate update in updates) repeated[update.Parameter] = 1;
     }
 
-    /// <summary>Compares the time of the steps so far with that of a share and an all-gather. Collective.</summary>
+    /// <summary>Returns whether the computation that partitioning would save takes less time than its all-gather. Collective.</summary>
     private bool IsRepeatingFaster(MatrixShape[] shapes)
     {
-        long start = Stopwatch.GetTimestamp();
+        using var timer = new CommunicationTimer(addWait);
         var link = LinkSpeed.Measure(group);
-        Span<double> repeating = [fastest.TotalSeconds];
+        Span<double> repeating = [fastestStep.TotalSeconds];
         group.AllReduce(repeating, ReduceOperation.Max);
-        addWait(Stopwatch.GetElapsedTime(start));
         double remoteFraction = (group.WorldSize - 1.0) / group.WorldSize;
         double sentBytes = remoteFraction * sizeof(float) * shapes.Sum(static shape => shape.Length);
-        double gathering = link.Latency + (sentBytes / link.BytesPerSecond);
-        return PrefersRepeating ?? remoteFraction * repeating[0] < gathering;
+        double gatherSeconds = link.Latency + (sentBytes / link.BytesPerSecond);
+        return PrefersRepeating ?? remoteFraction * repeating[0] < gatherSeconds;
     }
 
     private static PlacedStack Allocate(MatrixUpdate[] stack)
     {
         Tensor first = stack[0].Parameter;
-        Tensor place = empty(stack.Length * first.numel(), first.dtype, first.device);
-        MatrixUpdate.SetResults(stack, place);
-        return new(stack, place);
+        Tensor results = empty(stack.Length * first.numel(), first.dtype, first.device);
+        MatrixUpdate.SetResults(stack, results);
+        return new(stack, results);
     }
 
     private static void Compute(List<PlacedStack> stacks, MuonKernels kernels, MatrixThreads threads) =>
         threads.ForEach([.. stacks.Select(static stack => stack.Updates[0].Shape)], index =>
         {
-            (MatrixUpdate[] updates, Tensor place) = stacks[index];
-            kernels.WriteDirections(updates, place);
-            place.copy_(kernels.Orthogonalize(place, updates[0].Shape));
+            (MatrixUpdate[] updates, Tensor results) = stacks[index];
+            kernels.WriteDirections(updates, results);
+            results.copy_(kernels.Orthogonalize(results, updates[0].Shape));
         });
 
+    /// <summary>Orthogonalizes the stacks that this rank owns in some rounds, and all-gathers all owners' results.</summary>
     private void RunRounds(OwnedStack[][] rounds, MatrixUpdate[] updates, MuonKernels kernels, MatrixThreads threads)
     {
         var backend = TensorBackend.Of(group, updates[0].Parameter.device, TensorCallKind.AllGather);
@@ -147,12 +171,11 @@ internal sealed class ReplicaOrthogonalizer(ProcessGroup group, Action<TimeSpan>
         TensorCall[] gathers = [.. exchanges.Select(exchange => PrepareGather(exchange, updates, local))];
         // All computation comes first, or the owners in one exchange would wait for those in the one before.
         Compute(local, kernels, threads);
-        long start = Stopwatch.GetTimestamp();
-        foreach (TensorCall gather in gathers) Gather(gather, backend);
-        addWait(Stopwatch.GetElapsedTime(start));
+        using var timer = new CommunicationTimer(addWait);
+        foreach (TensorCall gather in gathers) AllGatherResults(gather, backend);
     }
 
-    private void Gather(in TensorCall gather, TensorBackend backend)
+    private void AllGatherResults(in TensorCall gather, TensorBackend backend)
     {
         long plainBytes = gather.Output.numel() * gather.Output.ElementSize;
         long bytes = plainBytes;
@@ -172,21 +195,27 @@ internal sealed class ReplicaOrthogonalizer(ProcessGroup group, Action<TimeSpan>
         foreach ((MatrixStack stack, int owner) in exchange)
         {
             MatrixUpdate[] stacked = stack.Pick(updates);
-            Tensor place = all.narrow(0, offset, stack.Length);
-            MatrixUpdate.SetResults(stacked, place);
+            Tensor results = all.narrow(0, offset, stack.Length);
+            MatrixUpdate.SetResults(stacked, results);
             offset += stack.Length;
             lengths[owner] += stack.Length;
-            if (owner == group.Rank) localStacks.Add(new(stacked, place));
+            if (owner == group.Rank) localStacks.Add(new(stacked, results));
         }
 
         Tensor local = all.narrow(0, lengths.Take(group.Rank).Sum(), lengths[group.Rank]);
         return TensorCall.AllGather(local, all, lengths);
     }
 
+    /// <summary>
+    /// The trial: orthogonalizes the partitioned stacks on this rank too, and compares the time and the bits. Collective.
+    /// </summary>
     private void TryRepeating(List<MatrixUpdate[]> stacks, MuonKernels kernels, MatrixThreads threads)
     {
         bool onlyCopies = group.SharesMemory && stacks[0][0].Parameter.device_type == DeviceType.CPU;
-        if (Agreement.All(group, onlyCopies && PrefersRepeating is null)) return;
+        // An all-gather in shared memory is only a copy, which repeating cannot beat.
+        bool skipsTrial = Agreement.All(group, onlyCopies && PrefersRepeating is null);
+        if (skipsTrial) return;
+
         var isUnproven = new bool[stacks.Count];
         long start = Stopwatch.GetTimestamp();
         threads.ForEach([.. stacks.Select(static stack => stack[0].Shape)], index =>
@@ -198,13 +227,15 @@ internal sealed class ReplicaOrthogonalizer(ProcessGroup group, Action<TimeSpan>
             isUnproven[index] = isZero || !local.Equals(gathered);
         });
 
-        Span<double> seconds = [Stopwatch.GetElapsedTime(start).TotalSeconds, fastest.TotalSeconds];
+        Span<double> seconds = [Stopwatch.GetElapsedTime(start).TotalSeconds, fastestStep.TotalSeconds];
         group.AllReduce(seconds, ReduceOperation.Max);
-        if (!(PrefersRepeating ?? seconds[0] < seconds[1])) return;
+        (double repeatedSeconds, double partitionedSeconds) = (seconds[0], seconds[1]);
+        if (!(PrefersRepeating ?? repeatedSeconds < partitionedSeconds)) return;
+
         bool[] staysPartitioned = Agreement.Any(group, isUnproven);
         foreach (MatrixUpdate[] stack in stacks.Where((_, index) => !staysPartitioned[index])) repeated[stack[0].Parameter] = stack.Length;
     }
 
     /// <summary>A stack, and the flat tensor for its results.</summary>
-    private readonly record struct PlacedStack(MatrixUpdate[] Updates, Tensor Place);
+    private readonly record struct PlacedStack(MatrixUpdate[] Updates, Tensor Results);
 }

@@ -6,19 +6,25 @@ using static TorchSharp.torch;
 
 namespace Skein.Training;
 
-/// <summary>
-/// Clears sharded gradients when a custom loop asks for it. A gradient is partly on the model's parameter and partly reduced to the shards,
-/// and <c>model.zero_grad()</c> and <c>optimizer.zero_grad()</c> each reach only one of these. A step also clears the gradients that it
-/// has used. Not thread-safe.
-/// </summary>
-/// <param name="group">The ranks.</param>
-/// <param name="units">The model's units.</param>
-/// <param name="reducer">May have reductions under way, which must end before a shard is cleared.</param>
+/// <summary>Makes a custom loop's <c>zero_grad</c> calls work under ZeRO. Not thread-safe.</summary>
+/// <remarks>
+/// A gradient is partly on the model's parameter, and partly reduced to the shards. Each call reaches only one of these parts, so this
+/// class detects the call and clears both:
+/// <list type="bullet">
+/// <item><c>model.zero_grad()</c> removes the markers that <see cref="UnitGradients"/> leaves in place of reduced gradients.</item>
+/// <item><c>optimizer.zero_grad()</c> zeroes the sentinel gradient that an armed <see cref="OptimizerProbe"/> gives the shards.</item>
+/// </list>
+/// <para>A step also clears the gradients that it has used.</para>
+/// </remarks>
+/// <param name="group">The ranks that shard the model.</param>
+/// <param name="units">The model's sharding units.</param>
+/// <param name="reducer">The reducer, whose pending reduce-scatters must end before a shard is cleared.</param>
 internal sealed class GradientClearing(ProcessGroup group, IReadOnlyList<ShardedUnit> units, GradientReducer reducer) : IDisposable
 {
+    // Each known optimizer, its number of parameter groups when it was registered, and its probe.
     private readonly List<(optim.Optimizer Optimizer, int Groups, OptimizerProbe Probe)> registered = [];
 
-    // Stands for the optimizers that the strategy has not been given yet.
+    // Watches all other shards, for the optimizers that the strategy has not been given yet.
     private OptimizerProbe? unregisteredProbe;
     private bool hasBegunBackward;
 
@@ -29,16 +35,20 @@ internal sealed class GradientClearing(ProcessGroup group, IReadOnlyList<Sharded
 
     private IEnumerable<string> Names => units.SelectMany(static unit => unit.Parameters, static (_, entry) => entry.Name);
 
-    /// <summary>Returns an optimizer's probe. Collective the first time, because a rank may hold no piece of some parameters.</summary>
+    /// <summary>
+    /// Returns an optimizer's probe. Collective the first time, because a rank may hold no part of some of its parameters.
+    /// </summary>
     public OptimizerProbe Register(optim.Optimizer optimizer)
     {
         int groups = optimizer.ParamGroups.Count();
         if (registered.Find(entry => entry.Optimizer == optimizer && entry.Groups == groups).Probe is { } existing) return existing;
+
         IReadOnlySet<Parameter> updated = OptimizerParameters.Distinct(optimizer);
         ParameterHolder[] holders = [.. Holders.Where(holder => updated.Contains(holder.Parameter))];
-        HashSet<string> local = [.. holders.SelectMany(static holder => holder.Pieces, static (_, piece) => piece.Name)];
-        bool[] isUpdated = Agreement.Any(group, [.. Names.Select(local.Contains)]);
+        HashSet<string> localNames = [.. holders.SelectMany(static holder => holder.Pieces, static (_, piece) => piece.Name)];
+        bool[] isUpdated = Agreement.Any(group, [.. Names.Select(localNames.Contains)]);
         HashSet<string> names = [.. Names.Where((_, index) => isUpdated[index])];
+
         Disarm();
         registered.RemoveAll(entry => entry.Optimizer == optimizer || entry.Probe.Names.Overlaps(names));
         registered.Add((optimizer, groups, new OptimizerProbe([.. holders.Select(static holder => holder.Parameter)], names)));
@@ -55,18 +65,24 @@ internal sealed class GradientClearing(ProcessGroup group, IReadOnlyList<Sharded
     public void Arm()
     {
         Disarm();
-        IEnumerable<Parameter> shards = Holders.Where(static holder => holder.IsTrained).Select(static holder => holder.Parameter)
+        IEnumerable<Parameter> otherShards = Holders.Where(static holder => holder.IsTrained).Select(static holder => holder.Parameter)
             .Except(registered.SelectMany(static entry => entry.Probe.Shards), (IEqualityComparer<Parameter>)ModelParameters.Identity);
-        unregisteredProbe = new OptimizerProbe([.. shards], Names.Except(registered.SelectMany(static entry => entry.Probe.Names)).ToHashSet());
+        IEnumerable<string> otherNames = Names.Except(registered.SelectMany(static entry => entry.Probe.Names));
+        unregisteredProbe = new OptimizerProbe([.. otherShards], otherNames.ToHashSet());
         unregisteredProbe.Arm();
+
         foreach ((optim.Optimizer optimizer, _, OptimizerProbe probe) in registered)
         {
-            foreach (ParamGroup parameterGroup in optimizer.ParamGroups.OfType<ParamGroup>()) parameterGroup.Parameters = Observe([.. parameterGroup.Parameters], probe);
+            foreach (ParamGroup parameterGroup in optimizer.ParamGroups.OfType<ParamGroup>())
+            {
+                parameterGroup.Parameters = EnumerateAndCheckProbe([.. parameterGroup.Parameters], probe);
+            }
+
             probe.Arm();
         }
     }
 
-    /// <summary>Catches up with the clearing by optimizers that cannot be observed, before new gradients arrive.</summary>
+    /// <summary>Applies the <c>zero_grad</c> of unregistered optimizers, before a backward pass adds new gradients.</summary>
     public void BeginBackward()
     {
         if (IsSuspended) return;
@@ -74,30 +90,30 @@ internal sealed class GradientClearing(ProcessGroup group, IReadOnlyList<Sharded
         hasBegunBackward = true;
     }
 
-    /// <summary>Clears the reduced gradients of those parameters whose own gradients the program has cleared.</summary>
+    /// <summary>Clears the reduced gradients of the parameters whose markers <c>model.zero_grad()</c> has removed.</summary>
     public void ApplyModelZeroGrad(ShardedUnit unit)
     {
         if (!IsSuspended) Clear(unit, unit.Gradients.IsCleared);
     }
 
-    /// <summary>Leaves only real gradients on a unit's parameters.</summary>
+    /// <summary>Applies <c>model.zero_grad()</c>, and removes the markers, so that a unit's parameters have only real gradients.</summary>
     public void RemoveMarkers(ShardedUnit unit)
     {
         ApplyModelZeroGrad(unit);
         unit.Gradients.RemoveMarkers();
     }
 
-    /// <summary>Begins a step.</summary>
+    /// <summary>Stops watching for <c>zero_grad</c> while a step runs.</summary>
     public void Suspend()
     {
         Disarm();
         IsSuspended = true;
     }
 
-    /// <summary>Ends a step.</summary>
+    /// <summary>Ends the <see cref="Suspend"/>.</summary>
     public void Resume() => IsSuspended = false;
 
-    /// <summary>Clears all gradients. Those that were handed to the optimizer keep their values, for a trainer's callbacks.</summary>
+    /// <summary>Clears all gradients. Those that were assigned to the optimizer keep their values, for a trainer's callbacks.</summary>
     public void ClearAll()
     {
         foreach (ShardedUnit unit in units) Clear(unit, static _ => true);
@@ -125,8 +141,8 @@ internal sealed class GradientClearing(ProcessGroup group, IReadOnlyList<Sharded
         foreach ((_, _, OptimizerProbe probe) in registered) probe.Dispose();
     }
 
-    // zero_grad enumerates the parameters, so this sees it at once, even if the next pass calls no module that has hooks.
-    private IEnumerable<Parameter> Observe(Parameter[] parameters, OptimizerProbe probe)
+    // The optimizer's zero_grad enumerates this sequence, so the call is detected at once, even if the next pass calls no hooked module.
+    private IEnumerable<Parameter> EnumerateAndCheckProbe(Parameter[] parameters, OptimizerProbe probe)
     {
         foreach (Parameter parameter in parameters) yield return parameter;
         if (probe.ReadAndResetCleared()) Clear(probe.Names);

@@ -4,24 +4,26 @@ using static TorchSharp.torch;
 namespace Skein.Training;
 
 /// <summary>
-/// Notices <c>optimizer.zero_grad()</c>, which reaches only the shards. Between a custom loop's steps, their gradient is one shared scalar
-/// that the call sets to zero.
+/// Detects a custom loop's <c>optimizer.zero_grad()</c> under ZeRO, for which TorchSharp has no hook. Between steps, the optimizer's shards
+/// get one shared scalar as their gradient: a sentinel, which that call sets to zero.
 /// </summary>
 /// <param name="shards">The optimizer's parameters on this rank.</param>
-/// <param name="names">The model's parameters that the optimizer updates on any rank.</param>
+/// <param name="names">The names of the model's parameters that the optimizer updates on any rank.</param>
 internal sealed class OptimizerProbe(IReadOnlyList<Parameter> shards, IReadOnlySet<string> names) : IDisposable
 {
-    // Too small to move a weight if the loop calls optimizer.step() by mistake.
+    // The sentinel's value: too small to move a weight if the loop calls optimizer.step() by mistake.
     private const float Uncleared = 1e-30f;
 
     private Tensor? sentinel;
     private bool wasCleared;
+    // The parameters that would have had no gradient in one process, as of the last step; null before the first.
     private string[]? withoutGradient;
 
     public IReadOnlyList<Parameter> Shards => shards;
 
     public IReadOnlySet<string> Names => names;
 
+    /// <summary>Gives the shards a new sentinel as their gradient.</summary>
     public void Arm()
     {
         sentinel?.Dispose();
@@ -54,7 +56,7 @@ internal sealed class OptimizerProbe(IReadOnlyList<Parameter> shards, IReadOnlyS
         return zeroed;
     }
 
-    /// <summary>Removes the scalar until the next <see cref="Arm"/>.</summary>
+    /// <summary>Removes the sentinel until the next <see cref="Arm"/>.</summary>
     public void Dispose()
     {
         if (sentinel is null) return;

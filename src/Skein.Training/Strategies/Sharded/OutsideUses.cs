@@ -3,15 +3,15 @@ using Skein.Collectives;
 namespace Skein.Training;
 
 /// <summary>
-/// Finds out which parameters a forward pass reads while their values are elsewhere, as by <c>functional.linear(input, child.weight)</c>
-/// beside the child's call: what it computes is NaN exactly as long as these are.
+/// Finds the parameters that a forward pass reads while ZeRO stage 3 has resharded them, as <c>functional.linear(input, child.weight)</c>
+/// does outside the child's call. Such parameters read as NaN, so the loss is NaN exactly while their placeholders are.
 /// </summary>
 internal sealed class OutsideUses(ProcessGroup group, IReadOnlyList<ShardedUnit> units)
 {
     private const string Remedy = "invoke the module with call() rather than forward() or another method, or choose larger units with "
         + "ShardedOptions.Units, or stage 2";
 
-    /// <summary>Returns the error to throw for such parameters.</summary>
+    /// <summary>Returns the error for parameters that were used outside their unit.</summary>
     public static InvalidOperationException ErrorOf(IEnumerable<NamedParameter> parameters) =>
         new(Describe(string.Join("' or '", parameters.Select(static entry => entry.Name))));
 
@@ -20,23 +20,29 @@ internal sealed class OutsideUses(ProcessGroup group, IReadOnlyList<ShardedUnit>
         $"parameter '{name}' was used outside a call of its unit, so ZeRO stage 3 had not gathered it: {Remedy}";
 
     /// <summary>
-    /// Looks for them by passes with numbers in the place of all but some. Collective: all ranks make as many passes, in the same order.
+    /// Searches by repeating the forward pass, each time with NaN in only one unit's placeholders, and then in only one parameter's.
+    /// Collective: all ranks run the same passes.
     /// </summary>
-    /// <param name="isFinite">Makes a forward pass, and tells whether what it came to is finite. It must not have a graph.</param>
-    /// <returns>The parameters that are read on any rank, of the first unit that has some; null where NaN has another cause.</returns>
+    /// <param name="isFinite">Runs a forward pass without a graph, and returns whether its loss is finite.</param>
+    /// <returns>The parameters that any rank reads, in the first unit that has some; null if the NaN has another cause.</returns>
     public IReadOnlyList<NamedParameter>? Find(Func<bool> isFinite)
     {
         try
         {
+            // If the loss is still NaN with ones in all placeholders, they are not the cause.
             foreach (ShardedUnit unit in units) unit.FillPlaceholders(1);
-            bool curable = isFinite();
-            if (!Agreement.Any(group, [curable])[0]) return null;
-            bool[] read = Agreement.Any(group, [.. units.Select(unit => curable & IsRead(unit, null))]);
-            int found = Array.IndexOf(read, true);
-            if (found < 0) return null;
-            ShardedUnit culprit = units[found];
-            read = Agreement.Any(group, [.. culprit.Parameters.Select((_, index) => curable & IsRead(culprit, index))]);
-            return [.. culprit.Parameters.Where((_, index) => read[index])];
+            bool isCausedHere = isFinite();
+            bool isCausedOnAnyRank = Agreement.Any(group, [isCausedHere])[0];
+            if (!isCausedOnAnyRank) return null;
+
+            // The operator & does not short-circuit, so every rank runs every pass.
+            bool[] isUnitRead = Agreement.Any(group, [.. units.Select(unit => isCausedHere & IsRead(unit, null))]);
+            int first = Array.IndexOf(isUnitRead, true);
+            if (first < 0) return null;
+
+            ShardedUnit culprit = units[first];
+            bool[] isRead = Agreement.Any(group, [.. culprit.Parameters.Select((_, index) => isCausedHere & IsRead(culprit, index))]);
+            return [.. culprit.Parameters.Where((_, index) => isRead[index])];
         }
         finally
         {

@@ -1,4 +1,3 @@
-using System.Diagnostics;
 using Skein.Collectives;
 using Skein.Training.Checkpointing;
 using Skein.Training.LibTorch;
@@ -9,8 +8,9 @@ using static TorchSharp.torch;
 namespace Skein.Training;
 
 /// <summary>
-/// Orthogonalizes Muon's matrices under ZeRO. The momentum stays sharded: one all-to-all brings the pieces of each direction to the
-/// matrix's owner, and a second returns the pieces of the result. Not thread-safe.
+/// Orthogonalizes Muon's matrices under ZeRO. A rank holds only a piece of each matrix's direction (its momentum), but the Newton-Schulz
+/// iteration needs the full matrix. So each matrix gets an owner rank: one all-to-all sends the pieces to the owner, the owner
+/// orthogonalizes the matrix, and a second all-to-all returns the pieces of the result. Not thread-safe.
 /// </summary>
 /// <param name="group">The ranks that share the model.</param>
 /// <param name="units">The model's units.</param>
@@ -37,7 +37,7 @@ internal sealed class ShardOrthogonalizer(ProcessGroup group, IReadOnlyList<Shar
         foreach (OwnedStack[] round in OwnedStack.Schedule(stacks, group.WorldSize)) RunRound(round, matrices, kernels);
     }
 
-    // A rank's optimizer knows nothing of a matrix that lies wholly in other ranks' shards.
+    // Lists the matrices that any rank updates, since a rank's optimizer does not know those that lie entirely in other shards.
     private ShardedMatrix[] ListMatricesOfAllRanks(MatrixUpdate[] updates)
     {
         Dictionary<Tensor, MatrixUpdate> byPiece = updates.ToDictionary(static update => update.Parameter, ModelParameters.Identity);
@@ -52,12 +52,13 @@ internal sealed class ShardOrthogonalizer(ProcessGroup group, IReadOnlyList<Shar
             .. units.SelectMany(unit => unit.Parameters
                 .Select((entry, index) => new ShardedMatrix(unit, index, byName.GetValueOrDefault(entry.Name)))),
         ];
-        long start = Stopwatch.GetTimestamp();
-        bool[] isUpdated = Agreement.Any(group, Array.ConvertAll(all, static matrix => matrix.Local is not null));
-        addWait(Stopwatch.GetElapsedTime(start));
+        bool[] isUpdatedLocally = Array.ConvertAll(all, static matrix => matrix.Local is not null);
+        bool[] isUpdated;
+        using (new CommunicationTimer(addWait)) isUpdated = Agreement.Any(group, isUpdatedLocally);
         return [.. all.Where((_, index) => isUpdated[index])];
     }
 
+    /// <summary>Orthogonalizes one round: the stacks of equally shaped matrices that the owners compute at the same time.</summary>
     private void RunRound(OwnedStack[] round, ShardedMatrix[] matrices, MuonKernels kernels)
     {
         OwnedStack[][] exchanges = [.. OwnedStack.SplitIntoExchanges(round, CountLargestPart, OwnedStack.MaxInExchange)];
@@ -73,28 +74,28 @@ internal sealed class ShardOrthogonalizer(ProcessGroup group, IReadOnlyList<Shar
     /// <summary>Returns the all-to-all that sends this rank's pieces to their owners. Its reverse replaces them with the results.</summary>
     private TensorCall PackDirections(OwnedStack[] exchange, ShardedMatrix[] matrices, MuonKernels kernels)
     {
-        var sent = new long[group.WorldSize];
-        var received = new long[group.WorldSize];
+        var sendCounts = new long[group.WorldSize];
+        var receiveCounts = new long[group.WorldSize];
         foreach ((MatrixStack stack, int owner) in exchange)
         {
             foreach (ShardedMatrix matrix in stack.Pick(matrices))
             {
-                sent[owner] += matrix.CountOn(group.Rank);
+                sendCounts[owner] += matrix.CountOn(group.Rank);
                 if (owner != group.Rank) continue;
-                for (int rank = 0; rank < received.Length; rank++) received[rank] += matrix.CountOn(rank);
+                for (int rank = 0; rank < receiveCounts.Length; rank++) receiveCounts[rank] += matrix.CountOn(rank);
             }
         }
 
         MatrixUpdate[] local =
             [.. exchange.SelectMany(static owned => owned.Stack.Indices).Select(index => matrices[index].Local).OfType<MatrixUpdate>()];
         Device device = matrices[0].Unit.Shard.Flat.device;
-        Tensor pieces = empty(sent.Sum(), float32, device);
+        Tensor pieces = empty(sendCounts.Sum(), float32, device);
         kernels.WriteDirections(local, pieces);
         MatrixUpdate.SetResults(local, pieces);
-        return TensorCall.AllToAll(pieces, sent, empty(received.Sum(), float32, device), received);
+        return TensorCall.AllToAll(pieces, sendCounts, empty(receiveCounts.Sum(), float32, device), receiveCounts);
     }
 
-    /// <summary>Returns the first element of each rank's part, given their bytes.</summary>
+    /// <summary>Returns the offset in elements of each rank's part, given the parts' sizes in bytes.</summary>
     private static long[] FindOffsets(long[] bytes)
     {
         var offsets = new long[bytes.Length];
@@ -138,10 +139,9 @@ internal sealed class ShardOrthogonalizer(ProcessGroup group, IReadOnlyList<Shar
 
     private void RunAllToAlls(TensorCall[] calls)
     {
-        long start = Stopwatch.GetTimestamp();
+        using var timer = new CommunicationTimer(addWait);
         TensorBackend backend = NcclDevice is { } gpu ? TensorBackend.Of(group, gpu, TensorCallKind.AllToAll) : new HostBackend(group);
         foreach (TensorCall call in calls) backend.Run(call);
-        addWait(Stopwatch.GetElapsedTime(start));
     }
 
     /// <summary>A unit's parameter, with the update of this rank's piece if it has one.</summary>

@@ -1,21 +1,15 @@
-using System.Diagnostics;
 using Skein.Collectives.Memory;
 using TorchSharp;
 using static TorchSharp.torch;
 
 namespace Skein.Training;
 
-/// <content>The training step, of a trainer and of a custom loop.</content>
+/// <content>
+/// The ZeRO step: run the passes and reduce-scatter the gradients, update this rank's shards, and all-gather the parameters. During the
+/// passes, the hooks of <see cref="UnitPasses"/> unshard, reshard and reduce-scatter each unit.
+/// </content>
 public sealed partial class ShardedDataParallel
 {
-    /// <inheritdoc/>
-    protected override IDisposable BeginNoSync()
-    {
-        UnitPasses? pausedPasses = passes;
-        pausedPasses?.BeginNoSync();
-        return new Core.OnDispose(() => pausedPasses?.EndNoSync());
-    }
-
     /// <inheritdoc/>
     protected override StepOutcome Step(TrainingStep step)
     {
@@ -25,6 +19,7 @@ public sealed partial class ShardedDataParallel
             throw new InvalidOperationException($"dispose the result of {nameof(GatherParameters)}() before running a training step");
         }
 
+        // The program cannot call zero_grad during a step, so nothing needs to watch for it.
         StepOutcome outcome;
         passes!.Clearing.Suspend();
         try
@@ -36,64 +31,31 @@ public sealed partial class ShardedDataParallel
             passes.Clearing.Resume();
         }
 
-        long start = Stopwatch.GetTimestamp();
-        using var noGradient = no_grad();
-        foreach (ShardedUnit unit in units) unit.AllGatherAfterStep();
-        // Freed memory would otherwise stay with the process, beside that of the next gathered unit and its gradient.
-        if (trimsHeap) NativePages.TrimHeap();
-        CommunicationTime += Stopwatch.GetElapsedTime(start);
+        AllGatherParameters();
         return outcome;
     }
 
-    void IModelLayout.WatchOptimizer(optim.Optimizer optimizer)
+    /// <inheritdoc/>
+    protected override IDisposable BeginNoSync()
     {
-        passes!.Clearing.Register(optimizer);
-        passes.Clearing.Arm();
+        // The field may hold new hooks by the time that the scope ends.
+        UnitPasses? pausedPasses = passes;
+        pausedPasses?.BeginNoSync();
+        return new Core.OnDispose(() => pausedPasses?.EndNoSync());
     }
 
-    void IModelLayout.BeginCustomStep()
-    {
-        foreach (ShardedUnit unit in units) passes!.Clearing.RemoveMarkers(unit);
-    }
-
-    void IModelLayout.SendGradients()
-    {
-        passes!.ThrowIfFailed();
-        passes.Reduce();
-    }
-
-    void IModelLayout.ReadMissingAsNaN(bool isAllowed)
-    {
-        foreach (ShardedUnit unit in units) unit.ReadAsNaN(isAllowed);
-    }
-
-    void IModelLayout.ExplainNonFinite(Func<bool> isFinite)
-    {
-        if (FindOutsideUse(isFinite) is { } usedOutside) throw OutsideUses.ErrorOf(usedOutside);
-    }
-
-    private StepOutcome StepCustomLoop(TrainingStep step)
-    {
-        StepOutcome outcome = ReduceGradients(step);
-        // Only now, because other ranks may have needed this one to finish their backward passes.
-        OptimizerProbe optimizer = passes!.Clearing.Register(step.Optimizer);
-        unused!.IncludeZeroed(optimizer);
-        foreach (ShardedUnit unit in units) unit.Shard.AssignGradients(optimizer.Names);
-        outcome = Update(step, outcome);
-        passes.Clearing.EndStep(optimizer);
-        return outcome;
-    }
-
+    /// <summary>Runs a trainer's forward and backward passes, and updates the shards.</summary>
     private StepOutcome StepTrainer(TrainingStep step)
     {
         passes!.Clearing.ClearAll();
+        // Using a resharded parameter then gives all ranks a NaN loss, whereas an exception would leave the others in a collective.
         Layout.ReadMissingAsNaN(true);
         try
         {
-            StepOutcome outcome = IsStage3 && HasBlocks ? ReduceGradientsOrMergeBlocks(step) : ReduceGradients(step);
+            StepOutcome outcome = IsStage3 && HasAutoBlocks ? ReduceGradientsOrMergeBlocks(step) : ReduceGradients(step);
             foreach (ShardedUnit unit in units) unit.CheckNothingWritten();
-            foreach (ShardedUnit unit in units) unit.Shard.AssignGradients(null);
-            outcome = Update(step, outcome);
+            foreach (ShardedUnit unit in units) unit.Shard.AssignGradients(names: null);
+            outcome = UpdateShards(step, outcome);
             passes.Clearing.ClearAll();
             return outcome;
         }
@@ -103,80 +65,119 @@ public sealed partial class ShardedDataParallel
         }
     }
 
-    // The blocks were chosen from the model's code alone. If the loss reads their parameters too, they are gathered with their outer unit.
-    // A penalty may begin in any step.
-    private StepOutcome ReduceGradientsOrMergeBlocks(TrainingStep step)
+    /// <summary>Updates the shards of a custom loop's optimizer. The program has already run its passes.</summary>
+    private StepOutcome StepCustomLoop(TrainingStep step)
     {
-        using var buffers = new SavedBuffers(model!.buffers());
         StepOutcome outcome = ReduceGradients(step);
-        if (float.IsFinite(outcome.Loss) || FindOutsideUse(() => step.Batch!.HasFiniteLoss(this)) is not [var used, ..]) return outcome;
-        LoopCheck.Warn(
-            $"parameter '{used.Name}' is used outside a call of its module, so ZeRO stage 3 cannot gather the model block by block: "
-            + "to save memory, use parameters only inside their modules, or choose the units with ShardedOptions.Units");
-        passes!.Dispose();
-        foreach (ShardedUnit unit in units) unit.MergeIntoOuterUnit();
-        passes = createPasses!();
-        passes.Clearing.Suspend();
-        passes.Clearing.ClearAll();
-        buffers.Restore();
-        step.Batch!.Restart();
-        return ReduceGradients(step);
+        // Registering is collective, so it follows the reduction: other ranks may need this one to finish their backward passes.
+        OptimizerProbe optimizer = passes!.Clearing.Register(step.Optimizer);
+        unusedParameters!.IncludeZeroed(optimizer);
+        foreach (ShardedUnit unit in units) unit.Shard.AssignGradients(optimizer.Names);
+        outcome = UpdateShards(step, outcome);
+        passes.Clearing.EndStep(optimizer);
+        return outcome;
     }
 
+    /// <summary>Runs the passes, completes every unit's reduce-scatter, and returns the loss averaged over the ranks.</summary>
     private StepOutcome ReduceGradients(TrainingStep step)
     {
         passes!.BeginStep();
         passes.LocalNorm = step.LocalNorm;
         passes.LocalNorm?.Begin(step);
-        StepOutcome local = Backward(step);
+        StepOutcome local = RunPasses(step);
         passes.LocalNorm?.End(local);
         passes.ThrowIfFailed();
         passes.EndBackward();
-        long start = Stopwatch.GetTimestamp();
-        StepOutcome mean = unused!.AllReduceOutcomeAndUsage(local);
-        ShardedUnit? outside = passes.ReadAndResetUsedOutside();
-        // Where it has made the loss no number, ExplainNonFinite tells more, and to all who divide the model.
-        if (outside is not null && float.IsFinite(mean.Loss)) throw OutsideUses.ErrorOf(outside.Parameters);
-        CommunicationTime += Stopwatch.GetElapsedTime(start);
+
+        StepOutcome mean;
+        using (TimeCommunication()) mean = unusedParameters!.AllReduceOutcomeAndUsage(local);
+
+        // A unit was used while it was resharded. If that made the loss NaN, ExplainNonFinite names the parameter instead, on all ranks.
+        ShardedUnit? usedOutside = passes.ReadAndResetUsedOutside();
+        if (usedOutside is not null && float.IsFinite(mean.Loss)) throw OutsideUses.ErrorOf(usedOutside.Parameters);
         return mean;
     }
 
-    private StepOutcome Backward(TrainingStep step)
+    // The loss is scaled by the world size, because the reduce-scatter averages over the ranks.
+    private StepOutcome RunPasses(TrainingStep step)
     {
-        // Stage 1 keeps whole gradients in any case, so that it sends them once.
+        // Stage 1 keeps full gradients anyway, so it accumulates the micro-batches and reduces once.
         if (options.Stage == ZeroStage.OptimizerState)
         {
-            // The other axes of a mesh complete the gradients only after the pass.
-            return step.Backward(WorldSize, CompleteGradients is null ? passes!.BeginLastBackward : null);
+            // In a mesh, the other axes complete the gradients only after the pass, so no unit can be reduced during it.
+            return step.Backward(WorldSize, IsInnerStrategy ? null : passes!.BeginLastBackward);
         }
 
-        // So do the many micro-batches of a pipeline; but the last pass sends them, on all ranks in the same order.
-        if (CompleteGradients is not null) return step.Backward(WorldSize, null, step.MaxPasses);
-        return step.Run(
-            WorldSize,
-            (scaled, last) =>
-            {
-                scaled.backward();
-                passes!.ThrowIfFailed();
-                if (!last) passes.EndBackward();
-            },
-            step.MaxPasses);
+        // A mesh accumulates too, as a pipeline has many micro-batches. The last pass reduces the units, in the same order on all ranks.
+        if (IsInnerStrategy) return step.Backward(WorldSize, beforeLastBackward: null, step.MaxPasses);
+
+        // Otherwise every micro-batch is reduce-scattered, so all ranks must run the same number of passes.
+        return step.Run(WorldSize, BackwardAndReduce, step.MaxPasses);
+
+        void BackwardAndReduce(Tensor loss, bool isLast)
+        {
+            loss.backward();
+            passes!.ThrowIfFailed();
+            if (!isLast) passes.EndBackward();
+        }
     }
 
-    private StepOutcome Update(TrainingStep step, StepOutcome outcome)
+    private StepOutcome UpdateShards(TrainingStep step, StepOutcome outcome)
     {
         foreach (ShardedUnit unit in units) unit.CopyParametersToShardIfWritten();
-        step.Orthogonalizer = orthogonalizer ??= new(Group, units, waited => CommunicationTime += waited);
-        unused!.StepAndRestore(step.Optimizer, () => outcome = step.Update(outcome));
+        step.Orthogonalizer = orthogonalizer ??= new ShardOrthogonalizer(Group, units, AddCommunicationTime);
+        unusedParameters!.StepAndRestore(step.Optimizer, () => outcome = step.Update(outcome));
         return outcome;
     }
 
+    private void AllGatherParameters()
+    {
+        using CommunicationTimer timer = TimeCommunication();
+        using var noGradient = no_grad();
+        foreach (ShardedUnit unit in units) unit.AllGatherAfterStep();
+        // Freed memory would otherwise stay with the process, beside that of the next unsharded unit and its gradient.
+        if (trimsHeap) NativePages.TrimHeap();
+    }
+
+    /// <summary>
+    /// Runs <see cref="ReduceGradients"/> for a model that <see cref="UnitFinder"/> has split into blocks. The blocks were chosen from the
+    /// model's code alone, but in any step the loss may read their parameters too, as a weight penalty does. The blocks are then merged,
+    /// and the passes repeated.
+    /// </summary>
+    private StepOutcome ReduceGradientsOrMergeBlocks(TrainingStep step)
+    {
+        using var buffers = new SavedBuffers(model!.buffers());
+        StepOutcome outcome = ReduceGradients(step);
+        if (float.IsFinite(outcome.Loss)) return outcome;
+
+        IReadOnlyList<NamedParameter>? usedOutside = FindOutsideUse(() => step.Batch!.HasFiniteLoss(this));
+        if (usedOutside is null or []) return outcome;
+        LoopCheck.Warn(
+            $"parameter '{usedOutside[0].Name}' is used outside a call of its module, so ZeRO stage 3 cannot gather the model block by "
+            + "block: to save memory, use parameters only inside their modules, or choose the units with ShardedOptions.Units");
+
+        MergeBlocks();
+        buffers.Restore();
+        step.Batch!.Restart();
+        return ReduceGradients(step);
+    }
+
+    private void MergeBlocks()
+    {
+        passes!.Dispose();
+        foreach (ShardedUnit unit in units) unit.MergeIntoOuterUnit();
+        passes = createPasses!();
+        passes.Clearing.Suspend();
+        passes.Clearing.ClearAll();
+    }
+
+    /// <summary>Returns the parameters that make the loss NaN by being read while resharded; null if there are none. Collective.</summary>
     private IReadOnlyList<NamedParameter>? FindOutsideUse(Func<bool> isFinite)
     {
         if (!IsStage3) return null;
         using DisposeScope scope = NewDisposeScope();
         using var noGradient = no_grad();
-        // A pass in training mode counts into running statistics.
+        // The search runs forward passes in training mode, which must not change the running statistics.
         using var buffers = new SavedBuffers(model!.buffers());
         IReadOnlyList<NamedParameter>? usedOutside = new OutsideUses(Group, units).Find(isFinite);
         buffers.Restore();

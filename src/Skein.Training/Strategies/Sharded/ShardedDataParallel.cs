@@ -1,7 +1,5 @@
 using Skein.Collectives;
 using Skein.Collectives.Memory;
-using Skein.Training.Checkpointing;
-using Skein.Training.Optimizers;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
@@ -13,15 +11,26 @@ namespace Skein.Training;
 /// single-process training, as with <see cref="DataParallel"/>.
 /// </summary>
 /// <remarks>
-/// The optimizer updates this rank's shards, one per sharding unit. Trained shards are FP32 in any model. A parameter that no
-/// rank used in a step is unchanged, but the optimizer's step count still advances for it. Ranks may call different units, such as experts.
+/// The model is partitioned into sharding units, such as its layers. A unit's parameters are flattened, padded and split into one shard
+/// per rank. A step has four phases:
+/// <list type="number">
+/// <item>Forward: stage 3 all-gathers (unshards) each unit before its module runs, and frees (reshards) it afterwards.</item>
+/// <item>Backward: stage 3 unshards each unit again. The unit's gradients are reduce-scattered to the shards, and freed.</item>
+/// <item>Update: each rank's optimizer updates its shards. Trained shards are FP32 in any model.</item>
+/// <item>All-gather: stages 1 and 2 copy all ranks' updated shards into the model.</item>
+/// </list>
+/// <para>
 /// With stage 3, parameters hold values only while their unit runs. Reading or writing them at other times raises an error that names them;
 /// their shapes stay valid. To access them, use <see cref="Strategy.FullParameters"/> or <see cref="GatherParameters"/> before disposing
-/// the strategy. Not thread-safe.
-/// <para>A unit's parameters are flattened, padded and split into one shard per rank. Shared parameters and a module's frozen parameters
-/// form separate units. Stages 2 and 3 reduce and free a unit's gradients as soon as its backward pass ends. Stage 3 always gathers a unit
-/// to the same address, so tensors saved by autograd stay valid, and prefetches the next unit if cores are idle. Nested units stay gathered
-/// until the outermost ends. A unit whose output is something other than tensors stays gathered until the backward pass ends.</para>
+/// the strategy. A parameter that no rank used in a step is unchanged, but the optimizer's step count still advances for it. Ranks may call
+/// different units, such as experts. Not thread-safe.
+/// </para>
+/// <para>
+/// Shared parameters and a module's frozen parameters form separate units. Stages 2 and 3 reduce a unit's gradients as soon as its backward
+/// pass ends. Stage 3 always gathers a unit to the same address, so tensors saved by autograd stay valid, and prefetches the next unit if
+/// cores are idle. Nested units stay gathered until the outermost ends. A unit whose output is something other than tensors stays gathered
+/// until the backward pass ends.
+/// </para>
 /// <para>
 /// Within a unit, parameters that started frozen must be unfrozen together, and those that started trainable must be frozen together. In a
 /// custom loop, the model's and the optimizer's <c>zero_grad</c> both work, and <c>Step</c> clears the gradients that it used.
@@ -29,20 +38,25 @@ namespace Skein.Training;
 /// </remarks>
 public sealed partial class ShardedDataParallel : GroupStrategy, IModelLayout, IDeclaresTraits
 {
-    // Bytes of a unit from which the heap's holes take more memory than filling them again is worth of time.
+    // From this unit size on, returning freed memory to the operating system is worth the time that allocating it again takes.
     private const long LargeUnitBytes = 16 << 20;
 
     private readonly ShardedOptions options;
     private readonly List<ShardedUnit> units = [];
-    private IReadOnlyList<(string Name, ShardedUnit Unit, Parameter Parameter)> names = [];
-    private UnitPasses? passes;
-    private UnusedParameters? unused;
-    private ShardOrthogonalizer? orthogonalizer;
     private nn.Module? model;
     private IReadOnlyList<NamedParameter> attachedParameters = [];
-    private bool trimsHeap;
+
+    // The model's parameters in state_dict order, each with its unit.
+    private IReadOnlyList<(string Name, ShardedUnit Unit, Parameter Parameter)> parameterUnits = [];
+
+    // The forward and backward hooks, which unshard, reshard and reduce-scatter the units.
+    private UnitPasses? passes;
     private Func<UnitPasses>? createPasses;
+
+    private UnusedParameters? unusedParameters;
+    private ShardOrthogonalizer? orthogonalizer;
     private Action? removeGuards;
+    private bool trimsHeap;
     private bool isAbandoned;
 
     /// <summary>
@@ -58,29 +72,15 @@ public sealed partial class ShardedDataParallel : GroupStrategy, IModelLayout, I
         }
     }
 
-    bool IModelLayout.OptimizesPieces => true;
-
-    bool IModelLayout.ForwardIsCollective => IsStage3;
-
-    // A custom unit may be the projection alone, which is not gathered while chunks run backward.
-    Objective IModelLayout.LossOf(Objective loss) => loss.OffersLabels && (options.Units is not null || HasBlocks) ? new(loss.Sum!) : loss;
-
-    IReadOnlyList<Parameter> IModelLayout.GetOptimizedParameters(bool byName)
-    {
-        if (byName) foreach (ShardedUnit unit in units) unit.Shard.Split();
-        passes?.Clearing.Arm();
-        return [.. units.SelectMany(static unit => unit.Shard.Holders).Where(static holder => holder.IsTrained)
-            .Select(static holder => holder.Parameter)];
-    }
-
     /// <inheritdoc/>
     protected override bool ReadsDeferredWeights => IsStage3;
 
+    StrategyTraits IDeclaresTraits.Traits => AddGroupState(DeclaredTraits.ForSharded(shardsParameters: IsStage3));
+
     private bool IsStage3 => options.Stage == ZeroStage.Parameters;
 
-    private bool HasBlocks => units.Exists(static unit => unit.IsAutoBlock);
-
-    StrategyTraits IDeclaresTraits.Traits => AddGroupState(DeclaredTraits.ForSharded(IsStage3));
+    /// <summary>Whether <see cref="UnitFinder"/> has split some units into smaller ones.</summary>
+    private bool HasAutoBlocks => units.Exists(static unit => unit.IsAutoBlock);
 
     /// <summary>Shards the model on the first call; later calls pick up changes to it.</summary>
     /// <exception cref="NotSupportedException">The model's dtype does not support sharding.</exception>
@@ -97,35 +97,13 @@ public sealed partial class ShardedDataParallel : GroupStrategy, IModelLayout, I
         bool overlaps = WorldSize > 1 && Overlap.Decide(Group, options.Overlap);
         Device device = model.parameters().FirstOrDefault()?.device ?? CPU;
         var backend = TensorBackend.Of(Group, device, TensorCallKind.AllGather, TensorCallKind.ReduceScatter);
-        var unitOf = new Dictionary<Parameter, ShardedUnit>(ModelParameters.Identity);
-        bool isNested = CompleteGradients is not null;
-        // A custom loop may read the blocks' weights or gradients between its passes, and nothing would report that.
-        IReadOnlyList<UnitPlan> plan = UnitPlan.Of(model, options, findsBlocks: IsAttachingForTrainer && !isNested);
-        foreach (UnitPlan planned in plan)
-        {
-            var unit = new ShardedUnit(backend, planned, options);
-            units.Add(unit);
-            foreach (NamedParameter entry in planned.Parameters) unitOf[entry.Parameter] = unit;
-        }
 
-        bool follows = options.Stage != ZeroStage.OptimizerState;
-        bool warns = follows && WorldSize > 1 && !isNested && model is not ILayeredModel;
-        if (warns && UnitPlan.DescribeOversized(plan) is { } warning) LoopCheck.Warn(warning);
-        createPasses = () => new UnitPasses(backend, model, units, follows, overlaps, waited => CommunicationTime += waited)
-        {
-            TryCompleteGradients = unit => CompleteGradients?.Invoke(unit.Parameters.Select(static entry => entry.Parameter)) ?? true,
-            IsNested = isNested,
-        };
-        passes = createPasses();
-        NativeCasts.Disable(ModuleTree.All(model).Select(ModuleTree.Unwrap));
-        // A unit's own hooks gather its parameters.
-        bool IsInsideUnit(nn.Module module) => !plan.Any(unit => unit.Modules.Contains(module));
-        if (IsStage3) removeGuards = MissingWeights.Guard(model, IsInsideUnit, MissingWeights.IsSharded, OutsideUses.Describe);
-        names = [.. model.named_parameters().Where(entry => unitOf.ContainsKey(entry.parameter))
-            .Select(entry => (entry.name, unitOf[entry.parameter], entry.parameter))];
-        unused = new UnusedParameters(Group, units);
-        // What a large gradient was in would be of no use to what comes after it.
-        trimsHeap = IsStage3 && units.Max(static unit => unit.ShardLength) * sizeof(float) * WorldSize >= LargeUnitBytes;
+        CreateUnits(model, backend);
+        InstallHooks(model, backend, overlaps);
+        unusedParameters = new UnusedParameters(Group, units);
+
+        // The allocator would keep the freed memory of a large gradient, although later allocations cannot reuse it.
+        trimsHeap = IsStage3 && units.Max(static unit => unit.Length) * sizeof(float) >= LargeUnitBytes;
         if (trimsHeap) NativePages.ReturnLargeBlocks();
         this.model = model;
         attachedParameters = ModelParameters.Of(model);
@@ -153,8 +131,8 @@ public sealed partial class ShardedDataParallel : GroupStrategy, IModelLayout, I
     }
 
     /// <summary>
-    /// Reports a failure in a forward pass instead of throwing it through the program's loop. The handler must throw, or call
-    /// <see cref="Abandon"/>.
+    /// Passes a failed collective of a forward pass to a handler, instead of throwing it through the program's loop. The handler must
+    /// throw, or call <see cref="Abandon"/>.
     /// </summary>
     internal void HandleForwardFailures(Action<SkeinException> handler) => passes!.ForwardFailed = handler;
 
@@ -170,56 +148,13 @@ public sealed partial class ShardedDataParallel : GroupStrategy, IModelLayout, I
         return units.Exists(static unit => unit.FreesParameters);
     }
 
-    IReadOnlyList<ParameterHolder> IModelLayout.Holders(nn.Module model)
-    {
-        foreach (ShardedUnit unit in units) unit.CopyParametersToShardIfWritten();
-        return [.. units.SelectMany(static unit => unit.Shard.Holders)];
-    }
-
     /// <inheritdoc/>
     protected internal override void OnRestored(nn.Module model, IReadOnlySet<string> names)
     {
         using var noGradient = no_grad();
         // A frozen LoRA base is never restored.
-        bool hasBase = Lora.IsApplied(model);
-        foreach (ShardedUnit unit in units.Where(unit => unit.IsTrained || !hasBase)) unit.AllGatherShards();
-    }
-
-    double IModelLayout.SquaredGradientNorm(Func<Parameter, double> weight)
-    {
-        Span<double> sum = [Gradients.SquaredNorm(WeighGradients(weight))];
-        Group.AllReduce(sum);
-        return sum[0];
-    }
-
-    Tensor IModelLayout.EnqueueSquaredGradientNorm(Func<Parameter, double> weight, Device gpu)
-    {
-        Tensor sum = Gradients.SquaredNormOnDevice(WeighGradients(weight), gpu);
-        TensorBackend.Of(Group, gpu).Run(TensorCall.AllReduce(sum));
-        return sum;
-    }
-
-    private IEnumerable<(Tensor?, double)> WeighGradients(Func<Parameter, double> weight) =>
-        units.SelectMany(static unit => unit.Shard.GradientParts()).Select(part => ((Tensor?)part.Gradient, weight(part.Parameter)));
-
-    IEnumerable<(string Name, Tensor Value)> IModelLayout.Parameters(nn.Module model)
-    {
-        ShardedUnit? gathered = null;
-        try
-        {
-            foreach ((string name, ShardedUnit unit, Parameter parameter) in names)
-            {
-                if (unit != gathered) gathered?.Reshard();
-                gathered = unit;
-                using (var noGradient = no_grad()) unit.Unshard();
-                ConfirmCollectives();
-                yield return (name, parameter);
-            }
-        }
-        finally
-        {
-            gathered?.Reshard();
-        }
+        bool hasLoraBase = Lora.IsApplied(model);
+        foreach (ShardedUnit unit in units.Where(unit => unit.IsTrained || !hasLoraBase)) unit.AllGatherShards();
     }
 
     /// <inheritdoc/>
@@ -231,6 +166,7 @@ public sealed partial class ShardedDataParallel : GroupStrategy, IModelLayout, I
             foreach (ShardedUnit unit in units) unit.Dispose();
             units.Clear();
             removeGuards?.Invoke();
+            // The values are gone with the shards, so any later call of the model throws an error that says so.
             if (IsStage3 && model is not null && !isAbandoned)
             {
                 MissingWeights.Guard(model, static _ => true, MissingWeights.IsSharded, MissingWeights.DescribeLost);
@@ -240,6 +176,43 @@ public sealed partial class ShardedDataParallel : GroupStrategy, IModelLayout, I
         base.Dispose(disposing);
     }
 
+    /// <summary>Partitions the model's parameters into units, and shards each unit.</summary>
+    private void CreateUnits(nn.Module model, TensorBackend backend)
+    {
+        // Only a trainer gets automatic blocks: a custom loop may read their weights or gradients between passes, undetected.
+        IReadOnlyList<UnitPlan> plan = UnitPlan.Of(model, options, findsBlocks: IsAttachingForTrainer && !IsInnerStrategy);
+        var unitOf = new Dictionary<Parameter, ShardedUnit>(ModelParameters.Identity);
+        foreach (UnitPlan planned in plan)
+        {
+            var unit = new ShardedUnit(backend, planned, options);
+            units.Add(unit);
+            foreach (NamedParameter entry in planned.Parameters) unitOf[entry.Parameter] = unit;
+        }
+
+        parameterUnits = [.. model.named_parameters().Where(entry => unitOf.ContainsKey(entry.parameter))
+            .Select(entry => (entry.name, unitOf[entry.parameter], entry.parameter))];
+
+        bool checksUnitSizes = options.Stage != ZeroStage.OptimizerState && WorldSize > 1 && !IsInnerStrategy && model is not ILayeredModel;
+        if (checksUnitSizes && UnitPlan.DescribeOversized(plan) is { } warning) LoopCheck.Warn(warning);
+    }
+
+    private void InstallHooks(nn.Module model, TensorBackend backend, bool overlaps)
+    {
+        bool hooksUnits = options.Stage != ZeroStage.OptimizerState;
+        createPasses = () => new UnitPasses(backend, model, units, hooksUnits, overlaps, AddCommunicationTime)
+        {
+            TryCompleteGradients = unit => CompleteGradients?.Invoke(unit.Parameters.Select(static entry => entry.Parameter)) ?? true,
+            IsNested = IsInnerStrategy,
+        };
+        passes = createPasses();
+        NativeCasts.Disable(ModuleTree.All(model).Select(ModuleTree.Unwrap));
+
+        // A module that does not unshard a unit itself throws if it is called while its parameters are resharded.
+        bool NeedsGuard(nn.Module module) => !units.Any(unit => unit.Modules.Contains(module));
+        if (IsStage3) removeGuards = MissingWeights.Guard(model, NeedsGuard, MissingWeights.IsSharded, OutsideUses.Describe);
+    }
+
+    /// <summary>Picks up the parameters that the program has loaded, frozen or unfrozen since the model was last attached.</summary>
     private void Reattach()
     {
         passes!.Clearing.Invalidate();
@@ -247,8 +220,9 @@ public sealed partial class ShardedDataParallel : GroupStrategy, IModelLayout, I
         if (WorldSize > 1)
         {
             Replicas.Check(Group, model!);
-            Tensor[] present = [.. names.Where(static entry => !entry.Unit.FreesParameters).Select(static entry => entry.Parameter)];
-            Replicas.Unify(Group, [.. present, .. model!.buffers()]);
+            Tensor[] unsharded =
+                [.. parameterUnits.Where(static entry => !entry.Unit.FreesParameters).Select(static entry => entry.Parameter)];
+            Replicas.Unify(Group, [.. unsharded, .. model!.buffers()]);
         }
 
         foreach (ShardedUnit unit in units)
@@ -258,14 +232,17 @@ public sealed partial class ShardedDataParallel : GroupStrategy, IModelLayout, I
         }
     }
 
+    /// <summary>
+    /// Ends <see cref="GatherParameters"/>: broadcasts rank 0's parameters, copies them to the shards, and reshards the units.
+    /// </summary>
     private sealed class GatherScope(ProcessGroup group, IReadOnlyList<ShardedUnit> units) : IDisposable
     {
         public void Dispose()
         {
             using var noGradient = no_grad();
-            IEnumerable<Tensor> held = units.Where(static unit => unit.IsPinned)
+            IEnumerable<Tensor> pinned = units.Where(static unit => unit.IsPinned)
                 .SelectMany(static unit => unit.Parameters, static (_, entry) => entry.Parameter);
-            if (group.WorldSize > 1) Replicas.Unify(group, [.. held]);
+            if (group.WorldSize > 1) Replicas.Unify(group, [.. pinned]);
             foreach (ShardedUnit unit in units.Where(static unit => unit.IsPinned))
             {
                 unit.CopyParametersToShard();

@@ -1,4 +1,3 @@
-using Skein.Collectives;
 using Skein.Training.Optimizers;
 using TorchSharp;
 using TorchSharp.Modules;
@@ -7,76 +6,80 @@ using static TorchSharp.torch;
 namespace Skein.Training;
 
 /// <summary>
-/// Parameters whose values are gathered and released, and whose gradients are reduced, as one: their memory is divided among the ranks as
-/// <see cref="UnitLayout"/> says, and each rank's optimizer updates its <see cref="UnitShard"/>.
+/// A sharding unit: parameters that are all-gathered and freed together, and whose gradients are reduce-scattered together, like the
+/// <c>FlatParameter</c> of PyTorch's FSDP. Not thread-safe.
 /// </summary>
+/// <remarks>
+/// The unit's parameters are views of one flat buffer, which consists of one equal slice per rank. The optimizer updates
+/// <see cref="Shard"/>, which holds the values of this rank's slice.
+/// <list type="bullet">
+/// <item>
+/// Stage 3: <see cref="Unshard"/> all-gathers the shards into the buffer before a pass, and <see cref="Reshard"/> frees the buffer
+/// afterwards.
+/// </item>
+/// <item>Stages 1 and 2: the buffer is never freed, and <see cref="AllGatherAfterStep"/> refreshes it after each optimizer step.</item>
+/// </list>
+/// </remarks>
 internal sealed class ShardedUnit : IDisposable
 {
-    private readonly ProcessGroup group;
     private readonly TensorBackend backend;
     private readonly UnitLayout layout;
-    private readonly UnitMemory memory;
-    private readonly bool shardAliasesSlice;
     private readonly Tensor[] parameters;
 
-    // Null unless the unit frees its parameters.
-    private readonly UnitPlaceholders? placeholders;
-
-    // Views of the memory: this rank's shard, and each parameter's values.
+    // The flat buffer, [Length], and its views: this rank's slice, [ShardLength], and one view in the shape of each parameter.
+    private readonly UnitMemory memory;
     private readonly Tensor localSlice;
     private readonly Tensor[] parameterViews;
+
+    // Whether the shard is the local slice itself. It is a copy if the buffer is freed, or has another dtype or device.
+    private readonly bool shardAliasesSlice;
+
+    // The parameters' data while the buffer is freed. Null unless FreesParameters.
+    private readonly UnitPlaceholders? placeholders;
+
     private IReadOnlyList<nn.Module>? outerModules;
     private ITransfer? pendingAllGather;
     private long checkedVersion;
     private bool isAbandoned;
 
-    /// <summary>Takes the parameters' present values, equal on all ranks.</summary>
-    /// <param name="backend">Connects the ranks.</param>
-    /// <param name="plan">What belongs to it.</param>
-    /// <param name="options">What is divided.</param>
+    /// <summary>Moves the parameters into a flat buffer, and shards it. Their values must be equal on all ranks.</summary>
+    /// <param name="backend">The backend that runs the all-gathers.</param>
+    /// <param name="plan">The unit's name, modules and parameters.</param>
+    /// <param name="options">The ZeRO stage and the CPU offload setting.</param>
     public ShardedUnit(TensorBackend backend, UnitPlan plan, ShardedOptions options)
     {
-        (this.backend, group) = (backend, backend.Group);
+        this.backend = backend;
         (Name, Modules, Parameters) = plan;
         outerModules = plan.Outer;
         FreesParameters = options.Stage == ZeroStage.Parameters && Modules.Count > 0;
-        layout = new UnitLayout(group, Parameters);
+        layout = new UnitLayout(backend.Group, Parameters);
+        Gradients = new UnitGradients(layout, Parameters);
+        parameters = [.. Parameters.Select(static entry => entry.Parameter)];
+
         Parameter first = Parameters[0].Parameter;
         using DisposeScope scope = NewDisposeScope();
         using var noGradient = no_grad();
         memory = new UnitMemory(Length, first.dtype, first.device);
-        bool readsShard = FreesParameters && Parameters.Any(static entry => DeferredWeights.IsDeferred(entry.Parameter));
-        if (!readsShard) memory.Flat.zero_();
-        Gradients = new UnitGradients(layout, Parameters);
-        parameters = [.. Parameters.Select(static entry => entry.Parameter)];
         (localSlice, parameterViews) = MakeViews();
         placeholders = FreesParameters ? new UnitPlaceholders(Parameters, memory.IsOnDevice) : null;
-        if (readsShard) LoadDeferredSlice();
-        foreach (((_, Parameter parameter), Tensor value) in Parameters.Zip(parameterViews))
-        {
-            if (!readsShard) DeferredWeights.Copy(parameter, 0, value);
-            DeferredWeights.Forget(parameter);
-            parameter.set_(value);
-        }
+        MoveParametersIntoBuffer();
 
-        shardAliasesSlice = !FreesParameters && first.dtype == ScalarType.Float32 && !(options.OffloadOptimizer && memory.IsOnDevice);
-        Shard = new UnitShard(layout, Parameters, shardAliasesSlice
-            ? localSlice.alias()
-            : localSlice.to(first.dtype, options.OffloadOptimizer ? CPU : first.device, copy: true));
+        bool isOffloaded = options.OffloadOptimizer && memory.IsOnDevice;
+        shardAliasesSlice = !FreesParameters && first.dtype == ScalarType.Float32 && !isOffloaded;
+        Device shardDevice = options.OffloadOptimizer ? CPU : first.device;
+        Tensor shardValues = shardAliasesSlice ? localSlice.alias() : localSlice.to(first.dtype, shardDevice, copy: true);
+        Shard = new UnitShard(layout, Parameters, shardValues);
         RefreshIsTrained();
         Reshard();
     }
 
-    /// <summary>For messages.</summary>
+    /// <summary>The unit's name in messages.</summary>
     public string Name { get; }
 
-    /// <summary>Those that need the values, in whose calls they are there.</summary>
+    /// <summary>The modules during whose calls the unit must be unsharded.</summary>
     public IReadOnlyList<nn.Module> Modules { get; private set; }
 
-    /// <summary>True if <see cref="UnitFinder"/> has split it from an outer unit.</summary>
-    public bool IsAutoBlock => outerModules is not null;
-
-    /// <summary>The parameters in the order of the memory.</summary>
+    /// <summary>The parameters, in their order in the flat buffer.</summary>
     public IReadOnlyList<NamedParameter> Parameters { get; }
 
     /// <inheritdoc cref="UnitLayout.Length"/>
@@ -85,49 +88,35 @@ internal sealed class ShardedUnit : IDisposable
     /// <inheritdoc cref="UnitLayout.ShardLength"/>
     public long ShardLength => layout.ShardLength;
 
-    /// <summary>The shard that this rank updates.</summary>
+    /// <summary>The shard that this rank's optimizer updates.</summary>
     public UnitShard Shard { get; }
 
+    /// <summary>This rank's unsharded gradients, before their reduce-scatter.</summary>
     public UnitGradients Gradients { get; }
 
-    /// <summary>True if the parameters have values only while they are needed: in stage 3, where a module tells when that is.</summary>
+    /// <summary>
+    /// Whether <see cref="Reshard"/> frees the buffer: in stage 3, if the unit has a module whose hooks can unshard it again.
+    /// </summary>
     public bool FreesParameters { get; }
 
-    /// <summary>True if the parameters require gradients; if not, the shard has none either.</summary>
+    /// <summary>Whether the parameters require gradients.</summary>
     public bool IsTrained => Shard.IsTrained;
 
-    /// <summary>True if the parameters are to keep their values, whoever releases them.</summary>
-    public bool IsPinned { get; set; }
-
-    /// <summary>True if the parameters have their values.</summary>
-    public bool IsUnsharded { get; private set; } = true;
-
-    /// <summary>True if <see cref="Unshard"/> would start no collective.</summary>
-    public bool IsUnshardedOrPending => IsUnsharded || pendingAllGather is not null;
-
-    /// <inheritdoc cref="UnitLayout.CountInShard"/>
-    public long CountInShard(int parameter, int shard) => layout.CountInShard(parameter, shard);
-
-    /// <summary>Makes a block follow the modules of the unit that it was split from. The hooks must then be made anew.</summary>
-    public void MergeIntoOuterUnit()
-    {
-        Modules = outerModules ?? Modules;
-        outerModules = null;
-    }
+    /// <summary>Whether <see cref="UnitFinder"/> has split this unit from a larger one, its outer unit.</summary>
+    public bool IsAutoBlock => outerModules is not null;
 
     /// <summary>
-    /// Begins to collect all shards, if they are not there; in the background for <see cref="Unshard"/> to wait for, or at once.
+    /// Whether <see cref="Reshard"/> must leave the unit unsharded, as inside <see cref="ShardedDataParallel.GatherParameters"/>.
     /// </summary>
-    public void StartUnshard(bool inBackground)
-    {
-        if (IsUnshardedOrPending) return;
-        memory.Allocate();
-        CopyShardToSlice();
-        if (inBackground) pendingAllGather = backend.Start(TensorCall.AllGather(localSlice, memory.Flat));
-        else RunAllGather();
-    }
+    public bool IsPinned { get; set; }
 
-    /// <summary>Gives the parameters their values.</summary>
+    /// <summary>Whether the parameters hold their full values.</summary>
+    public bool IsUnsharded { get; private set; } = true;
+
+    /// <summary>Whether the unit is unsharded or being prefetched, so that <see cref="Unshard"/> would start no collective.</summary>
+    public bool IsUnshardedOrPending => IsUnsharded || pendingAllGather is not null;
+
+    /// <summary>Gives the parameters their full values: all-gathers the shards, or waits for the prefetch that is doing so.</summary>
     public void Unshard()
     {
         if (IsUnsharded) return;
@@ -138,16 +127,22 @@ internal sealed class ShardedUnit : IDisposable
         UseUnshardedViews();
     }
 
-    /// <summary>Returns a module's output, or a copy if it is a view of parameters whose memory will be freed.</summary>
-    public Tensor CopyIfView(Tensor output) =>
-        FreesParameters && !output.is_sparse && BorrowedTensor.StorageAddress(output) == BorrowedTensor.StorageAddress(memory.Flat)
-            ? output.clone()
-            : output;
+    /// <summary>
+    /// Allocates the buffer and all-gathers the shards into it. <see cref="Unshard"/> waits for an all-gather in the background.
+    /// </summary>
+    public void StartUnshard(bool inBackground)
+    {
+        if (IsUnshardedOrPending) return;
+        memory.Allocate();
+        CopyShardToSlice();
+        if (inBackground) pendingAllGather = backend.Start(TensorCall.AllGather(localSlice, memory.Flat));
+        else RunAllGather();
+    }
 
-    /// <summary>Frees the parameters' memory until the next <see cref="Unshard"/>.</summary>
+    /// <summary>In stage 3, frees the buffer until the next <see cref="Unshard"/>. The parameters hold placeholders meanwhile.</summary>
     public void Reshard()
     {
-        // Whoever was to use what is under way did not come.
+        // A prefetch whose module was never called must end before its buffer is freed.
         if (pendingAllGather is not null) Unshard();
         if (!FreesParameters || !IsUnsharded || IsPinned) return;
         placeholders!.Install();
@@ -155,20 +150,82 @@ internal sealed class ShardedUnit : IDisposable
         IsUnsharded = false;
     }
 
-    /// <summary>Gives parameters that need other ranks zeros for good. The shard keeps its values.</summary>
-    public void Abandon()
+    /// <summary>Brings the parameters up to date after the optimizer step. The shards of a frozen unit have not changed.</summary>
+    public void AllGatherAfterStep()
     {
-        if (!FreesParameters || isAbandoned) return;
-        pendingAllGather?.Abandon();
-        pendingAllGather = null;
-        if (!IsUnsharded) memory.Allocate();
-        using (no_grad()) memory.Flat.zero_();
-        UseUnshardedViews();
-        IsPinned = true;
-        isAbandoned = true;
+        Reshard();
+        if (IsTrained) AllGatherShards();
     }
 
-    /// <summary>Makes released parameters read as NaN, or throw again when they are used.</summary>
+    /// <summary>
+    /// All-gathers changed shards if the unit stays unsharded. Otherwise the next <see cref="Unshard"/> gathers the new values.
+    /// </summary>
+    public void AllGatherShards()
+    {
+        Reshard();
+        if (!IsUnsharded) return;
+        CopyShardToSlice();
+        RunAllGather();
+    }
+
+    /// <summary>All-gathers the ranks' slices into the buffer, which must already hold this rank's slice.</summary>
+    public void RunAllGather()
+    {
+        if (backend.Group.WorldSize > 1) backend.Run(TensorCall.AllGather(localSlice, memory.Flat));
+        UseUnshardedViews();
+    }
+
+    /// <summary>Copies the elements that the program has changed in the unsharded parameters to the shard.</summary>
+    public void CopyParametersToShard()
+    {
+        if (IsUnsharded && !shardAliasesSlice) MasterWeights.TakeChanges(Shard.Flat, localSlice);
+    }
+
+    /// <summary>Keeps the program's in-place writes, such as clamping. Call it before the shard is updated or saved.</summary>
+    public void CopyParametersToShardIfWritten()
+    {
+        if (shardAliasesSlice || (FreesParameters && !IsPinned)) return;
+        long version = ParameterData.CountWrites(parameters);
+        if (version != checkedVersion) CopyParametersToShard();
+        checkedVersion = version;
+    }
+
+    /// <summary>Sets <see cref="IsTrained"/> from the parameters' <c>requires_grad</c>, and converts a trained shard to float32.</summary>
+    /// <exception cref="InvalidOperationException">The unit has both trainable and frozen parameters; names one of each.</exception>
+    public void RefreshIsTrained()
+    {
+        NamedParameter[] trained = [.. Parameters.Where(static entry => entry.Parameter.requires_grad)];
+        if (trained.Length > 0 && trained.Length < Parameters.Count)
+        {
+            string frozen = Parameters.First(static entry => !entry.Parameter.requires_grad).Name;
+            throw new InvalidOperationException(
+                $"'{trained[0].Name}' is trainable and '{frozen}' is frozen, but they were sharded together when the model was attached: "
+                + "freeze and unfreeze them together, or before attaching the model");
+        }
+
+        Shard.IsTrained = trained.Length > 0;
+        if (IsTrained) Shard.ConvertToFloat32();
+    }
+
+    /// <inheritdoc cref="UnitLayout.CountInShard"/>
+    public long CountInShard(int parameter, int shard) => layout.CountInShard(parameter, shard);
+
+    /// <summary>Returns a module's output, or a copy if the output is a view of the buffer that <see cref="Reshard"/> will free.</summary>
+    public Tensor CopyIfView(Tensor output) =>
+        FreesParameters && !output.is_sparse && BorrowedTensor.StorageAddress(output) == BorrowedTensor.StorageAddress(memory.Flat)
+            ? output.clone()
+            : output;
+
+    /// <summary>
+    /// Unshards an <see cref="IsAutoBlock"/> together with its outer unit from now on. The caller must recreate the hooks.
+    /// </summary>
+    public void MergeIntoOuterUnit()
+    {
+        Modules = outerModules ?? Modules;
+        outerModules = null;
+    }
+
+    /// <summary>Chooses whether resharded parameters read as NaN, or throw when they are used.</summary>
     public void ReadAsNaN(bool isAllowed)
     {
         if (placeholders is not { CanLock: true }) return;
@@ -185,64 +242,20 @@ internal sealed class ShardedUnit : IDisposable
     /// <inheritdoc cref="UnitPlaceholders.Fill"/>
     public void FillPlaceholders(float value, int? parameter = null) => placeholders?.Fill(value, parameter);
 
-    /// <summary>Looks which parameters are trained now.</summary>
-    /// <exception cref="InvalidOperationException">Some are and some are not; names one of each.</exception>
-    public void RefreshIsTrained()
+    /// <summary>Stops all-gathering for good, as after a lost rank: stage 3's parameters become zeros. The shard is unchanged.</summary>
+    public void Abandon()
     {
-        NamedParameter[] trained = [.. Parameters.Where(static entry => entry.Parameter.requires_grad)];
-        if (trained.Length > 0 && trained.Length < Parameters.Count)
-        {
-            string frozen = Parameters.First(static entry => !entry.Parameter.requires_grad).Name;
-            throw new InvalidOperationException(
-                $"'{trained[0].Name}' is trainable and '{frozen}' is frozen, but they were sharded together when the model was attached: "
-                + "freeze and unfreeze them together, or before attaching the model");
-        }
-
-        Shard.IsTrained = trained.Length > 0;
-        if (IsTrained) Shard.ConvertToFloat32();
-    }
-
-    /// <summary>
-    /// The shard takes what was put into the parameters since it was last rounded into them; while they have their values.
-    /// </summary>
-    public void CopyParametersToShard()
-    {
-        if (IsUnsharded && !shardAliasesSlice) MasterWeights.TakeChanges(Shard.Flat, localSlice);
-    }
-
-    /// <summary>Before the shard is updated or saved: if it is a copy, it takes the program's writes, such as clamping.</summary>
-    public void CopyParametersToShardIfWritten()
-    {
-        if (shardAliasesSlice || (FreesParameters && !IsPinned)) return;
-        long version = ParameterData.CountWrites(parameters);
-        if (version != checkedVersion) CopyParametersToShard();
-        checkedVersion = version;
-    }
-
-    /// <summary>After the optimizer's step: the parameters take what the shards have become.</summary>
-    public void AllGatherAfterStep()
-    {
-        Reshard();
-        if (IsTrained) AllGatherShards();
-    }
-
-    /// <summary>After the shards have got other values on all ranks: the parameters take them.</summary>
-    public void AllGatherShards()
-    {
-        Reshard();
-        if (!IsUnsharded) return;
-        CopyShardToSlice();
-        RunAllGather();
-    }
-
-    /// <summary>All-gathers the shards into the unit's memory, which must already hold this rank's.</summary>
-    public void RunAllGather()
-    {
-        if (group.WorldSize > 1) backend.Run(TensorCall.AllGather(localSlice, memory.Flat));
+        if (!FreesParameters || isAbandoned) return;
+        pendingAllGather?.Abandon();
+        pendingAllGather = null;
+        if (!IsUnsharded) memory.Allocate();
+        using (no_grad()) memory.Flat.zero_();
         UseUnshardedViews();
+        IsPinned = true;
+        isAbandoned = true;
     }
 
-    /// <summary>The parameters get memory of their own: with their values, or none where those were divided.</summary>
+    /// <summary>Frees the buffer. The parameters keep copies of their values, or in stage 3 their placeholders.</summary>
     public void Dispose()
     {
         pendingAllGather?.Abandon();
@@ -250,30 +263,50 @@ internal sealed class ShardedUnit : IDisposable
         else placeholders.InstallPermanently();
         Shard.Dispose();
         localSlice.Dispose();
-        foreach (Tensor value in parameterViews) value.Dispose();
+        foreach (Tensor view in parameterViews) view.Dispose();
         placeholders?.Dispose();
         memory.Dispose();
     }
 
-    private void DetachParameters()
+    private void CopyShardToSlice()
+    {
+        if (!shardAliasesSlice) localSlice.copy_(Shard.Flat);
+    }
+
+    /// <summary>Replaces the parameters' placeholders with their views of the buffer.</summary>
+    private void UseUnshardedViews()
+    {
+        CheckNothingWritten();
+        if (!IsUnsharded) ParameterData.Exchange(parameters, parameterViews);
+        IsUnsharded = true;
+    }
+
+    private (Tensor LocalSlice, Tensor[] ParameterViews) MakeViews()
     {
         using DisposeScope scope = NewDisposeScope();
-        foreach (Tensor parameter in parameters.Where(static parameter => !parameter.IsInvalid))
+        Tensor slice = memory.Flat.narrow(0, backend.Group.Rank * ShardLength, ShardLength).DetachFromDisposeScope();
+        return (slice, [.. parameters.Select(MakeView)]);
+
+        Tensor MakeView(Tensor parameter, int index) =>
+            memory.Flat.narrow(0, layout.OffsetOf(index), parameter.numel()).view(parameter.shape).DetachFromDisposeScope();
+    }
+
+    /// <summary>Copies the parameters' values into the buffer, and makes the parameters views of it.</summary>
+    private void MoveParametersIntoBuffer()
+    {
+        // Deferred weights are still in their file. Stage 3 reads only its slice, so the other slices' pages take no memory.
+        bool loadsSliceOnly = FreesParameters && Parameters.Any(static entry => DeferredWeights.IsDeferred(entry.Parameter));
+        if (loadsSliceOnly) LoadDeferredSlice();
+        else memory.Flat.zero_();
+
+        foreach (((_, Parameter parameter), Tensor view) in Parameters.Zip(parameterViews))
         {
-            ParameterData.Exchange([parameter], [parameter.detach().clone()]);
+            if (!loadsSliceOnly) DeferredWeights.Copy(parameter, 0, view);
+            DeferredWeights.Forget(parameter);
+            parameter.set_(view);
         }
     }
 
-    private (Tensor OwnPart, Tensor[] Values) MakeViews()
-    {
-        using DisposeScope scope = NewDisposeScope();
-        return (
-            memory.Flat.narrow(0, group.Rank * ShardLength, ShardLength).DetachFromDisposeScope(),
-            [.. parameters.Select((parameter, index) =>
-                memory.Flat.narrow(0, layout.OffsetOf(index), parameter.numel()).view(parameter.shape).DetachFromDisposeScope())]);
-    }
-
-    // The other ranks' pages of the unit's memory stay untouched, and so take no memory.
     private void LoadDeferredSlice()
     {
         localSlice.zero_();
@@ -283,15 +316,13 @@ internal sealed class ShardedUnit : IDisposable
         }
     }
 
-    private void UseUnshardedViews()
+    /// <summary>Gives each parameter a copy of its values, which outlives the buffer.</summary>
+    private void DetachParameters()
     {
-        CheckNothingWritten();
-        if (!IsUnsharded) ParameterData.Exchange(parameters, parameterViews);
-        IsUnsharded = true;
-    }
-
-    private void CopyShardToSlice()
-    {
-        if (!shardAliasesSlice) localSlice.copy_(Shard.Flat);
+        using DisposeScope scope = NewDisposeScope();
+        foreach (Tensor parameter in parameters.Where(static parameter => !parameter.IsInvalid))
+        {
+            ParameterData.Exchange([parameter], [parameter.detach().clone()]);
+        }
     }
 }

@@ -2,35 +2,47 @@ using Skein.Collectives;
 
 namespace Skein.Training;
 
-/// <summary>A point at which a rank needs no unit, but must not go on while other ranks need its shards. Later members go first.</summary>
+/// <summary>
+/// A point at which a rank needs no unit, but must wait while other ranks still need its shards. A higher value is served first.
+/// </summary>
 internal enum SyncPoint
 {
+    /// <summary>The rank has finished its backward passes.</summary>
     StepEnd,
+
+    /// <summary>The rank has finished a forward or backward pass through a module that chooses among units.</summary>
     PassEnd,
+
+    /// <summary>The rank is about to call a collective of the model, such as that of <see cref="SyncBatchNorm"/>.</summary>
     Collective,
 }
 
 /// <summary>
-/// Keeps the collectives of the ranks in one order when they call different units, as with experts or skipped layers. Not thread-safe.
+/// Keeps ZeRO's all-gathers and reduce-scatters in the same order on all ranks when they call different sharding units, as with experts or
+/// skipped layers. Not thread-safe.
 /// </summary>
 /// <remarks>
-/// In each round, one small all-reduce combines the ranks' requests. All ranks then reduce the units that any has finished, and gather the
-/// unit of the rank that is furthest behind. The others ask again, so the ranks are in step where their paths join. Ranks on the same path
-/// need one round for each unit and pass.
+/// The ranks negotiate in rounds. In each round, one small all-reduce combines their requests. All ranks then reduce the units that any of
+/// them has finished, and all-gather the unit of the rank that is furthest behind. The others repeat their requests, so the ranks are in
+/// step again where their paths join. Ranks on the same path need one round for each unit and pass.
+/// <para>
+/// A request is a number, and the largest one is granted. From the smallest up, the requests are: the <see cref="SyncPoint"/>s, the forward
+/// uses from last to first, and the backward uses from first to last. A use is one module's call of a unit.
+/// </para>
 /// </remarks>
-/// <param name="group">The ranks.</param>
-/// <param name="states">One for each unit.</param>
-/// <param name="uses">The units' indices in the expected order of the forward pass.</param>
+/// <param name="group">The ranks that shard the model.</param>
+/// <param name="states">The pass state of each unit.</param>
+/// <param name="uses">The unit index of each use, in the expected order of the forward pass.</param>
 /// <param name="prefetches">Whether to gather the next unit in the background.</param>
 /// <param name="reduce">Starts a unit's reduction.</param>
 internal sealed class UnitArbiter(ProcessGroup group, UnitPassState[] states, int[] uses, bool prefetches, Action<UnitPassState> reduce)
 {
     private const int FirstUse = (int)SyncPoint.Collective + 1;
 
-    // For each unit, whether any rank has finished it, lacks it and has it.
+    // The flags of each unit: whether any rank has finished its gradients, lacks its values, or has its values.
     private const int Finished = 0, Lacked = 1, Present = 2, Flags = 3;
 
-    // The places of the votes. The all-reduce keeps the largest of each.
+    // The indices in the votes. The all-reduce keeps the maximum of each, so a minimum is negated.
     private const int NegatedEarliestPass = 0, LatestPass = 1, MaxUrgency = 2, FirstFlag = 3;
 
     private readonly int[] votes = new int[FirstFlag + (Flags * states.Length)];
@@ -42,12 +54,16 @@ internal sealed class UnitArbiter(ProcessGroup group, UnitPassState[] states, in
     /// </summary>
     public int Pass { get; set; }
 
-    /// <summary>Returns once the unit of a use is gathered. Collective.</summary>
+    /// <summary>Returns once the unit of a use is unsharded. Collective.</summary>
     /// <param name="use">The index of the use.</param>
     /// <param name="direction">1 in a forward pass, -1 in a backward pass.</param>
-    public void Unshard(int use, int direction) => Request(FirstUse + uses.Length + (direction > 0 ? -1 - use : use));
+    public void Unshard(int use, int direction)
+    {
+        int position = direction > 0 ? -1 - use : use;
+        Request(FirstUse + uses.Length + position);
+    }
 
-    /// <summary>Serves other ranks until none is behind this point. Collective.</summary>
+    /// <summary>Takes part in the other ranks' collectives until none of them is behind this point. Collective.</summary>
     public void Negotiate(SyncPoint point) => Request((int)point);
 
     private void Request(int request)
@@ -60,7 +76,7 @@ internal sealed class UnitArbiter(ProcessGroup group, UnitPassState[] states, in
             bool mayReduce = granted == (int)SyncPoint.StepEnd || areInSamePass;
             for (int index = states.Length - 1; mayReduce && index >= 0; index--)
             {
-                if (IsVoted(index, Finished)) reduce(states[index]);
+                if (IsFlaggedOnAnyRank(index, Finished)) reduce(states[index]);
             }
 
             if (granted >= FirstUse) Serve(granted - FirstUse - uses.Length, isLocalRequest: granted == request);
@@ -68,6 +84,7 @@ internal sealed class UnitArbiter(ProcessGroup group, UnitPassState[] states, in
         while (granted != request);
     }
 
+    /// <summary>All-reduces this rank's request and flags, and returns the granted request.</summary>
     private int Vote(int request)
     {
         for (int index = 0; index < states.Length; index++)
@@ -87,24 +104,30 @@ internal sealed class UnitArbiter(ProcessGroup group, UnitPassState[] states, in
 
     private static int IndexOfFlag(int unit, int flag) => FirstFlag + (Flags * unit) + flag;
 
-    private bool IsVoted(int unit, int flag) => votes[IndexOfFlag(unit, flag)] != 0;
+    private bool IsFlaggedOnAnyRank(int unit, int flag) => votes[IndexOfFlag(unit, flag)] != 0;
 
-    // Positions are negative in the forward pass.
+    /// <summary>All-gathers the unit of the granted request, and prefetches the next one.</summary>
+    /// <param name="position">The use's index in a backward pass, or -1 minus that index in a forward pass.</param>
+    /// <param name="isLocalRequest">Whether this rank has requested the unit, and so keeps it unsharded.</param>
     private void Serve(int position, bool isLocalRequest)
     {
-        int use = position < 0 ? -1 - position : position;
+        bool isForward = position < 0;
+        int use = isForward ? -1 - position : position;
         ShardedUnit unit = states[uses[use]].Unit;
+        // The prefetch has guessed wrong.
         if (prefetched is { IsUnsharded: false } && prefetched != unit) prefetched.Reshard();
         prefetched = null;
 
         bool wasUnsharded = unit.IsUnsharded;
-        bool isLackedElsewhere = unit.IsUnshardedOrPending && IsVoted(uses[use], Lacked);
+        // A rank that already has the values must still join the all-gather of those that lack them.
+        bool isLackedElsewhere = unit.IsUnshardedOrPending && IsFlaggedOnAnyRank(uses[use], Lacked);
         unit.Unshard();
         if (isLackedElsewhere) unit.RunAllGather();
         if (!isLocalRequest && !wasUnsharded) unit.Reshard();
 
-        int next = position < 0 ? use + 1 : use - 1;
-        if (!prefetches || next < 0 || next >= uses.Length || uses[next] == uses[use] || IsVoted(uses[next], Present)) return;
+        int next = isForward ? use + 1 : use - 1;
+        bool hasNextUnit = next >= 0 && next < uses.Length && uses[next] != uses[use];
+        if (!prefetches || !hasNextUnit || IsFlaggedOnAnyRank(uses[next], Present)) return;
         prefetched = states[uses[next]].Unit;
         prefetched.StartUnshard(inBackground: true);
     }

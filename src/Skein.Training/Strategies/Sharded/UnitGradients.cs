@@ -3,10 +3,11 @@ using static TorchSharp.torch;
 
 namespace Skein.Training;
 
-/// <summary>This rank's own gradients of a unit's parameters, before they are reduced to the shards.</summary>
+/// <summary>The local, unsharded gradients of a sharding unit's parameters, before they are reduce-scattered.</summary>
 /// <remarks>
-/// A reduced gradient is out of reach of <c>model.zero_grad()</c>, so a custom loop's parameters get a <em>marker</em> in its place: a
-/// sparse tensor with one row of zeros. Autograd can add to it, and clearing the gradient removes or empties it.
+/// A reduced gradient is in the shards, out of reach of <c>model.zero_grad()</c>. To detect that call, a custom loop's parameters get a
+/// <em>marker</em> as their gradient: a sparse tensor with one row of zeros. Autograd can add to a marker, and <c>zero_grad</c> removes or
+/// empties it.
 /// </remarks>
 internal sealed class UnitGradients(UnitLayout layout, IReadOnlyList<NamedParameter> parameters)
 {
@@ -23,10 +24,12 @@ internal sealed class UnitGradients(UnitLayout layout, IReadOnlyList<NamedParame
     /// <summary>For each parameter, whether this rank has contributed to its reduced gradient.</summary>
     public IReadOnlyList<bool> Used => isUsed;
 
-    /// <summary>Copies the same range of every rank's shard out of the parameters' gradients, one after the other.</summary>
-    /// <param name="target">[ranks · (end - start)], single precision.</param>
-    /// <param name="start">Where the range begins in each shard.</param>
-    /// <param name="end">Where it ends.</param>
+    /// <summary>
+    /// Fills the input of a reduce-scatter: for each rank in turn, the gradients that fall in the same range of that rank's shard.
+    /// </summary>
+    /// <param name="target">The float32 input, [ranks · (end - start)].</param>
+    /// <param name="start">The offset of the range in each shard.</param>
+    /// <param name="end">The end of the range, exclusive.</param>
     public void CopyTo(Tensor target, long start, long end)
     {
         long length = end - start;
@@ -38,23 +41,23 @@ internal sealed class UnitGradients(UnitLayout layout, IReadOnlyList<NamedParame
             {
                 using Tensor? gradient = parameters[part.Parameter].Parameter.grad;
                 if (gradient is null) continue;
-                Clear(filled, part.Start);
+                FillZeros(filled, part.Start);
                 filled = part.Start + part.Count;
                 using Tensor dense = gradient.is_sparse ? gradient.to_dense() : gradient.alias();
                 using Tensor flat = dense.reshape(-1);
                 using Tensor source = flat.narrow(0, part.From, part.Count);
-                using Tensor place = range.narrow(0, part.Start, part.Count);
-                place.copy_(source);
+                using Tensor destination = range.narrow(0, part.Start, part.Count);
+                destination.copy_(source);
             }
 
-            Clear(filled, length);
+            FillZeros(filled, length);
 
-            // Padding, and what has no gradient.
-            void Clear(long from, long to)
+            // Zeroes the padding, and the parameters without a gradient.
+            void FillZeros(long from, long to)
             {
                 if (from == to) return;
-                using Tensor place = range.narrow(0, from, to - from);
-                place.zero_();
+                using Tensor destination = range.narrow(0, from, to - from);
+                destination.zero_();
             }
         }
     }

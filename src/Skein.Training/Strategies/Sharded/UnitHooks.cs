@@ -3,30 +3,33 @@ using static TorchSharp.torch;
 namespace Skein.Training;
 
 /// <summary>
-/// Tells when a module's forward and backward begin and end. <see cref="BackwardObserver"/> says why all gradients of the module are
-/// there when the backward pass comes to one of its inputs: all of them were there before the module began.
+/// Calls four hooks around a module's forward and backward pass, like PyTorch's forward and full backward hooks. The backward hooks are
+/// <see cref="BackwardNotice"/>s on the module's outputs and inputs. When the backward pass reaches an input, all gradients of the module
+/// are complete; <see cref="BackwardObserver"/> explains why.
 /// </summary>
 internal sealed class UnitHooks
 {
-    // For each running call, the notice of an input that the module does not get; null if there is none.
+    // With PreservesInputs, the notice on an input of each running call; null if no input requires a gradient.
     private readonly Stack<Tensor?> inputNotices = [];
 
-    /// <summary>Returns an output in a form that outlasts the end of the forward pass.</summary>
+    /// <summary>Replaces each output with a tensor that stays valid after the unit is resharded.</summary>
     public Func<Tensor, Tensor> PreserveOutput { get; init; } = static output => output;
 
-    /// <summary>May throw.</summary>
+    /// <summary>Called before the forward pass. May throw.</summary>
     public Action? ForwardBegins { get; init; }
 
     /// <summary>
-    /// May throw; told whether a backward pass can follow, and whether its beginning will be told of: not where the output is of a type
-    /// that hides its tensors.
+    /// Called after the forward pass. May throw. Its arguments say whether a backward pass can follow, and whether
+    /// <see cref="BackwardBegins"/> will then be called, which is impossible if the output's type hides its tensors.
     /// </summary>
     public Action<bool, bool>? ForwardEnds { get; init; }
 
-    /// <summary>Must not throw. Called for each of the outputs that are used.</summary>
+    /// <summary>Called when the backward pass reaches an output, once for each that was used. Must not throw.</summary>
     public Action BackwardBegins { get; init; } = static () => { };
 
-    /// <summary>Must not throw. Called at least once if an input needs a gradient.</summary>
+    /// <summary>
+    /// Called when the backward pass reaches an input that requires a gradient, so possibly never or repeatedly. Must not throw.
+    /// </summary>
     public Action BackwardEnds { get; init; } = static () => { };
 
     /// <summary>
@@ -35,31 +38,38 @@ internal sealed class UnitHooks
     /// </summary>
     public bool PreservesInputs { get; init; }
 
-    /// <summary>Hooks a module of which <see cref="ModuleCalls"/> are told.</summary>
+    /// <summary>Hooks a module, which must be invoked through <c>call</c>.</summary>
     /// <returns>The action that removes the hooks.</returns>
     public Action Register(nn.Module module) => ModuleCalls.Hook(module, BeforeForward, AfterForward);
 
     private void BeforeForward(object?[] inputs)
     {
         ForwardBegins?.Invoke();
-        bool isKnown = true, replaces = is_grad_enabled() && !PreservesInputs;
-        for (int i = 0; replaces && i < inputs.Length; i++)
-        {
-            inputs[i] = ModuleCalls.Replace(
-                inputs[i], input => input.requires_grad ? BackwardNotice.At(input, BackwardEnds) : input, ref isKnown);
-        }
-
+        if (is_grad_enabled() && !PreservesInputs) HookInputs(inputs);
         if (!PreservesInputs) return;
+
+        // The module gets the original input, so AfterForward must connect this notice to the graph through the outputs.
         bool hasGraph = is_grad_enabled() && !ChunkedCrossEntropy.IsRunning;
         Tensor? first = hasGraph ? ModuleCalls.TensorsOf(inputs).FirstOrDefault(static input => input.requires_grad) : null;
         inputNotices.Push(first is null ? null : BackwardNotice.At(first, BackwardEnds).DetachFromDisposeScope());
     }
 
+    private void HookInputs(object?[] inputs)
+    {
+        bool isKnownType = true;
+        for (int i = 0; i < inputs.Length; i++)
+        {
+            inputs[i] = ModuleCalls.Replace(
+                inputs[i], input => input.requires_grad ? BackwardNotice.At(input, BackwardEnds) : input, ref isKnownType);
+        }
+    }
+
     private object? AfterForward(object? output)
     {
         using Tensor? inputNotice = PreservesInputs ? inputNotices.Pop() : null;
-        bool hasGraph = false, canHookBackward = true, isKnown = true;
-        output = ModuleCalls.Replace(output, PreserveOutput, ref isKnown);
+        // Replace clears its last argument if the output has a type in which it cannot find the tensors.
+        bool hasGraph = false, canHookBackward = true, isKnownType = true;
+        output = ModuleCalls.Replace(output, PreserveOutput, ref isKnownType);
         if (is_grad_enabled()) output = ModuleCalls.Replace(output, HookBackward, ref canHookBackward);
         ForwardEnds?.Invoke(hasGraph || !canHookBackward, canHookBackward);
         return output;
@@ -68,7 +78,8 @@ internal sealed class UnitHooks
         {
             if (!result.requires_grad) return result;
             hasGraph = true;
-            return inputNotice is null ? BackwardNotice.At(result, BackwardBegins) : BackwardNotice.Before(result, inputNotice, BackwardBegins);
+            if (inputNotice is null) return BackwardNotice.At(result, BackwardBegins);
+            return BackwardNotice.Before(result, inputNotice, BackwardBegins);
         }
     }
 }

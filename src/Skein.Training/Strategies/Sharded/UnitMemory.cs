@@ -6,8 +6,8 @@ using static TorchSharp.torch;
 namespace Skein.Training;
 
 /// <summary>
-/// The memory in which all of a unit's parameters lie one after the other. It can be freed and filled again while tensors over it live on,
-/// so a graph keeps its saved parameters without keeping their memory.
+/// A flat buffer for ZeRO, whose storage can be freed and allocated again while views of it stay alive, as FSDP does by resizing a storage
+/// to 0. An autograd graph can therefore keep its saved parameters without keeping their memory.
 /// </summary>
 internal sealed unsafe class UnitMemory : IDisposable
 {
@@ -22,20 +22,20 @@ internal sealed unsafe class UnitMemory : IDisposable
         Flat = IsOnDevice ? empty(length, type, device).DetachFromDisposeScope() : BorrowedTensor.Create((nint)pages, length, type);
     }
 
-    /// <summary>The memory that the model's parameters are views of.</summary>
+    /// <summary>The buffer as a tensor of one dimension.</summary>
     public Tensor Flat { get; }
 
-    /// <summary>Whether it is an accelerator's.</summary>
+    /// <summary>Whether the buffer is on a GPU, instead of in host memory.</summary>
     public bool IsOnDevice { get; }
 
-    /// <summary>Gets memory that was freed, to be written.</summary>
+    /// <summary>Allocates the storage again after <see cref="Free"/>. Its contents are undefined.</summary>
     public void Allocate()
     {
         if (IsOnDevice) TensorStorage.Allocate(Flat);
         else NativePages.Populate(pages, bytes);
     }
 
-    /// <summary>Frees the memory until it is written again; tensors over it must not be read in between.</summary>
+    /// <summary>Frees the storage until the next <see cref="Allocate"/>. Views of it must not be read in between.</summary>
     public void Free()
     {
         if (IsOnDevice) TensorStorage.Free(Flat);

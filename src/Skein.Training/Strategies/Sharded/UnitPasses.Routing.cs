@@ -1,23 +1,29 @@
-using System.Diagnostics;
 using static TorchSharp.torch;
 
 namespace Skein.Training;
 
-/// <content>Decides when the ranks may call different units, and need the <see cref="UnitArbiter"/>.</content>
+/// <content>
+/// Handles ranks that may call different units. That happens inside a router: a module whose own code chooses the units to run, such as a
+/// mixture of experts. The ranks then negotiate the order of their collectives through the <see cref="UnitArbiter"/>.
+/// </content>
 internal sealed partial class UnitPasses
 {
     private readonly UnitArbiter arbiter;
+
+    // Whether the ranks may call different units, so that the arbiter orders all collectives.
     private bool arbitrates;
+
+    // Whether the program called the latest unit itself, instead of through the model.
     private bool isCalledDirectly;
 
-    // Null unless the model's own forward is what keeps its units in order.
+    // Whether the model's forward is running. Tracked only if that forward is what keeps the units in order; otherwise null.
     private bool? isInModel;
 
-    /// <summary>Whether another strategy calls the model's layers itself, in order.</summary>
+    /// <summary>Whether an outer strategy, such as a pipeline, calls the model's layers itself, in order.</summary>
     public bool IsNested { get; init; }
 
-    // While the parameters are gathered for the program, a rank may run the model alone.
-    private bool ForwardIsCollective => Array.Exists(states, static visit => visit.Unit is { FreesParameters: true, IsPinned: false });
+    // False inside GatherParameters, where a rank may run the model alone.
+    private bool ForwardIsCollective => Array.Exists(states, static state => state.Unit is { FreesParameters: true, IsPinned: false });
 
     private void HookRouters(nn.Module model)
     {
@@ -25,6 +31,7 @@ internal sealed partial class UnitPasses
         arbitrates = routers.Length > 0;
         if (!arbitrates)
         {
+            // The model calls its units in order, but the program could still bypass it; see DetectDirectCall.
             if (!ModuleCalls.AreTold(model) || uses.All(use => use.Module == model)) return;
             isInModel = false;
             unhook += ModuleCalls.Observe(model, () => isInModel = true, () => isInModel = false);
@@ -42,7 +49,7 @@ internal sealed partial class UnitPasses
             }.Register(router);
         }
 
-        // Its collectives would collide with the rounds of a rank that is still in an earlier unit.
+        // SyncBatchNorm's collectives would collide with the negotiation of a rank that is still in an earlier unit.
         foreach (SyncBatchNorm norm in ModuleTree.All(model).Select(ModuleTree.Unwrap).OfType<SyncBatchNorm>())
         {
             unhook += new UnitHooks
@@ -55,20 +62,24 @@ internal sealed partial class UnitPasses
 
     // A program that calls a Sequential's layers itself decides their order, like a router. In stage 2, one rank may run a forward pass
     // alone, so only a backward pass shows that all ranks do it.
-    private void CheckCaller(ShardedUnit unit)
+    private void DetectDirectCall(ShardedUnit unit)
     {
         isCalledDirectly = isInModel == false && !unit.IsPinned && !IsNested;
         arbitrates |= isCalledDirectly && unit.FreesParameters;
     }
 
-    // Forward passes have even numbers.
+    // Counts a custom loop's changes between forward and backward passes. Forward passes have even numbers.
     private void CountPass(bool isForward)
     {
-        if (!Clearing.IsSuspended && isForward != (arbiter.Pass % 2 == 0)) arbiter.Pass++;
+        if (!Clearing.IsSuspended && isForward != int.IsEvenInteger(arbiter.Pass)) arbiter.Pass++;
     }
 
-    private bool NeedsArbiter(ShardedUnit unit, int direction) => arbitrates
-        && (unit is { FreesParameters: true, IsPinned: false } || (direction < 0 && Array.Exists(states, static visit => visit.IsReadyToReduce)));
+    private bool NeedsArbiter(ShardedUnit unit, int direction)
+    {
+        if (!arbitrates) return false;
+        bool needsAllGather = unit is { FreesParameters: true, IsPinned: false };
+        return needsAllGather || (direction == Backward && Array.Exists(states, static state => state.IsReadyToReduce));
+    }
 
     private void NegotiateInForward(SyncPoint point)
     {
@@ -83,8 +94,6 @@ internal sealed partial class UnitPasses
     private void Negotiate(SyncPoint point)
     {
         using var noGradient = no_grad();
-        long start = Stopwatch.GetTimestamp();
-        arbiter.Negotiate(point);
-        addWait(Stopwatch.GetElapsedTime(start));
+        using (new CommunicationTimer(addWait)) arbiter.Negotiate(point);
     }
 }

@@ -2,50 +2,50 @@ using static TorchSharp.torch;
 
 namespace Skein.Training;
 
-/// <summary>What a unit's parameters hold while ZeRO stage 3 has released their values.</summary>
+/// <summary>
+/// The tensors that a sharding unit's parameters hold while ZeRO stage 3 has freed their values. They have the parameters' shapes.
+/// </summary>
 /// <remarks>
 /// They are <see cref="LockedTensor"/>s, so any use throws and names the parameter. Only in a trainer's own passes do they read as NaN: an
 /// exception on one rank would leave the others in a collective, whereas after a NaN loss all ranks can find its cause together, or repeat
 /// the step with larger units. With a LibTorch whose tensors cannot be locked, they always read as NaN.
 /// </remarks>
-internal sealed class UnitPlaceholders : IDisposable
+/// <param name="entries">The unit's parameters.</param>
+/// <param name="isOnDevice">Whether the parameters are on a GPU.</param>
+internal sealed class UnitPlaceholders(IReadOnlyList<NamedParameter> entries, bool isOnDevice) : IDisposable
 {
-    private readonly IReadOnlyList<NamedParameter> entries;
-    private readonly Tensor[] parameters;
-    private readonly Tensor[]? locked;
-    private readonly Tensor[] nanPlaceholders;
+    private readonly Tensor[] parameters = [.. entries.Select(static entry => entry.Parameter)];
 
-    // Reading a device's placeholders would make the host wait, and clamping a single NaN leaves no trace in its value.
-    private readonly bool countsWrites;
+    private readonly Tensor[]? locked = LockedTensor.IsSupported
+        ? [.. entries.Select(static entry => LockedTensor.Like(entry.Parameter, MissingWeights.DescribeSharded(entry.Name)))]
+        : null;
+
+    private readonly Tensor[] nanPlaceholders = [.. entries.Select(static entry => ParameterData.Withheld(entry.Parameter))];
+
+    // Whether writes are detected by the tensors' version counters, not only by their values. Reading a GPU's placeholders would make the
+    // host wait, and clamping a single NaN leaves no trace in its value.
+    private readonly bool countsWrites = isOnDevice || entries.Any(static entry => entry.Parameter.numel() == 1);
     private long checkedVersion;
-    private bool isProbed;
 
-    public UnitPlaceholders(IReadOnlyList<NamedParameter> entries, bool isOnDevice)
-    {
-        this.entries = entries;
-        parameters = [.. entries.Select(static entry => entry.Parameter)];
-        locked = LockedTensor.IsSupported
-            ? [.. entries.Select(static entry => LockedTensor.Like(entry.Parameter, MissingWeights.DescribeSharded(entry.Name)))]
-            : null;
-        ReadAsNaN = locked is null;
-        nanPlaceholders = Array.ConvertAll(parameters, ParameterData.Withheld);
-        countsWrites = isOnDevice || parameters.Any(static parameter => parameter.numel() == 1);
-    }
+    // Whether Fill has replaced some NaN, so that a changed value is no sign of a write.
+    private bool isProbed;
 
     /// <summary>Whether <see cref="ReadAsNaN"/> may be false.</summary>
     public bool CanLock => locked is not null;
 
     /// <summary>Whether the next <see cref="Install"/> puts NaN in place of the values.</summary>
-    public bool ReadAsNaN { get; set; }
+    public bool ReadAsNaN { get; set; } = !LockedTensor.IsSupported;
 
-    /// <summary>Takes the parameters' values away.</summary>
+    /// <summary>Replaces the parameters' data with the placeholders.</summary>
     public void Install()
     {
         ParameterData.Exchange(parameters, ReadAsNaN ? nanPlaceholders : locked!);
         if (countsWrites && ReadAsNaN) checkedVersion = ParameterData.CountWrites(parameters);
     }
 
-    /// <summary>Takes them away for good, when the strategy is disposed.</summary>
+    /// <summary>
+    /// Installs the placeholders for good, when the strategy is disposed. Their error then says that the values are lost.
+    /// </summary>
     public void InstallPermanently()
     {
         foreach (((string name, Tensor parameter), Tensor placeholder) in entries.Zip(locked ?? nanPlaceholders))
@@ -55,16 +55,21 @@ internal sealed class UnitPlaceholders : IDisposable
         }
     }
 
-    /// <summary>Replaces the NaN of one parameter, or of all, by a value, to find out whether a pass reads it. NaN ends that.</summary>
+    /// <summary>
+    /// Fills one parameter's placeholder, or all of them, with a value, to find out whether a pass reads it. Filling all with NaN ends
+    /// that.
+    /// </summary>
     public void Fill(float value, int? parameter = null)
     {
         for (int i = 0; i < nanPlaceholders.Length; i++)
         {
+            // A placeholder is one element, expanded to the parameter's shape.
             using Tensor element = nanPlaceholders[i].as_strided([1], [1]);
             if (parameter is null || parameter == i) element.fill_(value);
         }
 
-        isProbed = !float.IsNaN(value) || (isProbed && parameter is not null);
+        if (!float.IsNaN(value)) isProbed = true;
+        else if (parameter is null) isProbed = false;
     }
 
     /// <exception cref="InvalidOperationException">A parameter was modified while it read as NaN; names it.</exception>

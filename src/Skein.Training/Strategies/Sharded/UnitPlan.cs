@@ -3,23 +3,23 @@ using static TorchSharp.torch;
 
 namespace Skein.Training;
 
-/// <summary>The parameters that make up a unit, and the modules whose forward needs them.</summary>
-/// <param name="Name">For messages.</param>
+/// <summary>The parameters that form one sharding unit, and the modules whose calls need them: the result of FSDP's wrap policy.</summary>
+/// <param name="Name">The unit's name in messages.</param>
 /// <param name="Modules">
-/// The modules: several where parameters are tied; none where nothing tells when the parameters are needed.
+/// The modules that need the unit. Tied parameters have several. There are none if no hook can detect when the parameters are needed.
 /// </param>
-/// <param name="Parameters">Of one element type and device, all trained or all frozen.</param>
+/// <param name="Parameters">The parameters, which have one dtype and device, and are all trained or all frozen.</param>
 internal sealed record UnitPlan(string Name, IReadOnlyList<nn.Module> Modules, IReadOnlyList<NamedParameter> Parameters)
 {
     /// <summary>For a block that <see cref="UnitFinder"/> chose, the modules of the unit that it was split from; otherwise null.</summary>
     public IReadOnlyList<nn.Module>? Outer { get; private init; }
 
     /// <summary>
-    /// The units of a model. Parameters that several of the chosen modules have, as tied embeddings are, make a unit of their own;
-    /// those that none of them has are needed by the model as a whole.
+    /// Partitions a model into units. Parameters that several of the chosen modules share, such as tied embeddings, form a separate unit.
+    /// Parameters in none of those modules belong to the root module's unit.
     /// </summary>
     /// <param name="model">The model.</param>
-    /// <param name="options">May choose the modules.</param>
+    /// <param name="options">The settings, whose <see cref="ShardedOptions.Units"/> may choose the modules.</param>
     /// <param name="findsBlocks">Whether large default units are split into their blocks.</param>
     public static IReadOnlyList<UnitPlan> Of(nn.Module model, ShardedOptions options, bool findsBlocks = true)
     {
@@ -30,27 +30,26 @@ internal sealed record UnitPlan(string Name, IReadOnlyList<nn.Module> Modules, I
         (string, nn.Module)[] splittable = model is Sequential ? chosen : [("", model)];
         Dictionary<Tensor, (string Name, nn.Module Module)> blocks = UnitFinder.Find(model, splits ? splittable : []);
 
-        var plan = new List<UnitPlan>();
-        // Frozen parameters are divided as well, but by themselves: an optimizer that decays weights would change them with the others.
-        foreach (IGrouping<(string Owners, string? Block, ScalarType, string, bool), NamedParameter> unit in ModelParameters.Of(model)
-            .GroupBy(entry => (
-                string.Join(',', owners.GetValueOrDefault(entry.Parameter, [])), (string?)blocks.GetValueOrDefault(entry.Parameter).Name,
-                RequireShardableType(entry), entry.Parameter.device.ToString(), entry.Parameter.requires_grad)))
-        {
-            Parameter first = unit.First().Parameter;
-            List<int> ownerIndices = owners.GetValueOrDefault(first, []);
-            UnitPlan outer = ownerIndices.Count > 0
-                ? new UnitPlan(
-                    string.Join(" and ", ownerIndices.Select(index => chosen[index].Name)),
-                    [.. ownerIndices.Select(index => chosen[index].Module)],
-                    [.. unit])
-                : new UnitPlan("the model", ModuleCalls.AreTold(model) ? [model] : [], [.. unit]);
-            plan.Add(blocks.TryGetValue(first, out (string Name, nn.Module Module) block)
-                ? outer with { Name = block.Name, Modules = [block.Module], Outer = outer.Modules }
-                : outer);
-        }
+        // Frozen parameters form separate units, because weight decay on a shared shard would change them too.
+        var groups = ModelParameters.Of(model).GroupBy(entry => (
+            Owners: string.Join(',', owners.GetValueOrDefault(entry.Parameter, [])),
+            Block: (string?)blocks.GetValueOrDefault(entry.Parameter).Name,
+            Type: RequireShardableType(entry),
+            Device: entry.Parameter.device.ToString(),
+            IsTrained: entry.Parameter.requires_grad));
+        return [.. groups.Select(group => CreateUnit([.. group]))];
 
-        return plan;
+        UnitPlan CreateUnit(NamedParameter[] parameters)
+        {
+            Parameter first = parameters[0].Parameter;
+            (string Name, nn.Module Module)[] modules = [.. owners.GetValueOrDefault(first, []).Select(index => chosen[index])];
+            string name = string.Join(" and ", modules.Select(static entry => entry.Name));
+            UnitPlan unit = modules.Length > 0
+                ? new UnitPlan(name, [.. modules.Select(static entry => entry.Module)], parameters)
+                : new UnitPlan("the model", ModuleCalls.AreTold(model) ? [model] : [], parameters);
+            if (!blocks.TryGetValue(first, out (string Name, nn.Module Module) block)) return unit;
+            return unit with { Name = block.Name, Modules = [block.Module], Outer = unit.Modules };
+        }
     }
 
     /// <summary>Returns a warning if one unit holds most of a large model and could be split; otherwise null.</summary>
@@ -62,20 +61,21 @@ internal sealed record UnitPlan(string Name, IReadOnlyList<nn.Module> Modules, I
             .GroupBy(static entry => entry.Name, static entry => entry.Bytes).MaxBy(static unit => unit.Sum())!;
         long bytes = largest.Sum();
         bool isOneTensor = largest.Max() > bytes / 2;
-        return bytes <= total / 2 || isOneTensor ? null
-            : $"the sharding unit '{largest.Key}' holds {bytes >> 20} of the model's {total >> 20} MiB, and every rank needs memory for "
-                + "all of it: choose smaller units with ShardedOptions.Units. A block becomes a unit by itself only if a Trainer attaches "
-                + "the model, both are invoked with call(), and the block's parents use neither its forward() nor its parameters. Wrap "
-                + "a layer that is called with a mask in a module of your own";
+        if (bytes <= total / 2 || isOneTensor) return null;
+        return $"the sharding unit '{largest.Key}' holds {bytes >> 20} of the model's {total >> 20} MiB, and every rank needs memory for "
+            + "all of it: choose smaller units with ShardedOptions.Units. A block becomes a unit by itself only if a Trainer attaches "
+            + "the model, both are invoked with call(), and the block's parents use neither its forward() nor its parameters. Wrap "
+            + "a layer that is called with a mask in a module of your own";
     }
 
-    // The model itself is the unit of all other parameters anyway.
+    // Returns the modules that the user's policy selects, except the model itself, which is the unit of all other parameters anyway.
     private static IEnumerable<(string Name, nn.Module Module)> Choose(nn.Module model, Func<string, nn.Module, bool> units) =>
         model.named_modules().Where(entry => units(entry.name, ModuleTree.Unwrap(entry.module)))
             .Select(entry => ModuleCode.FindHooked(model, entry))
             .Where(entry => entry.Module != model)
             .Distinct();
 
+    // Returns, for each parameter, the indices of the chosen modules that contain it.
     private static Dictionary<Parameter, List<int>> FindOwners((string Name, nn.Module Module)[] chosen)
     {
         var owners = new Dictionary<Parameter, List<int>>(ModelParameters.Identity);

@@ -5,51 +5,54 @@ using static TorchSharp.torch;
 namespace Skein.Training;
 
 /// <summary>
-/// This rank's shard of a unit, as the optimizer has it: one parameter or a piece for each of the model's, with the gradient that the ranks
-/// have reduced to it. It keeps the model's precision until it is trained.
+/// This rank's shard of a sharding unit, with its reduce-scattered gradient. The optimizer sees it as one flat parameter, or after
+/// <see cref="Split"/> as one piece for each model parameter, like FSDP's <c>use_orig_params</c>. A trained shard is float32, and a frozen
+/// one keeps the model's dtype.
 /// </summary>
-/// <param name="layout">Of the unit.</param>
-/// <param name="parameters">The unit's.</param>
-/// <param name="values">The shard's, which stay where they are.</param>
+/// <param name="layout">The layout of the unit's flat buffer.</param>
+/// <param name="parameters">The unit's parameters.</param>
+/// <param name="values">The shard's values, [ShardLength], which are used without a copy.</param>
 internal sealed class UnitShard(UnitLayout layout, IReadOnlyList<NamedParameter> parameters, Tensor values) : IDisposable
 {
     private IReadOnlyList<ParameterHolder>? pieces;
 
-    // Kept between steps: what is freed and allocated in each of them tears the heap into pieces.
+    // Reused between steps, because allocating it in each of them would fragment the heap.
     private Tensor? gradient;
     private bool isFirstReduction;
 
-    /// <summary>All of it.</summary>
+    /// <summary>The whole shard as one parameter, [ShardLength].</summary>
     public Parameter Flat { get; } = (Parameter)new Parameter(values).DetachFromDisposeScope();
 
-    /// <summary>True if the optimizer updates it: else it has no gradient.</summary>
+    /// <summary>Whether the optimizer updates the shard. A frozen shard has no gradient.</summary>
     public bool IsTrained { get; set; }
 
     /// <summary>Whether the optimizer has a piece for each parameter, after <see cref="Split"/>.</summary>
     public bool IsSplit => pieces is not null;
 
-    /// <summary>True if gradients have been reduced to it since they were last cleared.</summary>
+    /// <summary>Whether gradients have been reduced to the shard since they were last cleared.</summary>
     public bool HasGradient { get; private set; }
 
-    /// <summary>The shard or its pieces, as the optimizer updates them, with the places of the parameters' parts in them.</summary>
+    /// <summary>
+    /// The tensors that the optimizer updates (the shard or its pieces), each with the parts of model parameters that it holds.
+    /// </summary>
     public IReadOnlyList<ParameterHolder> Holders => pieces is null
         ? [new ParameterHolder(Flat, IsTrained, [.. layout.LocalParts.Select(part => PieceOf(part, part.Start))])]
         : [.. pieces.Select(piece => piece with { IsTrained = IsTrained })];
 
-    /// <summary>Converts the shard to single precision, in which small updates add up.</summary>
+    /// <summary>Converts the shard to float32, in which small updates are not rounded away.</summary>
     public void ConvertToFloat32()
     {
         if (Flat.dtype == float32) return;
         using var scope = NewDisposeScope();
-        Tensor wide = Flat.detach().to(float32);
-        ParameterData.Exchange([Flat], [wide]);
+        Tensor converted = Flat.detach().to(float32);
+        ParameterData.Exchange([Flat], [converted]);
         foreach ((ParameterHolder piece, UnitPart part) in (pieces ?? []).Zip(layout.LocalParts))
         {
-            ParameterData.Exchange([piece.Parameter], [wide.narrow(0, part.Start, part.Count)]);
+            ParameterData.Exchange([piece.Parameter], [converted.narrow(0, part.Start, part.Count)]);
         }
     }
 
-    /// <summary>Lets the optimizer update a piece for each parameter, which are views of the shard, in the place of all of it.</summary>
+    /// <summary>Makes the optimizer update one view of the shard for each model parameter, instead of the flat shard.</summary>
     public void Split() => pieces ??=
     [
         .. layout.LocalParts.Select(part =>
@@ -61,8 +64,8 @@ internal sealed class UnitShard(UnitLayout layout, IReadOnlyList<NamedParameter>
     ];
 
     /// <summary>
-    /// Adds reduced gradients to those of the shard, from <paramref name="start"/> on; the parts of a reduction come in order, and make up
-    /// the shard.
+    /// Adds a reduce-scattered chunk to the shard's gradient, at <paramref name="start"/>. The chunks of a reduction come in order, and
+    /// cover the shard.
     /// </summary>
     public void AddGradient(Tensor part, long start)
     {
@@ -73,16 +76,16 @@ internal sealed class UnitShard(UnitLayout layout, IReadOnlyList<NamedParameter>
             HasGradient = true;
         }
 
-        using Tensor place = gradient!.narrow(0, start, part.numel());
+        using Tensor destination = gradient!.narrow(0, start, part.numel());
         if (isFirstReduction)
         {
-            place.copy_(part);
+            destination.copy_(part);
             return;
         }
 
         // An offloaded shard is on the CPU.
-        using Tensor? moved = part.device_index == place.device_index ? null : part.to(place.device, copy: true);
-        place.add_(moved ?? part);
+        using Tensor? moved = part.device_index == destination.device_index ? null : part.to(destination.device, copy: true);
+        destination.add_(moved ?? part);
     }
 
     /// <summary>Clears the gradient of some parameters, given by their indices. No reduction may be under way.</summary>
@@ -97,7 +100,7 @@ internal sealed class UnitShard(UnitLayout layout, IReadOnlyList<NamedParameter>
         }
     }
 
-    /// <summary>Makes the reduced gradient that of the shard or its pieces, for an optimizer's step.</summary>
+    /// <summary>Sets the <c>grad</c> of the shard or its pieces to the reduced gradient, for an optimizer step.</summary>
     /// <param name="names">The parameters that the optimizer updates; null for all.</param>
     public void AssignGradients(IReadOnlySet<string>? names)
     {
@@ -116,7 +119,9 @@ internal sealed class UnitShard(UnitLayout layout, IReadOnlyList<NamedParameter>
         }
     }
 
-    /// <summary>The parts of the gradient that were handed over, by the parameter that they belong to.</summary>
+    /// <summary>
+    /// Enumerates the parts of the gradient that <see cref="AssignGradients"/> has assigned, each with its model parameter.
+    /// </summary>
     public IEnumerable<(Parameter Parameter, Tensor Gradient)> GradientParts()
     {
         if (!HasGradient) yield break;

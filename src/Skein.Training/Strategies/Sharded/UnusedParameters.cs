@@ -6,85 +6,107 @@ using OptimizerState = Skein.Training.Optimizers.OptimizerState;
 
 namespace Skein.Training;
 
-/// <summary>
-/// Leaves parameters that no rank has used in a step as they were. An optimizer does so by itself where each has its own gradient or none;
-/// a shard has one for several, with zeros for those, which momentum and weight decay would still move.
-/// </summary>
+/// <summary>Keeps a ZeRO step from changing the parameters that no rank used, like DDP's <c>find_unused_parameters</c>.</summary>
+/// <remarks>
+/// In one process, the optimizer skips a parameter whose gradient is null. But a flat shard has one gradient for several parameters, with
+/// zeros for the unused ones, so momentum and weight decay would still move them. Therefore <see cref="AllReduceOutcomeAndUsage"/> finds
+/// the unused parameters, and <see cref="StepAndRestore"/> restores their values and optimizer state after the update.
+/// </remarks>
+/// <param name="group">The ranks that shard the model.</param>
+/// <param name="units">The model's sharding units.</param>
 internal sealed class UnusedParameters(ProcessGroup group, IReadOnlyList<ShardedUnit> units)
 {
+    // The elements of the step's all-reduce. The two flags are 0 or 1, so their means are fractions of the ranks.
+    private const int Loss = 0, Weight = 1, StopFlag = 2, HasUnusedFlag = 3;
+
     private readonly HashSet<string> unusedNames = [];
 
-    /// <summary>Finds out which those are, once a step's gradients are reduced, and agrees on its outcome. Collective.</summary>
+    /// <summary>
+    /// Averages the step's outcome over the ranks, and finds the parameters that no rank used. Usually one all-reduce does both. Call it
+    /// on all ranks, after the gradients are reduced.
+    /// </summary>
     public StepOutcome AllReduceOutcomeAndUsage(StepOutcome local)
     {
         unusedNames.Clear();
-        bool[] used = [.. units.SelectMany(static unit => unit.Gradients.Used.Select(isUsed => isUsed || !unit.IsTrained))];
-        Span<float> scalars = [local.Loss, local.Weight, local.Stop ? 1 : 0, used.Contains(false) ? 1 : 0];
+        // One flag per parameter. Frozen parameters count as used, because the optimizer does not update them.
+        bool[] isUsedLocally = [.. units.SelectMany(static unit => unit.Gradients.Used.Select(isUsed => isUsed || !unit.IsTrained))];
+        bool hasUnused = isUsedLocally.Contains(false);
+
+        Span<float> scalars = [local.Loss, local.Weight, local.Stop ? 1 : 0, hasUnused ? 1 : 0];
         group.AllReduce(scalars, ReduceOperation.Average);
 
-        // Only where every rank has left out some can there be one that all have.
-        if (scalars[3] * group.WorldSize > group.WorldSize - 0.5)
-        {
-            bool[] anywhere = Agreement.Any(group, used);
-            unusedNames.UnionWith(units.SelectMany(static unit => unit.Parameters).Zip(anywhere)
-                .Where(static entry => !entry.Second).Select(static entry => entry.First.Name));
-        }
-
-        return new StepOutcome(scalars[0], scalars[2] > 0, scalars[1]);
+        // A parameter can be unused on all ranks only if every rank has an unused parameter. The 0.5 allows for rounding.
+        float ranksWithUnused = scalars[HasUnusedFlag] * group.WorldSize;
+        if (ranksWithUnused > group.WorldSize - 0.5) FindUnusedOnAllRanks(isUsedLocally);
+        return new StepOutcome(scalars[Loss], Stop: scalars[StopFlag] > 0, scalars[Weight]);
     }
 
-    /// <summary>Lets a custom loop's step update the unused parameters whose gradients its optimizer has only zeroed.</summary>
+    /// <summary>
+    /// Treats a parameter as used if a custom loop's <c>optimizer.zero_grad()</c> has zeroed its earlier gradient. In one process, that
+    /// gradient would be zero instead of null, so the optimizer would update the parameter.
+    /// </summary>
     public void IncludeZeroed(OptimizerProbe optimizer)
     {
-        string[] zeroed = optimizer.RemoveZeroed(unusedNames);
-        if (zeroed.Length == 0) return;
+        string[] zeroedNames = optimizer.RemoveZeroed(unusedNames);
+        if (zeroedNames.Length == 0) return;
+        // The optimizer would skip a shard that has no gradient at all.
         foreach (ShardedUnit unit in units.Where(static unit => !unit.Shard.HasGradient))
         {
-            if (!unit.Parameters.Any(entry => zeroed.Contains(entry.Name))) continue;
+            if (!unit.Parameters.Any(entry => zeroedNames.Contains(entry.Name))) continue;
             using Tensor zeros = zeros_like(unit.Shard.Flat, requires_grad: false);
-            unit.Shard.AddGradient(zeros, 0);
+            unit.Shard.AddGradient(zeros, start: 0);
         }
     }
 
     /// <summary>
-    /// Lets the optimizer make its step, and undoes it for those. The number of steps that it counts is that of the whole unit.
+    /// Runs the optimizer step, and undoes it for the unused parameters. The optimizer's step count belongs to the whole shard, and so
+    /// still advances.
     /// </summary>
-    public void StepAndRestore(optim.Optimizer optimizer, Action step)
+    public void StepAndRestore(optim.Optimizer optimizer, Action runStep)
     {
         if (unusedNames.Count == 0)
         {
-            step();
+            runStep();
             return;
         }
 
         using var noGradient = no_grad();
-        var before = new Dictionary<string, Tensor>();
-        foreach (StateTensor part in ListUnusedState(optimizer))
+        var snapshot = new Dictionary<string, Tensor>();
+        foreach (StateTensor state in ListUnusedState(optimizer))
         {
-            using (part.Value) before.Add(part.Name, part.Value.clone().DetachFromDisposeScope());
+            using Tensor values = state.Value;
+            snapshot.Add(state.Name, values.clone().DetachFromDisposeScope());
         }
 
-        step();
-        foreach (StateTensor part in ListUnusedState(optimizer))
+        runStep();
+
+        foreach (StateTensor state in ListUnusedState(optimizer))
         {
-            using (part.Value)
-            {
-                // What the optimizer began to remember in this step, was nothing.
-                if (before.Remove(part.Name, out Tensor? value)) part.Value.copy_(value);
-                else part.Value.zero_();
-                value?.Dispose();
-            }
+            using Tensor values = state.Value;
+            // State that the optimizer created in this step, such as a first momentum buffer, is reset to zero.
+            if (snapshot.Remove(state.Name, out Tensor? saved)) values.copy_(saved);
+            else values.zero_();
+            saved?.Dispose();
         }
     }
 
-    /// <summary>This rank's pieces of them, and what the optimizer remembers of each element.</summary>
+    private void FindUnusedOnAllRanks(bool[] isUsedLocally)
+    {
+        bool[] isUsedOnAnyRank = Agreement.Any(group, isUsedLocally);
+        foreach ((int index, NamedParameter parameter) in units.SelectMany(static unit => unit.Parameters).Index())
+        {
+            if (!isUsedOnAnyRank[index]) unusedNames.Add(parameter.Name);
+        }
+    }
+
+    /// <summary>Lists views of this rank's part of each unused parameter, and of its elementwise optimizer state.</summary>
     private IEnumerable<StateTensor> ListUnusedState(optim.Optimizer optimizer)
     {
-        ParameterHolder[] holders =
-            [.. units.SelectMany(static unit => unit.Shard.Holders)
-                .Where(holder => holder.Pieces.Any(piece => unusedNames.Contains(piece.Name)))];
-        return holders.SelectMany(static holder => holder.Parts("model", holder.Parameter))
-            .Concat(optimizer is OptimizerHelper ? OptimizerState.Of(optimizer, holders) : [])
-            .Where(part => part.FollowsParameter && unusedNames.Contains(part.Parameter));
+        ParameterHolder[] shards = [.. units.SelectMany(static unit => unit.Shard.Holders).Where(HasUnusedParameter)];
+        IEnumerable<StateTensor> values = shards.SelectMany(static shard => shard.Parts("model", shard.Parameter));
+        IEnumerable<StateTensor> optimizerState = optimizer is OptimizerHelper ? OptimizerState.Of(optimizer, shards) : [];
+        return values.Concat(optimizerState).Where(state => state.FollowsParameter && unusedNames.Contains(state.Parameter));
     }
+
+    private bool HasUnusedParameter(ParameterHolder shard) => shard.Pieces.Any(piece => unusedNames.Contains(piece.Name));
 }

@@ -5,9 +5,10 @@ using static TorchSharp.torch;
 
 namespace Skein.Training;
 
-/// <content>The layout of a model that each rank has as a whole.</content>
+/// <content>The default <see cref="IModelLayout"/>.</content>
 public abstract partial class Strategy
 {
+    /// <summary>Every rank holds the full model, as in DDP. The optimizer updates the parameters or their FP32 master weights.</summary>
     private sealed class ReplicatedLayout(Strategy strategy) : IModelLayout
     {
         public bool OptimizesPieces => false;
@@ -35,10 +36,11 @@ public abstract partial class Strategy
 
         private ParameterHolder HolderOf(NamedParameter entry)
         {
-            var whole = Placement.Whole(entry.Parameter.shape);
+            var full = Placement.Whole(entry.Parameter.shape);
+            // Under local SGD the replicas differ, so a checkpoint stores each rank's copy.
             Placement placement = strategy.HasLocalParameters
-                ? new Placement(whole.Slice, StateRule.Averaged, strategy.Rank, strategy.WorldSize)
-                : whole;
+                ? new Placement(full.Slice, StateRule.Averaged, strategy.Rank, strategy.WorldSize)
+                : full;
             return ParameterHolder.Of(entry.Name, entry.Parameter, placement) with { Parameter = strategy.OptimizedOf(entry.Parameter) };
         }
     }

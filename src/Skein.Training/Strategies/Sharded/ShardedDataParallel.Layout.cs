@@ -1,0 +1,100 @@
+using Skein.Collectives;
+using Skein.Training.Checkpointing;
+using Skein.Training.Optimizers;
+using TorchSharp.Modules;
+using static TorchSharp.torch;
+
+namespace Skein.Training;
+
+/// <content>
+/// Implements <see cref="IModelLayout"/>, through which training loops, checkpoints and gradient clipping access the shards.
+/// </content>
+public sealed partial class ShardedDataParallel
+{
+    bool IModelLayout.OptimizesPieces => true;
+
+    bool IModelLayout.ForwardIsCollective => IsStage3;
+
+    IReadOnlyList<Parameter> IModelLayout.GetOptimizedParameters(bool byName)
+    {
+        if (byName) foreach (ShardedUnit unit in units) unit.Shard.Split();
+        passes?.Clearing.Arm();
+        return [.. units.SelectMany(static unit => unit.Shard.Holders).Where(static holder => holder.IsTrained)
+            .Select(static holder => holder.Parameter)];
+    }
+
+    IReadOnlyList<ParameterHolder> IModelLayout.Holders(nn.Module model)
+    {
+        foreach (ShardedUnit unit in units) unit.CopyParametersToShardIfWritten();
+        return [.. units.SelectMany(static unit => unit.Shard.Holders)];
+    }
+
+    // Unshards one unit at a time, so that the full model never has to fit in memory.
+    IEnumerable<(string Name, Tensor Value)> IModelLayout.Parameters(nn.Module model)
+    {
+        ShardedUnit? unsharded = null;
+        try
+        {
+            foreach ((string name, ShardedUnit unit, Parameter parameter) in parameterUnits)
+            {
+                if (unit != unsharded) unsharded?.Reshard();
+                unsharded = unit;
+                using (no_grad()) unit.Unshard();
+                ConfirmCollectives();
+                yield return (name, parameter);
+            }
+        }
+        finally
+        {
+            unsharded?.Reshard();
+        }
+    }
+
+    double IModelLayout.SquaredGradientNorm(Func<Parameter, double> weight)
+    {
+        Span<double> sum = [Gradients.SquaredNorm(WeighGradients(weight))];
+        Group.AllReduce(sum);
+        return sum[0];
+    }
+
+    Tensor IModelLayout.EnqueueSquaredGradientNorm(Func<Parameter, double> weight, Device gpu)
+    {
+        Tensor sum = Gradients.SquaredNormOnDevice(WeighGradients(weight), gpu);
+        TensorBackend.Of(Group, gpu).Run(TensorCall.AllReduce(sum));
+        return sum;
+    }
+
+    // Turns chunked cross-entropy off if the output projection may be a unit by itself, which is resharded while the chunks run backward.
+    Objective IModelLayout.LossOf(Objective loss) =>
+        loss.OffersLabels && (options.Units is not null || HasAutoBlocks) ? new(loss.Sum!) : loss;
+
+    void IModelLayout.WatchOptimizer(optim.Optimizer optimizer)
+    {
+        passes!.Clearing.Register(optimizer);
+        passes.Clearing.Arm();
+    }
+
+    void IModelLayout.BeginCustomStep()
+    {
+        foreach (ShardedUnit unit in units) passes!.Clearing.RemoveMarkers(unit);
+    }
+
+    void IModelLayout.SendGradients()
+    {
+        passes!.ThrowIfFailed();
+        passes.ReduceRemainingUnits();
+    }
+
+    void IModelLayout.ReadMissingAsNaN(bool isAllowed)
+    {
+        foreach (ShardedUnit unit in units) unit.ReadAsNaN(isAllowed);
+    }
+
+    void IModelLayout.ExplainNonFinite(Func<bool> isFinite)
+    {
+        if (FindOutsideUse(isFinite) is { } usedOutside) throw OutsideUses.ErrorOf(usedOutside);
+    }
+
+    private IEnumerable<(Tensor?, double)> WeighGradients(Func<Parameter, double> weight) =>
+        units.SelectMany(static unit => unit.Shard.GradientParts()).Select(part => ((Tensor?)part.Gradient, weight(part.Parameter)));
+}
