@@ -4,7 +4,7 @@ using static TorchSharp.torch;
 
 namespace Skein.Training;
 
-/// <summary>The direction in which a tensor crosses the boundary between two chunks.</summary>
+/// <summary>What crosses the boundary between two chunks of a pipeline: an activation going forward, or its gradient going back.</summary>
 internal enum Crossing
 {
     Activation,
@@ -12,24 +12,32 @@ internal enum Crossing
 }
 
 /// <summary>
-/// Carries tensors between a chunk and the next one, boundary b lying after chunk b: of n samples an activation [k · n, …] forward, and its
-/// gradient, of the same shape, back. The first activation over each boundary announces its type, k and the other dimensions; from then on
-/// messages are bytes only, and have to be like it but for n. Sends run in the background; so do receives that were announced with
-/// <see cref="PostReceive"/>. Not thread-safe.
+/// Sends and receives the activations and gradients between pipeline stages, like Megatron-LM's <c>p2p_communication</c>. A chunk is a run
+/// of consecutive layers, and boundary b lies between chunks b and b + 1. Not thread-safe.
 /// </summary>
+/// <remarks>
+/// For n samples, an activation and its gradient have the shape [k · n, …]. The first activation at each boundary announces its dtype, k
+/// and the other dimensions. Later messages are raw bytes, so only n may change.
+/// <para>Sends run in the background, and so do receives that <see cref="PostReceive"/> has started. A backend without message tags, such
+/// as NCCL, matches sends and receives by their order, so all stages then start them in the order of <see cref="MessageOrder"/>.</para>
+/// </remarks>
 internal sealed class BoundaryExchange(TensorBackend backend, int chunks, Device device)
 {
     private const int MaxDimensions = 8;
+    // There are four kinds of message tags. Kinds 0 and 1 are the values of Crossing.
     private const int Kinds = 4;
     private const int DescriptionKind = 2;
 
-    /// <summary>The kind of tags that are left for others.</summary>
+    /// <summary>The kind of tag that <see cref="TiedParameters"/> uses.</summary>
     public const int TiedGradientKind = 3;
 
     private readonly Dictionary<int, BoundaryFormat> formats = [];
+    // Reusable receive buffers for activations, by their number of elements.
     private readonly Dictionary<long, Stack<Tensor>> pool = [];
     private readonly Dictionary<BoundaryMessage, (Tensor Buffer, ITransfer Handle)> postedReceives = [];
     private readonly List<(ITransfer Handle, Tensor Value)> sends = [];
+
+    // Only for a backend that matches by order: the order for each number of micro-batches, and the rest of this step's order.
     private readonly Dictionary<int, List<(int Round, BoundaryMessage Message)>> orders = [];
     private readonly Queue<(int Round, BoundaryMessage Message, int Samples)> unstarted = [];
 
@@ -38,7 +46,7 @@ internal sealed class BoundaryExchange(TensorBackend backend, int chunks, Device
     /// <summary>The time that this rank has waited for messages.</summary>
     public TimeSpan WaitTime { get; private set; }
 
-    /// <summary>A message tag of a kind; <paramref name="number"/> tells those of one kind apart.</summary>
+    /// <summary>Returns the message tag for a kind of message and a number that is unique within that kind.</summary>
     public static int Tag(int kind, int number) => checked((number * Kinds) + kind);
 
     /// <summary>Fixes the <see cref="MessageOrder"/> of a step, if the backend needs one. A single forward pass needs none.</summary>
@@ -57,7 +65,7 @@ internal sealed class BoundaryExchange(TensorBackend backend, int chunks, Device
     /// <summary>
     /// Sends a tensor [k · <paramref name="samples"/>, …] across a boundary. It must not be changed before <see cref="Flush"/>.
     /// </summary>
-    /// <exception cref="InvalidOperationException">It is not like the ones before.</exception>
+    /// <exception cref="InvalidOperationException">The dtype or shape does not match the boundary's earlier tensors.</exception>
     public void Send(Crossing crossing, int boundary, int microBatch, int samples, Tensor value)
     {
         var message = new BoundaryMessage(crossing, boundary, microBatch);
@@ -77,16 +85,17 @@ internal sealed class BoundaryExchange(TensorBackend backend, int chunks, Device
         StartReceivesOf(round);
     }
 
-    /// <summary>Begins to receive in the background, if it is known by now what will come.</summary>
+    /// <summary>Starts a receive in the background, if the boundary's shape is already known and the backend allows any order.</summary>
     public void PostReceive(Crossing crossing, int boundary, int microBatch, int samples)
     {
         var message = new BoundaryMessage(crossing, boundary, microBatch);
-        if (!backend.MatchesByOrder && formats.ContainsKey(boundary) && !postedReceives.ContainsKey(message)) StartReceive(message, samples);
+        if (backend.MatchesByOrder || !formats.ContainsKey(boundary)) return;
+        if (!postedReceives.ContainsKey(message)) StartReceive(message, samples);
     }
 
     /// <summary>
-    /// Waits for a tensor [k · <paramref name="samples"/>, …], on the model's device. An activation goes back to the pool by
-    /// <see cref="Recycle"/>; both belong to the caller.
+    /// Waits for a tensor [k · <paramref name="samples"/>, …], on the model's device. The caller owns the tensor, and can return an
+    /// activation to the pool with <see cref="Recycle"/>.
     /// </summary>
     public Tensor Receive(Crossing crossing, int boundary, int microBatch, int samples)
     {
@@ -109,7 +118,7 @@ internal sealed class BoundaryExchange(TensorBackend backend, int chunks, Device
         return posted.Buffer;
     }
 
-    /// <summary>Takes an activation back, once nothing refers to its memory.</summary>
+    /// <summary>Returns a received activation to the pool. Nothing may refer to its memory any more.</summary>
     public void Recycle(Tensor activation)
     {
         long size = activation.numel();
@@ -117,7 +126,7 @@ internal sealed class BoundaryExchange(TensorBackend backend, int chunks, Device
         free.Push(activation);
     }
 
-    /// <summary>Waits until all that was sent is out of this rank's hands.</summary>
+    /// <summary>Waits until all sends have completed.</summary>
     public void Flush()
     {
         long start = Stopwatch.GetTimestamp();
@@ -131,14 +140,14 @@ internal sealed class BoundaryExchange(TensorBackend backend, int chunks, Device
         WaitTime += Stopwatch.GetElapsedTime(start);
     }
 
-    /// <summary>Frees the pool. What messages still refer to after an error is left to them.</summary>
+    /// <summary>Frees the pool. After an error, tensors that unfinished transfers still use are not freed.</summary>
     public void Free()
     {
         foreach (Tensor tensor in pool.Values.SelectMany(static free => free)) tensor.Dispose();
         pool.Clear();
     }
 
-    /// <summary>Advances the step's order to a message that the caller is about to start, and returns its round.</summary>
+    /// <summary>Starts the receives that precede a message in the step's order, and returns that message's round.</summary>
     private int StartReceivesBefore(BoundaryMessage message)
     {
         while (unstarted.TryDequeue(out var next))
@@ -150,7 +159,7 @@ internal sealed class BoundaryExchange(TensorBackend backend, int chunks, Device
         return 0;
     }
 
-    // The senders of a round would otherwise wait until this stage needs their tensors.
+    // Starts the round's remaining receives. Their senders would otherwise block until this stage needs the tensors.
     private void StartReceivesOf(int round)
     {
         while (unstarted.TryPeek(out var next) && next.Round == round && next.Message.TargetChunk % Group.WorldSize == Group.Rank)
@@ -169,7 +178,8 @@ internal sealed class BoundaryExchange(TensorBackend backend, int chunks, Device
 
     private TensorCall ReceiveCall(BoundaryMessage message, int samples)
     {
-        (int peer, int boundary) = (message.SourceChunk % Group.WorldSize, message.Boundary);
+        int peer = message.SourceChunk % Group.WorldSize;
+        int boundary = message.Boundary;
         if (!formats.TryGetValue(boundary, out BoundaryFormat? format))
         {
             var description = new long[BoundaryFormat.DescriptionLength];
@@ -191,7 +201,7 @@ internal sealed class BoundaryExchange(TensorBackend backend, int chunks, Device
         }
     }
 
-    // Parameters may keep a view of a gradient as theirs, so that its memory cannot be used again.
+    // Gradient buffers are not pooled, because a parameter's grad may be a view of a received gradient.
     private Tensor AcquireBuffer(Crossing crossing, BoundaryFormat format, int samples)
     {
         long[] shape = format.Shape(samples);
@@ -207,13 +217,15 @@ internal sealed class BoundaryExchange(TensorBackend backend, int chunks, Device
     private int TagOf(BoundaryMessage message) => Tag((int)message.Crossing, checked((message.MicroBatch * chunks) + message.Boundary));
 
     /// <summary>
-    /// The type and shape of what crosses a boundary: [<paramref name="RowsPerSample"/> · samples, <paramref name="TrailingShape"/>].
+    /// The dtype and shape of the tensors at one boundary: [<paramref name="RowsPerSample"/> · samples, <paramref name="TrailingShape"/>].
     /// </summary>
     private sealed record BoundaryFormat(ScalarType Type, long RowsPerSample, long[] TrailingShape)
     {
+        // The description on the wire is the dtype, the rows per sample, and the trailing shape padded with -1.
         public const int DescriptionLength = MaxDimensions + 2;
+        private const int TypeSlot = 0, RowsSlot = 1, FirstShapeSlot = 2;
 
-        // No device holds more, so such a description is damaged.
+        // No device could hold a larger sample, so such a description is corrupt.
         private const long MaxSampleElements = 1L << 36;
 
         public static BoundaryFormat Of(Tensor value, int samples, int boundary)
@@ -232,24 +244,26 @@ internal sealed class BoundaryExchange(TensorBackend backend, int chunks, Device
         public long[] Describe()
         {
             var description = new long[DescriptionLength];
-            description[0] = (long)Type;
-            description[1] = RowsPerSample;
-            Array.Fill(description, -1, 2, MaxDimensions);
-            TrailingShape.CopyTo(description, 2);
+            description[TypeSlot] = (long)Type;
+            description[RowsSlot] = RowsPerSample;
+            Array.Fill(description, -1, FirstShapeSlot, MaxDimensions);
+            TrailingShape.CopyTo(description, FirstShapeSlot);
             return description;
         }
 
         public static BoundaryFormat Read(long[] description, int boundary)
         {
-            long[] trailingShape = [.. description.Skip(2).TakeWhile(static length => length >= 0)];
-            double elements = trailingShape.Aggregate((double)description[1], static (product, length) => product * length);
-            if (!Enum.IsDefined((ScalarType)description[0]) || description[1] < 1 || elements > MaxSampleElements)
+            var type = (ScalarType)description[TypeSlot];
+            long rowsPerSample = description[RowsSlot];
+            long[] trailingShape = [.. description.Skip(FirstShapeSlot).TakeWhile(static length => length >= 0)];
+            double elements = trailingShape.Aggregate((double)rowsPerSample, static (product, length) => product * length);
+            if (!Enum.IsDefined(type) || rowsPerSample < 1 || elements > MaxSampleElements)
             {
                 throw new InvalidOperationException(
                     $"chunk {boundary} of the pipeline sent the invalid tensor type and shape [{string.Join(", ", description)}]");
             }
 
-            return new BoundaryFormat((ScalarType)description[0], description[1], trailingShape);
+            return new BoundaryFormat(type, rowsPerSample, trailingShape);
         }
 
         public long[] Shape(int samples) => [RowsPerSample * samples, .. TrailingShape];

@@ -5,8 +5,8 @@ using static TorchSharp.torch;
 namespace Skein.Training;
 
 /// <summary>
-/// Stands in for a linear layer, with its parameters: a backward pass through it gives the input's gradient only, and leaves what
-/// the weights' gradients need to <see cref="DeferredGradients"/>.
+/// Replaces a linear layer under the zero-bubble schedule, and shares that layer's parameters. Its backward pass computes only the input's
+/// gradient, which the previous stage waits for. <see cref="DeferredGradients"/> computes the gradients of the weight and bias later.
 /// </summary>
 internal sealed class DeferredLinear : nn.Module<Tensor, Tensor>, IQuantizableLinear
 {
@@ -24,12 +24,15 @@ internal sealed class DeferredLinear : nn.Module<Tensor, Tensor>, IQuantizableLi
         train(linear.training);
     }
 
-    /// <summary>A rounded weight gets its gradient with the input's, not later.</summary>
+    /// <summary>Whether the weight is fake-quantized. Its gradient is then not deferred.</summary>
     public bool QuantizesWeight { get; set; }
 
-    public override Tensor forward(Tensor input) => QuantizesWeight ? nn.functional.linear(input, FakeQuantization.Weight(weight), bias)
-        : is_grad_enabled() && weight.requires_grad ? Function.apply(Cast(input), gradients.Anchor.Input, this)
-        : nn.functional.linear(input, weight, bias);
+    public override Tensor forward(Tensor input)
+    {
+        if (QuantizesWeight) return nn.functional.linear(input, FakeQuantization.Weight(weight), bias);
+        if (!is_grad_enabled() || !weight.requires_grad) return nn.functional.linear(input, weight, bias);
+        return Function.apply(Cast(input), gradients.Anchor.Input, this);
+    }
 
     protected override void Dispose(bool disposing)
     {
@@ -37,11 +40,11 @@ internal sealed class DeferredLinear : nn.Module<Tensor, Tensor>, IQuantizableLi
         base.Dispose(disposing);
     }
 
-    /// <summary>Adds to the parameters' gradients.</summary>
+    /// <summary>Adds one micro-batch's contribution to the gradients of the weight and bias.</summary>
     public void Accumulate(Tensor input, Tensor outputGradient)
     {
-        // [rows, features]
-        Tensor rows = input.reshape(-1, input.shape[^1]), gradient = outputGradient.reshape(-1, outputGradient.shape[^1]);
+        Tensor rows = input.reshape(-1, input.shape[^1]);                        // [rows, inputs]
+        Tensor gradient = outputGradient.reshape(-1, outputGradient.shape[^1]);  // [rows, outputs]
         using (Tensor? accumulated = weight.grad)
         {
             if (accumulated is null) weight.grad = gradient.t().mm(rows).to(weight.dtype);
@@ -60,6 +63,7 @@ internal sealed class DeferredLinear : nn.Module<Tensor, Tensor>, IQuantizableLi
     // The backward pass runs outside autocast, so it needs the input in the type that the forward pass computed in.
     private static Tensor Cast(Tensor input) => Autocast.Current is { } cast && input.dtype == float32 ? input.to(cast.Type) : input;
 
+    /// <summary>The autograd function. Its arguments are the input, the graph anchor and the layer.</summary>
     private sealed class Function : autograd.SingleTensorFunction<Function>
     {
         public override string Name => nameof(DeferredLinear);
@@ -70,7 +74,7 @@ internal sealed class DeferredLinear : nn.Module<Tensor, Tensor>, IQuantizableLi
             ctx.save_for_backward([input]);
             var layer = (DeferredLinear)vars[2];
             ctx.save_data("layer", layer);
-            ctx.save_data("input needs it", input.requires_grad);
+            ctx.save_data("input requires grad", input.requires_grad);
             return nn.functional.linear(input, layer.weight, layer.bias);
         }
 
@@ -82,7 +86,7 @@ internal sealed class DeferredLinear : nn.Module<Tensor, Tensor>, IQuantizableLi
             {
                 using var noGradient = no_grad();
                 input = ctx.get_saved_variables()[0];
-                if ((bool)ctx.get_data("input needs it"))
+                if ((bool)ctx.get_data("input requires grad"))
                 {
                     // Not matmul, whose binding ends the process on any error, such as a full GPU.
                     inputGradient = nn.functional.linear(grad_output, layer.weight.to(grad_output.dtype).t());
@@ -90,15 +94,15 @@ internal sealed class DeferredLinear : nn.Module<Tensor, Tensor>, IQuantizableLi
 
                 layer.gradients.Add(layer, input, grad_output);
             });
-            // Where nobody asks for the gradient, or it is missing after an error, anything of its shape will do.
+            // If the input needs no gradient, or an error has prevented it, any tensor of the input's shape serves as a placeholder.
             return [inputGradient ?? input ?? grad_output, layer.gradients.Anchor.Gradient, null!];
         }
     }
 }
 
 /// <summary>
-/// The weights' gradients of linear layers that are still to be computed: the parts W of backward passes (Qi et al. 2023, section
-/// 2). Other parameters get theirs with the input's gradients. Not thread-safe.
+/// Holds the inputs and output gradients of a stage's <see cref="DeferredLinear"/> layers, and later computes their weight gradients: the W
+/// passes of the zero-bubble schedule (Qi et al. 2023, section 2). The gradients of other layers are not deferred. Not thread-safe.
 /// </summary>
 internal sealed class DeferredGradients
 {
@@ -106,12 +110,13 @@ internal sealed class DeferredGradients
         List<(DeferredLinear Layer, Tensor Input, Tensor OutputGradient)>> pending = [];
     private List<(DeferredLinear, Tensor, Tensor)>? collecting;
 
-    /// <summary>The error inside a backward pass.</summary>
+    /// <summary>Holds an error from inside a backward pass until the pass has ended.</summary>
     public BackwardFailure Failure { get; } = new();
 
+    /// <summary>A dummy input that puts a layer into the autograd graph even if its real input needs no gradient.</summary>
     public GraphAnchor Anchor { get; } = new();
 
-    /// <summary>Puts deferring layers in the place of the trained linear ones, wherever the module that holds one allows it.</summary>
+    /// <summary>Replaces each trainable linear layer by a <see cref="DeferredLinear"/>, where its parent module allows that.</summary>
     public void ReplaceLinearLayers(nn.Module root)
     {
         foreach ((string name, nn.Module module) in root.named_modules().ToArray())
@@ -123,17 +128,17 @@ internal sealed class DeferredGradients
         }
     }
 
-    /// <summary>Backward passes until the result is disposed are of this micro-batch.</summary>
+    /// <summary>Assigns the work that layers defer to this micro-batch, until <see cref="EndBackward"/>.</summary>
     public void BeginBackward(int chunk, int microBatch) => pending.Add((chunk, microBatch), collecting = []);
 
-    /// <summary>The backward pass is over.</summary>
+    /// <summary>Ends a backward pass, and throws any error that occurred inside it.</summary>
     public void EndBackward()
     {
         collecting = null;
         Failure.ThrowIfAny();
     }
 
-    /// <summary>Computes what was put off of a micro-batch.</summary>
+    /// <summary>Computes the deferred weight gradients of a micro-batch.</summary>
     public void Compute(int chunk, int microBatch)
     {
         if (!pending.Remove((chunk, microBatch), out var entries)) return;
@@ -147,6 +152,7 @@ internal sealed class DeferredGradients
         }
     }
 
+    /// <summary>Defers a layer's weight gradient. Outside a scheduled backward pass, computes it at once.</summary>
     public void Add(DeferredLinear layer, Tensor input, Tensor outputGradient)
     {
         if (collecting is null) layer.Accumulate(input, outputGradient);

@@ -6,22 +6,24 @@ using static TorchSharp.torch;
 
 namespace Skein.Training;
 
-/// <summary>The cost of each layer: time or multiplications, and memory.</summary>
+/// <summary>Estimates or measures the compute and memory cost of each layer, for balancing the stages of a pipeline.</summary>
 internal static class LayerCosts
 {
     private const int Repetitions = 3;
 
-    // A parameter, its gradient, and two moments of it.
+    // A parameter, its gradient, and Adam's two moments.
     private const int CopiesOfParameters = 4;
 
-    /// <summary>
-    /// Counts the multiplications and outputs of each layer for one micro-batch of <paramref name="sample"/>, or for one sample of unknown
-    /// shape.
-    /// </summary>
+    /// <summary>Returns each layer's floating-point operations, and the bytes of its parameters, optimizer state and activations.</summary>
+    /// <param name="layers">The model's layers, in order.</param>
+    /// <param name="sample">
+    /// A micro-batch to run through the layers. If null, each weight counts once, and activations do not count.
+    /// </param>
+    /// <param name="inFlight">The number of micro-batches whose activations a stage holds at once.</param>
     public static (double[] Costs, long[] Bytes) Estimate(IReadOnlyList<nn.Module<Tensor, Tensor>> layers, Tensor? sample, int inFlight)
     {
-        double[] costs =
-            [.. layers.Select(static layer => 1.0 + ModuleTree.All(layer).SelectMany(ListWeightMatrices).Sum(static matrix => 2.0 * matrix.numel()))];
+        double[] costs = [.. layers.Select(static layer =>
+            1.0 + ModuleTree.All(layer).SelectMany(ListWeightMatrices).Sum(static matrix => 2.0 * matrix.numel()))];
         long[] bytes = [.. layers.Select(static layer => CopiesOfParameters * layer.parameters()
             .Sum(static parameter => parameter.numel() * parameter.ElementSize))];
         if (sample is null) return (costs, bytes);
@@ -32,7 +34,7 @@ internal static class LayerCosts
         foreach ((int index, nn.Module<Tensor, Tensor> layer) in layers.Index())
         {
             Action[] unhook = [.. ModuleTree.All(layer).OfType<nn.Module<Tensor, Tensor>>().Select(AddCountingHook)];
-            (cost, activationBytes) = (0, 0);
+            cost = activationBytes = 0;
             try
             {
                 sample = layer.call(sample);
@@ -48,6 +50,7 @@ internal static class LayerCosts
 
         return (costs, bytes);
 
+        // Counts the module's work and output in the forward pass. Returns the action that removes the hook.
         Action AddCountingHook(nn.Module<Tensor, Tensor> module) => module.register_forward_hook((_, _, output) =>
         {
             cost += output.numel() + ListWeightMatrices(module).Sum(matrix => 2.0 * output.numel() * matrix.numel() / matrix.shape[0]);
@@ -57,7 +60,8 @@ internal static class LayerCosts
     }
 
     /// <summary>
-    /// Seconds of forward and backward of each layer on <paramref name="sample"/>, the shortest of some. Leaves no gradients.
+    /// Returns the seconds of each layer's forward and backward pass on <paramref name="sample"/>, as the minimum of several runs. Clears
+    /// the parameters' gradients afterwards.
     /// </summary>
     public static double[] Measure(IReadOnlyList<nn.Module<Tensor, Tensor>> layers, Tensor sample)
     {
@@ -86,6 +90,6 @@ internal static class LayerCosts
 
     // An embedding's weights are looked up, not multiplied.
     private static IEnumerable<Parameter> ListWeightMatrices(nn.Module module) =>
-        module is Embedding ? [] : module.named_parameters(recurse: false).Select(static entry => entry.parameter).Where(
-            static parameter => parameter.dim() >= 2);
+        module is Embedding ? []
+        : module.named_parameters(recurse: false).Select(static entry => entry.parameter).Where(static weight => weight.dim() >= 2);
 }

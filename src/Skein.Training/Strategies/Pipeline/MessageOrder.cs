@@ -1,6 +1,6 @@
 namespace Skein.Training;
 
-/// <summary>Identifies a tensor that crosses a boundary between two chunks in a step.</summary>
+/// <summary>Identifies one activation or gradient of a pipeline step. Boundary b lies between the model's chunks b and b + 1.</summary>
 internal readonly record struct BoundaryMessage(Crossing Crossing, int Boundary, int MicroBatch)
 {
     public int SourceChunk => Crossing == Crossing.Activation ? Boundary : Boundary + 1;
@@ -9,16 +9,16 @@ internal readonly record struct BoundaryMessage(Crossing Crossing, int Boundary,
 }
 
 /// <summary>
-/// Puts the messages of a step into one order for all stages, so that sends that block cannot deadlock. The schedule is played in rounds:
-/// each stage whose input has arrived runs one pass, and then the round's messages are exchanged.
+/// Orders the messages of a pipeline step consistently for all stages, so that blocking sends cannot deadlock. It simulates the schedule in
+/// rounds: each stage whose input has arrived runs one pass, and then the round's messages are exchanged.
 /// </summary>
 internal static class MessageOrder
 {
     /// <summary>Returns the messages that one stage sends or receives, in order.</summary>
     public static List<(int Round, BoundaryMessage Message)> Of(PipelineSchedule schedule, int stages, int stage, int microBatches)
     {
-        Queue<PipelineOperation>[] remaining =
-            [.. Enumerable.Range(0, stages).Select(index => new Queue<PipelineOperation>(schedule.Operations(stages, index, microBatches)))];
+        Queue<PipelineOperation>[] remaining = [.. Enumerable.Range(0, stages)
+            .Select(index => new Queue<PipelineOperation>(schedule.Operations(stages, index, microBatches)))];
         HashSet<BoundaryMessage> arrived = [];
         List<(int, BoundaryMessage)> order = [];
         for (int round = 0; Array.Exists(remaining, static operations => operations.Count > 0); round++)
@@ -27,12 +27,14 @@ internal static class MessageOrder
             BoundaryMessage[] sent =
                 [.. Enumerable.Range(0, stages).Select(RunNext).OfType<BoundaryMessage>().OrderBy(static message => message.Boundary % 2)];
             arrived.UnionWith(sent);
-            order.AddRange(
-                sent.Where(message => message.SourceChunk % stages == stage || message.TargetChunk % stages == stage).Select(message => (round, message)));
+            order.AddRange(sent.Where(InvolvesStage).Select(message => (round, message)));
         }
 
         return order;
 
+        bool InvolvesStage(BoundaryMessage message) => message.SourceChunk % stages == stage || message.TargetChunk % stages == stage;
+
+        // Runs a stage's next operation if its input has arrived, and returns the message that the operation sends, if any.
         BoundaryMessage? RunNext(int runningStage)
         {
             if (!remaining[runningStage].TryPeek(out PipelineOperation next)) return null;
@@ -47,6 +49,7 @@ internal static class MessageOrder
             remaining[runningStage].Dequeue();
             return output;
 
+            // No message precedes the first chunk or follows the last one.
             BoundaryMessage? MessageAt(Crossing crossing, int boundary) =>
                 boundary >= 0 && boundary < (stages * schedule.Chunks) - 1 ? new(crossing, boundary, next.MicroBatch) : null;
         }

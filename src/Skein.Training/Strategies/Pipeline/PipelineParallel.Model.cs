@@ -5,24 +5,27 @@ using static TorchSharp.torch;
 
 namespace Skein.Training;
 
-/// <content>The model whose layers are on several stages: how it is run, what a stage has of it, and how the whole of it comes
-/// together.</content>
+/// <content>
+/// Presents the stages as one model: for prediction, for checkpoints, for the gradient norm, and for reading all parameters. Most members
+/// delegate to the inner strategy, which sees only this stage's layers, and then combine the stages' results.
+/// </content>
 public sealed partial class PipelineParallel : IModelLayout
 {
-    // What the chunks here were given in a pass, while somebody asks.
+    // The inputs of this stage's chunks in a forward pass. Null unless ExplainNonFinite is running.
     private List<(int Chunk, Tensor Input)>? capturedInputs;
 
-    /// <summary>Returns the modules that this stage runs, by their names in the whole model.</summary>
+    /// <summary>Returns the modules that this stage runs, by their names in the full model.</summary>
     IEnumerable<(string Name, nn.Module Module)> IModelLayout.ListLocalModules(nn.Module model)
     {
-        string first = ModuleTree.LayersOf(model)[0].Name, list = first[..(first.LastIndexOf('.') + 1)];
-        return ModuleTree.Named(Stage.Module).Select(entry => (list + entry.Name, entry.Module));
+        string firstLayerName = ModuleTree.LayersOf(model)[0].Name;
+        string prefix = firstLayerName[..(firstLayerName.LastIndexOf('.') + 1)];
+        return ModuleTree.Named(Stage.Module).Select(entry => (prefix + entry.Name, entry.Module));
     }
 
-    /// <summary>True: only this rank's stage is read.</summary>
+    /// <summary>True, because a rank loads only its own stage's weights from a lazily loaded model.</summary>
     protected override bool ReadsDeferredWeights => true;
 
-    // Stages need each other, whatever the inner strategy does.
+    // A forward pass needs all stages, whatever the inner strategy does.
     bool IModelLayout.ForwardIsCollective => true;
 
     bool IModelLayout.OptimizesPieces => Inner.Layout.OptimizesPieces;
@@ -39,7 +42,7 @@ public sealed partial class PipelineParallel : IModelLayout
         return
         [
             .. Inner.State(Stage.Module).Select(part => part with { Parameter = Stage.NameOf(part.Parameter) }),
-            // What belongs to no layer is on every stage.
+            // Buffers that belong to no layer exist on every stage.
             .. base.State(model).Where(part => common.Contains(part.Parameter)),
         ];
     }
@@ -57,7 +60,7 @@ public sealed partial class PipelineParallel : IModelLayout
     Tensor? IModelLayout.Predict(nn.Module<Tensor, Tensor> model, Tensor features)
     {
         ArgumentNullException.ThrowIfNull(features);
-        // Shapes may be others than in training, so that they are agreed on anew.
+        // Shapes may differ from those in training, so a new exchange announces them again.
         var messages = new BoundaryExchange(backend!, chunks, features.device);
         int samples = (int)features.shape[0];
         Tensor? output = null;
@@ -66,7 +69,7 @@ public sealed partial class PipelineParallel : IModelLayout
             using Tensor? received = chunk == 0 ? null : messages.Receive(Crossing.Activation, chunk - 1, 0, samples);
             Tensor input = received is null ? features : received.alias();
             capturedInputs?.Add((chunk, input.clone().DetachFromDisposeScope()));
-            // The inner strategy may have more to do for the output that counts.
+            // The last chunk runs through the inner strategy, which may have to gather a tensor-parallel output.
             output = chunk == chunks - 1 ? Inner.Layout.Predict(Stage.LastChunk, input) : Stage.Forward(chunk, input);
             if (chunk < chunks - 1) messages.Send(Crossing.Activation, chunk, 0, samples, output!);
         }
@@ -78,6 +81,7 @@ public sealed partial class PipelineParallel : IModelLayout
 
     void IModelLayout.ReadMissingAsNaN(bool isAllowed) => Inner.Layout.ReadMissingAsNaN(isAllowed);
 
+    /// <summary>Lets the inner strategy search each stage for the cause of a NaN or infinite loss. Collective.</summary>
     void IModelLayout.ExplainNonFinite(Func<bool> isFinite)
     {
         using DisposeScope scope = NewDisposeScope();
@@ -86,10 +90,10 @@ public sealed partial class PipelineParallel : IModelLayout
         InvalidOperationException? localError = null;
         try
         {
-            // One pass through all stages tells each what it is given; after that each looks for itself.
+            // The first pass runs through all stages, and captures each chunk's input. Later passes rerun only this stage's chunks.
             Inner.Layout.ExplainNonFinite(() =>
             {
-                if (!isFirst) return capturedInputs.TrueForAll(entry => Stage.Forward(entry.Chunk, entry.Input).isfinite().all().ToBoolean());
+                if (!isFirst) return capturedInputs.TrueForAll(HasFiniteOutput);
                 isFirst = false;
                 return Agreement.All(Group, isFinite());
             });
@@ -104,9 +108,12 @@ public sealed partial class PipelineParallel : IModelLayout
             capturedInputs = null;
         }
 
-        // An error that one stage finds is one of all.
+        // If any stage has found the cause, all stages throw its error.
         string[][] errors = Replicas.Exchange(Group, localError is null ? [] : [localError.Message]);
-        if (errors.SelectMany(static rankErrors => rankErrors).FirstOrDefault() is { } message) throw new InvalidOperationException(message, localError);
+        string? message = errors.SelectMany(static rankErrors => rankErrors).FirstOrDefault();
+        if (message is not null) throw new InvalidOperationException(message, localError);
+
+        bool HasFiniteOutput((int Chunk, Tensor Input) entry) => Stage.Forward(entry.Chunk, entry.Input).isfinite().all().ToBoolean();
     }
 
     double IModelLayout.SquaredGradientNorm(Func<Parameter, double> weight)
@@ -118,7 +125,8 @@ public sealed partial class PipelineParallel : IModelLayout
 
     Tensor? IModelLayout.EnqueueSquaredGradientNorm(Func<Parameter, double> weight, Device gpu)
     {
-        Tensor? squares = Inner.Layout.EnqueueSquaredGradientNorm(parameter => tied.IsCountedElsewhere(parameter) ? 0 : weight(parameter), gpu);
+        Tensor? squares =
+            Inner.Layout.EnqueueSquaredGradientNorm(parameter => tied.IsCountedElsewhere(parameter) ? 0 : weight(parameter), gpu);
         if (squares is not null) TensorBackend.Of(Group, gpu).Run(TensorCall.AllReduce(squares));
         return squares;
     }
@@ -126,7 +134,7 @@ public sealed partial class PipelineParallel : IModelLayout
     /// <inheritdoc/>
     protected override void BroadcastBuffers() => Inner.SynchronizeBuffers();
 
-    // In the order of a mesh whose dimensions are data, pipeline and, innermost, tensor.
+    // The rows are in the rank order of a mesh whose axes are data, pipeline and, innermost, tensor.
     /// <inheritdoc/>
     protected override double[][] GatherValues(ReadOnlySpan<double> values)
     {
@@ -134,20 +142,22 @@ public sealed partial class PipelineParallel : IModelLayout
         Group.AllGather(values, pipeline.AsSpan());
         // One row for each pair of a data and a tensor coordinate, with the values of that pipeline's stages.
         double[][] rows = Inner.Gather(pipeline);
-        int tensors = rows.Length / Inner.WorldSize, length = values.Length;
+        int tensorRanks = rows.Length / Inner.WorldSize, length = values.Length;
         var all = new double[rows.Length * Group.WorldSize][];
         for (int row = 0; row < rows.Length; row++)
         {
-            (int data, int part) = Math.DivRem(row, tensors);
+            (int dataRank, int tensorRank) = Math.DivRem(row, tensorRanks);
             for (int stageIndex = 0; stageIndex < Group.WorldSize; stageIndex++)
             {
-                all[(((data * Group.WorldSize) + stageIndex) * tensors) + part] = rows[row].AsSpan(stageIndex * length, length).ToArray();
+                int meshRank = (((dataRank * Group.WorldSize) + stageIndex) * tensorRanks) + tensorRank;
+                all[meshRank] = rows[row].AsSpan(stageIndex * length, length).ToArray();
             }
         }
 
         return all;
     }
 
+    /// <summary>Yields every parameter of the full model on every stage, by broadcasting each from the first stage that has it.</summary>
     IEnumerable<(string Name, Tensor Value)> IModelLayout.Parameters(nn.Module model)
     {
         using IEnumerator<(string Name, Tensor Value)> localParameters = Inner.FullParameters(Stage.Module).GetEnumerator();
@@ -168,10 +178,12 @@ public sealed partial class PipelineParallel : IModelLayout
             }
 
             yield return (parameter.Name, value);
+            // A tied parameter appears again under another name, so its value is retained until the last of its names.
             if (names[parameter.Parameter].Last() != parameter.Name) tiedValues.Add(parameter.Parameter, value);
             else value.Dispose();
         }
 
+        // The inner strategy's enumeration may contain collectives, so every rank must run it to its end.
         while (localParameters.MoveNext()) { }
     }
 
@@ -186,14 +198,18 @@ public sealed partial class PipelineParallel : IModelLayout
         }
     }
 
-    // The model's own order may be another one than that of its layers: what comes too early is kept.
-    private static Tensor CopyLocalParameter(IEnumerator<(string Name, Tensor Value)> localParameters, string name, Dictionary<string, Tensor> readAhead)
+    /// <summary>
+    /// Advances the enumerator to a parameter, and returns a CPU copy of it. The full model may order its parameters differently than its
+    /// layers do, so the parameters that are passed on the way wait in <c>readAhead</c>.
+    /// </summary>
+    private static Tensor CopyLocalParameter(
+        IEnumerator<(string Name, Tensor Value)> localParameters, string name, Dictionary<string, Tensor> readAhead)
     {
         if (readAhead.Remove(name, out Tensor? buffered)) return buffered;
         while (localParameters.MoveNext())
         {
             (string currentName, Tensor value) = localParameters.Current;
-            // On the host, where it is broadcast: the device may have no room for a second embedding.
+            // The broadcast runs on the CPU, and the device may have no room for a second copy of an embedding.
             using Tensor detached = value.detach();
             Tensor copy = detached.to(CPU, copy: true).DetachFromDisposeScope();
             if (currentName == name) return copy;

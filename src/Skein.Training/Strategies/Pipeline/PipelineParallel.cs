@@ -10,12 +10,19 @@ namespace Skein.Training;
 /// al. 2019, "GPipe"; Narayanan et al. 2021). The result equals single-process training for any split.
 /// </summary>
 /// <remarks>
+/// A step has four parts, like that of a <c>torch.distributed.pipelining</c> schedule:
+/// <list type="number">
+/// <item>Each stage runs its forward and backward passes in the order of the <see cref="PipelineSchedule"/>.</item>
+/// <item>Stages that share a tied parameter sum its gradients.</item>
+/// <item>An all-reduce gives the last stage's loss to all stages.</item>
+/// <item>The inner strategy averages each stage's gradients over its data-parallel replicas, and runs the optimizer.</item>
+/// </list>
 /// The number of micro-batches is <see cref="Trainer{TBatch}.GradientAccumulation"/>; use at least one per stage to keep all stages busy.
 /// The model must be a <see cref="Sequential"/> or an <see cref="ILayeredModel"/>, built in full on every rank.
 /// <see cref="Strategy.Attach(nn.Module)"/> frees the parameters of other stages; use <see cref="Strategy.FullParameters"/> to read them
 /// afterwards. The inner strategy, such as <see cref="DataParallel"/>, synchronizes a stage with its replicas in other pipelines. Do not
 /// use the group for anything else during training. Not thread-safe.
-/// <para>The measured <c>BubbleFraction</c> is the share of a step spent waiting, averaged over the stages and excluding warm-up steps.
+/// <para>The measured <c>BubbleFraction</c> is the fraction of a step spent waiting, averaged over the stages and excluding warm-up steps.
 /// <c>PipelineSimulation</c> predicts it from pass times. Accelerator tensors pass through host memory, unless the job uses NCCL.</para>
 /// <para>
 /// Without dropout, results are bitwise equal for any split, except for rounding under <c>zero-bubble</c>. Each stage draws its own random
@@ -27,17 +34,18 @@ namespace Skein.Training;
 public sealed partial class PipelineParallel : ModelParallelStrategy
 {
     private readonly PipelineOptions options;
+    // A chunk is a run of consecutive layers. A stage has one chunk, or several with an interleaved schedule.
     private readonly int chunks;
     private readonly TiedParameters tied;
     private readonly StepTimes times;
-    private readonly GradientSums sums = new();
+    private readonly GradientSums halfPrecisionSums = new();
     private PipelineStage? stage;
     private TensorBackend? backend;
     private BoundaryExchange? exchange;
     private StageRun? stageRun;
     private int maxMicroBatches;
-    private bool isTiedComplete;
-    private IReadOnlyList<NamedParameter>? attached;
+    private bool areTiedGradientsComplete;
+    private IReadOnlyList<NamedParameter>? attachedParameters;
 
     /// <summary>Creates a pipeline over the ranks of <paramref name="group"/>. The caller disposes the group after the strategy.</summary>
     /// <param name="group">The ranks of the pipeline, in stage order.</param>
@@ -79,89 +87,76 @@ public sealed partial class PipelineParallel : ModelParallelStrategy
     public double SimulatedBubbleFraction =>
         PipelineSimulation.Run(options.Schedule, Group.WorldSize, maxMicroBatches, times.Costs).BubbleFraction;
 
-    /// <summary>On the first call, splits rank 0's model into stages and frees the layers that belong to other stages.</summary>
-    /// <exception cref="ArgumentException">The model cannot be cut into as many chunks as there are.</exception>
-    protected override void Prepare(nn.Module model, bool isChanged)
-    {
-        ArgumentNullException.ThrowIfNull(model);
-        if (stageRun is not null)
-        {
-            AttachStage();
-            return;
-        }
-
-        nn.Module<Tensor, Tensor>[] layers = [.. ModuleTree.LayersOf(model).Select(static entry => entry.Layer)];
-        if (chunks > layers.Length)
-        {
-            throw new ArgumentException(
-                $"{Group.WorldSize} stages * {options.Schedule.Chunks} chunks each = {chunks} chunks, but the model has only "
-                + $"{layers.Length} layers: use fewer stages or chunks, or a model with more layers");
-        }
-
-        if (Group.WorldSize > 1) Replicas.Unify(Group, model);
-
-        LayersPerChunk = PartitionLayers(model, layers);
-        Device device = model.parameters().First().device;
-        backend = TensorBackend.Of(Group, device, TensorCallKind.Send);
-        stage = new PipelineStage(model, LayersPerChunk, Group.WorldSize, Group.Rank);
-        Inner.Layout.ReplaceModules(stage.Module);
-        DeferredGradients? deferred = options.Schedule.SplitsBackward ? new DeferredGradients() : null;
-        deferred?.ReplaceLinearLayers(stage.Module);
-        AttachStage();
-        exchange = new BoundaryExchange(backend, chunks, device);
-        stageRun = new StageRun(options.Schedule, stage, exchange, times, (Group.Rank, Group.WorldSize))
-        {
-            Deferred = deferred,
-            Accumulation = (sums, () => Inner.Trained, Inner.NoSync),
-            Failures = BackwardFailure.Of(stage.Module),
-        };
-    }
+    private PipelineStage Stage => stage ?? throw new InvalidOperationException("no model is attached; call Attach first");
 
     /// <inheritdoc/>
     protected override StepOutcome Step(TrainingStep step)
     {
+        // The inner strategy drives the step, and calls RunSchedule through StageStep in place of an ordinary backward pass.
         TimeSpan before = Inner.CommunicationTime;
         StepOutcome outcome = Inner.Run(new StageStep(this, step));
         CommunicationTime += Inner.CommunicationTime - before;
         return outcome;
     }
 
-    // Other stages' part in them is known only when these are done.
-    private protected override bool TryCompleteGradients(IEnumerable<Parameter> parameters) => isTiedComplete || !parameters.Any(tied.Contains);
-
+    /// <summary>Runs this stage's passes, completes the tied gradients, and returns the outcome of the whole pipeline.</summary>
     private StepOutcome RunSchedule(StepBatch batch, double scale, int passes)
     {
         long start = Stopwatch.GetTimestamp();
-        TimeSpan waited = exchange!.WaitTime;
-        // Only some stages would see a collective among the replicas, so all assume one.
-        passes = Math.Max(passes, batch.HasDummy ? batch.MaxMicroBatches(WorldSize) : batch.MicroBatches);
-        maxMicroBatches = Math.Max(maxMicroBatches, passes);
-        isTiedComplete = false;
-        double loss = stageRun!.Run(batch, scale, passes);
-        DenseGradients.Make(Inner.Trained);
-        // Before this stage waits for those that are still at their passes.
-        Inner.Layout.SendGradients();
+        TimeSpan earlierWaitTime = exchange!.WaitTime;
 
-        long computed = Stopwatch.GetTimestamp();
+        areTiedGradientsComplete = false;
+        double loss = RunPasses(batch, scale, passes);
+        long passesEnd = Stopwatch.GetTimestamp();
         if (!tied.SumsOptimizerGradients) tied.SumGradients(backend!);
-        isTiedComplete = true;
-        Span<double> shared = stackalloc double[4 + StepTimes.StatisticsLength(chunks)];
-        (shared[0], shared[1], shared[2]) = (loss, batch.Weight, batch.StopRequested ? 1 : 0);
-        bool computesLoss = Group.Rank == Group.WorldSize - 1;
-        shared[3] = computesLoss ? Stage.ClearForeignGradients() : 0;
-        times.WriteLocalStatistics(shared[4..]);
-        Group.AllReduce(shared);
-        if (shared[3] >= 0) throw CreateForeignParameterError(Stage.Parameters[(int)shared[3]].Name);
-        times.ReadSummedStatistics(shared[4..], Group.WorldSize);
-        TimeSpan idle = exchange.WaitTime - waited + Stopwatch.GetElapsedTime(computed);
+        areTiedGradientsComplete = true;
+        StepOutcome outcome = AllReduceOutcome(loss, batch);
+
+        // The bubble is the time spent waiting for neighbouring stages, plus the time after this stage's last pass.
+        TimeSpan idle = exchange.WaitTime - earlierWaitTime + Stopwatch.GetElapsedTime(passesEnd);
         times.EndStep(idle, Stopwatch.GetElapsedTime(start));
         CommunicationTime += idle;
-        return new StepOutcome((float)shared[0], shared[2] > 0, (float)shared[1]);
+        return outcome;
     }
 
-    private static InvalidOperationException CreateForeignParameterError(string name) => new(
-        $"the loss uses the parameter '{name}', which is on another pipeline stage: replace a penalty on the weights by the optimizer's "
-        + "weight decay, or use DataParallel");
+    /// <summary>Runs the forward and backward passes of all micro-batches. Returns the loss on the last stage, and 0 elsewhere.</summary>
+    private double RunPasses(StepBatch batch, double scale, int passes)
+    {
+        // A layer may call a collective among the replicas, which only its own stage would notice. So every stage assumes one, and pads the
+        // step with dummy micro-batches until all replicas run equally many.
+        passes = Math.Max(passes, batch.HasDummy ? batch.MaxMicroBatches(WorldSize) : batch.MicroBatches);
+        maxMicroBatches = Math.Max(maxMicroBatches, passes);
+        double loss = stageRun!.Run(batch, scale, passes);
+        DenseGradients.Make(Inner.Trained);
+        // The replicas can start to average the gradients while this stage waits for stages that are still computing.
+        Inner.Layout.SendGradients();
+        return loss;
+    }
+
+    /// <summary>Sums the step's loss, weight, stop requests and timing statistics over the stages, in one all-reduce.</summary>
+    /// <exception cref="InvalidOperationException">The loss has used a parameter of another stage.</exception>
+    private StepOutcome AllReduceOutcome(double loss, StepBatch batch)
+    {
+        const int Loss = 0, Weight = 1, StopRequests = 2, ForeignParameter = 3, FirstStatistic = 4;
+        Span<double> totals = stackalloc double[FirstStatistic + StepTimes.StatisticsLength(chunks)];
+        totals[Loss] = loss;
+        totals[Weight] = batch.Weight;
+        totals[StopRequests] = batch.StopRequested ? 1 : 0;
+        // Only the last stage computes the loss. It reports the index of another stage's parameter that the loss has used, or -1.
+        bool isLastStage = Group.Rank == Group.WorldSize - 1;
+        totals[ForeignParameter] = isLastStage ? Stage.ClearForeignGradients() : 0;
+        times.WriteLocalStatistics(totals[FirstStatistic..]);
+
+        Group.AllReduce(totals);
+
+        if (totals[ForeignParameter] >= 0) throw CreateForeignParameterError(Stage.Parameters[(int)totals[ForeignParameter]].Name);
+        times.ReadSummedStatistics(totals[FirstStatistic..], Group.WorldSize);
+        return new StepOutcome((float)totals[Loss], Stop: totals[StopRequests] > 0, (float)totals[Weight]);
+    }
+
+    // A tied parameter's gradient is incomplete until the other stages have finished their passes and added their parts.
+    private protected override bool TryCompleteGradients(IEnumerable<Parameter> parameters) =>
+        areTiedGradientsComplete || !parameters.Any(tied.Contains);
 
     /// <inheritdoc/>
     protected internal override void Sum(Span<double> values)
@@ -176,76 +171,34 @@ public sealed partial class PipelineParallel : ModelParallelStrategy
         if (disposing)
         {
             exchange?.Free();
-            sums.Dispose();
+            halfPrecisionSums.Dispose();
         }
 
         base.Dispose(disposing);
     }
 
-    private PipelineStage Stage => stage ?? throw new InvalidOperationException("no model is attached; call Attach first");
+    private static InvalidOperationException CreateForeignParameterError(string name) => new(
+        $"the loss uses the parameter '{name}', which is on another pipeline stage: replace a penalty on the weights by the optimizer's "
+        + "weight decay, or use DataParallel");
 
-    private int[] PartitionLayers(nn.Module model, nn.Module<Tensor, Tensor>[] layers)
-    {
-        if (options.LayersPerChunk is { } requested)
-        {
-            long sum = requested.Sum(static count => (long)count);
-            if (requested.Count != chunks || sum != layers.Length || requested.Any(static count => count < 1))
-            {
-                throw new ArgumentException(
-                    $"the split is {string.Join(" + ", requested)} = {sum} layers in {requested.Count} chunks, but the model has {layers.Length} " +
-                    $"layers for {Group.WorldSize} stages * {options.Schedule.Chunks} chunks each = {chunks} chunks");
-            }
-
-            return [.. requested];
-        }
-
-        using var modes = TrainingModes.Evaluate(model);
-        using Tensor? sample = options.Sample?.to(model.parameters().First().device);
-        (double[] costs, long[] bytes) = LayerCosts.Estimate(layers, sample, inFlight: Group.WorldSize);
-        if (options.Balance == PipelineBalance.Profiled)
-        {
-            costs = SumOverAllRanks(Group.Rank == 0 ? LayerCosts.Measure(layers, sample!) : new double[layers.Length]);
-        }
-
-        // LoRA freezes whole layers, such as embeddings and the head, and a stage must have something to train.
-        bool[] trained = [.. layers.Select(ModuleTree.IsTrained)];
-        bool needsTrainableLayerPerChunk = Lora.IsApplied(model) && trained.Count(true) >= chunks;
-        long limit = (options.StageMemoryBytes ?? long.MaxValue) / options.Schedule.Chunks;
-        if (needsTrainableLayerPerChunk) return LayerPartition.Balance(costs, chunks, bytes, limit, trained);
-        return LayerPartition.BalanceStages(costs, Group.WorldSize, chunks, bytes, limit, trained);
-    }
-
-    private void AttachStage()
-    {
-        IReadOnlyList<NamedParameter> now = ModelParameters.Of(Stage.Module);
-        if (attached is not null) ModelParameters.CheckSame(attached, now);
-        attached = now;
-        Inner.Attach(Stage.Module);
-        tied.FindLocalCopies(Stage.Parameters, Stage.Module, Inner.Layout.OptimizesPieces ? null : Inner.Layout.GetOptimizedParameters());
-    }
-
-    // All pipelines have to be cut in the same way.
-    private double[] SumOverAllRanks(double[] costs)
-    {
-        double[][] all = Gather(costs);
-        return [.. costs.Select((_, layer) => all.Sum(rank => rank[layer]))];
-    }
-
-    /// <summary>The schedule runs the passes; what they leave is then a stage's.</summary>
+    /// <summary>
+    /// The training step as the inner strategy sees it: the passes are those of the schedule, and the model is one stage.
+    /// </summary>
     private sealed class StageStep(PipelineParallel owner, TrainingStep outer) : PartitionStep(outer)
     {
-        internal override StepOutcome Run(double scale, Action<Tensor, bool> backward, int passes) => owner.RunSchedule(
-            Batch ?? throw new NotSupportedException(
+        internal override StepOutcome Run(double scale, Action<Tensor, bool> backward, int passes)
+        {
+            StepBatch batch = Batch ?? throw new NotSupportedException(
                 "pipeline parallelism schedules the backward passes itself, so it needs a Trainer; a custom training loop is not "
-                + "supported"),
-            scale,
-            passes);
+                + "supported");
+            return owner.RunSchedule(batch, scale, passes);
+        }
 
         internal override bool CanAllPartitionsStep(bool local) => base.CanAllPartitionsStep(Agreement.All(owner.Group, local));
 
         internal override StepOutcome Apply(StepOutcome outcome)
         {
-            // Of whatever the inner strategy made of each copy's gradient, so that compression cannot drive the copies apart.
+            // Tied gradients are summed after the inner strategy has averaged them, so that compression cannot drive the copies apart.
             if (owner.tied.SumsOptimizerGradients) owner.tied.SumGradients(owner.backend!);
             return base.Apply(outcome);
         }

@@ -38,7 +38,7 @@ public sealed record PipelineSchedule
         ZeroBubble,
     }
 
-    // More than any model has layers, and few enough for no product of it to overflow.
+    // More than any model has layers, and small enough that products with it do not overflow.
     private const int MaxChunks = 1024;
 
     private readonly Order order;
@@ -81,7 +81,7 @@ public sealed record PipelineSchedule
     /// large-scale language model training on GPU clusters using Megatron-LM", section 2.2.2). Micro-batches run in groups of one per
     /// stage; the last group may be smaller.
     /// </summary>
-    /// <param name="chunks">Chunks of each stage, from 1 to 1,024.</param>
+    /// <param name="chunks">The number of chunks per stage, from 1 to 1,024.</param>
     public static PipelineSchedule Interleaved(int chunks)
     {
         ArgumentOutOfRangeException.ThrowIfLessThan(chunks, 1);
@@ -125,30 +125,30 @@ public sealed record PipelineSchedule
         ArgumentOutOfRangeException.ThrowIfNegative(stage);
         ArgumentOutOfRangeException.ThrowIfGreaterThanOrEqual(stage, stages);
         ArgumentOutOfRangeException.ThrowIfNegative(microBatches);
-        // Laid out for full groups of micro-batches. Without the operations of those that are missing in the last group, the others
-        // keep their order, and still need nothing that comes later.
+        // The schedule is laid out for full groups of micro-batches. Omitting the micro-batches that the last group lacks keeps the order
+        // of the other operations, and so their dependencies.
         int groups = (microBatches + stages - 1) / stages;
         int passes = Chunks * groups * stages;
-        int ahead = Math.Min(passes, order switch
+        int warmupPasses = Math.Min(passes, order switch
         {
             Order.GPipe => passes,
             Order.Interleaved => (2 * (stages - stage - 1)) + ((Chunks - 1) * stages),
             _ => stages - stage - 1,
         });
-        // How much later than its input gradients a stage computes a micro-batch's weight gradients: it then keeps as many
-        // micro-batches as the first stage, which has nothing to put off.
-        int behind = SplitsBackward ? stage : 0;
+        // The number of passes by which a stage delays a micro-batch's weight gradients. It then holds as many micro-batches as the first
+        // stage, which delays nothing.
+        int weightDelay = SplitsBackward ? stage : 0;
         var operations = new List<PipelineOperation>((SplitsBackward ? 3 : 2) * Chunks * microBatches);
-        for (int pass = 0; pass < passes + ahead + behind; pass++)
+        for (int pass = 0; pass < passes + warmupPasses + weightDelay; pass++)
         {
             Add(PipelineOperationKind.Forward, pass);
-            Add(SplitsBackward ? PipelineOperationKind.BackwardInput : PipelineOperationKind.Backward, pass - ahead);
-            if (SplitsBackward) Add(PipelineOperationKind.BackwardWeight, pass - ahead - behind);
+            Add(SplitsBackward ? PipelineOperationKind.BackwardInput : PipelineOperationKind.Backward, pass - warmupPasses);
+            if (SplitsBackward) Add(PipelineOperationKind.BackwardWeight, pass - warmupPasses - weightDelay);
         }
 
         return operations;
 
-        // A group goes through all chunks of a stage before the next one does.
+        // A group of micro-batches goes through all chunks of a stage before the next group starts.
         void Add(PipelineOperationKind kind, int pass)
         {
             if (pass < 0 || pass >= passes) return;

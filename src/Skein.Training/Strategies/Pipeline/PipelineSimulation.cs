@@ -6,10 +6,10 @@ namespace Skein.Training;
 /// The forward, backward and communication times of one micro-batch in one model chunk, for simulating a pipeline. Any time unit works if
 /// it is used consistently.
 /// </summary>
-/// <param name="Forward">The forward pass.</param>
-/// <param name="BackwardInput">The gradient of the input; all of the backward pass where it is not split.</param>
-/// <param name="BackwardWeight">The gradients of the weights; 0 where the backward pass is not split.</param>
-/// <param name="Communication">From the end of a pass here to where the next chunk has what it needs.</param>
+/// <param name="Forward">The time of the forward pass.</param>
+/// <param name="BackwardInput">The time for the input's gradient, or for the entire backward pass if that is not split.</param>
+/// <param name="BackwardWeight">The time for the weights' gradients; 0 if the backward pass is not split.</param>
+/// <param name="Communication">The time from the end of a pass until its result arrives at the neighbouring chunk.</param>
 [EditorBrowsable(EditorBrowsableState.Never)]
 public readonly record struct PipelineCosts(double Forward, double BackwardInput, double BackwardWeight = 0, double Communication = 0);
 
@@ -17,8 +17,8 @@ public readonly record struct PipelineCosts(double Forward, double BackwardInput
 /// The simulated timing of one pipeline step: its total duration and each stage's busy time. It is computed from a schedule and given
 /// costs, without running a model.
 /// </summary>
-/// <param name="Duration">From the step's begin until the last stage is done.</param>
-/// <param name="Busy">How long each stage computes.</param>
+/// <param name="Duration">The time from the start of the step until the last stage finishes.</param>
+/// <param name="Busy">The time that each stage spends computing.</param>
 [EditorBrowsable(EditorBrowsableState.Never)]
 public sealed record PipelineSimulation(double Duration, IReadOnlyList<double> Busy)
 {
@@ -33,9 +33,9 @@ public sealed record PipelineSimulation(double Duration, IReadOnlyList<double> B
     /// <param name="schedule">The order of operations.</param>
     /// <param name="stages">The number of stages.</param>
     /// <param name="microBatches">The number of micro-batches.</param>
-    /// <param name="costs">One for each chunk of the model, stages · <see cref="PipelineSchedule.Chunks"/> of them.</param>
-    /// <exception cref="ArgumentException">There are more or fewer costs.</exception>
-    /// <exception cref="InvalidOperationException">The schedule does not execute: its stages wait for each other.</exception>
+    /// <param name="costs">The costs of each of the model's stages · <see cref="PipelineSchedule.Chunks"/> chunks.</param>
+    /// <exception cref="ArgumentException">The number of costs differs from the number of chunks.</exception>
+    /// <exception cref="InvalidOperationException">The schedule deadlocks.</exception>
     public static PipelineSimulation Run(PipelineSchedule schedule, int stages, int microBatches, IReadOnlyList<PipelineCosts> costs)
     {
         ArgumentNullException.ThrowIfNull(schedule);
@@ -50,8 +50,8 @@ public sealed record PipelineSimulation(double Duration, IReadOnlyList<double> B
 
         IReadOnlyList<PipelineOperation>[] operations =
             [.. Enumerable.Range(0, stages).Select(stage => schedule.Operations(stages, stage, microBatches))];
-        // [chunk][micro-batch]: when the result is there; infinite before.
-        double[][] forward = Unfinished(), backward = Unfinished();
+        // [chunk][micro-batch]: the time at which the pass ends; infinite until it has run.
+        double[][] forwardEnd = Unfinished(), backwardEnd = Unfinished();
         int[] next = new int[stages];
         double[] time = new double[stages], busy = new double[stages];
         for (bool hasProgressed = true; hasProgressed;)
@@ -79,26 +79,31 @@ public sealed record PipelineSimulation(double Duration, IReadOnlyList<double> B
 
         return new PipelineSimulation(time.Max(), busy);
 
+        // Runs an operation and advances its stage's time, unless the operation's inputs are not computed yet.
         bool TryRun(int stage, PipelineOperation operation)
         {
             int chunk = (operation.Chunk * stages) + stage, microBatch = operation.MicroBatch;
             PipelineCosts cost = costs[chunk];
-            (double ready, double length) = operation.Kind switch
+            (double ready, double duration) = operation.Kind switch
             {
-                PipelineOperationKind.Forward =>
-                    (chunk == 0 ? 0 : forward[chunk - 1][microBatch] + costs[chunk - 1].Communication, cost.Forward),
-                PipelineOperationKind.BackwardWeight => (backward[chunk][microBatch], cost.BackwardWeight),
-                _ => (
-                    Math.Max(forward[chunk][microBatch], chunk == chunks - 1 ? 0 : backward[chunk + 1][microBatch] + costs[chunk + 1].Communication),
+                PipelineOperationKind.Forward => (ActivationArrival(chunk, microBatch), cost.Forward),
+                PipelineOperationKind.BackwardWeight => (backwardEnd[chunk][microBatch], cost.BackwardWeight),
+                _ => (Math.Max(forwardEnd[chunk][microBatch], GradientArrival(chunk, microBatch)),
                     cost.BackwardInput + (operation.Kind == PipelineOperationKind.Backward ? cost.BackwardWeight : 0)),
             };
             if (double.IsPositiveInfinity(ready)) return false;
-            time[stage] = Math.Max(time[stage], ready) + length;
-            busy[stage] += length;
-            if (operation.Kind == PipelineOperationKind.Forward) forward[chunk][microBatch] = time[stage];
-            else if (operation.Kind != PipelineOperationKind.BackwardWeight) backward[chunk][microBatch] = time[stage];
+            time[stage] = Math.Max(time[stage], ready) + duration;
+            busy[stage] += duration;
+            if (operation.Kind == PipelineOperationKind.Forward) forwardEnd[chunk][microBatch] = time[stage];
+            else if (operation.Kind != PipelineOperationKind.BackwardWeight) backwardEnd[chunk][microBatch] = time[stage];
             return true;
         }
+
+        double ActivationArrival(int chunk, int microBatch) =>
+            chunk == 0 ? 0 : forwardEnd[chunk - 1][microBatch] + costs[chunk - 1].Communication;
+
+        double GradientArrival(int chunk, int microBatch) =>
+            chunk == chunks - 1 ? 0 : backwardEnd[chunk + 1][microBatch] + costs[chunk + 1].Communication;
 
         double[][] Unfinished() => [.. costs.Select(_ => Enumerable.Repeat(double.PositiveInfinity, microBatches).ToArray())];
     }

@@ -6,39 +6,44 @@ using static TorchSharp.torch;
 namespace Skein.Training;
 
 /// <summary>
-/// Works through a schedule's list of one stage: forward and backward passes of micro-batches, and the messages between them. Of n samples,
-/// the first chunk takes the features [n, …]; each chunk hands on an activation [k · n, …], and gets a gradient of that shape back; the
-/// last one's output goes into the loss, with the labels [n, …]. Not thread-safe.
+/// Executes one pipeline stage's part of a schedule: the forward and backward passes of the micro-batches, and the messages between them.
+/// Not thread-safe.
 /// </summary>
+/// <remarks>
+/// A chunk is a run of consecutive layers. For n samples, the first chunk takes the features [n, …]. Each chunk sends an activation
+/// [k · n, …] to the next, and receives a gradient of that shape back. The last chunk's output goes into the loss, with the labels [n, …].
+/// </remarks>
 internal sealed class StageRun(
     PipelineSchedule schedule, PipelineStage stage, BoundaryExchange exchange, StepTimes times, (int Stage, int Stages) place)
 {
     private readonly Dictionary<(int Chunk, int MicroBatch), InFlight> inFlight = [];
     private readonly int lastChunk = (place.Stages * schedule.Chunks) - 1;
     private IReadOnlyList<PipelineOperation> operations = [];
-    private int preparedFor = -1;
+    private int scheduledMicroBatches = -1;
 
-    /// <summary>The keeper of weights' gradients that are computed later; null where the schedule does not split backward passes.</summary>
+    /// <summary>Holds the weight gradients that are computed later; null unless the schedule splits backward passes.</summary>
     public DeferredGradients? Deferred { get; init; }
 
     /// <summary>
-    /// The sums that micro-batches' gradients of these parameters add up in, and the pause that keeps others from taking them before that.
+    /// What gradient accumulation needs: FP32 sums for the gradients of half-precision parameters, the trainable parameters, and the inner
+    /// strategy's <c>no_sync</c>, which keeps it from averaging incomplete gradients.
     /// </summary>
-    public required (GradientSums Sums, Func<IReadOnlyList<Parameter>> Parameters, Func<IDisposable> Pause) Accumulation { get; init; }
+    public required (GradientSums Sums, Func<IReadOnlyList<Parameter>> Parameters, Func<IDisposable> NoSync) Accumulation { get; init; }
 
-    /// <summary>The keepers of errors that modules have inside backward passes.</summary>
+    /// <summary>The errors that modules record inside backward passes, where they cannot throw.</summary>
     public required IReadOnlyList<BackwardFailure> Failures { get; init; }
 
-    /// <summary>
-    /// Runs one step. The gradients add up to those of <paramref name="scale"/> times this rank's part of the global mean loss.
-    /// </summary>
-    /// <param name="batch">The samples.</param>
-    /// <param name="scale">Of the loss.</param>
-    /// <param name="microBatches">So many, those beyond the batch's own counting nothing.</param>
-    /// <returns>That loss on the last stage, 0 on the others.</returns>
+    /// <summary>Runs one step, which accumulates the gradients of this pipeline's part of the global mean loss.</summary>
+    /// <param name="batch">The step's samples.</param>
+    /// <param name="scale">The factor on the loss.</param>
+    /// <param name="microBatches">
+    /// The number of micro-batches to run. Any beyond those of the batch are dummies with a loss of zero.
+    /// </param>
+    /// <returns>The loss on the last stage, and 0 on the others.</returns>
     public double Run(StepBatch batch, double scale, int microBatches)
     {
-        if (microBatches != preparedFor) operations = schedule.Operations(place.Stages, place.Stage, preparedFor = microBatches);
+        if (microBatches != scheduledMicroBatches) operations = schedule.Operations(place.Stages, place.Stage, microBatches);
+        scheduledMicroBatches = microBatches;
         exchange.BeginStep(schedule, microBatches, batch);
         IReadOnlyList<Parameter> trained = Accumulation.Parameters();
         Accumulation.Sums.Clear();
@@ -47,40 +52,18 @@ internal sealed class StageRun(
         {
             PipelineOperation operation = operations[i];
             using PassCollectives.Scope pass = batch.BeginPass(operation.MicroBatch);
-            int chunk = ChunkOf(operation);
             if (i + 1 < operations.Count) PostReceiveFor(operations[i + 1], batch);
-            TimeSpan waited = exchange.WaitTime;
+            TimeSpan earlierWaitTime = exchange.WaitTime;
             long start = Stopwatch.GetTimestamp();
             batch.Clock?.Enter(operation.Kind == PipelineOperationKind.Forward ? StepPhase.Forward : StepPhase.Backward);
-            // The last pass leaves whole gradients, which may be sent during it, unless that could hold up a stage that waits for the pass.
-            bool completesGradients = i == operations.Count - 1 && chunk == 0 && !Accumulation.Sums.HasAny;
-            using (completesGradients ? null : Accumulation.Pause())
-            using (NewDisposeScope())
-            {
-                switch (operation.Kind)
-                {
-                    case PipelineOperationKind.Forward:
-                        loss += Forward(chunk, operation.MicroBatch, batch, scale);
-                        break;
-                    case PipelineOperationKind.BackwardWeight:
-                        Deferred!.Compute(chunk, operation.MicroBatch);
-                        Release(chunk, operation.MicroBatch);
-                        break;
-                    default:
-                        Backward(chunk, operation.MicroBatch, batch);
-                        break;
-                }
-            }
 
+            // The last pass completes the gradients, so the inner strategy may average them during that pass. Only the first chunk allows
+            // it, because any other chunk would delay the stage that waits for its gradient.
+            bool completesGradients = i == operations.Count - 1 && ChunkOf(operation) == 0 && !Accumulation.Sums.HasAny;
+            using (completesGradients ? null : Accumulation.NoSync()) loss += RunOperation(operation, batch, scale);
             if (operation.Kind != PipelineOperationKind.Forward && microBatches > 1) Accumulation.Sums.Take(trained);
-            TimeSpan computed = Stopwatch.GetElapsedTime(start) - (exchange.WaitTime - waited);
-            if (batch.Slowdown > 1)
-            {
-                Thread.Sleep(computed * (batch.Slowdown - 1));
-                computed *= batch.Slowdown;
-            }
 
-            times.Add(operation.Kind, chunk, computed);
+            RecordTime(operation, Stopwatch.GetElapsedTime(start) - (exchange.WaitTime - earlierWaitTime), batch.Slowdown);
         }
 
         batch.Clock?.Enter(StepPhase.Other);
@@ -89,9 +72,29 @@ internal sealed class StageRun(
         return loss + batch.ReadLosses();
     }
 
+    /// <summary>Runs one pass. Returns its loss if it is a forward pass through the last chunk, and otherwise 0.</summary>
+    private double RunOperation(PipelineOperation operation, StepBatch batch, double scale)
+    {
+        using var scope = NewDisposeScope();
+        int chunk = ChunkOf(operation);
+        switch (operation.Kind)
+        {
+            case PipelineOperationKind.Forward:
+                return Forward(chunk, operation.MicroBatch, batch, scale);
+            case PipelineOperationKind.BackwardWeight:
+                Deferred!.Compute(chunk, operation.MicroBatch);
+                Release(chunk, operation.MicroBatch);
+                return 0;
+            default:
+                Backward(chunk, operation.MicroBatch, batch);
+                return 0;
+        }
+    }
+
+    /// <summary>Returns the index of an operation's chunk within the full model.</summary>
     private int ChunkOf(PipelineOperation operation) => (operation.Chunk * place.Stages) + place.Stage;
 
-    // What the next operation needs may arrive while this one computes.
+    /// <summary>Starts to receive the next operation's input, so that the transfer overlaps with the current operation.</summary>
     private void PostReceiveFor(PipelineOperation next, StepBatch batch)
     {
         int chunk = ChunkOf(next);
@@ -126,11 +129,12 @@ internal sealed class StageRun(
         if (chunk == lastChunk) labels ??= batch.MicroBatch(microBatch).Labels;
         using var offer = ChunkedCrossEntropy.Begin(batch.OffersLabels ? labels : null);
         using Autocast? precision = batch.BeginForward();
-        // A layer may change its input in place, which a leaf of the graph does not allow.
+        // A layer may change its input in place, which autograd forbids for a leaf. An identity node makes the input a non-leaf.
         Tensor output = stage.Forward(chunk, input.requires_grad ? BackwardNotice.At(input, static () => { }) : input);
         double loss = 0;
         if (chunk == lastChunk)
         {
+            // The last chunk's backward pass starts from the scaled loss.
             (output, loss) = batch.Part(output, labels!, microBatch, scale);
         }
         else
@@ -175,8 +179,21 @@ internal sealed class StageRun(
         if (saved.Received is not null) exchange.Recycle(saved.Received);
     }
 
+    /// <summary>Records an operation's compute time. A slowdown above 1 emulates a slow rank by sleeping.</summary>
+    private void RecordTime(PipelineOperation operation, TimeSpan computeTime, double slowdown)
+    {
+        if (slowdown > 1)
+        {
+            Thread.Sleep(computeTime * (slowdown - 1));
+            computeTime *= slowdown;
+        }
+
+        times.Add(operation.Kind, ChunkOf(operation), computeTime);
+    }
+
     /// <summary>
-    /// The tensors that a forward pass leaves for its backward pass; <paramref name="Received"/> has the memory of the input.
+    /// The tensors that a forward pass saves for its backward pass. <paramref name="Received"/> is the receive buffer that holds the
+    /// input's memory.
     /// </summary>
     private sealed record InFlight(Tensor Input, Tensor Output, Tensor? Received)
     {

@@ -6,24 +6,27 @@ using static TorchSharp.torch;
 namespace Skein.Training;
 
 /// <summary>
-/// Parameters that layers on several stages share, as an embedding and the last layer do in language models (Press and Wolf
-/// 2017). Every one of these stages has a copy; the copies stay equal because their gradients are made so. Not thread-safe.
+/// Synchronizes parameters that layers on several pipeline stages share, such as the embedding and the output projection of a language
+/// model (Press and Wolf 2017). Each of those stages has a copy. The copies stay equal because the stages sum their gradients. Not
+/// thread-safe.
 /// </summary>
-/// <remarks>The stages sum a tied parameter's gradients, and it counts only once in the norm for gradient clipping.</remarks>
+/// <remarks>A tied parameter counts only once in the norm for gradient clipping.</remarks>
 internal sealed class TiedParameters(ProcessGroup group)
 {
     private readonly List<(int Number, int[] Stages, Parameter Parameter, Parameter Optimized)> tied = [];
 
     /// <summary>
-    /// True if an optimizer updates the copies as such, or others in their place: then these have the gradients, once a step is agreed on.
+    /// If true, the sum is over the gradients that the optimizer reads, after the inner strategy has averaged them. If false, the inner
+    /// strategy shards the gradients, so they must be summed before that.
     /// </summary>
     public bool SumsOptimizerGradients { get; private set; }
 
-    /// <summary>Finds this stage's copies of those that are trained now, by the names that they have in its module.</summary>
-    /// <param name="parameters">Of all stages.</param>
-    /// <param name="module">This stage.</param>
+    /// <summary>Finds this stage's copies of the tied parameters that are currently trainable.</summary>
+    /// <param name="parameters">The parameters of all stages.</param>
+    /// <param name="module">This stage's layers.</param>
     /// <param name="optimized">
-    /// What an optimizer updates in the place of each trained parameter of the module; null: pieces of them.
+    /// The tensor that the optimizer updates for each trainable parameter of the module, such as its master weights. Null if the optimizer
+    /// updates shards.
     /// </param>
     public void FindLocalCopies(IReadOnlyList<PlacedParameter> parameters, nn.Module module, IReadOnlyList<Parameter>? optimized)
     {
@@ -33,33 +36,34 @@ internal sealed class TiedParameters(ProcessGroup group)
         IEnumerable<PlacedParameter> distinct = parameters.DistinctBy(static placed => placed.Parameter, ModelParameters.Identity);
         foreach ((int number, PlacedParameter placed) in distinct.Index())
         {
-            string? name = placed.Copies.Count < 2
-                || !placed.IsTrained ? null : placed.Copies.FirstOrDefault(copy => copy.Stage == group.Rank).Name;
-            if (name is null) continue;
-            Parameter parameter = module.named_parameters().Where(entry => entry.name == name).Select(static entry => entry.parameter)
-                .FirstOrDefault()
+            if (placed.Copies.Count < 2 || !placed.IsTrained || !placed.IsOn(group.Rank)) continue;
+            string name = placed.Copies.First(copy => copy.Stage == group.Rank).Name;
+            Parameter parameter = module.named_parameters().FirstOrDefault(entry => entry.name == name).parameter
                 ?? throw new InvalidOperationException(
                     $"the parameter '{placed.Name}' is tied across pipeline stages, but this stage's '{name}' has been replaced, so the "
                     + "copies cannot be kept in sync");
-            Parameter holder =
+            Parameter optimizedCopy =
                 optimized?[Array.FindIndex(trained, candidate => ModelParameters.Identity.Equals(candidate, parameter))] ?? parameter;
-            tied.Add((number, [.. placed.Copies.Select(static copy => copy.Stage)], parameter, holder));
+            tied.Add((number, [.. placed.Copies.Select(static copy => copy.Stage)], parameter, optimizedCopy));
         }
     }
 
-    /// <summary>Tells whether another stage counts this parameter where each is to be counted once.</summary>
+    /// <summary>Returns whether an earlier stage has a copy of this parameter, and so counts it in the gradient norm.</summary>
     public bool IsCountedElsewhere(Parameter parameter) =>
         tied.Any(entry => ModelParameters.Identity.Equals(entry.Parameter, parameter) && entry.Stages[0] != group.Rank);
 
-    /// <summary>Tells whether some other stage has a copy of this parameter.</summary>
+    /// <summary>Returns whether another stage has a copy of this parameter.</summary>
     public bool Contains(Parameter parameter) =>
         tied.Exists(entry => ModelParameters.Identity.Equals(entry.Parameter, parameter));
 
-    /// <summary>Adds up the gradients over the stages, in the order of the layers: bitwise equal everywhere. All stages call it.</summary>
+    /// <summary>
+    /// Sums each tied parameter's gradients on the first stage that has it, which sends the sum back. All copies therefore get bitwise the
+    /// same gradient. Every stage must call this.
+    /// </summary>
     public void SumGradients(TensorBackend backend)
     {
         using var noGradient = no_grad();
-        // All go through them in the same order, so that who waits is never waited for.
+        // All stages visit the parameters in the same order, so they cannot deadlock.
         foreach ((int number, int[] stages, _, Parameter parameter) in tied)
         {
             using DisposeScope scope = NewDisposeScope();
@@ -70,7 +74,7 @@ internal sealed class TiedParameters(ProcessGroup group)
                 foreach (int stage in stages.Skip(1))
                 {
                     Tensor? part = Receive(backend, parameter, stage, tag);
-                    sum = sum is null || part is null ? sum ?? part : sum + part;
+                    if (part is not null) sum = sum is null ? part : sum + part;
                 }
 
                 foreach (int stage in stages.Skip(1)) Send(backend, sum, stage, tag);

@@ -4,8 +4,8 @@ using static TorchSharp.torch;
 namespace Skein.Training;
 
 /// <summary>
-/// A linear layer whose output features the ranks divide: Y_i = X A_i (Shoeybi et al. 2019, section 3). From […, inputs] to
-/// […, this rank's part of the outputs].
+/// Megatron-LM's column-parallel linear layer, whose output features are sharded over T ranks: Y_i = X A_i (Shoeybi et al. 2019, section
+/// 3). It maps […, inputs] to […, outputs / T].
 /// </summary>
 /// <remarks>
 /// The backward pass sums the input gradients over the ranks. With sequence parallelism, the layer keeps its gathered input for the
@@ -19,13 +19,13 @@ internal sealed class ColumnParallelLinear : nn.Module<Tensor, Tensor>, IQuantiz
     private readonly bool entersRegion;
     private readonly long? gatheredWidth;
 
-    /// <param name="region">The ranks that divide it.</param>
-    /// <param name="weight">This rank's part, [outputs / T, inputs].</param>
-    /// <param name="bias">This rank's part, [outputs / T].</param>
+    /// <param name="region">The communication among the tensor-parallel ranks.</param>
+    /// <param name="weight">This rank's shard of the weight, [outputs / T, inputs].</param>
+    /// <param name="bias">This rank's shard of the bias, [outputs / T].</param>
     /// <param name="entersRegion">
-    /// Whether its input comes from outside of the region, and not from a module that has it enter for several layers at once.
+    /// Whether the layer calls <see cref="ParallelRegion.Enter"/> itself. False if a parent module does so once for several layers.
     /// </param>
-    /// <param name="gatheredWidth">The width of the whole output, where every rank is to have it; null to leave it divided.</param>
+    /// <param name="gatheredWidth">The width of the full output, to all-gather it; null to leave the output sharded.</param>
     internal ColumnParallelLinear(ParallelRegion region, Parameter weight, Parameter? bias, bool entersRegion, long? gatheredWidth)
         : base(nameof(ColumnParallelLinear))
     {

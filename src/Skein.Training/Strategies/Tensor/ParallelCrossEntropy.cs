@@ -5,25 +5,27 @@ using static TorchSharp.torch;
 namespace Skein.Training;
 
 /// <summary>
-/// The cross-entropy of logits of which each rank has a part of the vocabulary, without gathering them: the ranks exchange three
-/// numbers for each position (Shoeybi et al. 2019, section 3).
+/// Megatron-LM's vocabulary-parallel cross-entropy (Shoeybi et al. 2019, section 3). Each of T ranks has the logits of its shard of the V
+/// tokens. Instead of gathering the logits, the ranks all-reduce three numbers for each position: the maximum logit, the sum of the
+/// exponentials, and the target's logit.
 /// </summary>
 internal sealed class ParallelCrossEntropy : autograd.SingleTensorFunction<ParallelCrossEntropy>
 {
-    /// <summary>The label of positions that do not count, as for torch's cross-entropy.</summary>
+    /// <summary>The label of positions that do not count: PyTorch's default <c>ignore_index</c>.</summary>
     public const long Ignored = -100;
 
     /// <inheritdoc/>
     public override string Name => nameof(ParallelCrossEntropy);
 
-    /// <param name="region">The ranks that divide the vocabulary.</param>
-    /// <param name="logits">This rank's part, [n, t, V / T] or [n, V / T].</param>
-    /// <param name="labels">Ids in the whole vocabulary, [n, t] or [n].</param>
-    /// <param name="vocabulary">V.</param>
-    /// <param name="average">Whether to divide by the number of positions that count.</param>
+    /// <summary>Computes the loss of n sequences of length t, or of n single positions.</summary>
+    /// <param name="region">The communication among the tensor-parallel ranks.</param>
+    /// <param name="logits">This rank's shard of the logits, [n, t, V / T] or [n, V / T].</param>
+    /// <param name="labels">The target ids in the full vocabulary, [n, t] or [n].</param>
+    /// <param name="vocabulary">The size of the full vocabulary, V.</param>
+    /// <param name="average">Whether to return the mean instead of the sum.</param>
     /// <returns>
-    /// The mean or sum over positions whose label is not <see cref="Ignored"/>, the same on every rank, and their number. The mean of none
-    /// is NaN.
+    /// The mean or sum over the positions whose label is not <see cref="Ignored"/>, and the number of those positions. The loss is the same
+    /// on every rank. The mean of no positions is NaN.
     /// </returns>
     public static (Tensor Loss, long Count) Compute(
         ParallelRegion region, Tensor logits, Tensor labels, long vocabulary, bool average = true)
@@ -46,17 +48,24 @@ internal sealed class ParallelCrossEntropy : autograd.SingleTensorFunction<Paral
         var call = (Call)vars[1];
         TensorCollectives collectives = call.Region.Collectives;
         using DisposeScope scope = NewDisposeScope();
-        Tensor logits = ((Tensor)vars[0]).flatten(0, -2);                                              // [p, V / T]
-        Tensor ignored = call.Labels.flatten().eq(Ignored);                                            // [p]
+        Tensor logits = ((Tensor)vars[0]).flatten(0, -2);  // [positions, V / T]
+        Tensor ignored = call.Labels.flatten().eq(Ignored);  // [positions]
         (Tensor labels, Tensor isOnOtherRank) = new VocabularyShard(collectives, call.Vocabulary).Locate(call.Labels.flatten(), Ignored);
-        Tensor maxLogits = logits.amax(1);                                                               // [p]
+
+        // Subtracting the maximum over the full vocabulary keeps the exponentials from overflowing.
+        Tensor maxLogits = logits.amax(1);  // [positions]
         collectives.AllReduceInPlace(maxLogits, ReduceOperation.Max);
-        Tensor exponentials = logits - maxLogits.unsqueeze(1);
-        Tensor targetLogits = exponentials.gather(1, labels.unsqueeze(1)).squeeze(1).masked_fill_(isOnOtherRank, 0);
-        Tensor sums = stack([exponentials.exp_().sum(1), targetLogits]);                                     // [2, p]
+        Tensor shifted = logits - maxLogits.unsqueeze(1);
+
+        // Only the rank that has a target contributes its logit. One all-reduce sums these and the softmax's denominators.
+        Tensor targetLogits = shifted.gather(1, labels.unsqueeze(1)).squeeze(1).masked_fill_(isOnOtherRank, 0);
+        Tensor exponentials = shifted.exp_();
+        Tensor sums = stack([exponentials.sum(1), targetLogits]);  // [2, positions]
         collectives.AllReduceInPlace(sums);
-        Tensor loss = (sums[0].log() - sums[1]).masked_fill(ignored, 0).sum() / call.Divisor;
-        Tensor probabilities = exponentials.div_(sums[0].unsqueeze(1));
+
+        const int Denominator = 0, TargetLogit = 1;
+        Tensor loss = (sums[Denominator].log() - sums[TargetLogit]).masked_fill(ignored, 0).sum() / call.Divisor;
+        Tensor probabilities = exponentials.div_(sums[Denominator].unsqueeze(1));
         ctx.save_data(nameof(Call), call);
         ctx.save_for_backward(
             [.. new[] { probabilities, labels, isOnOtherRank, ignored }.Select(static tensor => tensor.MoveToOuterDisposeScope())]);
@@ -70,17 +79,18 @@ internal sealed class ParallelCrossEntropy : autograd.SingleTensorFunction<Paral
         return [call.Region.RunBackward(grad_output, gradient => ComputeGradient(ctx, gradient, call), call.Shape), null!];
     }
 
-    // (softmax - onehot) / divisor, of positions that count
+    // The gradient of the local logits is (softmax - one-hot) / divisor, and zero at ignored positions.
     private static Tensor ComputeGradient(autograd.AutogradContext ctx, Tensor scale, Call call)
     {
         using DisposeScope scope = NewDisposeScope();
         List<Tensor> saved = ctx.get_saved_variables();
         (Tensor probabilities, Tensor labels, Tensor isOnOtherRank, Tensor ignored) = (saved[0], saved[1], saved[2], saved[3]);
-        Tensor positionScale = (scale / call.Divisor).expand(labels.numel()).masked_fill(ignored, 0);           // [p]
+        Tensor positionScale = (scale / call.Divisor).expand(labels.numel()).masked_fill(ignored, 0);  // [positions]
         Tensor gradient = probabilities * positionScale.unsqueeze(1);
         gradient.scatter_add_(1, labels.unsqueeze(1), positionScale.neg().masked_fill(isOnOtherRank, 0).unsqueeze(1));
         return gradient.view(call.Shape).MoveToOuterDisposeScope();
     }
 
+    /// <summary>The arguments of one call, other than the logits. The forward pass saves them for the backward pass.</summary>
     private sealed record Call(ParallelRegion Region, Tensor Labels, long Vocabulary, long[] Shape, long Divisor);
 }

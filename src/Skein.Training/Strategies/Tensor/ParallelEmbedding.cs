@@ -4,8 +4,9 @@ using static TorchSharp.torch;
 namespace Skein.Training;
 
 /// <summary>
-/// A table of which each rank has some rows: it looks up the ids that it has, takes zeros for the others, and the ranks add up
-/// (Shoeybi et al. 2019, section 3). From ids [n, t] to [n, t, w].
+/// Megatron-LM's vocabulary-parallel embedding, whose V rows are sharded over T ranks (Shoeybi et al. 2019, section 3). Each rank looks up
+/// the ids in its shard and uses zeros for the others, and an all-reduce sums the results. It maps ids [batch, sequence] to
+/// [batch, sequence, width].
 /// </summary>
 internal sealed class ParallelEmbedding : nn.Module<Tensor, Tensor>
 {
@@ -13,9 +14,9 @@ internal sealed class ParallelEmbedding : nn.Module<Tensor, Tensor>
     private readonly VocabularyShard shard;
     private readonly Parameter weight;
 
-    /// <param name="region">The ranks that divide it.</param>
-    /// <param name="weight">This rank's rows, [V / T, w].</param>
-    /// <param name="vocabulary">The number of rows of all ranks, V.</param>
+    /// <param name="region">The communication among the tensor-parallel ranks.</param>
+    /// <param name="weight">This rank's rows, [V / T, width].</param>
+    /// <param name="vocabulary">The total number of rows, V.</param>
     internal ParallelEmbedding(ParallelRegion region, Parameter weight, long vocabulary)
         : base(nameof(ParallelEmbedding))
     {

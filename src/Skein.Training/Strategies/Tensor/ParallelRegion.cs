@@ -4,18 +4,19 @@ using static TorchSharp.torch;
 namespace Skein.Training;
 
 /// <summary>
-/// The way into and out of the parts of a model that the ranks of a tensor group divide. Each way is a pair of operations, of which
-/// one runs forward and the other backward: f and g of Shoeybi et al. 2019 ("Megatron-LM", section 3), and g and ḡ of Korthikanti et
-/// al. 2022 ("Reducing activation recomputation", section 4.2.2), where activations between the divided parts are divided along the
-/// sequence.
+/// The differentiable collectives at the edges of a tensor-parallel region, which is a run of layers whose weights are sharded. Each edge
+/// is a pair of operations, one for the forward pass and one for the backward pass. They are f and g of Shoeybi et al. 2019 ("Megatron-LM",
+/// section 3).
 /// </summary>
 /// <remarks>
-/// The ranks run the same model on the same samples, and the autograd engine takes equal graphs in equal order: so they make the
-/// collectives of a backward pass in the same order, as those of a forward pass.
+/// With sequence parallelism, the activations between regions are sharded along the sequence, and the pairs are g and ḡ of Korthikanti et
+/// al. 2022 ("Reducing activation recomputation", section 4.2.2).
+/// <para>The ranks run the same model on the same samples, and autograd traverses equal graphs in the same order. So the ranks also call
+/// the collectives of a backward pass in the same order.</para>
 /// </remarks>
 internal sealed class ParallelRegion(TensorCollectives collectives, BackwardFailure failure, bool sequenceParallel)
 {
-    /// <summary>The dimension of the sequence in activations, [n, t, w].</summary>
+    /// <summary>The sequence dimension of activations, which are [batch, sequence, width].</summary>
     private const int SequenceDim = 1;
 
     private Tensor? lastGradient;
@@ -25,8 +26,8 @@ internal sealed class ParallelRegion(TensorCollectives collectives, BackwardFail
     public bool SequenceParallel => sequenceParallel && collectives.WorldSize > 1;
 
     /// <summary>
-    /// The whole input of layers that each compute a part of their outputs: backward, the ranks' gradients are added up. With sequence
-    /// parallelism from the ranks' slices of the sequence, and back.
+    /// Prepares the input of column-parallel layers: the identity forward, and an all-reduce backward. With sequence parallelism, it is an
+    /// all-gather of the sequence forward, and a reduce-scatter backward.
     /// </summary>
     public Tensor Enter(Tensor input)
     {
@@ -41,7 +42,10 @@ internal sealed class ParallelRegion(TensorCollectives collectives, BackwardFail
         return Conjugate.Apply(this, input, GatherSequence, ScatterSequence);
     }
 
-    /// <summary>The sum of the ranks' parts of an output. With sequence parallelism this rank's slice of it.</summary>
+    /// <summary>
+    /// Sums the ranks' partial outputs: an all-reduce forward, and the identity backward. With sequence parallelism, it is a reduce-scatter
+    /// of the sequence forward, and an all-gather backward.
+    /// </summary>
     public Tensor Exit(Tensor partial)
     {
         if (collectives.WorldSize == 1) return partial;
@@ -56,15 +60,16 @@ internal sealed class ParallelRegion(TensorCollectives collectives, BackwardFail
         return Conjugate.Apply(this, partial, ScatterSequence, GatherSequence);
     }
 
-    /// <summary>The whole output, <paramref name="features"/> wide, of whose features each rank has a part.</summary>
+    /// <summary>All-gathers an output along its last dimension, to the width <paramref name="features"/>.</summary>
     public Tensor GatherFeatures(Tensor shard, long features) => collectives.WorldSize == 1
         ? shard
-        : Conjugate.Apply(this, shard, (region, tensor) => region.Collectives.AllGather(tensor, -1, features), static (region, gradient) =>
-            region.Collectives.Slice(gradient, -1).contiguous());
+        : Conjugate.Apply(this, shard,
+            forward: (region, tensor) => region.Collectives.AllGather(tensor, -1, features),
+            backward: static (region, gradient) => region.Collectives.Slice(gradient, -1).contiguous());
 
-    /// <summary>This rank's slice, a view, of what is the same on all ranks, without a gradient.</summary>
-    /// <param name="full">Something for each position.</param>
-    /// <param name="dimension">That of the positions.</param>
+    /// <summary>Returns a view of this rank's slice of the sequence.</summary>
+    /// <param name="full">A tensor that is the same on all ranks and needs no gradient, such as position ids or a dropout mask.</param>
+    /// <param name="dimension">The tensor's sequence dimension.</param>
     public Tensor SliceSequence(Tensor full, long dimension)
     {
         CheckLength(full.shape[dimension]);
@@ -72,7 +77,8 @@ internal sealed class ParallelRegion(TensorCollectives collectives, BackwardFail
     }
 
     /// <summary>
-    /// Computes, inside a backward pass, an input's gradient from the output's; zeros of the input's shape where that fails.
+    /// Computes an input's gradient from the output's gradient, inside a backward pass. An exception there would end the process, so a
+    /// failure is recorded for later, and the gradient is then zeros of the input's shape.
     /// </summary>
     public Tensor RunBackward(Tensor output, Func<Tensor, Tensor> compute, long[] shape)
     {
@@ -86,7 +92,7 @@ internal sealed class ParallelRegion(TensorCollectives collectives, BackwardFail
             gradient = BackwardFailure.Abort(error);
         }
 
-        // The engine has references of its own to what it was given before; dispose scopes would hold all of it until the end of the pass.
+        // Autograd has its own reference to the previous gradient by now. A dispose scope would hold every gradient until the pass ends.
         lastGradient?.Dispose();
         if (!ReferenceEquals(gradient, output)) output.Dispose();
         return lastGradient = gradient!;
@@ -114,7 +120,7 @@ internal sealed class ParallelRegion(TensorCollectives collectives, BackwardFail
             + $"{collectives.WorldSize}, or turn sequence parallelism off");
     }
 
-    /// <summary>One operation forward, the other backward.</summary>
+    /// <summary>An autograd function that runs one given operation in the forward pass, and another in the backward pass.</summary>
     private sealed class Conjugate : autograd.SingleTensorFunction<Conjugate>
     {
         public override string Name => nameof(Conjugate);
@@ -136,7 +142,7 @@ internal sealed class ParallelRegion(TensorCollectives collectives, BackwardFail
             var call = (Call)ctx.get_data(nameof(Call));
             return [call.Region.RunBackward(grad_output, Compute, call.Shape), null!];
 
-            // A gradient penalty differentiates this pass, for which the two operations change places.
+            // A gradient penalty differentiates the backward pass itself, and then the two operations swap their roles.
             Tensor Compute(Tensor gradient) => DifferentiableCollectives.IsInGraph(gradient)
                 ? Apply(call.Region, gradient, (region, tensor) => call.Backward(region, tensor).alias(), call.Forward)
                 : call.Backward(call.Region, gradient);

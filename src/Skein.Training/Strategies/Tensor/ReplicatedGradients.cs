@@ -5,22 +5,26 @@ using static TorchSharp.torch;
 namespace Skein.Training;
 
 /// <summary>
-/// Keeps the gradients of parameters that every rank has whole bitwise the same on all ranks, so that the parameters stay so: of slices of
-/// the sequence the sum over the ranks, else that of rank 0. The others' differ from it by rounding at most, but nothing forbids that they
-/// do.
+/// Makes the gradients of replicated (unsharded) parameters bitwise equal on all tensor-parallel ranks, so that the replicas stay equal. A
+/// partial gradient, which covers only a rank's slice of the sequence or its attention heads, is summed over the ranks. Any other gradient
+/// is copied from rank 0, because the ranks' results may differ by rounding.
 /// </summary>
-/// <param name="collectives">Of the ranks that have them.</param>
-/// <param name="parameters">What has the gradients, and whether each rank's is that of its slice only.</param>
+/// <param name="collectives">The collectives of the tensor-parallel ranks.</param>
+/// <param name="parameters">The replicated parameters, and whether each one's gradient is partial.</param>
 internal sealed class ReplicatedGradients(TensorCollectives collectives, IEnumerable<(Parameter Parameter, bool IsPartial)> parameters)
 {
     private readonly Dictionary<Tensor, bool> isPartial =
         parameters.ToDictionary(static entry => (Tensor)entry.Parameter, static entry => entry.IsPartial, ModelParameters.Identity);
 
-    /// <summary>Makes them the same, as far as they are among some parameters. One without a gradient has none on any rank.</summary>
+    /// <summary>
+    /// Synchronizes the replicated parameters among the candidates, with one all-reduce for each dtype. A parameter must have a gradient on
+    /// all ranks or on none.
+    /// </summary>
     public void Synchronize(IEnumerable<Parameter> candidates)
     {
         using DisposeScope scope = NewDisposeScope();
-        foreach (IGrouping<ScalarType, Parameter> sameType in candidates.Where(isPartial.ContainsKey).GroupBy(static parameter => parameter.dtype))
+        IEnumerable<Parameter> replicated = candidates.Where(isPartial.ContainsKey);
+        foreach (IGrouping<ScalarType, Parameter> sameType in replicated.GroupBy(static parameter => parameter.dtype))
         {
             var gradients = new List<Tensor>();
             var contributions = new List<Tensor>();
@@ -28,6 +32,7 @@ internal sealed class ReplicatedGradients(TensorCollectives collectives, IEnumer
             {
                 if (parameter.grad is not { } gradient) continue;
                 gradients.Add(gradient);
+                // If the other ranks contribute zeros, the sum is a broadcast from rank 0.
                 contributions.Add(isPartial[parameter] || collectives.Rank == 0 ? gradient.reshape(-1) : zeros_like(gradient).reshape(-1));
             }
 

@@ -5,8 +5,8 @@ using static TorchSharp.torch;
 namespace Skein.Training;
 
 /// <summary>
-/// A linear layer whose input features the ranks divide: Y = Σ X_i A_i (Shoeybi et al. 2019, section 3). From […, this rank's part of the
-/// inputs] to […, outputs].
+/// Megatron-LM's row-parallel linear layer, whose input features are sharded over T ranks: Y = Σ X_i A_i (Shoeybi et al. 2019, section 3).
+/// It maps […, inputs / T] to […, outputs], with an all-reduce for the sum.
 /// </summary>
 internal sealed class RowParallelLinear : nn.Module<Tensor, Tensor>, IQuantizableLinear
 {
@@ -14,9 +14,9 @@ internal sealed class RowParallelLinear : nn.Module<Tensor, Tensor>, IQuantizabl
     private readonly Parameter weight;
     private readonly Parameter? bias;
 
-    /// <param name="region">The ranks that divide it.</param>
-    /// <param name="weight">This rank's part, [outputs, inputs / T].</param>
-    /// <param name="bias">Whole, [outputs]: added to the sum.</param>
+    /// <param name="region">The communication among the tensor-parallel ranks.</param>
+    /// <param name="weight">This rank's shard of the weight, [outputs, inputs / T].</param>
+    /// <param name="bias">The full bias, [outputs], which is added after the all-reduce.</param>
     internal RowParallelLinear(ParallelRegion region, Parameter weight, Parameter? bias)
         : base(nameof(RowParallelLinear))
     {
@@ -33,6 +33,7 @@ internal sealed class RowParallelLinear : nn.Module<Tensor, Tensor>, IQuantizabl
     public override Tensor forward(Tensor input)
     {
         using var scope = NewDisposeScope();
+        // A row's quantization scale depends on its largest magnitude, and each rank has only a part of the row.
         Tensor matrix = QuantizesWeight
             ? FakeQuantization.Weight(weight, maxima => region.Collectives.AllReduceInPlace(maxima, ReduceOperation.Max))
             : weight;

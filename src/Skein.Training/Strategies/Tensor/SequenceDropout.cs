@@ -3,8 +3,8 @@ using static TorchSharp.torch;
 namespace Skein.Training;
 
 /// <summary>
-/// Dropout on this rank's slice of the sequence, [n, t / T, w]. Every rank draws the mask of the whole sequence, so that it drops what one
-/// process would, and all ranks' generators move on alike.
+/// Dropout under sequence parallelism, on this rank's slice [batch, sequence / ranks, width]. Every rank draws the mask of the full
+/// sequence. It therefore drops the same elements as a single process would, and the ranks' random generators stay in step.
 /// </summary>
 internal sealed class SequenceDropout(ParallelRegion region, double probability) : nn.Module<Tensor, Tensor>(nameof(SequenceDropout))
 {

@@ -7,8 +7,9 @@ using static TorchSharp.torch;
 namespace Skein.Training;
 
 /// <summary>
-/// Collectives on activations of any layout and device. On the CPU they pass through one piece of memory that the ranks share. Every rank
-/// calls them in the same order, with tensors of the same shape and type but for what is said. Not thread-safe.
+/// The collectives of tensor parallelism, for activations with any strides and on any device. On the CPU, they pass through one reusable
+/// buffer in shared memory. Every rank must call them in the same order, with tensors of the same dtype and shape, except for uneven
+/// shards. Not thread-safe.
 /// </summary>
 internal sealed class TensorCollectives(ProcessGroup group) : IDisposable
 {
@@ -19,10 +20,10 @@ internal sealed class TensorCollectives(ProcessGroup group) : IDisposable
 
     public int WorldSize => group.WorldSize;
 
-    /// <summary>The time that they have taken.</summary>
+    /// <summary>The total time spent in collectives.</summary>
     public TimeSpan Time { get; private set; }
 
-    /// <summary>The sum over the ranks, bitwise the same on all of them.</summary>
+    /// <summary>Returns the sum over the ranks as a new tensor, which is bitwise the same on all ranks.</summary>
     public Tensor AllReduce(Tensor input)
     {
         using DisposeScope scope = NewDisposeScope();
@@ -33,13 +34,13 @@ internal sealed class TensorCollectives(ProcessGroup group) : IDisposable
         return (HostStaging.IsAddressable(input) ? sum.clone() : sum.detach()).MoveToOuterDisposeScope();
     }
 
-    /// <summary>The same in place, of contiguous memory.</summary>
+    /// <summary>All-reduces a contiguous tensor in place.</summary>
     public void AllReduceInPlace(Tensor tensor, ReduceOperation operation = ReduceOperation.Sum) =>
         Run(TensorCall.AllReduce(tensor, operation));
 
     /// <summary>
-    /// The ranks' parts one after the other along a dimension, whose whole length is <paramref name="length"/>: where it does not
-    /// divide, the first ranks' parts are one longer.
+    /// Concatenates the ranks' shards along a dimension, whose full length is <paramref name="length"/>. If the ranks do not divide that
+    /// length, the first ranks' shards are longer by one.
     /// </summary>
     public Tensor AllGather(Tensor shard, long dimension, long length)
     {
@@ -47,14 +48,18 @@ internal sealed class TensorCollectives(ProcessGroup group) : IDisposable
         long[] shape = shard.shape;
         dimension = dimension < 0 ? dimension + shape.Length : dimension;
         long elementsPerIndex = shard.numel() / shape[dimension];
-        // NCCL gathers only equal parts, so on a device each part has the room of the first, which is the longest.
+
+        // Each rank's shard gets a slot in a flat buffer. NCCL gathers only equal sizes, so on a device all slots are padded to the size of
+        // the first shard, which is the longest.
         bool isPadded = !HostStaging.IsAddressable(shard);
         long[] slotLengths =
             [.. Enumerable.Range(0, WorldSize).Select(rank => elementsPerIndex * EvenParts.Length(length, WorldSize, isPadded ? 0 : rank))];
         Tensor all = AllocateStaging(scope, slotLengths.Sum(), shard);
         Tensor local = isPadded ? all.narrow(0, Rank * slotLengths[0], slotLengths[0]) : shard.detach().contiguous();
         if (isPadded) local.narrow(0, 0, shard.numel()).view(shape).copy_(shard.detach());
-        Run(TensorCall.AllGather(local, all) with { Counts = isPadded ? null : [.. slotLengths.Select(slotLength => slotLength * shard.ElementSize)] });
+        Run(TensorCall.AllGather(local, all) with { Counts = isPadded ? null : [.. slotLengths.Select(slot => slot * shard.ElementSize)] });
+
+        // Views each slot in its shard's shape, without the padding.
         var shards = new Tensor[WorldSize];
         long start = 0;
         for (int rank = 0; rank < shards.Length; rank++)
@@ -67,14 +72,14 @@ internal sealed class TensorCollectives(ProcessGroup group) : IDisposable
         return cat(shards, dimension).MoveToOuterDisposeScope();
     }
 
-    /// <summary>This rank's part, along a dimension that divides by the number of ranks, of the sum over the ranks.</summary>
+    /// <summary>Sums over the ranks, and returns this rank's shard along a dimension. The number of ranks must divide its length.</summary>
     public Tensor ReduceScatter(Tensor input, long dimension)
     {
         using DisposeScope scope = NewDisposeScope();
         long[] shape = input.shape;
         long outer = shape.Take((int)dimension).Aggregate(1L, static (product, size) => product * size);
         shape[dimension] /= WorldSize;
-        // Each rank's part in one piece.
+        // Rearranges [outer, ranks, rest] into [ranks, outer, rest], so that each rank's shard is contiguous.
         Tensor shards = AllocateStaging(scope, input.numel(), input);
         shards.view(WorldSize, outer, -1).copy_(input.reshape(outer, WorldSize, -1).transpose(0, 1));
         Tensor sum = empty(shape, input.dtype, input.device);
@@ -82,7 +87,7 @@ internal sealed class TensorCollectives(ProcessGroup group) : IDisposable
         return sum.MoveToOuterDisposeScope();
     }
 
-    /// <summary>This rank's part of a tensor along a dimension, a view.</summary>
+    /// <summary>Returns a view of this rank's shard of a tensor along a dimension.</summary>
     public Tensor Slice(Tensor full, long dimension)
     {
         long length = full.shape[dimension < 0 ? dimension + full.dim() : dimension];
@@ -103,7 +108,7 @@ internal sealed class TensorCollectives(ProcessGroup group) : IDisposable
         Time += Stopwatch.GetElapsedTime(start);
     }
 
-    // On the CPU, its memory is the next collective's: nothing of it may be returned.
+    // On the CPU, the next collective reuses this memory, so callers must not return a view of it.
     private Tensor AllocateStaging(DisposeScope scope, long elements, Tensor like)
     {
         long bytes = elements * like.ElementSize;

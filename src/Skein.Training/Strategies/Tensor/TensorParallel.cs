@@ -50,7 +50,7 @@ public sealed class TensorParallel : ModelParallelStrategy, IModelLayout, IDecla
         region = new ParallelRegion(collectives, failure, plan.SequenceParallel);
     }
 
-    /// <summary>True: only this rank's slices are read.</summary>
+    /// <summary>True, because a rank loads only its own shards from a lazily loaded model.</summary>
     protected override bool ReadsDeferredWeights => true;
 
     bool IModelLayout.ForwardIsCollective => Inner.Layout.ForwardIsCollective;
@@ -77,6 +77,7 @@ public sealed class TensorParallel : ModelParallelStrategy, IModelLayout, IDecla
         TensorShardedModel shardedModel = sharded ?? ShardModel(model, isStage: false);
         if (this.model is not null && Group.WorldSize > 1 && !Layout.ForwardIsCollective)
         {
+            // Between fits, the program may have changed the replicated parameters or the buffers on rank 0.
             Replicas.Unify(Group, [.. model.parameters().Where(parameter => !shardedModel.IsSharded(parameter)), .. model.buffers()]);
         }
 
@@ -84,9 +85,9 @@ public sealed class TensorParallel : ModelParallelStrategy, IModelLayout, IDecla
         optimized = Layout.OptimizesPieces ? Inner.Trained : Inner.Layout.GetOptimizedParameters();
         this.model = model;
         if (!isChanged) return;
-        replicated = new ReplicatedGradients(collectives, Inner.Trained.Zip(optimized)
-            .Where(pair => !shardedModel.IsSharded(pair.First))
-            .Select(pair => (pair.Second, shardedModel.HasPartialGradient(pair.First))));
+        replicated = new ReplicatedGradients(collectives, Inner.Trained.Zip(optimized, static (trained, optimized) => (trained, optimized))
+            .Where(pair => !shardedModel.IsSharded(pair.trained))
+            .Select(pair => (pair.optimized, shardedModel.HasPartialGradient(pair.trained))));
     }
 
     void IModelLayout.ReplaceModules(nn.Module model) => ShardModel(model, isStage: true);
@@ -97,7 +98,7 @@ public sealed class TensorParallel : ModelParallelStrategy, IModelLayout, IDecla
 
     void IModelLayout.BeginCustomStep() => Inner.Layout.BeginCustomStep();
 
-    // Before an inner strategy takes them to pieces.
+    // An inner strategy that shards gradients calls this first, while each gradient still has its parameter's shape.
     private protected override bool TryCompleteGradients(IEnumerable<Parameter> parameters)
     {
         if (!base.TryCompleteGradients(parameters)) return false;
@@ -140,15 +141,16 @@ public sealed class TensorParallel : ModelParallelStrategy, IModelLayout, IDecla
     /// <inheritdoc/>
     protected internal override void OnRestored(nn.Module model, IReadOnlySet<string> names) => Inner.OnRestored(model, names);
 
+    /// <summary>Translates the checkpoint state of a local shard into state of the full model.</summary>
     private StateTensor PlaceInFullModel(StateTensor part)
     {
         if (part.FollowsParameter) return part with { Placement = PlaceInFullParameter(part.Parameter, part.Placement) };
         if (ShardingOf(part.Parameter) is null || part.Placement.Slice.Shape.Count == 0) return part;
-        // What was made from a part of a parameter is of no use to another part.
+        // Other state that was derived from a shard is valid only for the same shard, so its name includes the rank.
         return part with { Kind = $"{part.Kind}@{Group.Rank}/{Group.WorldSize}" };
     }
 
-    // To the inner strategy a part is the whole parameter.
+    // The inner strategy treats a shard as the entire parameter, so its placement is relative to the shard.
     private Placement PlaceInFullParameter(string name, Placement inShard) =>
         ShardingOf(name) is { } sharding
             ? inShard with { Slice = inShard.Slice.Within(sharding.SliceOf(inShard.Slice.Shape, Group)) }
@@ -156,11 +158,12 @@ public sealed class TensorParallel : ModelParallelStrategy, IModelLayout, IDecla
 
     private ParameterSharding? ShardingOf(string name) => Group.WorldSize > 1 ? sharded!.ShardingOf(name) : null;
 
+    /// <summary>Replaces the loss by <see cref="ParallelCrossEntropy"/> if the logits are sharded by vocabulary.</summary>
     Objective IModelLayout.LossOf(Objective loss)
     {
         Objective innerLoss = Inner.Layout.LossOf(loss);
         if (sharded?.Vocabulary is not { } vocabulary) return innerLoss;
-        // Gathered outputs come from Predict.
+        // An output with the full vocabulary was gathered by Predict, and goes to the original loss.
         if (innerLoss.Mean is { } mean)
         {
             return new Objective((output, labels) =>
@@ -179,16 +182,17 @@ public sealed class TensorParallel : ModelParallelStrategy, IModelLayout, IDecla
 
     bool IModelLayout.RunsModel => sharded?.Vocabulary is not null;
 
-    /// <summary>
-    /// Runs the attached model: this rank's part of the logits where they are divided, all of them if they are [n, classes].
-    /// </summary>
-    Tensor? IModelLayout.Predict(nn.Module<Tensor, Tensor> model, Tensor features) =>
-        Inner.Layout.Predict(model, features) is { } output
-            ? sharded?.Vocabulary is { } vocabulary && output.dim() == 2 ? region.GatherFeatures(output, vocabulary) : output
-            : null;
+    /// <summary>Runs the attached model. Sharded logits stay sharded, unless they are [batch, classes].</summary>
+    Tensor? IModelLayout.Predict(nn.Module<Tensor, Tensor> model, Tensor features)
+    {
+        Tensor? output = Inner.Layout.Predict(model, features);
+        if (output is null || sharded?.Vocabulary is not { } vocabulary || output.dim() != 2) return output;
+        return region.GatherFeatures(output, vocabulary);
+    }
 
     double IModelLayout.SquaredGradientNorm(Func<Parameter, double> weight)
     {
+        // Every rank counts a replicated parameter, so each counts only its fraction.
         Span<double> sum =
             [Inner.Layout.SquaredGradientNorm(parameter => weight(parameter) / (sharded!.IsSharded(parameter) ? 1 : Group.WorldSize))];
         Group.AllReduce(sum);
@@ -205,7 +209,7 @@ public sealed class TensorParallel : ModelParallelStrategy, IModelLayout, IDecla
     /// <inheritdoc/>
     protected internal override void Sum(Span<double> values)
     {
-        // The values may come from this group's collectives, and nothing else here would notice an aborted one.
+        // The values may come from this group's asynchronous collectives, and the inner sum would not notice that one was aborted.
         ConfirmCollectives();
         Inner.Sum(values);
     }
@@ -234,6 +238,7 @@ public sealed class TensorParallel : ModelParallelStrategy, IModelLayout, IDecla
         var all = new double[Group.WorldSize * local.Length];
         Group.AllGather(local, all.AsSpan());
         int length = values.Length;
+        // The rows are in the rank order of a mesh whose innermost axis is the tensor axis.
         return [.. Enumerable.Range(0, all.Length / Math.Max(length, 1)).Select(row =>
         {
             (int replica, int rank) = Math.DivRem(row, Group.WorldSize);
@@ -255,12 +260,13 @@ public sealed class TensorParallel : ModelParallelStrategy, IModelLayout, IDecla
         replicated!.Synchronize(parameters);
     }
 
-    // Else what is whole on every rank would drop other elements on each of them, and be no longer the same.
+    // With different dropout masks, the activations that are replicated would differ between the ranks.
     private void CheckGenerators()
     {
         using Tensor state = random.get_rng_state();
-        Span<long> extremes = [BitConverter.ToInt64(SHA256.HashData(state.bytes)), 0];
-        extremes[1] = ~extremes[0];
+        long hash = BitConverter.ToInt64(SHA256.HashData(state.bytes));
+        // The maximum of the complements is the complement of the minimum, so one all-reduce finds both extremes.
+        Span<long> extremes = [hash, ~hash];
         Group.AllReduce(extremes, ReduceOperation.Max);
         if (extremes[0] == ~extremes[1]) return;
         throw new InvalidOperationException(
@@ -268,9 +274,12 @@ public sealed class TensorParallel : ModelParallelStrategy, IModelLayout, IDecla
             + "torch.random.manual_seed with the same seed on all of them, and make the same random calls before training");
     }
 
-    // Sums over the two dimensions may come in either order. After the inner strategy where that leaves gradients of parameters: it may
-    // overlap its communication with the backward pass, and has them before. Any rank's wish to stop is known to its copies by then, and
-    // here to the ranks of each.
+    /// <summary>The training step as the inner strategy sees it, whose model is this rank's shards.</summary>
+    /// <remarks>
+    /// The sums over the data axis and the tensor axis can run in either order. Unless the inner strategy shards gradients, it goes first,
+    /// so that it can overlap with the backward pass. It also spreads a stop request along the data axis, and <see cref="Apply"/> then
+    /// spreads it along the tensor axis.
+    /// </remarks>
     private sealed class TensorStep(TensorParallel owner, TrainingStep outer) : PartitionStep(outer)
     {
         internal override StepOutcome Run(double scale, Action<Tensor, bool> backward, int passes)
@@ -291,7 +300,8 @@ public sealed class TensorParallel : ModelParallelStrategy, IModelLayout, IDecla
         internal override StepOutcome Apply(StepOutcome outcome)
         {
             if (!owner.Layout.OptimizesPieces) owner.SynchronizeReplicated(owner.optimized);
-            return base.Apply(outcome with { Stop = !Agreement.All(owner.Group, !outcome.Stop) });
+            bool anyRankStops = !Agreement.All(owner.Group, !outcome.Stop);
+            return base.Apply(outcome with { Stop = anyRankStops });
         }
     }
 }

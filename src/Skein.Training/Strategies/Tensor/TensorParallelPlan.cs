@@ -79,6 +79,7 @@ public sealed record TensorParallelPlan
         var rules = new List<TensorParallelRule>();
         foreach ((string name, nn.Module module) in children)
         {
+            // Column and row layers alternate, so the activations are sharded after an odd number of linear layers.
             bool isInputSharded = rules.Count % 2 == 1;
             if (module is not Linear)
             {
@@ -93,13 +94,14 @@ public sealed record TensorParallelPlan
             }
 
             bool isUnpaired = !isInputSharded && rules.Count == linears - 1;
-            rules.Add(Rule(name, isInputSharded ? TensorParallelKind.Row : isUnpaired ? TensorParallelKind.GatheredColumn : TensorParallelKind.Column));
+            TensorParallelKind columnKind = isUnpaired ? TensorParallelKind.GatheredColumn : TensorParallelKind.Column;
+            rules.Add(Rule(name, isInputSharded ? TensorParallelKind.Row : columnKind));
         }
 
         return new TensorParallelPlan(rules.ToArray());
     }
 
-    // All optional: a pipeline stage has only some of the modules.
+    // The rules are optional, because a pipeline stage has only some of the modules.
     private static TensorParallelRule Rule(string pattern, TensorParallelKind kind, int heads = 1) =>
         new(pattern, kind) { Heads = heads, Optional = true };
 

@@ -6,8 +6,8 @@ using static TorchSharp.torch;
 namespace Skein.Training;
 
 /// <summary>
-/// A model whose modules have become what a plan says. Each parameter stays the object that it was, and holds this rank's part;
-/// parameters that were one stay one.
+/// Applies a <see cref="TensorParallelPlan"/> to a model in place, like PyTorch's <c>parallelize_module</c>, and records how each parameter
+/// is sharded. Every parameter object keeps its identity but then holds only this rank's shard. Tied parameters stay tied.
 /// </summary>
 internal sealed class TensorShardedModel
 {
@@ -18,10 +18,11 @@ internal sealed class TensorShardedModel
     private readonly Dictionary<string, ParameterSharding> shardings = [];
     private readonly HashSet<Parameter> sharded = new(ModelParameters.Identity);
     private readonly HashSet<Parameter> withPartialGradient = new(ModelParameters.Identity);
-    // Parts by the address of the whole, which tied parameters have in common. A deferred parameter has no part yet.
+
+    // The shards by the address of the full parameter, which tied parameters share. A lazily loaded parameter has no shard yet.
     private readonly Dictionary<nint, (ParameterSharding Sharding, Tensor? Shard)> shards = [];
 
-    /// <summary>Divides a model, or one stage of its pipeline.</summary>
+    /// <summary>Shards a model, or one stage of a pipelined model.</summary>
     /// <exception cref="ArgumentException">The plan does not fit the model; the same on every rank.</exception>
     public TensorShardedModel(nn.Module model, TensorParallelPlan plan, ParallelRegion region, bool isStage = false)
     {
@@ -31,9 +32,10 @@ internal sealed class TensorShardedModel
         ranks = region.Collectives.WorldSize;
         (string Name, nn.Module Module, TensorParallelRule Rule)[] matches = Match(model, plan);
         CheckRules(matches, isStage);
-        foreach ((string name, nn.Module module, TensorParallelRule rule) in matches) Check(name, module, rule);
+        foreach ((string name, nn.Module module, TensorParallelRule rule) in matches) CheckModule(name, module, rule);
         if (region.SequenceParallel) CheckCoverage(matches);
-        // Before any of them changes: the address is gone afterwards.
+
+        // The addresses are recorded before any parameter is sharded, because sharding replaces its memory.
         var fullAddresses = new Dictionary<Parameter, nint>(ModelParameters.Identity);
         foreach ((_, nn.Module module, _) in matches)
         {
@@ -44,25 +46,24 @@ internal sealed class TensorShardedModel
             [.. matches.Where(static match => match.Rule.Kind == TensorParallelKind.Region).Select(static match => match.Name + ".")];
         foreach ((string name, nn.Module module, TensorParallelRule rule) in matches)
         {
-            Apply(name, module, rule, fullAddresses, entersRegion: !regionPrefixes.Any(prefix => name.StartsWith(prefix, StringComparison.Ordinal)));
+            bool isInsideRegion = regionPrefixes.Any(prefix => name.StartsWith(prefix, StringComparison.Ordinal));
+            ShardModule(name, module, rule, fullAddresses, entersRegion: !isInsideRegion);
         }
 
         foreach ((_, Tensor? shard) in shards.Values) shard?.Dispose();
     }
 
-    /// <summary>
-    /// The width of the whole output that the last layer's ranks have parts of; null without a <see cref="TensorParallelKind.Head"/>.
-    /// </summary>
+    /// <summary>The full width of the sharded logits; null without a <see cref="TensorParallelKind.Head"/>.</summary>
     public long? Vocabulary { get; private set; }
 
-    /// <summary>Returns how the parameter of that name is divided; null if it is whole.</summary>
+    /// <summary>Returns how the named parameter is sharded; null if it is replicated.</summary>
     public ParameterSharding? ShardingOf(string name) =>
         shardings.TryGetValue(name, out ParameterSharding sharding) ? sharding : null;
 
-    /// <summary>Tells whether each rank has a part of it.</summary>
+    /// <summary>Returns whether each rank holds only a shard of the parameter.</summary>
     public bool IsSharded(Parameter parameter) => sharded.Contains(parameter);
 
-    /// <summary>Tells whether a rank's gradient is that of its slice of the sequence, or of its heads, only.</summary>
+    /// <summary>Returns whether a replicated parameter's gradient covers only this rank's slice of the sequence, or its heads.</summary>
     public bool HasPartialGradient(Parameter parameter) => withPartialGradient.Contains(parameter);
 
     /// <summary>Returns each module that a plan matches, with its first rule.</summary>
@@ -77,9 +78,9 @@ internal sealed class TensorShardedModel
     /// <summary>Returns the name of a parameter for which sequence parallelism would have no rule, or null.</summary>
     public static string? FindUncovered(nn.Module model, (string Name, nn.Module Module, TensorParallelRule Rule)[] matches)
     {
-        var known = new HashSet<Parameter>(matches.Where(static match => match.Rule.Kind != TensorParallelKind.Region)
+        var covered = new HashSet<Parameter>(matches.Where(static match => match.Rule.Kind != TensorParallelKind.Region)
             .SelectMany(static match => match.Module.parameters()), ModelParameters.Identity);
-        return model.named_parameters().FirstOrDefault(entry => !known.Contains(entry.parameter)).name;
+        return model.named_parameters().FirstOrDefault(entry => !covered.Contains(entry.parameter)).name;
     }
 
     private void CheckRules((string Name, nn.Module Module, TensorParallelRule Rule)[] matches, bool isStage)
@@ -90,21 +91,22 @@ internal sealed class TensorShardedModel
             if (rule.Optional || matches.Any(match => ReferenceEquals(match.Rule, rule))) continue;
             throw new ArgumentException(
                 $"the tensor-parallel rule '{rule}' matches no module, or only modules taken by earlier rules; the model has "
-                + $"{Names(modules)}");
+                + $"{ListNames(modules)}");
         }
 
-        // The layers that the plan divides may all be on other stages.
+        // The layers that the plan shards may all be on other stages.
         if (matches.Length == 0 && !isStage)
         {
             throw new ArgumentException(
-                $"no rule of the tensor-parallel plan ({string.Join(", ", plan.Rules)}) matches a module; the model has {Names(modules)}");
+                $"no rule of the tensor-parallel plan ({string.Join(", ", plan.Rules)}) matches a module; the model has "
+                + $"{ListNames(modules)}");
         }
     }
 
-    private static string Names((string Name, nn.Module)[] modules) =>
+    private static string ListNames((string Name, nn.Module)[] modules) =>
         string.Join(", ", modules.Take(40).Select(static entry => $"'{entry.Name}'")) + (modules.Length > 40 ? ", …" : "");
 
-    private void Check(string name, nn.Module module, TensorParallelRule rule)
+    private void CheckModule(string name, nn.Module module, TensorParallelRule rule)
     {
         switch (rule.Kind)
         {
@@ -147,17 +149,17 @@ internal sealed class TensorShardedModel
             $"module '{name}' is a {module.GetType().Name}, but the tensor-parallel rule '{rule}' needs "
             + $"{(typeof(T).IsGenericType ? "a module with one input and one output tensor" : $"a {typeof(T).Name}")}");
 
-    private void CheckShardable(string name, long length, string what, bool allowsUneven)
+    private void CheckShardable(string name, long length, string unit, bool allowsUneven)
     {
         if (allowsUneven ? length >= ranks : length % ranks == 0) return;
         throw new ArgumentException(
-            $"module '{name}' has {length} {what}, which cannot be split across {ranks} ranks{(allowsUneven ? "" : " equally")} ({length} = "
-            + $"{ranks} * {length / ranks} + {length % ranks}): choose "
+            $"module '{name}' has {length} {unit}, which cannot be split across {ranks} ranks{(allowsUneven ? "" : " equally")} "
+            + $"({length} = {ranks} * {length / ranks} + {length % ranks}): choose "
             + $"{(allowsUneven ? $"at most {length} ranks" : $"a number of ranks that divides {length}")}, or leave the module out of the "
             + "plan");
     }
 
-    // A parameter that works on slices without the plan's saying so would get a part of its gradient.
+    // A parameter that is applied to slices of the sequence without a rule would silently get only a part of its gradient.
     private void CheckCoverage((string Name, nn.Module Module, TensorParallelRule Rule)[] matches)
     {
         if (FindUncovered(model, matches) is not { } name) return;
@@ -167,7 +169,8 @@ internal sealed class TensorShardedModel
             + "parallelism off");
     }
 
-    private void Apply(string name, nn.Module module, TensorParallelRule rule, Dictionary<Parameter, nint> fullAddresses, bool entersRegion)
+    private void ShardModule(
+        string name, nn.Module module, TensorParallelRule rule, Dictionary<Parameter, nint> fullAddresses, bool entersRegion)
     {
         switch (rule.Kind)
         {
@@ -186,7 +189,7 @@ internal sealed class TensorShardedModel
                 Replace(name, module, new RowParallelLinear(region, row.weight, row.bias));
                 break;
             case TensorParallelKind.Embedding:
-                // Not its property: TorchSharp makes a new object for each call of it.
+                // Embedding.weight would not do, because TorchSharp returns a new object each time that property is read.
                 Parameter table = module.parameters().Single();
                 ParameterSharding rows = ShardParameter($"{name}.weight", table, 0, fullAddresses);
                 Replace(name, module, new ParallelEmbedding(region, table, rows.Length));
@@ -219,14 +222,14 @@ internal sealed class TensorShardedModel
     private ParameterSharding ShardParameter(string name, Parameter parameter, int dimension, Dictionary<Parameter, nint> fullAddresses)
     {
         nint fullAddress = fullAddresses[parameter];
-        if (!shards.TryGetValue(fullAddress, out (ParameterSharding Sharding, Tensor? Shard) known))
+        if (!shards.TryGetValue(fullAddress, out (ParameterSharding Sharding, Tensor? Shard) entry))
         {
-            known.Sharding = new ParameterSharding(dimension, parameter.shape[dimension]);
-            known.Shard = CopyLocalShard(parameter, dimension);
-            shards.Add(fullAddress, known);
+            entry.Sharding = new ParameterSharding(dimension, parameter.shape[dimension]);
+            entry.Shard = CopyLocalShard(parameter, dimension);
+            shards.Add(fullAddress, entry);
         }
 
-        if (known.Sharding.Dimension != dimension)
+        if (entry.Sharding.Dimension != dimension)
         {
             throw new ArgumentException(
                 $"parameter '{name}' is tied to another module, which the tensor-parallel plan shards along a different dimension");
@@ -235,11 +238,11 @@ internal sealed class TensorShardedModel
         using (no_grad())
         {
             parameter.grad = null;
-            if (known.Shard is not null) parameter.set_(known.Shard);
+            if (entry.Shard is not null) parameter.set_(entry.Shard);
         }
 
         sharded.Add(parameter);
-        return shardings[name] = known.Sharding;
+        return shardings[name] = entry.Sharding;
     }
 
     private Tensor? CopyLocalShard(Parameter parameter, int dimension)
@@ -253,12 +256,12 @@ internal sealed class TensorShardedModel
     }
 }
 
-/// <summary>The division of a parameter among the ranks: along one of its dimensions, near-equally, the first ranks one longer.</summary>
-/// <param name="Dimension">0 or 1.</param>
-/// <param name="Length">That of the whole.</param>
+/// <summary>How a parameter is sharded: evenly along one dimension. With a remainder, the first ranks' shards are longer by one.</summary>
+/// <param name="Dimension">The sharded dimension, 0 or 1.</param>
+/// <param name="Length">The full parameter's length in that dimension.</param>
 internal readonly record struct ParameterSharding(int Dimension, long Length)
 {
-    /// <summary>Returns this rank's slice of the whole, of which its part has that shape.</summary>
+    /// <summary>Returns the position of this rank's shard in the full parameter.</summary>
     public TensorSlice SliceOf(IReadOnlyList<long> shardShape, ProcessGroup group)
     {
         long[] fullShape = [.. shardShape];
