@@ -30,7 +30,7 @@ namespace Skein.Training;
 /// </remarks>
 public sealed class AutoStrategy : GroupStrategy, IChoosesMethod, IDeclaresTraits
 {
-    /// <summary>The name under which runs record the method.</summary>
+    /// <summary>The name under which the chosen method is recorded, so that a run can be replayed.</summary>
     internal const string ChoiceName = "strategy";
 
     private const string StateKind = "auto.method", LossyStepsKind = "auto.lossy-steps";
@@ -76,7 +76,7 @@ public sealed class AutoStrategy : GroupStrategy, IChoosesMethod, IDeclaresTrait
     /// <inheritdoc cref="SyncChooser.Trial"/>
     internal TrialTimes? Trial { get; init; }
 
-    /// <summary>Replaces the measurement of the link, also for ranks on one host.</summary>
+    /// <summary>Replaces the measurement of the network, for tests. It is used even for ranks on one host.</summary>
     internal Func<LinkSpeed>? MeasureLink { get; init; }
 
     /// <inheritdoc/>
@@ -97,7 +97,7 @@ public sealed class AutoStrategy : GroupStrategy, IChoosesMethod, IDeclaresTrait
         StateTensor.OfNumber(LossyStepsKind, "", LossySteps, Placement.Whole(), restored => LossySteps = restored),
     ];
 
-    /// <summary>Returns the costs of a model, without a link and a time.</summary>
+    /// <summary>Returns the cost model for a model's sizes. The caller fills in the network's speed and the compute time.</summary>
     internal static SyncCosts DescribeModel(nn.Module model, int ranks)
     {
         Parameter[] trained = ModelParameters.Trainable(model);
@@ -108,7 +108,8 @@ public sealed class AutoStrategy : GroupStrategy, IChoosesMethod, IDeclaresTrait
             EmbeddingBytes = trained.Where(embeddings.Contains).Sum(CountBytes),
             LastGradientBytes = bucketed.Take(1).Sum(CountBytes),
             DefaultBuckets = BucketPlan.CountRefined(model, ranks),
-            CanCompress = trained.All(static parameter => parameter.dtype == ScalarType.Float32 && parameter.numel() <= SyncCosts.MaxCompressedValues),
+            CanCompress = trained.All(static parameter =>
+                parameter.dtype == ScalarType.Float32 && parameter.numel() <= SyncCosts.MaxCompressedValues),
             Parameters = trained.Sum(static parameter => parameter.numel()),
         };
 
@@ -130,6 +131,7 @@ public sealed class AutoStrategy : GroupStrategy, IChoosesMethod, IDeclaresTrait
         if (inner is null) UseMethod(Method);
         else AttachNested(inner, model, isChanged);
         if (!isChanged || WorldSize == 1) return;
+        // Ranks on one host need no chooser, because they always stay exact.
         if (MeasureLink is null && !LinkSpeed.HasNetwork(Group)) return;
         chooser = new SyncChooser(Group, DescribeModel(model, WorldSize), MeasureLink ?? (() => LinkSpeed.Measure(Group)))
         {
@@ -154,17 +156,7 @@ public sealed class AutoStrategy : GroupStrategy, IChoosesMethod, IDeclaresTrait
 
         TimeSpan waited = inner.CommunicationTime - before;
         CommunicationTime += waited;
-        // The passes of a custom training loop have run before this call.
-        TimeSpan elapsed = step.Batch is null && lastStepEnd > 0 ? Stopwatch.GetElapsedTime(lastStepEnd) : Stopwatch.GetElapsedTime(start);
-        lastStepEnd = Stopwatch.GetTimestamp();
-        double loss = step.IsSum && outcome.Weight > 0 ? outcome.Loss / outcome.Weight : outcome.Loss;
-        if (inner is DataParallel parallel)
-        {
-            chooser?.UsedRowBytes = parallel.UsedRowBytes;
-            chooser?.ResultBytes = parallel.ResultBytes;
-        }
-
-        chooser?.AddStep((elapsed - waited).TotalSeconds, waited.TotalSeconds, loss, endsRound: Method.IsLocal && ReplicasAreEqual);
+        ReportStepToChooser(step, outcome, start, waited);
         return outcome;
     }
 
@@ -190,22 +182,39 @@ public sealed class AutoStrategy : GroupStrategy, IChoosesMethod, IDeclaresTrait
         base.Dispose(disposing);
     }
 
-    /// <summary>Changes the method before a step, if it is time to.</summary>
+    /// <summary>Chooses the method for a step, switches to it if it is new, and records the choice.</summary>
     private void AdaptMethod(TrainingStep step)
     {
-        long start = Stopwatch.GetTimestamp();
         long completedSteps = step.Position?.TotalSteps ?? steps;
-        var fit = new FitTraits(FindObstacleToLocalSteps(step), HasPlainSgd: step.Optimizer is SGD);
-        SyncMethod next = ChooseMethod(completedSteps, fit);
-        if (next != Method) SwitchMethod(next, step);
-        CommunicationTime += Stopwatch.GetElapsedTime(start);
+        using (TimeCommunication())
+        {
+            var fit = new FitTraits(FindObstacleToLocalSteps(step), HasPlainSgd: step.Optimizer is SGD);
+            SyncMethod next = ChooseMethod(completedSteps, fit);
+            if (next != Method) SwitchMethod(next, step);
+        }
+
         if (isMethodRecorded) return;
         isMethodRecorded = true;
         Choices.Record(completedSteps, ChoiceName, $"{Method}");
         if (!IsMain) return;
         Logger?.LogInformation(
-            "After step {Step}, the strategy synchronizes every {LocalSteps} steps, with compression {Compression}", completedSteps, LocalSteps,
-            Compression);
+            "After step {Step}, the strategy synchronizes every {LocalSteps} steps, with compression {Compression}",
+            completedSteps, LocalSteps, Compression);
+    }
+
+    private void ReportStepToChooser(TrainingStep step, StepOutcome outcome, long start, TimeSpan waited)
+    {
+        // A custom training loop runs its passes before it calls the strategy, so its step began when the previous one ended.
+        TimeSpan elapsed = Stopwatch.GetElapsedTime(step.Batch is null && lastStepEnd > 0 ? lastStepEnd : start);
+        lastStepEnd = Stopwatch.GetTimestamp();
+        double loss = step.IsSum && outcome.Weight > 0 ? outcome.Loss / outcome.Weight : outcome.Loss;
+        if (inner is DataParallel parallel)
+        {
+            chooser?.UsedRowBytes = parallel.UsedRowBytes;
+            chooser?.ResultBytes = parallel.ResultBytes;
+        }
+
+        chooser?.AddStep((elapsed - waited).TotalSeconds, waited.TotalSeconds, loss, endsRound: Method.IsLocal && ReplicasAreEqual);
     }
 
     private void SwitchMethod(SyncMethod next, TrainingStep step)
@@ -216,11 +225,11 @@ public sealed class AutoStrategy : GroupStrategy, IChoosesMethod, IDeclaresTrait
         UseMethod(next);
         if (wasLocal == next.IsLocal) return;
         GlobalBatch.Clear();
-        // The loss has prepared this step's weights for the previous method.
+        // The batch has weighted this step's loss for the previous method, so it must start the step again.
         step.Batch?.BeginStep(this);
     }
 
-    // From now on, one rank's optimizer state and moving averages stand for all, also in checkpoints.
+    // After local steps, the ranks' optimizer states and moving averages must become equal again, because checkpoints hold only one.
     private void AverageLocalState(optim.Optimizer optimizer)
     {
         OptimizerAverage.AllReduceState(Group, optimizer, Layout.Holders(model));
@@ -241,10 +250,10 @@ public sealed class AutoStrategy : GroupStrategy, IChoosesMethod, IDeclaresTrait
     private SyncMethod ChooseMethod(long completedSteps, FitTraits fit)
     {
         if (Choices.IsReplaying) return Choices.Find(completedSteps, ChoiceName) is { } text ? SyncMethod.Parse(text) : SyncMethod.Exact;
-        // A new strategy would forget an agreed stop, and so delay it by a round.
+        // The method changes only while the replicas are equal. A new strategy would also forget a scheduled stop, and so delay it.
         if (!ReplicasAreEqual || inner is LocalSgd { IsStopScheduled: true }) return Method;
         if (Choices.Proposal is { Name: ChoiceName, Value: { } proposed }) return AcceptIfAllowed(SyncMethod.Parse(proposed), fit);
-        // A job can resume on one host, where nothing is gained from a lossy method.
+        // There is no chooser on one host, where a job may have resumed with a lossy method that gains nothing there.
         return chooser?.Review(Method, completedSteps, fit) ?? SyncMethod.Exact;
     }
 
@@ -255,7 +264,7 @@ public sealed class AutoStrategy : GroupStrategy, IChoosesMethod, IDeclaresTrait
         return isAllowed ? proposed : SyncMethod.Exact;
     }
 
-    /// <summary>Replaces the nested strategy. What the old one's compression has not sent yet is dropped.</summary>
+    /// <summary>Replaces the nested strategy. The old one's compression residuals are dropped.</summary>
     private void UseMethod(SyncMethod method)
     {
         if (inner is not null)
@@ -264,7 +273,7 @@ public sealed class AutoStrategy : GroupStrategy, IChoosesMethod, IDeclaresTrait
             DisposeNested(inner);
         }
 
-        // If a rank is lost meanwhile, the survivors' state must not claim a method whose parts it lacks.
+        // If a rank is lost during the switch, the survivors' checkpoint must not name a method whose state it lacks.
         Method = SyncMethod.Exact;
         inner = CreateStrategy(method);
         AttachNested(inner, model, isChanged: true);

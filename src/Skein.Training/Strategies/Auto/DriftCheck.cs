@@ -3,12 +3,12 @@ using Skein.Collectives;
 namespace Skein.Training;
 
 /// <summary>
-/// Finds out whether local steps are too long. Averaging models that have stayed close lowers their loss. If it raises the loss instead,
-/// the ranks have drifted so far apart that averaging destroys what they have learned. Not thread-safe.
+/// Detects that local SGD synchronizes too rarely. Averaging models that have stayed close lowers their loss. If it raises the loss
+/// instead, the ranks have drifted so far apart that averaging destroys what they have learned. Not thread-safe.
 /// </summary>
 internal sealed class DriftCheck
 {
-    // Batches differ a lot in their loss, so a rise must be large, and far beyond its standard error.
+    // Losses vary a lot between batches, so a rise counts only if it exceeds both a tenth of the loss and three standard errors.
     private const double MinRise = 0.1, MinStandardErrors = 3;
     private const int MinRounds = 8;
 
@@ -17,7 +17,7 @@ internal sealed class DriftCheck
     private double sumOfSquaredRises;
     private double sumOfLosses;
 
-    /// <summary>Counts a round, with this rank's loss in the steps before and after its synchronization.</summary>
+    /// <summary>Records this rank's loss in the step before a synchronization and in the step after it.</summary>
     public void AddRound(double before, double after)
     {
         rounds++;
@@ -31,10 +31,11 @@ internal sealed class DriftCheck
     {
         Span<double> sums = [rounds, sumOfRises, sumOfSquaredRises, sumOfLosses];
         group.AllReduce(sums);
-        double count = sums[0];
+        (double count, double totalRise, double totalSquaredRise, double totalLoss) = (sums[0], sums[1], sums[2], sums[3]);
         if (count < MinRounds) return false;
-        double rise = sums[1] / count;
-        double variance = Math.Max(0, (sums[2] / count) - (rise * rise));
-        return rise > MinRise * sums[3] / count && rise > MinStandardErrors * Math.Sqrt(variance / (count - 1));
+        double meanRise = totalRise / count;
+        double variance = Math.Max(0, (totalSquaredRise / count) - (meanRise * meanRise));
+        double standardError = Math.Sqrt(variance / (count - 1));
+        return meanRise > MinRise * totalLoss / count && meanRise > MinStandardErrors * standardError;
     }
 }

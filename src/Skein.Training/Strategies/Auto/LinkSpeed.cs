@@ -3,9 +3,9 @@ using Skein.Collectives;
 
 namespace Skein.Training;
 
-/// <summary>The speed of the network between the ranks of a group.</summary>
-/// <param name="Latency">The seconds in which every rank exchanges a short message with every other.</param>
-/// <param name="BytesPerSecond">The rate at which one rank sends while all do.</param>
+/// <summary>The measured latency and bandwidth of the network between the ranks of a group.</summary>
+/// <param name="Latency">The seconds that an all-to-all of one byte per peer takes.</param>
+/// <param name="BytesPerSecond">The rate at which one rank sends while all ranks are sending.</param>
 internal sealed record LinkSpeed(double Latency, double BytesPerSecond)
 {
     private const int ShortMessages = 20, FirstBytes = 256 << 10, MaxBytes = 16 << 20;
@@ -19,22 +19,23 @@ internal sealed record LinkSpeed(double Latency, double BytesPerSecond)
     /// <summary>Returns whether any rank of a group communicates over a network. Collective.</summary>
     public static bool HasNetwork(ProcessGroup group) => !Agreement.All(group, !group.UsesNetwork);
 
-    /// <summary>Measures the network of two or more ranks, in a fraction of a second. All get the same result. Collective.</summary>
+    /// <summary>Measures the network of two or more ranks, in a fraction of a second. All ranks get the same result. Collective.</summary>
     public static LinkSpeed Measure(ProcessGroup group)
     {
-        // Opens the connections.
+        // The first exchanges open the connections, and are not counted.
         TimeAllToAll(group, bytesPerPeer: 1, repeats: 2);
         double latency = TimeAllToAll(group, bytesPerPeer: 1, ShortMessages);
         double minSeconds = Math.Max(MinTransferSeconds, 2 * latency);
+        // The messages grow until a transfer lasts long enough to measure.
         for (int bytes = FirstBytes; ; bytes *= 4)
         {
             int bytesPerPeer = bytes / group.WorldSize;
-            double transferSeconds = TimeAllToAll(group, bytesPerPeer, repeats: 1) - latency;
-            // One pause of a busy host must not pass for a slow link.
-            if (transferSeconds >= minSeconds) transferSeconds = Math.Min(transferSeconds, TimeAllToAll(group, bytesPerPeer, repeats: 1) - latency);
-            if (transferSeconds < minSeconds && bytes < MaxBytes) continue;
+            double seconds = TimeAllToAll(group, bytesPerPeer, repeats: 1) - latency;
+            // A second measurement keeps one pause of a busy host from being mistaken for a slow link.
+            if (seconds >= minSeconds) seconds = Math.Min(seconds, TimeAllToAll(group, bytesPerPeer, repeats: 1) - latency);
+            if (seconds < minSeconds && bytes < MaxBytes) continue;
             double bytesSent = (double)bytesPerPeer * (group.WorldSize - 1);
-            return new(latency, bytesSent / Math.Max(transferSeconds, 1e-6));
+            return new(latency, bytesSent / Math.Max(seconds, 1e-6));
         }
     }
 

@@ -6,15 +6,19 @@ using OptimizerState = Skein.Training.Optimizers.OptimizerState;
 
 namespace Skein.Training;
 
-/// <summary>Makes the ranks' optimizer states equal after local steps. Otherwise equal gradients would give different updates.</summary>
+/// <summary>
+/// Averages the optimizer state over the ranks when training switches from local SGD back to data parallelism. Otherwise equal gradients
+/// would give different updates.
+/// </summary>
 internal static class OptimizerAverage
 {
-    /// <summary>Replaces every rank's state by the mean of all. Collective.</summary>
+    /// <summary>Replaces every rank's optimizer state by the mean over the ranks. Step counts are rounded. Collective.</summary>
     public static void AllReduceState(ProcessGroup group, optim.Optimizer optimizer, IReadOnlyList<ParameterHolder> holders)
     {
         ParameterHolder[] trained = [.. holders.Where(static holder => holder.IsTrained)];
         // A rank that has not yet used a parameter may lack its momentum, which then counts as zero.
-        HashSet<string> fields = [.. group.GatherObjects(ListFields(optimizer, trained)).SelectMany(static names => names)];
+        string[] localFields = ListFields(optimizer, trained);
+        HashSet<string> fields = [.. group.GatherObjects(localFields).SelectMany(static names => names)];
         foreach (StateTensor part in OptimizerState.Of(optimizer, trained, fields))
         {
             using DisposeScope scope = NewDisposeScope();
@@ -27,6 +31,7 @@ internal static class OptimizerAverage
         }
     }
 
+    /// <summary>Returns the names of the state that this rank's optimizer has, such as <c>exp_avg</c>.</summary>
     private static string[] ListFields(optim.Optimizer optimizer, ParameterHolder[] holders)
     {
         HashSet<string> fields = [];

@@ -2,7 +2,10 @@ using Skein.Collectives;
 
 namespace Skein.Training;
 
-/// <summary>Adds up the times of this rank's steps between two reviews of a <see cref="SyncChooser"/>. Not thread-safe.</summary>
+/// <summary>
+/// Accumulates this rank's compute and wait times over the steps since <see cref="SyncChooser"/> last reconsidered how the ranks
+/// synchronize. Not thread-safe.
+/// </summary>
 internal sealed class ReviewWindow
 {
     private double totalComputeSeconds;
@@ -19,17 +22,22 @@ internal sealed class ReviewWindow
         maxComputeSeconds = Math.Max(maxComputeSeconds, computeSeconds);
     }
 
-    /// <summary>Returns the mean times of a step, the same on all ranks, and empties the window. It needs two steps. Collective.</summary>
-    /// <returns>The slowest rank's computation, and the shortest wait: any longer one was for another rank, not for the network.</returns>
+    /// <summary>
+    /// Returns the mean seconds of a step, the same on all ranks, and empties the window. It needs at least two steps. Collective.
+    /// </summary>
+    /// <returns>
+    /// The maximum compute time and the minimum wait time over the ranks. Any longer wait was for another rank, not for the network.
+    /// </returns>
     public (double Compute, double Wait) AllReduceAndReset(ProcessGroup group)
     {
         // The slowest step is left out, because one pause of a host says nothing about the next steps.
-        Span<double> values = stackalloc double[2];
-        values[0] = (totalComputeSeconds - maxComputeSeconds) / (Steps - 1);
-        values[1] = -totalWaitSeconds / Steps;
+        double meanCompute = (totalComputeSeconds - maxComputeSeconds) / (Steps - 1);
+        double meanWait = totalWaitSeconds / Steps;
+        // The wait is negated, so that one all-reduce with Max also finds its minimum.
+        Span<double> values = [meanCompute, -meanWait];
         group.AllReduce(values, ReduceOperation.Max);
         Steps = 0;
         totalComputeSeconds = totalWaitSeconds = maxComputeSeconds = 0;
-        return (values[0], -values[1]);
+        return (Compute: values[0], Wait: -values[1]);
     }
 }

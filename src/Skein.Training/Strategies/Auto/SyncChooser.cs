@@ -2,26 +2,36 @@ using Skein.Collectives;
 
 namespace Skein.Training;
 
-/// <summary>The properties of a fit that decide whether local steps keep its quality.</summary>
-/// <param name="Obstacle">Why the fit must not take local steps at all; null if it may.</param>
-/// <param name="HasPlainSgd">Whether the update is linear in the gradients, so that its mean over the ranks is the exact one.</param>
+/// <summary>The properties of a training run that decide whether local SGD preserves its quality.</summary>
+/// <param name="Obstacle">The reason why the run must not use local SGD; null if it may.</param>
+/// <param name="HasPlainSgd">
+/// Whether the optimizer is SGD. Its update is linear in the gradient, so averaging updates equals averaging gradients.
+/// </param>
 internal readonly record struct FitTraits(string? Obstacle, bool HasPlainSgd);
 
-/// <summary>Measurements from before a fit; the same on all ranks.</summary>
-/// <param name="Link">The network.</param>
+/// <summary>Measurements from a trial before training; the same on all ranks.</summary>
+/// <param name="Link">The speed of the network.</param>
 /// <param name="ComputeSeconds">The time of a step without any communication.</param>
 internal sealed record TrialTimes(LinkSpeed Link, double ComputeSeconds);
 
 /// <summary>
-/// Chooses the method of an <see cref="AutoStrategy"/> from the link and the times of recent steps. It uses only values that the ranks have
-/// agreed on, so all choose alike. Every rank makes the same calls. Not thread-safe.
+/// Chooses how the ranks of an <see cref="AutoStrategy"/> synchronize: exactly, with compression, or with local steps. Every rank must make
+/// the same calls. The choice uses only all-reduced values, so it is the same on all ranks. Not thread-safe.
 /// </summary>
+/// <remarks>
+/// Every few steps, a review does the following:
+/// <list type="number">
+/// <item>It all-reduces the recent compute and wait times, and sometimes measures the network again.</item>
+/// <item>It estimates each method's slowdown: the time of a step, divided by the time without any communication.</item>
+/// <item>It picks the least lossy method that is fast enough and is safe for the model's quality.</item>
+/// </list>
+/// </remarks>
 /// <param name="group">Two or more ranks.</param>
-/// <param name="model">The costs of the model; its link and computation are replaced by measurements.</param>
-/// <param name="measureLink">Measures the link. Collective.</param>
+/// <param name="model">The cost model for the model's sizes. Measurements replace its network speed and compute time.</param>
+/// <param name="measureLink">Measures the network. Collective.</param>
 internal sealed class SyncChooser(ProcessGroup group, SyncCosts model, Func<LinkSpeed> measureLink)
 {
-    // Before any step is timed. A link that is slow even for such a step is not worth an exact one, which could take many seconds.
+    // Used until a step has been timed. If the link is slow even for a step this long, one exact step could take many seconds.
     private const double AssumedComputeSeconds = 1;
 
     // Early in a fit, the models change fastest and drift furthest. The interval may therefore grow only with the steps that are done,
@@ -34,28 +44,29 @@ internal sealed class SyncChooser(ProcessGroup group, SyncCosts model, Func<Link
     private const int MinStepsPerReview = 3, MaxStepsPerReview = 256;
     private const double SecondsPerReview = 0.5;
 
-    // Reviews, and measurements of the link, may each take this share of the time. A method that is slower than expected may take more.
+    // The fraction of the time that reviews may take, and likewise measurements of the link. An unexpectedly slow method allows more.
     private const double ReviewTimeFraction = 0.01, UrgentReviewTimeFraction = 0.1;
 
     // Smaller changes of a measurement are noise, and must not change the choice.
     private const double SignificantRatio = 1.5;
 
-    // The weight of the latest review in a method's observed wait. One disturbed window must not condemn a method.
+    // The weight of the latest review in the moving average of a method's wait, so that one disturbance does not rule a method out.
     private const double LatestWeight = 0.3;
 
     private readonly ReviewWindow window = new();
 
-    // The seconds that a step of each tried method has waited. The keys are from DescribeTrial.
+    // The seconds that a step has waited under each method that was tried.
     private readonly Dictionary<SyncMethod, double> observedWaits = [];
     private SyncCosts? costs;
     private int stepsPerReview;
+    // The limit on local steps, which is halved whenever averaging is found to raise the loss.
     private int harmlessLocalSteps = SyncCosts.MaxLocalSteps;
     private double secondsSinceMeasurement;
     private DriftCheck drift = new();
     private double? lossBeforeAverage;
     private bool isFirstStepOfMethod = true;
 
-    /// <summary>Why a faster method is not used; null if there is none.</summary>
+    /// <summary>The reason why a faster method is not used; null if no faster one is ruled out.</summary>
     public string? Restraint { get; private set; }
 
     /// <summary>The latest <see cref="SyncCosts.UsedRowBytes"/>; the same on all ranks.</summary>
@@ -64,10 +75,10 @@ internal sealed class SyncChooser(ProcessGroup group, SyncCosts model, Func<Link
     /// <summary>The latest <see cref="SyncCosts.ResultBytes"/>; the same on all ranks.</summary>
     public long ResultBytes { get; set; }
 
-    /// <summary>The times from which the first method follows; null to measure the link, and assume the computation.</summary>
+    /// <summary>The measurements for the first choice; null to measure the link and assume a compute time.</summary>
     public TrialTimes? Trial { get; init; }
 
-    /// <summary>Returns the longest interval that is expected to keep the quality, after a number of steps.</summary>
+    /// <summary>Returns the maximum number of local steps that is expected to preserve quality, after so many training steps.</summary>
     public static int CountSafeLocalSteps(long steps, FitTraits fit)
     {
         if (fit.Obstacle is not null) return 1;
@@ -75,24 +86,24 @@ internal sealed class SyncChooser(ProcessGroup group, SyncCosts model, Func<Link
         return (int)Math.Clamp(allowed, 1, SyncCosts.MaxLocalSteps);
     }
 
-    /// <summary>Counts a step.</summary>
-    /// <param name="computeSeconds">Its time without waits.</param>
-    /// <param name="waitSeconds">Its waits for other ranks.</param>
+    /// <summary>Records a completed step.</summary>
+    /// <param name="computeSeconds">The step's time without waits.</param>
+    /// <param name="waitSeconds">The step's time spent waiting for other ranks.</param>
     /// <param name="loss">This rank's loss.</param>
-    /// <param name="endsRound">Whether the ranks have averaged their models after it.</param>
+    /// <param name="endsRound">Whether the ranks have averaged their models after the step.</param>
     public void AddStep(double computeSeconds, double waitSeconds, double loss, bool endsRound)
     {
-        // That step also compiles code and opens connections, and would make its method seem slow for the rest of the fit.
+        // A method's first step also compiles code and opens connections, and would make the method seem slow for the rest of the run.
         if (!isFirstStepOfMethod) window.AddStep(computeSeconds, waitSeconds);
         isFirstStepOfMethod = false;
         if (lossBeforeAverage is { } before) drift.AddRound(before, loss);
         lossBeforeAverage = endsRound ? loss : null;
     }
 
-    /// <summary>Returns the method for the next step. Call it only while the ranks' models are equal. Collective at times.</summary>
+    /// <summary>Returns the method for the next step. Call it only while the ranks' models are equal. It may run collectives.</summary>
     /// <param name="current">The method of the last step.</param>
     /// <param name="steps">The number of complete steps.</param>
-    /// <param name="fit">The current fit.</param>
+    /// <param name="fit">The properties of the training run.</param>
     public SyncMethod Review(SyncMethod current, long steps, FitTraits fit)
     {
         bool isAllowed = fit.Obstacle is null || !current.IsLocal;
@@ -101,7 +112,7 @@ internal sealed class SyncChooser(ProcessGroup group, SyncCosts model, Func<Link
             TrialTimes first = Trial ?? new(measureLink(), AssumedComputeSeconds);
             costs = model with { Link = first.Link, ComputeSeconds = first.ComputeSeconds };
             stepsPerReview = MinStepsPerReview;
-            // A resumed run knows better than the assumption.
+            // A resumed run keeps its method, which was based on measurements and not on the assumed compute time.
             if (!current.IsExact && isAllowed) return current;
         }
         else if (window.Steps >= stepsPerReview)
@@ -138,7 +149,8 @@ internal sealed class SyncChooser(ProcessGroup group, SyncCosts model, Func<Link
         double earlier = observedWaits.GetValueOrDefault(KeyOfObservedWait(current), wait);
         observedWaits[KeyOfObservedWait(current)] = double.Lerp(earlier, wait, LatestWeight);
         secondsSinceMeasurement += steps * (compute + wait);
-        if (secondsSinceMeasurement * (isSurprising ? UrgentReviewTimeFraction : ReviewTimeFraction) >= costs.Link.MeasurementSeconds) RemeasureLink();
+        double timeBudget = secondsSinceMeasurement * (isSurprising ? UrgentReviewTimeFraction : ReviewTimeFraction);
+        if (timeBudget >= costs.Link.MeasurementSeconds) RemeasureLink();
 
         double seconds = Math.Max(SecondsPerReview, 2 * costs.Link.Latency / ReviewTimeFraction);
         stepsPerReview = (int)Math.Clamp(seconds / (compute + wait), MinStepsPerReview, MaxStepsPerReview);
@@ -153,29 +165,31 @@ internal sealed class SyncChooser(ProcessGroup group, SyncCosts model, Func<Link
         observedWaits.Clear();
     }
 
-    /// <summary>Returns a method's step time over the floor: as predicted, or as observed if the network explains that.</summary>
+    /// <summary>
+    /// Returns a method's slowdown: as predicted if it is untried, and otherwise as observed, up to what the network can explain.
+    /// </summary>
     private double EstimateSlowdown(SyncMethod method)
     {
         if (!observedWaits.TryGetValue(KeyOfObservedWait(method), out double wait)) return costs!.PredictSlowdown(method);
         double slowdown = 1 + (wait / costs!.ComputeSeconds);
-        // Ranks also wait for each other's jitter. That alone must never make a run lossy, but it counts once the link has done so.
+        // Ranks also wait for each other's jitter. That alone must never make a run lossy, so the exact method's waits count less.
         double maxWaitOverPrediction = method.IsExact ? 0.5 : 3;
         double explainedByNetwork = 1 + (maxWaitOverPrediction * costs.PredictSyncSeconds(method) / costs.ComputeSeconds);
         return Math.Min(slowdown, Math.Max(explainedByNetwork, costs.PredictSlowdown(method)));
     }
 
-    // The waits that the prediction of the current method has missed would also slow down any method that sends more. Without them, an
-    // untried method would look better than the current one, and the choice would swing back and forth.
+    // Waits that the current method's prediction misses would also slow down any method that sends more. If they were not added, an untried
+    // method would look better than the current one, and the choice would oscillate.
     private double EstimateSlowdownAfterSwitch(SyncMethod current, SyncMethod method)
     {
         if (costs!.PredictSyncSeconds(method) <= costs.PredictSyncSeconds(current)) return EstimateSlowdown(method);
         double unpredictedSlowdown = Math.Max(0, EstimateSlowdown(current) - costs.PredictSlowdown(current));
-        // They are mostly waits for the slowest rank, which average out over local steps like any noise.
+        // These are mostly waits for the slowest rank, which average out over local steps like any noise.
         unpredictedSlowdown *= Math.Sqrt(Math.Max(1.0, (double)current.LocalSteps / method.LocalSteps));
         return Math.Max(EstimateSlowdown(method), costs.PredictSlowdown(method) + unpredictedSlowdown);
     }
 
-    // A change drops the compression's residual, which other buckets alone are rarely worth.
+    // A switch drops the compression residuals, which a mere change of the bucket size is rarely worth.
     private bool HasNearlyTheSameCost(SyncMethod current, SyncMethod next) =>
         next with { BucketBytes = current.BucketBytes } == current
         && costs!.PredictSlowdown(current) <= SyncCosts.WorthwhileGain * costs.PredictSlowdown(next);
@@ -191,8 +205,9 @@ internal sealed class SyncChooser(ProcessGroup group, SyncCosts model, Func<Link
         return "the fit is too short for more local steps" + (fit.HasPlainSgd ? "" : " with an adaptive optimizer");
     }
 
-    // The buckets of a compressed method follow the latest measurements, and other buckets do not make it an untried method.
+    // A compressed method's bucket size follows the latest measurements, and a different size does not make it an untried method.
     private static SyncMethod KeyOfObservedWait(SyncMethod method) => method.IsCompressed ? method with { BucketBytes = 0 } : method;
 
-    private static bool DifferSignificantly(double first, double second) => first > SignificantRatio * second || second > SignificantRatio * first;
+    private static bool DifferSignificantly(double first, double second) =>
+        first > SignificantRatio * second || second > SignificantRatio * first;
 }

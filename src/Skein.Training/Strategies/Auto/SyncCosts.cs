@@ -3,28 +3,28 @@ using Skein.Training.Compression;
 namespace Skein.Training;
 
 /// <summary>
-/// Predicts the time that each <see cref="SyncMethod"/> adds to a step, with a latency and bandwidth model, and lists the methods from the
-/// most faithful to the least.
+/// The cost model of <see cref="AutoStrategy"/>. From the network's latency and bandwidth, it predicts each <see cref="SyncMethod"/>'s
+/// slowdown: the time of a step, divided by the time without any communication. It then chooses the least lossy method that is fast enough.
 /// </summary>
 /// <param name="Ranks">The number of ranks, 2 or more.</param>
-/// <param name="GradientBytes">The size of the trained parameters, without <see cref="EmbeddingBytes"/>.</param>
-/// <param name="Link">The network.</param>
-/// <param name="ComputeSeconds">The time of a step without any communication: the floor.</param>
+/// <param name="GradientBytes">The size of the trainable parameters, without <see cref="EmbeddingBytes"/>.</param>
+/// <param name="Link">The speed of the network.</param>
+/// <param name="ComputeSeconds">The time of a step without any communication.</param>
 internal sealed record SyncCosts(int Ranks, long GradientBytes, LinkSpeed Link, double ComputeSeconds)
 {
-    /// <summary>The most local steps. Longer intervals gain little, and delay a requested checkpoint or stop.</summary>
+    /// <summary>The limit on local steps. Longer intervals gain little, and delay a requested checkpoint or stop.</summary>
     public const int MaxLocalSteps = 64;
 
-    /// <summary>Where no method is near the floor, a lossier one must be this much faster than a more faithful one.</summary>
+    /// <summary>If no method has an acceptable slowdown, a lossier method must be faster by this factor to be chosen.</summary>
     public const double WorthwhileGain = 1.05;
 
-    /// <summary>A method within this factor of the floor is fast enough, so no lossier one is worth its risk.</summary>
+    /// <summary>A method with at most this slowdown is fast enough, so no lossier one is worth its risk.</summary>
     public const double AcceptableSlowdown = 1.1;
 
     // A stop takes effect after a round, and the save must still fit into the 30 s that schedulers usually grant after SIGTERM.
     private const double MaxRoundSeconds = 10;
 
-    // The backward pass, which can hide transfers, is about this share of a step.
+    // The backward pass, which can hide transfers, is about this fraction of a step.
     private const double BackwardFraction = 0.6;
 
     // Uncompressed buckets of at most this size are not reduced around a ring.
@@ -38,13 +38,13 @@ internal sealed record SyncCosts(int Ranks, long GradientBytes, LinkSpeed Link, 
     /// <summary>The size of the gradients that are complete only at the end of the backward pass, such as an embedding's.</summary>
     public long LastGradientBytes { get; init; }
 
-    /// <summary>The size of the tables of which a step sends only a few rows. Local steps send them whole.</summary>
+    /// <summary>The size of the embedding tables of which a step sends only the used rows. Local SGD sends them in full.</summary>
     public long EmbeddingBytes { get; init; }
 
-    /// <summary>The size of those rows, which are sent uncompressed after the backward pass.</summary>
+    /// <summary>The size of the embedding rows that a step uses. They are sent uncompressed after the backward pass.</summary>
     public long UsedRowBytes { get; init; }
 
-    /// <summary>The bytes of Muon's results that a rank sends after each exchange of gradients. Local steps send none.</summary>
+    /// <summary>The bytes of Muon's orthogonalized updates that a rank sends after averaging the gradients. Local SGD sends none.</summary>
     public long ResultBytes { get; init; }
 
     /// <summary>The number of the default buckets; null to estimate it from the model's size.</summary>
@@ -56,10 +56,10 @@ internal sealed record SyncCosts(int Ranks, long GradientBytes, LinkSpeed Link, 
     /// <summary>The number of trainable parameters; by default, that of float32 gradients.</summary>
     public long Parameters { get; init; } = GradientBytes / sizeof(float);
 
-    /// <summary>Whether the model fits into the one fragment that local steps have.</summary>
+    /// <summary>Whether the model is small enough for local SGD, which here synchronizes it as one compressed vector.</summary>
     public bool CanStepLocally => Parameters <= MaxCompressedValues;
 
-    /// <summary>Lists the methods with at most <paramref name="maxLocalSteps"/>, each with the buckets that suit the link.</summary>
+    /// <summary>Lists the candidate methods from the least lossy to the lossiest, each with the best bucket size for the link.</summary>
     public IEnumerable<SyncMethod> ListMethods(int maxLocalSteps)
     {
         yield return ChooseExact();
@@ -83,9 +83,9 @@ internal sealed record SyncCosts(int Ranks, long GradientBytes, LinkSpeed Link, 
         return WorthwhileGain * PredictSlowdown(coarse) < PredictSlowdown(SyncMethod.Exact) ? coarse : SyncMethod.Exact;
     }
 
-    /// <summary>Returns the most faithful method that is near the floor, or else nearly the fastest one.</summary>
-    /// <param name="maxLocalSteps">The longest interval that is allowed.</param>
-    /// <param name="slowdown">Gives a method's step time over the floor; null predicts it.</param>
+    /// <summary>Returns the least lossy method whose slowdown is acceptable, or else close to that of the fastest method.</summary>
+    /// <param name="maxLocalSteps">The maximum number of local steps.</param>
+    /// <param name="slowdown">Returns a method's slowdown; null uses <see cref="PredictSlowdown"/>.</param>
     public SyncMethod Choose(int maxLocalSteps, Func<SyncMethod, double>? slowdown = null)
     {
         slowdown ??= PredictSlowdown;
@@ -94,12 +94,12 @@ internal sealed record SyncCosts(int Ranks, long GradientBytes, LinkSpeed Link, 
         return methods.First(method => slowdown(method) <= goodEnough);
     }
 
-    /// <summary>Returns a method's predicted step time, divided by the floor.</summary>
+    /// <summary>Returns a method's predicted step time, divided by <see cref="ComputeSeconds"/>.</summary>
     public double PredictSlowdown(SyncMethod method)
     {
         if (method.IsLocal) return 1 + (PredictSyncSeconds(method) / ComputeSeconds);
         int buckets = CountBuckets(method);
-        // The first bucket starts the transfer, and the last one cannot start before the pass has ended.
+        // Transfers overlap with the backward pass once the first bucket is ready. The last gradients can be sent only after the pass.
         double hidden = BackwardFraction * ComputeSeconds * (buckets - 1) / buckets;
         double last = PredictTransfer(method, LastGradientBytes, buckets: 1);
         double exposed = Math.Max(last, PredictTransfer(method, GradientBytes, buckets) - hidden);
@@ -126,8 +126,9 @@ internal sealed record SyncCosts(int Ranks, long GradientBytes, LinkSpeed Link, 
         return counts.Select(count => new SyncMethod(compression, BucketBytes: SizeBuckets(count))).MinBy(PredictSlowdown)!;
     }
 
-    // Rounded up to a sixteenth of a MiB, which --bucket-mib can repeat exactly.
-    private int SizeBuckets(int count) => (int)Math.Min(MaxBucketBytes, ((GradientBytes / count / SmallBucketBytes) + 1) * SmallBucketBytes);
+    // Rounded up to a sixteenth of a MiB, so that --bucket-mib can reproduce the size exactly.
+    private int SizeBuckets(int count) =>
+        (int)Math.Min(MaxBucketBytes, ((GradientBytes / count / SmallBucketBytes) + 1) * SmallBucketBytes);
 
     private int CountBuckets(SyncMethod method)
     {
@@ -136,13 +137,14 @@ internal sealed record SyncCosts(int Ranks, long GradientBytes, LinkSpeed Link, 
         return DefaultBuckets ?? Math.Max(BucketPlan.EstimateRefinedCount(GradientBytes, Ranks), (int)(GradientBytes / MaxBucketBytes));
     }
 
+    /// <summary>Returns the seconds of an all-reduce: the bytes sent over the bandwidth, plus the latency of each hop.</summary>
     private double PredictTransfer(SyncMethod method, double bytes, int buckets)
     {
         double sent = 2 * bytes * (Ranks - 1) / Ranks;
         int hops;
         if (method.Compression == SyncMethod.Qsgd)
         {
-            // A prefix code makes typical gradients this much shorter, and each of the two passes first sends the lengths.
+            // With its prefix code, QSGD shrinks typical gradients this much. Each of the two exchanges first sends the lengths.
             sent /= 12;
             hops = 4;
         }

@@ -3,7 +3,9 @@ using Skein.Training.Compression;
 
 namespace Skein.Training;
 
-/// <summary>One way in which the ranks of an <see cref="AutoStrategy"/> keep their models together.</summary>
+/// <summary>
+/// One way for the ranks of an <see cref="AutoStrategy"/> to synchronize: exact data parallelism, compressed gradients, or local SGD.
+/// </summary>
 /// <param name="Compression">The compression of the gradients, or of the parameter changes after local steps.</param>
 /// <param name="LocalSteps">The number of steps between synchronizations; 1 averages the gradients of every step.</param>
 /// <param name="BucketBytes">The size of the gradient buckets; 0 for the default ones.</param>
@@ -18,14 +20,15 @@ internal sealed record SyncMethod(CompressionSpec Compression, int LocalSteps = 
     // Checkpoints store the index, so new entries go to the end.
     private static CompressionSpec[] Compressions { get; } = [CompressionSpec.None, Int8, Qsgd];
 
+    /// <summary>Whether the method is local SGD.</summary>
     public bool IsLocal => LocalSteps > 1;
 
     public bool IsCompressed => Compression != CompressionSpec.None;
 
     public bool IsExact => !IsLocal && !IsCompressed;
 
-    /// <summary>Reads the result of <see cref="ToString"/>.</summary>
-    /// <exception cref="InvalidDataException">The text is not a method.</exception>
+    /// <summary>Parses the result of <see cref="ToString"/>.</summary>
+    /// <exception cref="InvalidDataException">The text does not describe a method.</exception>
     public static SyncMethod Parse(string text)
     {
         if (text.Split(' ') is [var name, var steps, var bytes]
@@ -38,13 +41,13 @@ internal sealed record SyncMethod(CompressionSpec Compression, int LocalSteps = 
         throw new InvalidDataException($"the recorded strategy '{text}' is not of the form COMPRESSION LOCAL_STEPS BUCKET_BYTES");
     }
 
-    /// <summary>Reads the result of <see cref="ToNumbers"/>.</summary>
-    /// <exception cref="InvalidDataException">The numbers are not a method.</exception>
+    /// <summary>Restores a method from the result of <see cref="ToNumbers"/>, which checkpoints store.</summary>
+    /// <exception cref="InvalidDataException">The numbers do not describe a method.</exception>
     public static SyncMethod FromNumbers(long[] numbers)
     {
         if (numbers is [>= 0, >= 1 and <= int.MaxValue, >= 0 and <= int.MaxValue] && numbers[0] < Compressions.Length)
         {
-            return new(Compressions[numbers[0]], (int)numbers[1], (int)numbers[2]);
+            return new(Compression: Compressions[numbers[0]], LocalSteps: (int)numbers[1], BucketBytes: (int)numbers[2]);
         }
 
         throw new InvalidDataException(

@@ -3,7 +3,8 @@ using System.ComponentModel;
 namespace Skein.Training;
 
 /// <summary>
-/// Decides when to measure, and keeps what was measured: ever rarer, so that the number of values is bounded. Not thread-safe.
+/// Records the consensus distance of gossip training, and decides when to measure it. The interval grows, so that the number of entries
+/// stays bounded. Not thread-safe.
 /// </summary>
 /// <remarks>
 /// Each measurement costs one all-reduce of the model, which counts in <c>bytes_sent_per_worker</c> and <c>communication_seconds</c>.
@@ -16,7 +17,7 @@ internal sealed class ConsensusHistory(int initialInterval)
 
     public IReadOnlyList<ConsensusDistance> Values => values;
 
-    /// <summary>Tells whether to measure after <paramref name="step"/> steps; the same answer on every peer.</summary>
+    /// <summary>Returns whether to measure after <paramref name="step"/> steps. The answer is the same on every peer.</summary>
     public bool IsDue(long step) => interval > 0 && step % interval == 0;
 
     public void Add(long step, double distance)
@@ -32,7 +33,7 @@ internal sealed class ConsensusHistory(int initialInterval)
 /// The consensus distance at one step: the root-mean-square distance of the peers' parameters from their mean. For n peers with parameter
 /// vectors x_i and mean x̄, it is √(1/n Σ_i ‖x_i - x̄‖²).
 /// </summary>
-/// <param name="Step">After how many steps.</param>
-/// <param name="Distance">The distance.</param>
+/// <param name="Step">The number of completed steps.</param>
+/// <param name="Distance">The consensus distance.</param>
 [EditorBrowsable(EditorBrowsableState.Never)]
 public readonly record struct ConsensusDistance(long Step, double Distance);

@@ -1,4 +1,3 @@
-using System.Diagnostics;
 using System.Runtime.InteropServices;
 using Skein.Collectives;
 using Skein.Training.Checkpointing;
@@ -30,7 +29,11 @@ public sealed class Gossip : GroupStrategy, IDeclaresTraits
     private readonly ConsensusHistory history;
     private FlatParameters? parameters;
     private NeighbourExchange? exchange;
+
+    // CHOCO-SGD's state; null without compression.
     private PublicCopies? copies;
+
+    // Flat vectors of the model's size: this rank's parameters x_i, and the amount by which gossip changes them.
     private float[] local = [];
     private float[] change = [];
     private StepOutcome lastOutcome;
@@ -51,8 +54,9 @@ public sealed class Gossip : GroupStrategy, IDeclaresTraits
         history = new ConsensusHistory(this.options.MeasureEvery);
     }
 
-    // An update leaves its rank in the next step, and then travels one link in each: at worst halfway around a ring.
-    StrategyTraits IDeclaresTraits.Traits => AddGroupState(DeclaredTraits.Gossip) with { UnsharedSteps = replicasDiffer ? 1 + (WorldSize / 2) : 0 };
+    // An update leaves its rank in the next step, and then crosses one link per step: at worst halfway around a ring.
+    StrategyTraits IDeclaresTraits.Traits =>
+        AddGroupState(DeclaredTraits.Gossip) with { UnsharedSteps = replicasDiffer ? 1 + (WorldSize / 2) : 0 };
 
     /// <summary>The mixing weights used to average with neighbours.</summary>
     public MixingMatrix Mixing { get; }
@@ -78,13 +82,13 @@ public sealed class Gossip : GroupStrategy, IDeclaresTraits
     /// </summary>
     public IReadOnlyList<ConsensusDistance> ConsensusHistory => history.Values;
 
-    // Ranks may begin apart, if their program has attached the model by itself before.
+    // Before the first step, the ranks may differ if the program has attached the model itself.
     /// <inheritdoc/>
     protected override bool ReplicasAreEqual => steps > 0 && !replicasDiffer;
 
     /// <inheritdoc/>
     protected internal override StepInfo WithMeasurements(StepInfo step) =>
-        history.Values is [.., var lastOutcome] && lastOutcome.Step == steps ? step with { ConsensusDistance = lastOutcome.Distance } : step;
+        history.Values is [.., var latest] && latest.Step == steps ? step with { ConsensusDistance = latest.Distance } : step;
 
     /// <inheritdoc/>
     protected override void Prepare(nn.Module model, bool isChanged)
@@ -120,11 +124,11 @@ public sealed class Gossip : GroupStrategy, IDeclaresTraits
     {
         base.OnRestored(model, names);
         replicasDiffer = true;
-        // Those of a rank that was lost are gone, and were part of its neighbours' sums.
+        // If any rank lacks its public copies, as after a lost rank, its neighbours' weighted sums are invalid too.
         bool hasCopies = names.Any(static name => name.StartsWith(StateTensor.NameOf(PublicCopies.Kind), StringComparison.Ordinal));
         if (copies is null || Agreement.All(Group, hasCopies)) return;
 
-        // Copies have to begin equal on all ranks; the parameters are, but for a job of as many ranks without copies.
+        // New copies must be equal on all ranks. The parameters are not, if the checkpoint has the same ranks but no copies.
         parameters!.Read(local);
         Group.Broadcast(local.AsSpan());
         copies.Reset(local);
@@ -140,14 +144,8 @@ public sealed class Gossip : GroupStrategy, IDeclaresTraits
         ThrowIfLost();
         if (step.StopRequested) exchange!.RequestStop(steps);
         bool stop = exchange!.StopsAfter(steps);
-        if (copies is null)
-        {
-            long start = Stopwatch.GetTimestamp();
-            parameters!.Read(local);
-            MemoryMarshal.AsBytes(local.AsSpan()).CopyTo(exchange.Payload);
-            exchange.Start(local.Length * sizeof(float), steps);
-            CommunicationTime += Stopwatch.GetElapsedTime(start);
-        }
+        // D-PSGD sends the parameters from before the update, so the transfer overlaps with the passes.
+        if (copies is null) StartSendingParameters();
 
         if (step.HasSamples) lastOutcome = step.BackwardMeasured(step.ScaleOfOwn);
         else step.JoinOtherPasses();
@@ -157,15 +155,23 @@ public sealed class Gossip : GroupStrategy, IDeclaresTraits
         return lastOutcome with { Stop = stop };
     }
 
+    private void StartSendingParameters()
+    {
+        using var timer = TimeCommunication();
+        parameters!.Read(local);
+        MemoryMarshal.AsBytes(local.AsSpan()).CopyTo(exchange!.Payload);
+        exchange.Start(local.Length * sizeof(float), steps);
+    }
+
     private void MixWithNeighbours()
     {
-        long start = Stopwatch.GetTimestamp();
+        using var timer = TimeCommunication();
         if (copies is null) ComputeGossipChange();
         else ComputeCompressedGossipChange(copies);
         parameters!.Add(change);
         CopyMastersToModel();
-        if (history.IsDue(++steps)) history.Add(steps, MeasureConsensusDistance());
-        CommunicationTime += Stopwatch.GetElapsedTime(start);
+        steps++;
+        if (history.IsDue(steps)) history.Add(steps, MeasureConsensusDistance());
     }
 
     /// <inheritdoc/>
@@ -174,15 +180,15 @@ public sealed class Gossip : GroupStrategy, IDeclaresTraits
         ThrowIfLost();
         exchange!.ClearStopRequest();
         if (!replicasDiffer) return;
-        long start = Stopwatch.GetTimestamp();
+        using var timer = TimeCommunication();
         ConsensusDistance = MeasureConsensusDistance();
+        // The measurement has left the exact mean in change, and that mean becomes the final model.
         parameters!.Write(change);
         CopyMastersToModel();
         replicasDiffer = false;
-        CommunicationTime += Stopwatch.GetElapsedTime(start);
     }
 
-    /// <summary>Computes what the neighbours draw this rank by, in order of rank: Σ_j W_ij (x_j - x_i).</summary>
+    /// <summary>Waits for the neighbours' parameters, and computes the change Σ_j W_ij (x_j - x_i), adding in rank order.</summary>
     private void ComputeGossipChange()
     {
         exchange!.Finish(steps);
@@ -199,10 +205,12 @@ public sealed class Gossip : GroupStrategy, IDeclaresTraits
         TensorPrimitives.MultiplyAdd(local, (float)-sumOfNeighbourWeights, change, change);
     }
 
+    /// <summary>Exchanges compressed differences with the neighbours, and computes CHOCO-SGD's change.</summary>
     private void ComputeCompressedGossipChange(PublicCopies copies)
     {
         parameters!.Read(local);
-        exchange!.Start(copies.EncodeDifference(local, Mixing[Rank, Rank], exchange.Payload), steps);
+        int length = copies.EncodeDifference(local, Mixing[Rank, Rank], exchange!.Payload);
+        exchange.Start(length, steps);
         exchange.Finish(steps);
         for (int i = 0; i < neighbours.Count; i++) copies.AddToWeightedSum(exchange.Received(i), Mixing[Rank, neighbours[i]]);
         copies.ComputeChange(options.ConsensusStep, change);

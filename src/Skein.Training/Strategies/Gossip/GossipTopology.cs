@@ -32,8 +32,8 @@ public enum GossipTopologyKind
 /// <summary>The communication graph for gossip training. Immutable; must be the same on every peer.</summary>
 /// <remarks>
 /// Among n peers, a ring gives each 2 neighbours. A grid is a torus with 4, or a ring if n is prime. The exponential graph has about 2
-/// log₂n, and the complete graph agrees in one step. A random graph is seeded, and n times its degree must be even. A larger spectral gap
-/// means faster agreement.
+/// log₂n, and the complete graph reaches consensus in one step. A random graph is seeded, and n times its degree must be even. A larger
+/// spectral gap means faster consensus.
 /// </remarks>
 public sealed record GossipTopology
 {
@@ -110,8 +110,8 @@ public sealed record GossipTopology
     /// Returns each peer's list of neighbours. The graph is undirected, connected and has no self-loops. Each list is sorted by rank offset
     /// from the peer (modulo the number of peers), so in the regular topologies no two peers have the same k-th neighbour.
     /// </summary>
-    /// <param name="peers">How many peers there are, 1 or more.</param>
-    /// <param name="seed">Draws the random graph; the same on every peer.</param>
+    /// <param name="peers">The number of peers, 1 or more.</param>
+    /// <param name="seed">The seed of the random graph; the same on every peer.</param>
     /// <exception cref="ArgumentException">The topology is impossible for this number of peers.</exception>
     public IReadOnlyList<IReadOnlyList<int>> Neighbours(int peers, long seed)
     {
@@ -127,7 +127,7 @@ public sealed record GossipTopology
     /// </summary>
     /// <param name="peer">The sending peer.</param>
     /// <param name="step">The zero-based step.</param>
-    /// <param name="peers">How many peers there are, 2 or more.</param>
+    /// <param name="peers">The number of peers, 2 or more.</param>
     /// <param name="neighbours">This peer's entry in <see cref="Neighbours"/>.</param>
     public int OutNeighbour(int peer, long step, int peers, IReadOnlyList<int> neighbours)
     {
@@ -140,6 +140,7 @@ public sealed record GossipTopology
 
     private HashSet<int>[] CreateFixedGraph(int peers)
     {
+        // The grid's number of rows is the largest divisor of the number of peers that is at most its square root.
         int rows = Enumerable.Range(1, peers).Last(rows => peers % rows == 0 && rows * (long)rows <= peers);
         int columns = peers / rows;
         var graph = new HashSet<int>[peers];

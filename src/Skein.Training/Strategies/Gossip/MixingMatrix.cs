@@ -51,7 +51,7 @@ public sealed class MixingMatrix
                 selfWeight -= weights[i, j];
             }
 
-            // Rounding may leave a speck below 0 where a peer keeps nothing.
+            // Rounding may make a weight that should be 0 slightly negative.
             weights[i, i] = Math.Abs(selfWeight) < Tolerance ? 0 : selfWeight;
         }
 
@@ -64,7 +64,7 @@ public sealed class MixingMatrix
     /// </summary>
     public double SpectralGap()
     {
-        // λ₁ = 1 belongs to the mean; taken out, the largest that is left counts.
+        // Subtracting 1/n removes the eigenvalue λ₁ = 1, which belongs to the mean. The largest remaining magnitude determines the gap.
         int n = Size;
         var matrix = new double[n, n];
         for (int i = 0; i < n; i++)

@@ -4,12 +4,15 @@ using Skein.Collectives;
 namespace Skein.Training;
 
 /// <summary>
-/// One message to and from each neighbour: a payload, and when training is to stop. A wish to stop spreads from neighbour
-/// to neighbour, and names a step so far ahead that everyone has heard of it by then. Not thread-safe.
+/// One step's communication in gossip training: it sends one message to each neighbour, and receives one from each. Not thread-safe.
 /// </summary>
-/// <param name="group">All peers.</param>
-/// <param name="neighbours">This rank's, in a graph that is symmetric.</param>
-/// <param name="capacity">The most bytes of a payload.</param>
+/// <remarks>
+/// A message has two int32 values, the payload's length and the steps until training stops, and then the payload. A stop request thus
+/// spreads from neighbour to neighbour. It names a step far enough ahead that it reaches all ranks in time.
+/// </remarks>
+/// <param name="group">All ranks.</param>
+/// <param name="neighbours">This rank's neighbours in an undirected graph.</param>
+/// <param name="capacity">The maximum length of a payload, in bytes.</param>
 internal sealed class NeighbourExchange(ProcessGroup group, IReadOnlyList<int> neighbours, int capacity)
 {
     private const int Tag = 0x6055;
@@ -20,32 +23,33 @@ internal sealed class NeighbourExchange(ProcessGroup group, IReadOnlyList<int> n
     private readonly List<CollectiveHandle> transfers = [];
     private long stopAfterStep = long.MaxValue;
 
-    /// <summary>All messages' bytes so far.</summary>
+    /// <summary>The total bytes sent so far.</summary>
     public long BytesSent { get; private set; }
 
     /// <summary>The memory into which the payload to be sent is written before <see cref="Start"/>.</summary>
     public Span<byte> Payload => outgoing.AsSpan(HeaderLength);
 
-    /// <summary>This rank wants to stop: all end after the same step, at most as many steps from now as there are ranks.</summary>
+    /// <summary>Requests that all ranks stop after the same step, at most world-size steps from now.</summary>
     public void RequestStop(long step) => stopAfterStep = Math.Min(stopAfterStep, step + group.WorldSize);
 
-    /// <summary>After the last step of a fit, when no message is on its way: a wish to stop is not for the next fit.</summary>
+    /// <summary>Clears the stop request, so that it does not affect the next training run. No message may be in flight.</summary>
     public void ClearStopRequest() => stopAfterStep = long.MaxValue;
 
-    /// <summary>Tells whether training ends after <paramref name="step"/>; the same on every rank.</summary>
+    /// <summary>Returns whether training ends after <paramref name="step"/>. The answer is the same on every rank.</summary>
     public bool StopsAfter(long step) => step >= stopAfterStep;
 
-    /// <summary>Starts to send and receive; <see cref="Payload"/> is left alone until <see cref="Finish"/>.</summary>
-    /// <param name="length">The bytes of the payload.</param>
+    /// <summary>Starts to send and receive. <see cref="Payload"/> must not change until <see cref="Finish"/>.</summary>
+    /// <param name="length">The payload's length in bytes.</param>
     /// <param name="step">The number of this step, the same on every rank.</param>
     public void Start(int length, long step)
     {
-        // How far ahead, so that it fits; 0 is never.
+        // The stop is relative to this step, so that it fits into an int32. 0 means that none is requested.
         int stepsUntilStop = stopAfterStep == long.MaxValue ? 0 : (int)(stopAfterStep - step) + 1;
         MemoryMarshal.Write(outgoing, length);
         MemoryMarshal.Write(outgoing.AsSpan(sizeof(int)), stepsUntilStop);
         for (int i = 0; i < neighbours.Count; i++) transfers.Add(group.RecvAsync<byte>(incoming[i], neighbours[i], Tag));
-        foreach (int neighbour in neighbours) transfers.Add(group.SendAsync<byte>(outgoing.AsMemory(0, HeaderLength + length), neighbour, Tag));
+        ReadOnlyMemory<byte> message = outgoing.AsMemory(0, HeaderLength + length);
+        foreach (int neighbour in neighbours) transfers.Add(group.SendAsync(message, neighbour, Tag));
         BytesSent += (long)neighbours.Count * (HeaderLength + length);
     }
 
@@ -61,8 +65,8 @@ internal sealed class NeighbourExchange(ProcessGroup group, IReadOnlyList<int> n
         }
     }
 
-    /// <summary>Returns what came from neighbour number <paramref name="index"/>.</summary>
-    /// <exception cref="InvalidDataException">It announced more than it may send.</exception>
+    /// <summary>Returns the payload from the neighbour at <paramref name="index"/> in the list of neighbours.</summary>
+    /// <exception cref="InvalidDataException">The neighbour has announced a payload that exceeds the capacity.</exception>
     public ReadOnlySpan<byte> Received(int index) => PayloadOf(neighbours[index], incoming[index]);
 
     /// <summary>Returns the payload in a receive buffer, which holds at least a header.</summary>

@@ -6,13 +6,16 @@ using TensorPrimitives = System.Numerics.Tensors.TensorPrimitives;
 namespace Skein.Training;
 
 /// <summary>
-/// The copy of a peer's parameters that all neighbours know in CHOCO-SGD (Koloskova, Stich and Jaggi 2019, algorithm 2): x̂, to which every
-/// compressed difference that was sent is added, and the weighted sum Σ_j W_ij x̂_j of the peer's and its neighbours' copies, which is all
-/// that is needed of theirs. Not thread-safe.
+/// The state of CHOCO-SGD, which is gossip with compression (Koloskova, Stich and Jaggi 2019, algorithm 2). Not thread-safe.
 /// </summary>
+/// <remarks>
+/// Each peer i has a public copy x̂_i of its parameters x_i, which its neighbours also know. In each step, the peer sends the compressed
+/// difference x_i - x̂_i, and everyone adds it to x̂_i. The neighbours' copies are needed only in the weighted sum Σ_j W_ij x̂_j, where W
+/// is the mixing matrix, so only x̂_i and that sum are stored.
+/// </remarks>
 internal sealed class PublicCopies
 {
-    /// <summary>The beginning of their state's names.</summary>
+    /// <summary>The prefix of the copies' names in a checkpoint.</summary>
     public const string Kind = "gossip.public";
 
     private readonly Codec codec;
@@ -23,7 +26,7 @@ internal sealed class PublicCopies
     private long messages;
     private long ticks;
 
-    /// <summary>All copies begin with <paramref name="initial"/>, which is the same on every peer.</summary>
+    /// <summary>Starts all copies at <paramref name="initial"/>, which must be the same on every peer.</summary>
     public PublicCopies(CompressionSpec compression, long seed, ReadOnlySpan<float> initial)
     {
         codec = compression.CreateCodec(seed);
@@ -34,7 +37,8 @@ internal sealed class PublicCopies
     }
 
     /// <summary>
-    /// The copies by the parameters' names, of use to as many ranks in the same graph only, and how many messages were encoded.
+    /// Returns the checkpoint state: the codec's position, and the copies by parameter name. The copies are valid only for the same number
+    /// of ranks and the same graph.
     /// </summary>
     public IEnumerable<StateTensor> State(int rank, int ranks, FlatParameters parameters)
     {
@@ -48,7 +52,7 @@ internal sealed class PublicCopies
         }
     }
 
-    /// <summary>All copies begin anew, with values that are the same on every peer.</summary>
+    /// <summary>Restarts all copies at <paramref name="initial"/>, which must be the same on every peer.</summary>
     public void Reset(ReadOnlySpan<float> initial)
     {
         initial.CopyTo(localCopy);
@@ -58,17 +62,17 @@ internal sealed class PublicCopies
     /// <summary>The time that <see cref="EncodeDifference"/> has taken.</summary>
     public TimeSpan ComputeTime => Stopwatch.GetElapsedTime(0, ticks);
 
-    /// <summary>The mean over messages of what was left out, relative to the difference.</summary>
+    /// <summary>The mean compression error of a message, relative to the norm of the uncompressed difference.</summary>
     public double RelativeError => messages == 0 ? 0 : sumOfRelativeErrors / messages;
 
-    /// <summary>The most bytes of a message.</summary>
+    /// <summary>The maximum length of a message, in bytes.</summary>
     public int Capacity { get; }
 
-    /// <summary>Writes the compressed difference of <paramref name="values"/> to the own copy, and moves the copy by it.</summary>
-    /// <param name="values">The parameters.</param>
-    /// <param name="selfWeight">W_ii.</param>
-    /// <param name="payload">At least <see cref="Capacity"/> bytes.</param>
-    /// <returns>The bytes used.</returns>
+    /// <summary>Compresses x_i - x̂_i into a payload, and adds the compressed difference to x̂_i and to the weighted sum.</summary>
+    /// <param name="values">The parameters x_i.</param>
+    /// <param name="selfWeight">The mixing weight W_ii.</param>
+    /// <param name="payload">The destination, of at least <see cref="Capacity"/> bytes.</param>
+    /// <returns>The payload's length in bytes.</returns>
     public int EncodeDifference(ReadOnlySpan<float> values, double selfWeight, Span<byte> payload)
     {
         long start = Stopwatch.GetTimestamp();
@@ -76,6 +80,7 @@ internal sealed class PublicCopies
         double differenceNorm = TensorPrimitives.Norm<float>(decoded);
         int length = codec.Encode(decoded, payload);
         AddToWeightedSum(payload[..length], selfWeight);
+        // That call has left the decompressed difference in decoded.
         TensorPrimitives.Add(localCopy, decoded, localCopy);
         if (differenceNorm > 0) sumOfRelativeErrors += TensorPrimitives.Distance<float>(values, localCopy) / differenceNorm;
         messages++;
@@ -83,15 +88,15 @@ internal sealed class PublicCopies
         return length;
     }
 
-    /// <summary>Moves a copy by what was received, or published.</summary>
-    /// <exception cref="InvalidDataException">No such payload is encoded from as many values.</exception>
+    /// <summary>Decodes a peer's compressed difference, and adds it to the weighted sum with that peer's mixing weight.</summary>
+    /// <exception cref="InvalidDataException">The payload does not encode a vector of the model's size.</exception>
     public void AddToWeightedSum(ReadOnlySpan<byte> payload, double weight)
     {
         codec.Decode(payload, decoded);
         TensorPrimitives.MultiplyAdd(decoded, (float)weight, weightedSum, weightedSum);
     }
 
-    /// <summary>γ Σ_j W_ij (x̂_j - x̂_i).</summary>
+    /// <summary>Computes the change of the parameters, γ Σ_j W_ij (x̂_j - x̂_i), where γ is the consensus step.</summary>
     public void ComputeChange(double consensusStep, Span<float> change)
     {
         TensorPrimitives.Subtract(weightedSum, localCopy, change);

@@ -1,17 +1,17 @@
 namespace Skein.Training;
 
-/// <summary>Draws connected graphs in which all vertices have the same degree.</summary>
+/// <summary>Draws random connected graphs in which all vertices have the same degree, for the random gossip topology.</summary>
 internal static class RegularGraph
 {
     private const int Attempts = 10_000;
 
     /// <summary>
-    /// Pairs free ends at random where no link is yet (Steger and Wormald 1999), and starts again where that gets stuck
-    /// or the graph falls into parts.
+    /// Returns each vertex's neighbours. Every vertex starts with <c>degree</c> free edge ends, which are paired at random (Steger and
+    /// Wormald 1999). The drawing restarts if it gets stuck or the graph is disconnected.
     /// </summary>
     public static HashSet<int>[] Create(int vertices, int degree, long seed)
     {
-        // Of a dense graph the missing links are drawn: these are few.
+        // For a dense graph, the few missing edges are drawn instead.
         bool drawsComplement = degree > (vertices - 1) / 2;
         int drawnDegree = drawsComplement ? vertices - 1 - degree : degree;
         var random = new SplitMix64(seed, degree);
@@ -44,6 +44,7 @@ internal static class RegularGraph
         return reached.Count == graph.Count;
     }
 
+    /// <summary>Draws a regular graph without self-loops or duplicate edges. Returns null if the remaining ends cannot be paired.</summary>
     private static HashSet<int>[]? TryDraw(int vertices, int degree, ref SplitMix64 random)
     {
         HashSet<int>[] graph = [.. Enumerable.Range(0, vertices).Select(static _ => new HashSet<int>())];

@@ -5,7 +5,7 @@ internal static class SymmetricEigenvalues
 {
     private const int MaxSweeps = 60;
 
-    /// <summary>In no order. The matrix is used up.</summary>
+    /// <summary>Returns the eigenvalues in no particular order. Overwrites the matrix.</summary>
     public static double[] Of(double[,] matrix)
     {
         int n = matrix.GetLength(0);
@@ -31,7 +31,7 @@ internal static class SymmetricEigenvalues
         return [.. Enumerable.Range(0, n).Select(i => matrix[i, i])];
     }
 
-    /// <summary>Makes entry (p, q) zero.</summary>
+    /// <summary>Rotates columns p and q, and then rows p and q, so that the entry (p, q) becomes zero.</summary>
     private static void Rotate(double[,] matrix, int p, int q)
     {
         if (matrix[p, q] == 0) return;

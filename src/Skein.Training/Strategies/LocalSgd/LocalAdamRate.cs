@@ -3,10 +3,13 @@ using static TorchSharp.torch;
 
 namespace Skein.Training;
 
-/// <summary>The learning rate at which ranks that each run Adam on a share of the batch keep the pace of one process.</summary>
+/// <summary>
+/// Raises Adam's learning rate under local SGD, so that N ranks with small local batches learn as fast as one process with the global
+/// batch.
+/// </summary>
 /// <remarks>
-/// Adam divides by the size of its gradients, and those of a share are noisier. The mean of N ranks' steps is therefore up to √N times
-/// shorter than one process's step. The cube root is a compromise with the parameters whose gradients have little noise.
+/// Adam divides by the magnitude of its gradients, and a local batch's gradients are noisier. The mean of N ranks' steps is therefore up to
+/// √N times shorter than one process's step. The cube root is a compromise, because some parameters' gradients have little noise.
 /// </remarks>
 internal static class LocalAdamRate
 {
@@ -16,13 +19,15 @@ internal static class LocalAdamRate
     /// <summary>Returns the factor on one process's learning rate.</summary>
     public static double ComputeFactor(int ranks) => Math.Min(Math.Cbrt(ranks), MaxFactor);
 
-    /// <summary>Applies that factor to Adam, AdamW or Muon until the result is disposed; returns null for any other.</summary>
+    /// <summary>
+    /// Multiplies the learning rates of Adam, AdamW or Muon by the factor, until the result is disposed. Returns null for other optimizers.
+    /// </summary>
     public static IDisposable? Raise(optim.Optimizer optimizer, int ranks)
     {
         if (optimizer is not (Adam or AdamW or Optimizers.Muon)) return null;
-        (optim.ILearningRateController Group, double Rate)[] before =
+        (optim.ILearningRateController Group, double Rate)[] originalRates =
             [.. optimizer.ParamGroups.Select(static group => (group, group.LearningRate))];
-        foreach ((optim.ILearningRateController group, double rate) in before) group.LearningRate = rate * ComputeFactor(ranks);
-        return new Core.OnDispose(() => Array.ForEach(before, static entry => entry.Group.LearningRate = entry.Rate));
+        foreach ((optim.ILearningRateController group, double rate) in originalRates) group.LearningRate = rate * ComputeFactor(ranks);
+        return new Core.OnDispose(() => Array.ForEach(originalRates, static entry => entry.Group.LearningRate = entry.Rate));
     }
 }

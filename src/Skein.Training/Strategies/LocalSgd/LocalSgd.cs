@@ -1,4 +1,3 @@
-using System.Diagnostics;
 using Skein.Collectives;
 using Skein.Training.Checkpointing;
 using Skein.Training.Compression;
@@ -12,6 +11,13 @@ namespace Skein.Training;
 /// bytes than <see cref="DataParallel"/>. Synchronization either averages the parameters or takes an outer optimizer step (DiLoCo).
 /// </summary>
 /// <remarks>
+/// Each step has three parts:
+/// <list type="number">
+/// <item>Each rank updates its own copy of the model, without communicating.</item>
+/// <item>At the end of a round of H steps, the ranks average their parameters' changes, and the outer optimizer applies the mean. The model
+/// can be split into fragments, whose rounds end at different steps.</item>
+/// <item>In a long round, a rank waits if it is far ahead of the slowest one.</item>
+/// </list>
 /// A step's loss covers only this rank's samples, before the update, because averaging it would cost a round trip per step. A stop request
 /// takes effect at the next synchronization, but a cancellation or a checkpoint also interrupts a round that lasts for seconds. Parameters
 /// are equal on all ranks whenever all fragments have just synchronized, and at the end of a fit. Not thread-safe.
@@ -23,10 +29,14 @@ namespace Skein.Training;
 public sealed class LocalSgd : GroupStrategy, IDeclaresTraits
 {
     private readonly OuterOptimizer outer;
-    private readonly bool isPaced;
+    private readonly bool needsPacer;
     private readonly bool averagesEveryStep;
     private RoundPacer? pacer;
+
+    // The outcome of this rank's latest step with samples. A step without samples reports it again.
     private StepOutcome lastOutcome;
+
+    // A stop is first requested on one rank. It is scheduled once a synchronization has told all ranks, which stop after the next step.
     private bool stopRequested;
     private bool isStopScheduled;
 
@@ -37,12 +47,12 @@ public sealed class LocalSgd : GroupStrategy, IDeclaresTraits
     {
         options ??= new LocalSgdOptions();
         outer = new OuterOptimizer(options);
-        isPaced = options.LocalSteps >= RoundPacer.MinLocalSteps;
+        needsPacer = options.LocalSteps >= RoundPacer.MinLocalSteps;
         averagesEveryStep = options.LocalSteps == 1;
         AveragesParameters = true;
     }
 
-    // A rank with unsynchronized steps, as after a restore, has its own parameters.
+    // Between synchronizations, or after a restore from such a step, each rank has different parameters.
     /// <inheritdoc/>
     protected override bool ReplicasAreEqual => !HasUnsynchronizedSteps;
 
@@ -79,20 +89,49 @@ public sealed class LocalSgd : GroupStrategy, IDeclaresTraits
     {
         ArgumentNullException.ThrowIfNull(step);
         ThrowIfLost();
-        if (isPaced) pacer ??= new RoundPacer(Group, Time);
+        if (needsPacer) pacer ??= new RoundPacer(Group, Time);
         stopRequested = step.StopRequested;
         bool stops = isStopScheduled;
-        if (step.HasSamples) lastOutcome = step.BackwardMeasured(step.ScaleOfOwn);
-        else step.JoinOtherPasses();
-        step.Update(lastOutcome);
-        List<ParameterFragment> due = outer.AdvanceStep();
+
+        RunLocalStep(step);
+        List<ParameterFragment> dueFragments = outer.AdvanceStep();
         pacer?.CountStep();
+        // The local update already counts, so if a rank is lost here, the next step's ThrowIfLost reports it.
         SynchronizeAfterUpdate(() =>
         {
-            Synchronize(due);
+            Synchronize(dueFragments);
             stops |= PaceRound(step);
         });
         return lastOutcome with { Stop = stops };
+    }
+
+    /// <summary>Runs the forward and backward passes and the inner optimizer, with the mean loss of this rank's samples.</summary>
+    private void RunLocalStep(TrainingStep step)
+    {
+        if (step.HasSamples) lastOutcome = step.BackwardMeasured(step.ScaleOfOwn);
+        else step.JoinOtherPasses();
+        step.Update(lastOutcome);
+    }
+
+    /// <summary>Averages each fragment's change over the ranks, and takes an outer step. Stop requests travel along.</summary>
+    private void Synchronize(List<ParameterFragment> fragments)
+    {
+        using var timer = TimeCommunication();
+        foreach (ParameterFragment fragment in fragments)
+        {
+            isStopScheduled |= fragment.Synchronize(outer.LearningRate, outer.Momentum, RelativeBatchSize, stopRequested);
+        }
+
+        if (fragments.Count > 0) CopyMastersToModel();
+    }
+
+    /// <summary>Waits if this rank is far ahead. Returns whether all ranks interrupt the round now, to save or cancel.</summary>
+    private bool PaceRound(TrainingStep step)
+    {
+        if (pacer is null) return false;
+        // A callback's request to finish waits for the end of the round, so that the final model does not depend on timing.
+        bool isUrgent = step.StopRequested && step.Batch?.Requests != ControlRequests.Finish;
+        using (TimeCommunication()) return pacer.Pace(isUrgent && !isStopScheduled, outer);
     }
 
     /// <inheritdoc/>
@@ -102,7 +141,7 @@ public sealed class LocalSgd : GroupStrategy, IDeclaresTraits
     protected internal override void Finish()
     {
         ThrowIfLost();
-        // A second synchronization after the same step would be an outer step of momentum alone.
+        // Only fragments with unsynchronized steps take part. For any other, the outer step would consist of momentum alone.
         Synchronize(outer.Pending);
         ClearStopRequest();
         pacer = null;
@@ -113,29 +152,5 @@ public sealed class LocalSgd : GroupStrategy, IDeclaresTraits
     {
         if (disposing) outer.Dispose();
         base.Dispose(disposing);
-    }
-
-    /// <summary>Returns whether the ranks interrupt the round after this step.</summary>
-    private bool PaceRound(TrainingStep step)
-    {
-        if (pacer is null) return false;
-        // A callback's stop waits for the synchronization, so that the final model does not depend on timing.
-        bool isUrgent = step.StopRequested && step.Batch?.Requests != ControlRequests.Finish;
-        long start = Stopwatch.GetTimestamp();
-        bool interrupts = pacer.Pace(isUrgent && !isStopScheduled, outer);
-        CommunicationTime += Stopwatch.GetElapsedTime(start);
-        return interrupts;
-    }
-
-    private void Synchronize(List<ParameterFragment> due)
-    {
-        long start = Stopwatch.GetTimestamp();
-        foreach (ParameterFragment fragment in due)
-        {
-            isStopScheduled |= fragment.Synchronize(outer.LearningRate, outer.Momentum, RelativeBatchSize, stopRequested);
-        }
-
-        if (due.Count > 0) CopyMastersToModel();
-        CommunicationTime += Stopwatch.GetElapsedTime(start);
     }
 }

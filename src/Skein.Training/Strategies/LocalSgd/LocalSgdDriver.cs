@@ -36,16 +36,18 @@ public sealed class LocalSgdDriver : GroupStrategy, IDeclaresTraits
         : base(group)
     {
         ArgumentNullException.ThrowIfNull(options);
-        (outer, this.workers, this.readModel) = (new OuterOptimizer(options), workers, readModel);
+        outer = new OuterOptimizer(options);
+        this.workers = workers;
+        this.readModel = readModel;
     }
 
     /// <summary>Whether the next step needs a call of <see cref="BeginRound"/>.</summary>
     public bool IsBetweenRounds => round.Count == 0;
 
-    /// <summary>The most steps that the next round may have.</summary>
+    /// <summary>The maximum number of steps in the next round.</summary>
     public long StepsToSynchronization => outer.StepsToSynchronization;
 
-    /// <summary>The parameters that were just synchronized, which replace the workers' own before the next round.</summary>
+    /// <summary>The parameters that were just synchronized. They replace the workers' local values before the next round.</summary>
     public IEnumerable<(string Name, Tensor Value)> Synchronized =>
         outer.Fragments.Where(static fragment => !fragment.HasStepped).SelectMany(static fragment => fragment.Anchors);
 
@@ -100,7 +102,7 @@ public sealed class LocalSgdDriver : GroupStrategy, IDeclaresTraits
     /// <inheritdoc/>
     protected internal override void Finish()
     {
-        if (outer.Pending is [_, ..] pending) Synchronize(pending);
+        if (outer.HasPending) Synchronize(outer.Pending);
     }
 
     /// <inheritdoc/>
@@ -120,7 +122,13 @@ public sealed class LocalSgdDriver : GroupStrategy, IDeclaresTraits
         CopyMastersToModel();
     }
 
-    // Adds in rank order and divides last, as an all-reduce on one host does, so that the bits are those of LocalSgd.
+    /// <summary>
+    /// Sets the parameters to the workers' mean, and the fragments' differences to the mean change since the last synchronization. Buffers
+    /// come from worker 0.
+    /// </summary>
+    /// <remarks>
+    /// Like an all-reduce on one host, it adds in rank order and divides last, so the result is bitwise that of <see cref="LocalSgd"/>.
+    /// </remarks>
     private void AverageWorkerModels()
     {
         var parameters = outer.Fragments.SelectMany(static fragment => fragment.Views).ToDictionary(static views => views.Name);

@@ -7,7 +7,7 @@ namespace Skein.Training;
 /// </summary>
 public sealed record LocalSgdOptions
 {
-    // A step with it is still a number.
+    // Low enough that an outer step stays finite in float32.
     private const double MaxLearningRate = 1e30;
 
     /// <summary>The number of local optimizer steps between synchronizations (H), 1 or more. Default 16.</summary>

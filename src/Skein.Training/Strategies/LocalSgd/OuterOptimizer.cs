@@ -6,7 +6,10 @@ using static TorchSharp.torch;
 
 namespace Skein.Training;
 
-/// <summary>The outer loop of local SGD: the model's fragments, the steps after which each synchronizes, and the outer step size.</summary>
+/// <summary>
+/// The outer loop of local SGD and DiLoCo. It splits the model into fragments, counts the local steps, and decides when each fragment
+/// synchronizes, and with which outer learning rate and momentum. <see cref="ParameterFragment"/> does the synchronization itself.
+/// </summary>
 internal sealed class OuterOptimizer : IDisposable
 {
     private readonly LocalSgdOptions options;
@@ -36,7 +39,7 @@ internal sealed class OuterOptimizer : IDisposable
 
     public bool HasPending => fragments.Exists(static fragment => fragment.HasStepped);
 
-    /// <summary>The most steps that any fragment has not synchronized.</summary>
+    /// <summary>The maximum over the fragments of the local steps since a fragment last synchronized.</summary>
     public long UnsynchronizedSteps
     {
         get
@@ -48,17 +51,19 @@ internal sealed class OuterOptimizer : IDisposable
     }
 
     /// <summary>The number of steps until a fragment next synchronizes, 1 or more.</summary>
-    public long StepsToSynchronization => Steps < options.SynchronousSteps
-        ? 1
-        : fragments.Select((_, index) => ((Phase(index) - (Steps % options.LocalSteps) - 1 + options.LocalSteps) % options.LocalSteps) + 1)
-            .Min();
+    public long StepsToSynchronization =>
+        Steps < options.SynchronousSteps ? 1 : fragments.Select((_, index) => CountStepsUntilDue(index)).Min();
 
-    /// <summary>Takes the current parameters as the anchor, and resets the state if the trainable ones have changed. Collective.</summary>
+    /// <summary>
+    /// Copies the current parameters into the anchors, from which the next changes are measured. If the set of trainable parameters has
+    /// changed, creates new fragments instead. Collective.
+    /// </summary>
     public void Prepare(ProcessGroup group, nn.Module model, Func<Parameter, Parameter> optimizedOf, bool isChanged)
     {
         if (!isChanged)
         {
-            foreach (ParameterFragment fragment in fragments.Where(static fragment => !fragment.HasStepped)) fragment.CopyParametersToAnchor();
+            IEnumerable<ParameterFragment> synchronized = fragments.Where(static fragment => !fragment.HasStepped);
+            foreach (ParameterFragment fragment in synchronized) fragment.CopyParametersToAnchor();
             return;
         }
 
@@ -85,7 +90,7 @@ internal sealed class OuterOptimizer : IDisposable
             fragment.UnsynchronizedSteps++;
         }
 
-        return [.. fragments.Where((_, index) => Steps <= options.SynchronousSteps || Steps % options.LocalSteps == Phase(index))];
+        return [.. fragments.Where((_, index) => IsDue(index))];
     }
 
     public IEnumerable<StateTensor> State() =>
@@ -113,23 +118,32 @@ internal sealed class OuterOptimizer : IDisposable
         throw new NotSupportedException($"a fragment of local SGD has {count:N0} parameters, but the limit is {max:N0}: {remedy}");
     }
 
-    /// <summary>Fragments synchronize at equal distances, the last one at the end of each H steps.</summary>
-    private long Phase(int fragment) => (long)(fragment + 1) * options.LocalSteps / fragments.Count % options.LocalSteps;
+    private bool IsDue(int fragment) => Steps <= options.SynchronousSteps || Steps % options.LocalSteps == SyncOffset(fragment);
 
-    /// <summary>Groups neighbouring parameters into parts of similar size; fewer parts if there are not enough parameters.</summary>
+    private long CountStepsUntilDue(int fragment) =>
+        ((SyncOffset(fragment) - (Steps % options.LocalSteps) - 1 + options.LocalSteps) % options.LocalSteps) + 1;
+
+    /// <summary>
+    /// Returns the step within each period of H steps after which a fragment synchronizes. The fragments are evenly staggered, and the last
+    /// one has the offset 0.
+    /// </summary>
+    private long SyncOffset(int fragment) => (long)(fragment + 1) * options.LocalSteps / fragments.Count % options.LocalSteps;
+
+    /// <summary>Groups consecutive parameters into parts of similar size. There may be fewer parts than requested.</summary>
     private static IEnumerable<IReadOnlyList<NamedParameter>> Split(NamedParameter[] parameters, int parts)
     {
         double total = parameters.Sum(static entry => entry.Parameter.numel());
-        long before = 0;
-        return parameters
-            .Select(entry =>
-            {
-                double middle = before + (entry.Parameter.numel() / 2.0);
-                before += entry.Parameter.numel();
-                return (entry, part: (int)(middle * parts / total));
-            })
-            .ToArray()
-            .GroupBy(static entry => entry.part, static entry => entry.entry)
-            .Select(static part => (IReadOnlyList<NamedParameter>)[.. part]);
+        long offset = 0;
+        var partOf = new int[parameters.Length];
+        for (int i = 0; i < parameters.Length; i++)
+        {
+            // A parameter belongs to the part that contains its middle element.
+            long size = parameters[i].Parameter.numel();
+            double middle = offset + (size / 2.0);
+            partOf[i] = (int)(middle * parts / total);
+            offset += size;
+        }
+
+        return parameters.Index().GroupBy(entry => partOf[entry.Index], static entry => entry.Item).Select(static part => part.ToArray());
     }
 }

@@ -8,8 +8,9 @@ using static TorchSharp.torch;
 namespace Skein.Training;
 
 /// <summary>
-/// Some of the model's parameters, with the values they had when the ranks last met (the anchor, equal on all ranks) and
-/// the state of the outer optimizer.
+/// A group of parameters that local SGD synchronizes together. Its anchor is their value at the last synchronization, and is the same on
+/// all ranks. The difference, which is the anchor minus the local value, is DiLoCo's outer gradient. The anchor, the difference and the
+/// outer momentum are flat float32 vectors.
 /// </summary>
 internal sealed class ParameterFragment : IDisposable
 {
@@ -22,12 +23,12 @@ internal sealed class ParameterFragment : IDisposable
     private readonly Tensor momentum;
     private readonly List<(Tensor Difference, Tensor Anchor)> views = [];
 
-    /// <summary>Takes the parameters' present values, equal on all ranks, as the anchor. Collective.</summary>
-    /// <param name="group">The ranks.</param>
+    /// <summary>Creates a fragment whose anchor is the parameters' current values, which must be equal on all ranks. Collective.</summary>
+    /// <param name="group">The ranks that synchronize.</param>
     /// <param name="named">The fragment's parameters.</param>
-    /// <param name="optimizedOf">What an optimizer updates in the place of each.</param>
-    /// <param name="compression">How the difference is compressed; null: not.</param>
-    /// <param name="index">The fragment's number.</param>
+    /// <param name="optimizedOf">Returns a parameter's FP32 master weights, or else the parameter itself.</param>
+    /// <param name="compression">The compression of the difference; null for none.</param>
+    /// <param name="index">The fragment's index in the model.</param>
     public ParameterFragment(
         ProcessGroup group, IReadOnlyList<NamedParameter> named, Func<Parameter, Parameter> optimizedOf,
         CompressionOptions? compression, int index)
@@ -40,14 +41,15 @@ internal sealed class ParameterFragment : IDisposable
         using var noGradient = no_grad();
         int length = checked((int)parameters.Sum(static parameter => parameter.numel()));
         Device device = parameters[0].device;
+        // One extra element after the difference carries the request to stop.
         difference = new StagedBuffer<float>(group, length, 1, ScalarType.Float32, device);
         anchor = empty(length, ScalarType.Float32, device).DetachFromDisposeScope();
         momentum = zeros(length, ScalarType.Float32, device).DetachFromDisposeScope();
         long offset = 0;
-        var places = new List<ParameterSlot>();
+        var slots = new List<ParameterSlot>();
         foreach ((string name, Parameter parameter) in named)
         {
-            places.Add(ParameterSlot.Of(name, offset, parameter.shape));
+            slots.Add(ParameterSlot.Of(name, offset, parameter.shape));
             views.Add((View(difference.Tensor, parameter, offset), View(anchor, parameter, offset)));
             offset += parameter.numel();
         }
@@ -55,11 +57,11 @@ internal sealed class ParameterFragment : IDisposable
         CopyParametersToAnchor();
         if (compression is not null)
         {
-            Compressed = new CompressedAverage(group, compression.Rules.Common, compression, places, length, index);
+            Compressed = new CompressedAverage(group, compression.Rules.Common, compression, slots, length, index);
         }
     }
 
-    /// <summary>The difference's compression; null without.</summary>
+    /// <summary>The compressed all-reduce of the difference; null without compression.</summary>
     public CompressedAverage? Compressed { get; }
 
     /// <summary>Each parameter with its parts of the anchor and of the difference.</summary>
@@ -69,14 +71,15 @@ internal sealed class ParameterFragment : IDisposable
     /// <summary>The parameters' values at the last synchronization.</summary>
     public IEnumerable<(string Name, Tensor Value)> Anchors => Views.Select(static view => (view.Name, view.Anchor));
 
-    /// <summary>True if this rank's optimizer has made a step since the last meeting.</summary>
+    /// <summary>Whether this rank has taken a local step since the fragment's last synchronization.</summary>
     public bool HasStepped { get; set; }
 
-    /// <summary>The number of those steps, without any from before a restore.</summary>
+    /// <summary>The number of local steps since the last synchronization, not counting any before a restore.</summary>
     public long UnsynchronizedSteps { get; set; }
 
     /// <summary>
-    /// The anchor and the outer optimizer's state, the same on all ranks, and what compression has kept, by the parameters' names.
+    /// Returns the checkpoint state by parameter name: the anchor and outer momentum, which are the same on all ranks, and the compression
+    /// residuals.
     /// </summary>
     public IEnumerable<StateTensor> State()
     {
@@ -93,7 +96,7 @@ internal sealed class ParameterFragment : IDisposable
         foreach (StateTensor part in Compressed?.State() ?? []) yield return part;
     }
 
-    /// <summary>Makes the parameters' present values, equal on all ranks, the anchor.</summary>
+    /// <summary>Makes the parameters' current values the anchor. They must be equal on all ranks.</summary>
     public void CopyParametersToAnchor()
     {
         using var noGradient = no_grad();
@@ -105,7 +108,7 @@ internal sealed class ParameterFragment : IDisposable
     /// <param name="outerMomentum">The outer momentum.</param>
     /// <param name="weight">This rank's weight in the average; the ranks' weights have a mean of 1.</param>
     /// <param name="stop">Whether this rank wants to stop.</param>
-    /// <returns>Whether any rank wants to.</returns>
+    /// <returns>Whether any rank wants to stop.</returns>
     public bool Synchronize(double learningRate, double outerMomentum, double weight, bool stop)
     {
         using DisposeScope scope = NewDisposeScope();
@@ -113,22 +116,23 @@ internal sealed class ParameterFragment : IDisposable
         for (int i = 0; i < views.Count; i++) views[i].Difference.copy_(views[i].Anchor).sub_(optimizedOf(parameters[i]));
         if (weight != 1) difference.Tensor.mul_(weight);
         difference.ToHost();
-        difference.Span[^1] = stop ? 1 : 0;
+        Index stopFlag = ^1;
+        difference.Span[stopFlag] = stop ? 1 : 0;
         if (Compressed is null)
         {
             group.AllReduce(difference.Span, ReduceOperation.Average);
         }
         else
         {
-            // A rank that has diverged contributes nothing, and gets the others' parameters.
-            Compressed.Average(difference.Span[..^1]);
+            // A rank that has diverged contributes nothing, and gets the others' parameters. The stop flag is not compressed.
+            Compressed.Average(difference.Span[..stopFlag]);
             Compressed.FinishStep(apply: true);
-            group.AllReduce(difference.Span[^1..], ReduceOperation.Average);
+            group.AllReduce(difference.Span[stopFlag..], ReduceOperation.Average);
         }
 
         difference.ToDevice();
         ApplyOuterStep(learningRate, outerMomentum);
-        return difference.Span[^1] > 0;
+        return difference.Span[stopFlag] > 0;
     }
 
     /// <summary>
@@ -169,9 +173,9 @@ internal sealed class ParameterFragment : IDisposable
     }
 }
 
-/// <summary>One parameter of a <see cref="ParameterFragment"/>. All tensors have its shape.</summary>
-/// <param name="Name">Its name in the model.</param>
+/// <summary>The views of one parameter in a <see cref="ParameterFragment"/>. All tensors have the parameter's shape.</summary>
+/// <param name="Name">The parameter's name in the model.</param>
 /// <param name="Optimized">The parameter, or its FP32 master weights.</param>
-/// <param name="Anchor">Its value at the last synchronization.</param>
+/// <param name="Anchor">The parameter's value at the last synchronization.</param>
 /// <param name="Difference">The anchor minus the local value.</param>
 internal sealed record ParameterViews(string Name, Tensor Optimized, Tensor Anchor, Tensor Difference);

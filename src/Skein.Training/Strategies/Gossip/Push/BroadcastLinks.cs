@@ -5,7 +5,10 @@ using Skein.Collectives.Rendezvous;
 
 namespace Skein.Training;
 
-/// <summary>The connections over which ranks fetch a <see cref="ModelBroadcast"/> from each other. Serves in the background.</summary>
+/// <summary>
+/// The peer-to-peer connections of a <see cref="ModelBroadcast"/>. A rank that has the broadcast's content offers it in the background, and
+/// a rank that lacks the content fetches it. Each broadcast is identified by a number.
+/// </summary>
 internal sealed class BroadcastLinks : IAsyncDisposable
 {
     private readonly PushNetwork network;
@@ -13,7 +16,7 @@ internal sealed class BroadcastLinks : IAsyncDisposable
     private readonly CancellationTokenSource closing = new();
     private volatile Offered? offered;
 
-    // Stays open, because a rank has the same source until the membership changes.
+    // The connection to the peer that this rank fetches from. It stays open, because that peer changes only with the membership.
     private Source? source;
 
     public BroadcastLinks(PushNetwork network, PeerExchange peerExchange)
@@ -39,7 +42,7 @@ internal sealed class BroadcastLinks : IAsyncDisposable
             while (!fetching.IsCompleted && !network.IsLost(peer))
             {
                 peerExchange.ThrowIfLost();
-                // Rank 0 must drop a frozen source, and not the rank that waits for it.
+                // The heartbeat makes rank 0 drop a frozen source, and not the rank that waits for it.
                 peerExchange.ReportProgress();
                 network.WaitBriefly(fetching);
             }
@@ -118,5 +121,6 @@ internal sealed class BroadcastLinks : IAsyncDisposable
 
     private sealed record Offered(long Number, byte[] Content);
 
+    /// <summary>An open connection to one process of a peer. A restarted peer has a higher incarnation.</summary>
     private sealed record Source(int Peer, long Incarnation, FrameConnection Connection);
 }

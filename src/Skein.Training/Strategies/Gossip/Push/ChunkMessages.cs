@@ -3,7 +3,10 @@ using Skein.Core;
 
 namespace Skein.Training;
 
-/// <summary>Encodes the messages between a <see cref="ChunkClient"/> and the <see cref="ChunkServer"/> as 64-bit integers.</summary>
+/// <summary>
+/// Encodes the messages of push gossip's work queue, as arrays of 64-bit integers. A <see cref="ChunkClient"/> requests a chunk, which is a
+/// part of a global batch. The <see cref="ChunkServer"/> answers with a grant, which has the chunk and the job's progress.
+/// </summary>
 internal static class ChunkMessages
 {
     public static byte[] Encode(ChunkRequest request) => ToBytes([request.Step, request.FirstUnfinished, request.WantsMeeting ? 1 : 0]);
@@ -21,8 +24,8 @@ internal static class ChunkMessages
     /// <exception cref="InvalidDataException">The message is malformed.</exception>
     public static ChunkGrant ReadGrant(ReadOnlySpan<byte> message) => MemoryMarshal.Cast<byte, long>(message) switch
     {
-        [>= 0 and long chunk, long meetingStep, > 0 and long lanes, .. var chunks] when lanes <= chunks.Length =>
-            new(chunk, meetingStep, [.. chunks[..(int)lanes]], [.. chunks[(int)lanes..]]),
+        [>= 0 and long chunk, long meetingStep, > 0 and long nextLength, .. var chunks] when nextLength <= chunks.Length =>
+            new(chunk, meetingStep, [.. chunks[..(int)nextLength]], [.. chunks[(int)nextLength..]]),
         _ => throw new InvalidDataException($"rank 0 sent a malformed grant of work of {message.Length} bytes"),
     };
 

@@ -3,7 +3,8 @@ using Skein.Core;
 namespace Skein.Training;
 
 /// <summary>
-/// Rank 0's <see cref="ChunkQueue"/> for one fit. A rank that rejoins counts steps and chunks from its own start. Thread-safe.
+/// The work queue of push gossip, which runs on rank 0 for one training run. It hands out chunks, which are parts of global batches. A
+/// restarted rank counts steps and chunks from the step at which it rejoined, so this class translates its numbers. Thread-safe.
 /// </summary>
 /// <param name="ranks">The rank of each worker.</param>
 /// <param name="isPinned">Whether each worker trains its own part of every step.</param>
@@ -26,7 +27,7 @@ internal sealed class ChunkServer(int[] ranks, bool isPinned)
         lock (gate) return RelativeTo(firstSteps[Array.IndexOf(ranks, rank)], queue.Describe(chunk: 0)) with { Chunk = 0 };
     }
 
-    /// <summary>Records that a restarted rank begins with this step of the fit.</summary>
+    /// <summary>Records the step of the training run at which a restarted rank rejoins.</summary>
     public void Rejoin(int rank, long step)
     {
         lock (gate) firstSteps[Array.IndexOf(ranks, rank)] = step;
@@ -39,11 +40,12 @@ internal sealed class ChunkServer(int[] ranks, bool isPinned)
         long firstUnfinished = Math.Min(request.FirstUnfinished, long.MaxValue - firstChunk) + firstChunk;
         request = request with { Step = request.Step + firstStep, FirstUnfinished = firstUnfinished };
         ChunkGrant grant = queue.Take(worker, request);
-        // Its own chunks have piled up while it was away.
+        // With pinned chunks, this skips the worker's chunks from while it was away, and that of its first step, which it already holds.
         while (isPinned && grant.Chunk < firstChunk + ranks.Length) grant = queue.Take(worker, request);
         return RelativeTo(firstStep, grant);
     }
 
+    /// <summary>Translates a grant into the numbering of a rank that began at <c>firstStep</c>.</summary>
     private ChunkGrant RelativeTo(long firstStep, ChunkGrant grant)
     {
         long firstChunk = firstStep * ranks.Length;

@@ -3,32 +3,36 @@ using System.Runtime.InteropServices;
 
 namespace Skein.Training;
 
-/// <summary>The end of a push-sum: Σ x / Σ w over those that came.</summary>
-/// <param name="Mean">The same on every peer.</param>
-/// <param name="Weight">Σ w: the number of peers, as long as nothing was lost.</param>
-/// <param name="Distance">√(1/n Σ_i ‖x_i / w_i - mean‖²).</param>
-/// <param name="Participants">The ranks that came, in order.</param>
+/// <summary>
+/// The exact average of a push-sum, Σx / Σw, where each peer has a parameter vector x and a weight w. Rank 0 computes it slice by slice
+/// from the peers' contributions, and then broadcasts it.
+/// </summary>
+/// <param name="Mean">The averaged parameters.</param>
+/// <param name="Weight">Σw, which equals the number of peers unless one was lost.</param>
+/// <param name="Distance">The consensus distance before averaging: √(1/n Σ_i ‖x_i / w_i - mean‖²).</param>
+/// <param name="Participants">The ranks that contributed, in ascending order.</param>
 internal sealed record FinalAverage(float[] Mean, double Weight, double Distance, int[] Participants)
 {
+    // A result has the weight and the distance, followed by the mean and the participants.
     private const int HeaderLength = 2 * sizeof(double);
     private const int ModelsPerRound = 4;
 
     // Shorter slices would cost round trips, and save less memory than a socket's buffer takes.
     private const int MinSliceLength = 1 << 14;
 
-    /// <summary>The parameters to average in one round, so that all peers' slices together are as large as a few models.</summary>
+    /// <summary>Returns the number of parameters to average in one round, so that rank 0 holds only a few models' worth at once.</summary>
     public static int SliceLength(int parameters, int peers) =>
         Math.Max(MinSliceLength, (int)Math.Ceiling((double)parameters * ModelsPerRound / peers));
 
-    /// <summary>The most bytes of a message.</summary>
+    /// <summary>Returns the length in bytes of a result from all peers, which is the longest message.</summary>
     public static int MaximumLength(int parameters, int peers) => checked(HeaderLength + ((parameters + peers) * sizeof(float)));
 
-    /// <summary>Returns what a peer brings.</summary>
+    /// <summary>Encodes a peer's weight, followed by a slice of its vector.</summary>
     public static byte[] EncodeContribution(ReadOnlySpan<float> x, double weight) =>
         [.. MemoryMarshal.AsBytes(new ReadOnlySpan<double>(in weight)), .. MemoryMarshal.AsBytes(x)];
 
-    /// <summary>Averages one slice of the parameters. The share of a lost peer is null.</summary>
-    /// <exception cref="InvalidDataException">Someone brought as many values as no model of ours has.</exception>
+    /// <summary>Averages one slice of the parameters. A lost peer's contribution is null.</summary>
+    /// <exception cref="InvalidDataException">A contribution has the wrong length.</exception>
     public static FinalAverage OfSlice(byte[]?[] contributions, int parameters)
     {
         var mean = new float[parameters];
@@ -36,15 +40,16 @@ internal sealed record FinalAverage(float[] Mean, double Weight, double Distance
         int[] participants = [.. Enumerable.Range(0, contributions.Length).Where(peer => contributions[peer] is not null)];
         foreach (int peer in participants)
         {
-            if (contributions[peer]!.Length != sizeof(double) + (parameters * sizeof(float)))
+            byte[] contribution = contributions[peer]!;
+            if (contribution.Length != sizeof(double) + (parameters * sizeof(float)))
             {
                 throw new InvalidDataException(
-                    $"rank {peer} sent {contributions[peer]!.Length} bytes for the final average, which does not match the slice's {parameters} "
+                    $"rank {peer} sent {contribution.Length} bytes for the final average, which does not match the slice's {parameters} "
                     + "parameters");
             }
 
-            TensorPrimitives.Add(mean, ReadVector(contributions[peer]!), mean);
-            weight += ReadWeight(contributions[peer]!);
+            TensorPrimitives.Add(mean, ReadVector(contribution), mean);
+            weight += ReadWeight(contribution);
         }
 
         TensorPrimitives.Divide(mean, (float)weight, mean);
@@ -64,7 +69,9 @@ internal sealed record FinalAverage(float[] Mean, double Weight, double Distance
         static ReadOnlySpan<float> ReadVector(byte[] bytes) => MemoryMarshal.Cast<byte, float>(bytes.AsSpan(sizeof(double)));
     }
 
-    /// <summary>Joins consecutive slices into the message for <see cref="DecodeResult"/>. The peers of the last slice have finished.</summary>
+    /// <summary>
+    /// Joins consecutive slices into the message for <see cref="DecodeResult"/>. The weight and participants are those of the last slice.
+    /// </summary>
     public static byte[] EncodeResult(IReadOnlyList<FinalAverage> slices)
     {
         FinalAverage last = slices[^1];
@@ -90,7 +97,7 @@ internal sealed record FinalAverage(float[] Mean, double Weight, double Distance
 
         ReadOnlySpan<double> header = MemoryMarshal.Cast<byte, double>(answer.AsSpan(0, HeaderLength));
         return new FinalAverage(
-            MemoryMarshal.Cast<byte, float>(answer.AsSpan(HeaderLength..end)).ToArray(), header[0], header[1],
-            MemoryMarshal.Cast<byte, int>(answer.AsSpan(end)).ToArray());
+            Mean: MemoryMarshal.Cast<byte, float>(answer.AsSpan(HeaderLength..end)).ToArray(), Weight: header[0], Distance: header[1],
+            Participants: MemoryMarshal.Cast<byte, int>(answer.AsSpan(end)).ToArray());
     }
 }

@@ -1,4 +1,3 @@
-using System.Diagnostics;
 using System.Text;
 using Skein.Collectives;
 using Skein.Collectives.Rendezvous;
@@ -7,10 +6,10 @@ using static TorchSharp.torch;
 
 namespace Skein.Training;
 
-/// <content>The other ranks as a trainer sees them.</content>
+/// <content>The trainer's interfaces to the other ranks and to the work queue, implemented as rounds through rank 0.</content>
 public sealed partial class GossipPush
 {
-    /// <summary>Agrees with the other ranks through rank 0.</summary>
+    /// <summary>The trainer's control collectives, such as the decision to save or stop.</summary>
     private sealed class Peers(GossipPush push) : IOtherRanks
     {
         public IReadOnlyList<ProcessGroup> Groups => [];
@@ -23,21 +22,32 @@ public sealed partial class GossipPush
 
         public void ReportProgress() => push.peerExchange!.ReportProgress();
 
-        // A rank that rejoins a fit has missed this round, and needs no checkpoint.
-        public long BroadcastFromFirst(long local) =>
-            push.isRejoining ? local : new FrameReader(push.peerExchange!.RunRound(
-                "a broadcast from rank 0", [], _ => BitConverter.GetBytes(local))).ReadInt64();
+        public long BroadcastFromFirst(long local)
+        {
+            // A rejoining rank has missed this round, and needs no checkpoint.
+            if (push.isRejoining) return local;
+            byte[] answer = push.peerExchange!.RunRound("a broadcast from rank 0", [], _ => BitConverter.GetBytes(local));
+            return new FrameReader(answer).ReadInt64();
+        }
 
         public ControlRequests AllReduceRequests(ControlRequests local)
         {
             PeerExchange peerExchange = push.peerExchange!;
-            if (!peerExchange.SetupsDiffer) return (ControlRequests)peerExchange.AllReduceFlags("the agreement to save or stop", (int)local);
-            peerExchange.Request(local);
-            return peerExchange.ConsumeRequests();
+            if (peerExchange.SetupsDiffer)
+            {
+                // Without the queue, the ranks reach no common step, so requests travel asynchronously.
+                peerExchange.Request(local);
+                return peerExchange.ConsumeRequests();
+            }
+
+            return (ControlRequests)peerExchange.AllReduceFlags("the agreement to save or stop", (int)local);
         }
     }
 
-    /// <summary>Takes chunks from the queue on rank 0. Its workers are the ranks that were alive at the start of the fit.</summary>
+    /// <summary>
+    /// Takes chunks, which are parts of global batches, from the queue on rank 0. The queue's workers are the ranks that were alive at the
+    /// start of the training run.
+    /// </summary>
     private sealed class StepQueue(GossipPush push) : IStepQueue
     {
         private const int StepsBetweenReports = 4;
@@ -58,13 +68,14 @@ public sealed partial class GossipPush
             push.isTraining = true;
             push.isCustomLoop = false;
             PeerExchange peerExchange = push.peerExchange!;
-            // A rank that rejoins has been told on its admission.
+            // A rejoining rank got the result when it was admitted.
             if (push.isRejoining) return !peerExchange.SetupsDiffer;
             byte[] answer = peerExchange.RunRound("the comparison of the setups", Encoding.UTF8.GetBytes(setup), CompareAll);
             peerExchange.SetupsDiffer = answer is not [1];
             return !peerExchange.SetupsDiffer;
 
-            static byte[] CompareAll(byte[]?[] all) => all.OfType<byte[]>().All(peerSetup => peerSetup.AsSpan().SequenceEqual(all[0])) ? [1] : [0];
+            static byte[] CompareAll(byte[]?[] setups) =>
+                setups.OfType<byte[]>().All(peerSetup => peerSetup.AsSpan().SequenceEqual(setups[0])) ? [1] : [0];
         }
 
         public void Begin(bool isPinned)
@@ -73,7 +84,7 @@ public sealed partial class GossipPush
             if (!push.isRejoining) push.peerExchange!.RunRound("the start of a fit", [], StartServer);
             push.mixer!.AllowRelays();
             if (push.peerExchange is not PeerExchangeClient client) return;
-            // Rank 0 has answered the last fit's requests before that round.
+            // Rank 0 has answered the previous run's requests before that round, so all stale grants have arrived.
             client.DiscardGrants();
             chunkClient = new ChunkClient(client);
 
@@ -86,9 +97,9 @@ public sealed partial class GossipPush
 
         public ChunkGrant Take(ChunkRequest request)
         {
-            long start = Stopwatch.GetTimestamp();
+            using var timer = push.TimeCommunication();
             push.server?.DropStalled();
-            // Before its first step, a fit has collectives that a restarted rank would repeat alone.
+            // Nobody is admitted before the first step, because a restarted rank would repeat the initial collectives alone.
             if (push.server is { HasRejoinRequest: true } && request.Step > 0) AdmitRestartedRanks(request.Step);
             ChunkGrant grant = chunkClient?.AcquireChunk(request) ?? push.server!.Chunks!.GrantChunk(0, request);
             if (request.Step >= reportedStep + StepsBetweenReports)
@@ -97,7 +108,6 @@ public sealed partial class GossipPush
                 push.server?.PublishQueue();
             }
 
-            push.CommunicationTime += Stopwatch.GetElapsedTime(start);
             return grant;
         }
 
@@ -110,8 +120,9 @@ public sealed partial class GossipPush
         public ChunkGrant? Salvage()
         {
             if (!push.isTraining) return null;
-            ChunkGrant? progress = push.peerExchange is PeerExchangeClient client ? client.LatestProgress : push.server!.Chunks!.DescribeProgress(0);
-            // An interrupted average has taken all weight, and has left the last estimate in place.
+            ChunkGrant? progress =
+                push.peerExchange is PeerExchangeClient client ? client.LatestProgress : push.server!.Chunks!.DescribeProgress(0);
+            // An interrupted average has removed all push-sum weight, and has left the last estimate in local.
             if (push.mixer!.Sum.Weight > 0) push.mixer.Sum.ComputeEstimate(push.local);
             push.parameters!.Write(push.local);
             push.CopyMastersToModel();
@@ -126,7 +137,7 @@ public sealed partial class GossipPush
             if (values.Length > 0) TensorBytes.Write(tensors, values);
         }
 
-        // No rank can have passed a collective after this step, since rank 0 has not ended it.
+        // No rank can have completed a collective after this step, because rank 0 has not finished the step.
         private void AdmitRestartedRanks(long step) => push.server!.AdmitRestartedRanks((peer, fingerprint) =>
         {
             push.server.Chunks!.Rejoin(peer, step);

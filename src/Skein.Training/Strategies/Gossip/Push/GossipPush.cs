@@ -1,4 +1,3 @@
-using System.Diagnostics;
 using System.Runtime.InteropServices;
 using Microsoft.Extensions.Logging;
 using Skein.Collectives;
@@ -24,7 +23,7 @@ namespace Skein.Training;
 /// oversized steps. An undelivered message returns to its sender, so Σx and Σw are conserved, and the mean model is Σx / Σw.</para>
 /// <para>Training survives the failure of any rank except rank 0, and drops a rank that makes no progress for the timeout. A failed rank's
 /// x and w are lost, so the others rescale theirs to w = 1. <see cref="Rank"/> and <see cref="WorldSize"/> count the ranks that were alive
-/// when they last met.</para>
+/// at the latest synchronization.</para>
 /// <para>A restarted rank rejoins the first fit at rank 0's step, with rank 0's model and half of its x and w, and with a fresh optimizer.
 /// It replaces any earlier process of that rank, even a hung one. With a Redis store, a rank that is too late to rejoin waits until the
 /// timeout.</para>
@@ -42,13 +41,17 @@ public sealed partial class GossipPush : Strategy
     private nn.Module? model;
     private FlatParameters? parameters;
     private PushMixer? mixer;
+
+    // Collectives through rank 0. On rank 0, server is the same object; on the other ranks, server is null.
     private PeerExchange? peerExchange;
     private PeerExchangeServer? server;
     private ModelBroadcast? broadcast;
+
+    // Flat vectors of the model's size: the parameters x / w, and the optimizer's update.
     private float[] local = [];
     private float[] change = [];
 
-    // The ranks at the latest meeting, and at the start of the latest fit.
+    // The ranks that were alive at the latest synchronization, and at the start of the latest fit.
     private int[] aliveRanks;
     private int[] workerRanks;
     private StepOutcome lastOutcome;
@@ -112,7 +115,8 @@ public sealed partial class GossipPush : Strategy
                 $"the compression is {options.Compression}, but stochastic gradient push does not support compression: use none");
         }
 
-        return new GossipPush(new PushNetwork(await RankMembership.JoinAsync(place, cancellationToken).ConfigureAwait(false)), options);
+        RankMembership membership = await RankMembership.JoinAsync(place, cancellationToken).ConfigureAwait(false);
+        return new GossipPush(new PushNetwork(membership), options);
     }
 
     /// <summary>
@@ -120,7 +124,7 @@ public sealed partial class GossipPush : Strategy
     /// rank instead waits until rank 0 admits it after its next step.
     /// </summary>
     /// <exception cref="InvalidOperationException">The ranks' models differ.</exception>
-    /// <exception cref="RendezvousException">This rank came back when training had ended.</exception>
+    /// <exception cref="RendezvousException">This rank restarted after training had ended.</exception>
     protected override void Prepare(nn.Module model, bool isChanged)
     {
         ArgumentNullException.ThrowIfNull(model);
@@ -143,7 +147,7 @@ public sealed partial class GossipPush : Strategy
         (firstStep, double weight) = ModelHandshake.Join(peerExchange, broadcast, model);
         parameters.Read(local);
         mixer.Sum.Reset(local, weight);
-        // The others wait for who was let in at the end, even when no step is left.
+        // The other ranks wait for an admitted rank at the end of the fit, even if no step is left for it.
         if (firstStep > 0) isTraining = isRejoining = true;
         this.model = model;
     }
@@ -151,7 +155,7 @@ public sealed partial class GossipPush : Strategy
     /// <inheritdoc/>
     protected internal override FitStart StartFit(TrainingPosition at, DistributedSampler sampler)
     {
-        // Who comes back is told rank 0's step from the beginning of the training, which may have gone on from a checkpoint.
+        // A rejoining rank knows rank 0's total step count, which includes any steps before a resumed checkpoint.
         if (isRejoining) return new FitStart(at, at.After(firstStep - at.TotalSteps, sampler));
         firstStep = at.TotalSteps;
         workerRanks = aliveRanks;
@@ -181,23 +185,35 @@ public sealed partial class GossipPush : Strategy
         peerExchange!.ThrowIfLost();
         bool usesQueue = !isCustomLoop && !peerExchange.SetupsDiffer;
         if (step.StopRequested && !usesQueue) peerExchange.Request(step.Batch?.Requests ?? ControlRequests.Cancel);
+
         if (step.HasSamples) lastOutcome = step.BackwardMeasured(step.ScaleOfOwn);
         bool stop = step.StopRequested || peerExchange.Requests != ControlRequests.None;
-        long start = Stopwatch.GetTimestamp();
-        parameters!.Read(local);
-        CommunicationTime += Stopwatch.GetElapsedTime(start);
+        UpdateAndPush(step);
+
+        using var timer = TimeCommunication();
+        peerExchange.ReportProgress();
+        // With the queue, rank 0 instead admits restarted ranks when it takes its next chunk.
+        if (!usesQueue && server is { HasRejoinRequest: true })
+        {
+            AdmitRestartedRanks(step.Position is { } position ? position.TotalSteps + 1 : StartedSteps);
+        }
+
+        return lastOutcome with { Stop = stop };
+    }
+
+    /// <summary>Runs the optimizer, adds its update to x, pushes half of x and w to a peer, and sets the parameters to x / w.</summary>
+    private void UpdateAndPush(TrainingStep step)
+    {
+        using (TimeCommunication()) parameters!.Read(local);
         step.Update(lastOutcome);
-        start = Stopwatch.GetTimestamp();
+
+        using var timer = TimeCommunication();
         parameters.Read(change);
         TensorPrimitives.Subtract(change, local, change);
         mixer!.Mix(change, local);
         hasUpdates = true;
         parameters.Write(local);
         CopyMastersToModel();
-        peerExchange.ReportProgress();
-        if (!usesQueue && server is { HasRejoinRequest: true }) AdmitRestartedRanks(step.Position is { } at ? at.TotalSteps + 1 : StartedSteps);
-        CommunicationTime += Stopwatch.GetElapsedTime(start);
-        return lastOutcome with { Stop = stop };
     }
 
     /// <inheritdoc/>
@@ -211,7 +227,8 @@ public sealed partial class GossipPush : Strategy
         isTraining = false;
     }
 
-    private void AdmitRestartedRanks(long step) => server!.AdmitRestartedRanks((peer, fingerprint) => AnswerRejoinRequest(peer, fingerprint, step));
+    private void AdmitRestartedRanks(long step) =>
+        server!.AdmitRestartedRanks((peer, fingerprint) => AnswerRejoinRequest(peer, fingerprint, step));
 
     private void EndAdmission()
     {
@@ -220,24 +237,22 @@ public sealed partial class GossipPush : Strategy
             "this rank rejoined too late: rank 0 has already finished its first fit, and the other ranks continue without it"));
     }
 
-    /// <summary>Waits for the other ranks, and gives the model their mean. Collective.</summary>
+    /// <summary>Waits for the other ranks, and sets the model to the exact mean. Collective.</summary>
     private void AverageModels()
     {
-        long start = Stopwatch.GetTimestamp();
-        if (TryAverage())
-        {
-            parameters!.Write(local);
-            CopyMastersToModel();
-        }
-
-        CommunicationTime += Stopwatch.GetElapsedTime(start);
+        using var timer = TimeCommunication();
+        if (!TryAverage()) return;
+        parameters!.Write(local);
+        CopyMastersToModel();
     }
 
-    /// <summary>Leaves the ranks' mean in <see cref="local"/>; returns false if no rank has stepped since the last one. Collective.</summary>
+    /// <summary>
+    /// Leaves the ranks' mean in <see cref="local"/>. Returns false if no rank has stepped since the last average. Collective.
+    /// </summary>
     private bool TryAverage()
     {
-        bool areEqual = peerExchange!.AllReduceFlags("a pause of training", hasUpdates ? 1 : 0) == 0;
-        if (areEqual) return false;
+        int anyRankHasUpdates = peerExchange!.AllReduceFlags("a pause of training", hasUpdates ? 1 : 0);
+        if (anyRankHasUpdates == 0) return false;
         FinalAverage average = mixer!.Average(peerExchange, broadcast!, local);
         ConsensusDistance = average.Distance;
         Weight = average.Weight;
@@ -268,7 +283,7 @@ public sealed partial class GossipPush : Strategy
     /// <inheritdoc/>
     protected override double[][] GatherValues(ReadOnlySpan<double> values)
     {
-        // A lost rank leaves zeros, also in place of this mark.
+        // Each rank fills its own row of a sum. A row starts with 1, so that a lost rank's row of zeros can be recognized.
         double[] marked = [1, .. values];
         var all = new double[network.WorldSize * marked.Length];
         marked.CopyTo(all, network.Rank * marked.Length);
@@ -283,17 +298,18 @@ public sealed partial class GossipPush : Strategy
         {
             var total = new double[length];
             foreach (byte[] bytes in all.OfType<byte[]>()) TensorPrimitives.Add(total, MemoryMarshal.Cast<byte, double>(bytes), total);
+            // The answer has one byte for each rank, which says whether it is alive, and then the sum.
             return [.. all.Select(static bytes => (byte)(bytes is null ? 0 : 1)), .. MemoryMarshal.AsBytes(total.AsSpan())];
         });
         MemoryMarshal.Cast<byte, double>(answer.AsSpan(network.WorldSize)).CopyTo(values);
-        // The first fit keeps a place for every rank, since any may rejoin it.
+        // Before the first fit, no rank is removed, because any rank may still rejoin that fit.
         if (isTraining || StartedSteps > 0) aliveRanks = [.. Enumerable.Range(0, network.WorldSize).Where(rank => answer[rank] != 0)];
     }
 
     /// <inheritdoc/>
     protected override async ValueTask OnLeaveAsync()
     {
-        // The others need rank 0 until they are done, also where its own loop has ended without a word.
+        // The other ranks need rank 0 until they finish, even if its custom training loop has ended without completing the strategy.
         if (isTraining && isCustomLoop && server is not null) WaitForOthers();
         isTraining = false;
         network.PeerLost -= LogLostPeer;
@@ -323,7 +339,7 @@ public sealed partial class GossipPush : Strategy
         base.Dispose(disposing);
     }
 
-    /// <summary>Values that were put into the model between two fits become x, on all ranks the same.</summary>
+    /// <summary>Between two fits, restarts the push-sum from the model's current values, which are the same on all ranks.</summary>
     private void ResetPushSumFromModel()
     {
         if (!parameters!.AreThoseOf(model!))
@@ -347,8 +363,7 @@ public sealed partial class GossipPush : Strategy
     }
 
     /// <summary>
-    /// Throws if this rank came back into a fit and has not taken part in it yet: the others would take what it brings to a round now for
-    /// something else.
+    /// Throws if this rank has rejoined a fit but has not stepped yet. The other ranks would mistake its collective for a different one.
     /// </summary>
     private void ThrowIfRejoining()
     {

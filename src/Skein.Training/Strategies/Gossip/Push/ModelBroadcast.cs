@@ -1,24 +1,25 @@
 namespace Skein.Training;
 
 /// <summary>
-/// Gives every living rank the bytes of rank 0, which sends them to only a few. In each further round, every rank that has them serves one
-/// that lacks them, so it sends at most log2(ranks) copies. Rank 0 serves a rank whose source has failed. Not thread-safe.
+/// Broadcasts bytes, such as a model, from rank 0 to all living ranks along a tree, so that rank 0 does not send to everyone. Not
+/// thread-safe.
 /// </summary>
 /// <remarks>
-/// Rank 0 sends the initial model and each mean to three ranks. It also serves a restarted rank, and a rank whose source is unreachable or
-/// takes half of the timeout.
+/// In each round, every rank reports whether it has the content, and rank 0 answers with an instruction. In the first round, rank 0
+/// delivers the content to three ranks. In each later round, every rank that has it serves one rank that lacks it, so no rank sends more
+/// than log2(ranks) copies. Rank 0 also serves a restarted rank, and a rank whose source is unreachable or takes half of the timeout.
 /// </remarks>
 internal sealed class ModelBroadcast(PushNetwork network, PeerExchange peerExchange) : IAsyncDisposable
 {
-    // A rank's state, which it brings to each round.
+    // The state that a rank reports in each round. Failed means that it could not fetch the content from its source.
     internal const byte Lacking = 0, Holding = 1, Failed = 2;
 
-    // The first byte of rank 0's answer. Fetch is followed by a rank, and the last two by the content.
+    // The first byte of rank 0's instruction. Fetch is followed by the source's rank, and the last two by the content.
     private const byte Wait = 0, End = 1, Fetch = 2, Deliver = 3, DeliverAndEnd = 4;
 
     private const int FirstReceivers = 3;
 
-    // Content of up to so many bytes is cheaper to send to all than further rounds are.
+    // Sending content of up to this size to all ranks is cheaper than further rounds.
     private const int MaxDirectBytes = 256;
 
     private readonly BroadcastLinks links = new(network, peerExchange);
@@ -54,20 +55,24 @@ internal sealed class ModelBroadcast(PushNetwork network, PeerExchange peerExcha
 
     public ValueTask DisposeAsync() => links.DisposeAsync();
 
-    /// <summary>Returns the answer for each rank. The state of a lost rank is null.</summary>
+    /// <summary>Returns rank 0's instruction for each rank. A lost rank's state is null.</summary>
     internal static byte[][] PlanRound(byte[]?[] states, byte[] content)
     {
         int[] sources = FindRanks(states, Holding);
         int[] lacking = FindRanks(states, Lacking);
-        int direct = sources.Length == 0 ? FirstReceivers : 0;
-        if (content.Length <= MaxDirectBytes) direct = lacking.Length;
-        bool isLast = lacking.Length <= direct;
+        int directReceivers = sources.Length == 0 ? FirstReceivers : 0;
+        if (content.Length <= MaxDirectBytes) directReceivers = lacking.Length;
+        bool isLast = lacking.Length <= directReceivers;
 
         byte[] idle = [isLast ? End : Wait];
         byte[][] answers = [.. Enumerable.Repeat(idle, states.Length)];
-        foreach ((int rank, int source) in lacking.Skip(direct).Zip(sources)) answers[rank] = [Fetch, .. BitConverter.GetBytes(source)];
+        foreach ((int rank, int source) in lacking.Skip(directReceivers).Zip(sources))
+        {
+            answers[rank] = [Fetch, .. BitConverter.GetBytes(source)];
+        }
+
         byte[]? delivery = null;
-        foreach (int rank in lacking.Take(direct).Concat(FindRanks(states, Failed)))
+        foreach (int rank in lacking.Take(directReceivers).Concat(FindRanks(states, Failed)))
         {
             delivery ??= [isLast ? DeliverAndEnd : Deliver, .. content];
             answers[rank] = delivery;

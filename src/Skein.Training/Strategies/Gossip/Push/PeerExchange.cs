@@ -6,26 +6,32 @@ using Skein.Core;
 namespace Skein.Training;
 
 /// <summary>
-/// The collectives of peers that push: all come to rank 0, which answers each of them. A peer is waited for as long as it reports
-/// progress, and a lost one not at all; rank 0 has to stay. Called by one thread.
+/// The fault-tolerant collectives of push gossip, which has no process group. In each round, every peer sends a contribution to rank 0, and
+/// rank 0 sends an answer to each peer. Rank 0 uses <see cref="PeerExchangeServer"/>, and the other ranks use
+/// <see cref="PeerExchangeClient"/>.
 /// </summary>
+/// <remarks>
+/// A round waits for a peer as long as that peer sends heartbeats, and does not wait for a lost peer. Only rank 0 must not fail. One thread
+/// calls the rounds.
+/// </remarks>
 internal abstract class PeerExchange : IAsyncDisposable
 {
-    private protected const byte Contribution = 1;
-    private protected const byte ControlRequest = 2;
-    private protected const byte Lost = 3;
-    private protected const byte Alive = 4;
-    private protected const byte Leaving = 5;
-    private protected const byte Progress = 6;
-    private protected const byte Chunk = 7;
-    private protected const byte Dropped = 8;
-    private protected const byte Ping = 9;
-    private protected const byte NoQueue = 10;
-    private protected const byte QueueState = 11;
+    // The kinds of frames.
+    private protected const byte Contribution = 1;    // A peer's contribution to a round, or rank 0's answer.
+    private protected const byte ControlRequest = 2;  // A request to save or stop.
+    private protected const byte Lost = 3;            // A rank has disconnected.
+    private protected const byte Alive = 4;           // A rank is a member.
+    private protected const byte Leaving = 5;         // The error with which the sender is about to exit.
+    private protected const byte Progress = 6;        // A heartbeat.
+    private protected const byte Chunk = 7;           // A request for a part of a batch, or rank 0's grant.
+    private protected const byte Dropped = 8;         // Rank 0 has evicted a stalled or replaced process.
+    private protected const byte Ping = 9;            // A check that rank 0's process still responds, or its reply.
+    private protected const byte NoQueue = 10;        // The ranks train without the work queue.
+    private protected const byte QueueState = 11;     // The progress of the work queue.
 
     private const int ReportsPerTimeout = 20;
 
-    // A process that ends of its error may do so at once.
+    // A failing process may exit at once, so it waits this long for its error to be sent.
     private static readonly TimeSpan LeavingMessageTimeout = TimeSpan.FromSeconds(1);
 
     private int requests;
@@ -37,21 +43,21 @@ internal abstract class PeerExchange : IAsyncDisposable
         MaximumLength = checked(maximumLength + 64);
     }
 
-    /// <summary>The requests that have arrived from peers that train without the queue.</summary>
+    /// <summary>The requests to save or stop that have arrived. They are used when the peers train without the work queue.</summary>
     public ControlRequests Requests => (ControlRequests)Volatile.Read(ref requests);
 
-    /// <summary>Whether the running fit has no queue, because the peers' data or settings differ.</summary>
+    /// <summary>Whether the current training run has no work queue, because the peers' data or settings differ.</summary>
     public bool SetupsDiffer { get; set; }
 
     private protected PushNetwork Network { get; }
 
-    /// <summary>The most bytes of a frame's content.</summary>
+    /// <summary>The maximum length of a frame, in bytes.</summary>
     public int MaximumLength { get; }
 
-    /// <summary>The rounds so far: all peers have the same ones in the same order, but for those before they came.</summary>
+    /// <summary>The number of rounds so far. All peers run the same rounds in the same order, except those before they joined.</summary>
     public long Rounds { get; private protected set; }
 
-    /// <summary>Sends requests to all peers, unless they are known. From any thread.</summary>
+    /// <summary>Sends requests to save or stop to all peers, unless they have been sent already. Thread-safe.</summary>
     public void Request(ControlRequests newRequests)
     {
         if (TryAddRequests(newRequests)) _ = Send(EncodeFrame(ControlRequest, (long)Requests));
@@ -61,7 +67,7 @@ internal abstract class PeerExchange : IAsyncDisposable
     public ControlRequests ConsumeRequests() =>
         (ControlRequests)Interlocked.And(ref requests, (int)(ControlRequests.Cancel | ControlRequests.Finish));
 
-    /// <summary>Restarts the timeout of the peers that wait for this one. Most calls send nothing.</summary>
+    /// <summary>Sends a heartbeat, which restarts the timeout of peers that wait for this one. Most calls send nothing.</summary>
     public void ReportProgress()
     {
         if (Stopwatch.GetElapsedTime(reportedAt) < Network.Options.Timeout / ReportsPerTimeout) return;
@@ -69,28 +75,29 @@ internal abstract class PeerExchange : IAsyncDisposable
         _ = Send(EncodeFrame(Progress, 0));
     }
 
-    /// <summary>Tells why this peer may be lost soon; null takes it back. Returns when it is on its way, or after a second.</summary>
+    /// <summary>Sends the error with which this peer may soon exit; null withdraws it. Blocks for at most a second.</summary>
     public void ExplainLeaving(Exception? error)
     {
         string reason = error is null ? "" : LeavingReason.Of(error, Network.Options.Secret);
-        Send(EncodeFrame(Leaving, error is DivergenceException ? 1 : 0, content: Encoding.UTF8.GetBytes(reason))).Wait(LeavingMessageTimeout);
+        byte[] frame = EncodeFrame(Leaving, error is DivergenceException ? 1 : 0, content: Encoding.UTF8.GetBytes(reason));
+        Send(frame).Wait(LeavingMessageTimeout);
     }
 
     /// <summary>
-    /// A wish to stop is not for the next fit. Called between the two rounds at a fit's end: all requests have come before the
-    /// first one's answer, and nobody is in the next fit before the second one's.
+    /// Clears the requests, so that they do not affect the next training run. Call it between the two rounds at the end of a run: all
+    /// requests have arrived before the first round's answer, and no peer starts the next run before the second round's answer.
     /// </summary>
     public void ClearStopRequest() => Volatile.Write(ref requests, 0);
 
-    /// <summary>Ends training without rank 0, which would otherwise go on to the end in vain.</summary>
+    /// <summary>Throws if rank 0 is lost, because further training could not be completed.</summary>
     /// <exception cref="Skein.Collectives.PeerLostException">Rank 0 is lost.</exception>
     public virtual void ThrowIfLost() => Network.ThrowIfAbandoned();
 
-    /// <summary>Brings something to a round, and gives rank 0's answer.</summary>
-    /// <param name="purpose">What the round is for, in errors.</param>
-    /// <param name="contribution">What this peer brings.</param>
-    /// <param name="answer">Run on rank 0: makes the answer from what each peer has brought; null for those that are lost.</param>
-    /// <exception cref="Skein.Collectives.SkeinException">Somebody did not come in time, or rank 0 is lost.</exception>
+    /// <summary>Sends this peer's contribution to rank 0, and returns rank 0's answer. Collective.</summary>
+    /// <param name="purpose">The round's description, for error messages.</param>
+    /// <param name="contribution">This peer's data.</param>
+    /// <param name="answer">Computes the answer on rank 0, from the contributions by rank. A lost peer's contribution is null.</param>
+    /// <exception cref="Skein.Collectives.SkeinException">A peer did not contribute in time, or rank 0 is lost.</exception>
     public byte[] RunRound(string purpose, byte[] contribution, Func<byte[]?[], byte[]> answer) =>
         RunScatterRound(purpose, contribution, all => [.. Enumerable.Repeat(answer(all), all.Length)]);
 
@@ -115,13 +122,15 @@ internal abstract class PeerExchange : IAsyncDisposable
         return !known.HasFlag(newRequests);
     }
 
-    /// <summary>Sends a frame to those whom this peer is connected with; ends when it is out, or they are gone.</summary>
+    /// <summary>Sends a frame from rank 0 to all members, or from a peer to rank 0. Completes when it is sent or they are gone.</summary>
     private protected abstract Task Send(byte[] frame);
 
-    /// <param name="kind">What is said.</param>
-    /// <param name="number">The round, the rank that is lost or alive, the requests, or 1 if the leaving peer has diverged.</param>
-    /// <param name="incarnation">Which process of that rank.</param>
-    /// <param name="content">What is brought, or answered.</param>
+    /// <param name="kind">The kind of frame.</param>
+    /// <param name="number">
+    /// Depending on the kind: the round, the rank that is lost or alive, the requests, or 1 if the leaving peer has diverged.
+    /// </param>
+    /// <param name="incarnation">The process of that rank. A restarted rank has a higher incarnation.</param>
+    /// <param name="content">The payload, such as a contribution or an answer.</param>
     internal static byte[] EncodeFrame(byte kind, long number, long incarnation = 0, ReadOnlySpan<byte> content = default)
     {
         var frame = new FrameWriter();
@@ -132,7 +141,7 @@ internal abstract class PeerExchange : IAsyncDisposable
         return frame.ToFrame();
     }
 
-    /// <exception cref="InvalidDataException">It is no such frame.</exception>
+    /// <exception cref="InvalidDataException">The frame is malformed.</exception>
     internal static (byte Kind, long Number, long Incarnation, byte[] Content) DecodeFrame(byte[] frame)
     {
         var reader = new FrameReader(frame);

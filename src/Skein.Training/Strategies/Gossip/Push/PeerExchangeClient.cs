@@ -7,7 +7,10 @@ using Skein.Core;
 
 namespace Skein.Training;
 
-/// <summary>The side of a meeting of all ranks but 0.</summary>
+/// <summary>
+/// The side of push gossip's collectives that runs on every rank except 0. It has one connection to rank 0, over which it sends its
+/// contribution to each round and its requests for work. A background task receives rank 0's answers and its news about other ranks.
+/// </summary>
 internal sealed class PeerExchangeClient : PeerExchange
 {
     private readonly FrameConnection server;
@@ -31,7 +34,7 @@ internal sealed class PeerExchangeClient : PeerExchange
         receiving = Task.Run(ReceiveAsync);
     }
 
-    /// <summary>Whether the job has ended with rank 0, and this rank's model is worth saving in its place.</summary>
+    /// <summary>Whether the job has ended because rank 0 was lost, so that this rank should save its model instead.</summary>
     public bool MustSave => (hasTimedOut || disconnectReason is not null) && !isDropped && !hasRankZeroDiverged;
 
     /// <summary>The number of grants that <see cref="ReceiveGrant"/> would return without waiting.</summary>
@@ -40,7 +43,7 @@ internal sealed class PeerExchangeClient : PeerExchange
     /// <summary>The latest state of the queue that rank 0 has sent in this fit; null if there is none.</summary>
     public ChunkGrant? LatestProgress { get; private set; }
 
-    /// <summary>Waits until rank 0 is there.</summary>
+    /// <summary>Connects to rank 0, and waits for it to start if necessary.</summary>
     public static async Task<PeerExchangeClient> JoinAsync(PushNetwork network, int maximumLength, CancellationToken cancellationToken)
     {
         (PeerStream stream, _) = await network.ConnectAsync(0, ConnectionPurpose.Lifeline, cancellationToken).ConfigureAwait(false);
@@ -60,12 +63,12 @@ internal sealed class PeerExchangeClient : PeerExchange
         long round = Rounds++;
         _ = server.SendAsync(EncodeFrame(Contribution, round, content: contribution));
         (long answered, byte[] content) = WaitFor(answers, purpose);
-        // Who comes later is told in its first round at which one the others are.
+        // A rejoining rank learns the current round number from the answer to its first round.
         if (round == 0) Rounds = answered + 1;
         return answered == Rounds - 1 ? content : throw CreateLostError(purpose, $"it answered round {answered} instead of {round}");
     }
 
-    /// <summary>Asks rank 0 for a chunk, without waiting.</summary>
+    /// <summary>Asks rank 0 for a chunk, which is a part of a global batch, without waiting for the answer.</summary>
     public void RequestChunk(ChunkRequest request) => _ = server.SendAsync(EncodeFrame(Chunk, 0, content: ChunkMessages.Encode(request)));
 
     /// <summary>Waits for the answer to the oldest <see cref="RequestChunk"/>.</summary>
@@ -92,10 +95,11 @@ internal sealed class PeerExchangeClient : PeerExchange
         }
         catch (IOException)
         {
-            // Rank 0 is gone, and nobody else would hear it.
+            // Rank 0 is gone, and there is no other recipient.
         }
     }
 
+    /// <summary>Waits for the next message of a queue. The timeout restarts with every message from rank 0 except a ping's reply.</summary>
     private T WaitFor<T>(ConcurrentQueue<T> messages, string purpose)
     {
         TimeSpan limit = Network.Options.Timeout;
@@ -103,7 +107,7 @@ internal sealed class PeerExchangeClient : PeerExchange
         bool hasPinged = false;
         while (true)
         {
-            // Read first, because rank 0 may answer and then leave.
+            // The reason is read before the queue, because rank 0 may answer and then disconnect.
             string? reason = disconnectReason;
             if (messages.TryDequeue(out T? message)) return message;
             if (reason is not null) throw CreateLostError(purpose, reason);
@@ -115,7 +119,7 @@ internal sealed class PeerExchangeClient : PeerExchange
             Network.WaitBriefly(changed);
         }
 
-        // A rank 0 that is only busy still answers a ping, and may finish the job alone.
+        // Rank 0 counts as dropped only if it ignored the ping. If it is merely busy, it may still finish the job alone.
         if (isPingUnanswered) Network.MarkDropped(0);
         hasTimedOut = true;
         throw new CollectiveTimeoutException(

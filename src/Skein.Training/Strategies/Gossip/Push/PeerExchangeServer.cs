@@ -8,22 +8,31 @@ using Skein.Core;
 namespace Skein.Training;
 
 /// <summary>
-/// Rank 0's side of a meeting: waits for all who are alive, and knows who is not by their connections. Who comes after the
-/// first round waits until it is admitted, and no round waits for it before.
+/// Rank 0's side of push gossip's collectives. In each round, it waits for a contribution from every member, and sends each an answer. It
+/// also tracks the membership, and serves requests for work.
 /// </summary>
+/// <remarks>
+/// All ranks are members from the first round on. A rank stops being a member when its connection ends or it stalls. A restarted rank
+/// connects as a new process, with a higher incarnation number. No round waits for it until <see cref="AdmitRestartedRanks"/> has made it a
+/// member again.
+/// </remarks>
 internal sealed class PeerExchangeServer : PeerExchange
 {
     private readonly Lock gate = new();
     private readonly Client?[] clients;
     private readonly SemaphoreSlim changed = new(0);
     private volatile bool hasRejoinRequest;
+
+    // The answer to ranks that restart too late; null while they can still be admitted.
     private byte[]? refusal;
+
+    // The timestamps of the latest search for stalled ranks, and of the start of rank 0's uninterrupted watching.
     private long checkedAt;
     private long watchingSince;
     private bool isFirstRoundComplete;
     private bool disposed;
 
-    /// <summary>Lets the others come from now on.</summary>
+    /// <summary>Starts to accept the other ranks' connections.</summary>
     public PeerExchangeServer(PushNetwork network, int maximumLength)
         : base(network, maximumLength)
     {
@@ -31,13 +40,13 @@ internal sealed class PeerExchangeServer : PeerExchange
         network.Accept(ConnectionPurpose.Lifeline, ServeAsync);
     }
 
-    /// <summary>The number of times that a rank came that had been there before, and was let in.</summary>
+    /// <summary>The number of times that a restarted rank has rejoined.</summary>
     public int Restarts { get; private set; }
 
-    /// <summary>True if somebody waits for <see cref="AdmitRestartedRanks"/>.</summary>
+    /// <summary>Whether a restarted rank is waiting for <see cref="AdmitRestartedRanks"/>.</summary>
     public bool HasRejoinRequest => hasRejoinRequest;
 
-    /// <summary>Answers the requests for chunks; null until a trainer's first fit.</summary>
+    /// <summary>The work queue, which answers requests for chunks; null until a trainer's first fit.</summary>
     public ChunkServer? Chunks { get; set; }
 
     /// <inheritdoc/>
@@ -50,7 +59,7 @@ internal sealed class PeerExchangeServer : PeerExchange
         lock (gate)
         {
             long round = Rounds++;
-            // Guests with the same answer share one frame, since it may hold a model.
+            // Clients with the same answer share one frame, since it may hold a model.
             foreach (IGrouping<byte[], Client> recipients in present.GroupBy(client => answers[client.Peer]))
             {
                 byte[] frame = EncodeFrame(Contribution, round, content: recipients.Key);
@@ -61,16 +70,16 @@ internal sealed class PeerExchangeServer : PeerExchange
         return answers[0];
     }
 
-    /// <summary>Lets those in who have come back. Between rounds, so that they take part in the next one.</summary>
+    /// <summary>Admits the restarted ranks that are waiting. Call it between rounds, so that they take part in the next one.</summary>
     /// <param name="answerRejoinRequest">
-    /// From a rank and what it brought to its first round makes the answer to that, and says whether it is let in.
+    /// Takes a rank and its contribution to its first round. Returns the answer to that round, and whether the rank is admitted.
     /// </param>
-    public void AdmitRestartedRanks(Func<int, byte[], (byte[] SendAnswer, bool Admitted)> answerRejoinRequest)
+    public void AdmitRestartedRanks(Func<int, byte[], (byte[] Answer, bool Admitted)> answerRejoinRequest)
     {
         lock (gate)
         {
             hasRejoinRequest = false;
-            foreach (Client client in ListClientsAwaitingAdmission())
+            foreach (Client client in ListRejoiningClients())
             {
                 (byte[] answer, bool admitted) = answerRejoinRequest(client.Peer, client.PendingContribution!);
                 if (admitted) AddMember(client);
@@ -79,7 +88,7 @@ internal sealed class PeerExchangeServer : PeerExchange
         }
     }
 
-    /// <summary>Tells every rank which chunks are trained, since even one that is too slow to ask may have to save the job.</summary>
+    /// <summary>Sends the work queue's progress to every rank, because even one that is too slow to ask may have to save the job.</summary>
     public void PublishQueue()
     {
         lock (gate)
@@ -108,13 +117,13 @@ internal sealed class PeerExchangeServer : PeerExchange
         }
     }
 
-    /// <summary>From now on nobody is let in; who comes is given this answer to its first round.</summary>
+    /// <summary>Stops admitting restarted ranks. From now on, they get this answer to their first round.</summary>
     public void CloseAdmission(byte[] answer)
     {
         lock (gate)
         {
             refusal = answer;
-            foreach (Client client in ListClientsAwaitingAdmission()) SendAnswer(client, EncodeFrame(Contribution, Rounds, content: answer));
+            foreach (Client client in ListRejoiningClients()) SendAnswer(client, EncodeFrame(Contribution, Rounds, content: answer));
         }
     }
 
@@ -131,7 +140,7 @@ internal sealed class PeerExchangeServer : PeerExchange
         await Task.WhenAll(all.Select(static client => client.Connection.DisposeAsync().AsTask())).ConfigureAwait(false);
     }
 
-    /// <summary>Serves a process of a peer until its connection ends, or a later process of that rank comes.</summary>
+    /// <summary>Serves one process of a peer, until its connection ends or a newer process of that rank connects.</summary>
     private async Task ServeAsync(int peer, long incarnation, PeerStream stream)
     {
         await using var connection = new FrameConnection(stream, MaximumLength);
@@ -147,8 +156,9 @@ internal sealed class PeerExchangeServer : PeerExchange
         }
     }
 
-    /// <summary>Those who came after the first round, and have asked to be let in.</summary>
-    private Client[] ListClientsAwaitingAdmission() => [.. clients.OfType<Client>().Where(static client => client is { IsMember: false, PendingContribution: not null })];
+    /// <summary>Returns the restarted ranks that have asked to be admitted.</summary>
+    private Client[] ListRejoiningClients() =>
+        [.. clients.OfType<Client>().Where(static client => client is { IsMember: false, PendingContribution: not null })];
 
     private static void SendAnswer(Client client, byte[] frame)
     {
@@ -157,9 +167,10 @@ internal sealed class PeerExchangeServer : PeerExchange
         _ = client.Connection.SendAsync(frame);
     }
 
-    /// <param name="purpose">What the round is for.</param>
-    /// <param name="contributions">Gets what each has brought; stays null for those that are lost.</param>
-    /// <returns>Those who brought something.</returns>
+    /// <summary>Waits until every member has contributed to the round or is lost.</summary>
+    /// <param name="purpose">The round's description, for error messages.</param>
+    /// <param name="contributions">Receives each rank's contribution. A lost rank's entry stays null.</param>
+    /// <returns>The clients that have contributed.</returns>
     private Client[] WaitForContributions(string purpose, byte[]?[] contributions)
     {
         TimeSpan limit = Network.Options.Timeout;
@@ -168,8 +179,7 @@ internal sealed class PeerExchangeServer : PeerExchange
             int[] missing;
             lock (gate)
             {
-                missing = [.. Enumerable.Range(1, clients.Length - 1)
-                    .Where(peer => clients[peer] is { } client ? client is { IsMember: true, PendingContribution: null } : !isFirstRoundComplete)];
+                missing = [.. Enumerable.Range(1, clients.Length - 1).Where(IsAwaited)];
                 if (missing.Length == 0)
                 {
                     isFirstRoundComplete = true;
@@ -190,6 +200,10 @@ internal sealed class PeerExchangeServer : PeerExchange
         }
     }
 
+    // A rank that has never connected is awaited only in the first round.
+    private bool IsAwaited(int peer) =>
+        clients[peer] is { } client ? client is { IsMember: true, PendingContribution: null } : !isFirstRoundComplete;
+
     private void Drop(Client client)
     {
         Network.Options.Logger.LogWarning(
@@ -201,7 +215,7 @@ internal sealed class PeerExchangeServer : PeerExchange
         SendToAll(EncodeFrame(Dropped, client.Peer, client.Incarnation));
     }
 
-    // A process that still runs must not conclude from its closed connection that rank 0 is lost, and save.
+    // The Dropped frame tells a process that still runs why its connection closes. It would otherwise assume rank 0 lost, and save.
     private static void Disconnect(Client client)
     {
         client.IsEvicted = true;
@@ -209,7 +223,9 @@ internal sealed class PeerExchangeServer : PeerExchange
         _ = client.Connection.DisposeAsync().AsTask();
     }
 
-    /// <returns>False when there is no place for it: a later process of that rank is here.</returns>
+    /// <summary>
+    /// Records a new connection, and evicts the rank's previous process. Returns false if a newer process is already connected.
+    /// </summary>
     private bool TryRegister(Client client)
     {
         Client? previous;
@@ -231,7 +247,7 @@ internal sealed class PeerExchangeServer : PeerExchange
         return true;
     }
 
-    /// <summary>Lets a newcomer take part. It hears who the others are before it gets its answer.</summary>
+    /// <summary>Makes a restarted rank a member. It first gets the pending requests and the state of every other rank.</summary>
     private void AddMember(Client client)
     {
         Restarts++;
@@ -295,7 +311,8 @@ internal sealed class PeerExchangeServer : PeerExchange
         bool wasMember, wasWaiting;
         lock (gate)
         {
-            (wasMember, wasWaiting) = (client.IsMember, client.PendingContribution is not null);
+            wasMember = client.IsMember;
+            wasWaiting = client.PendingContribution is not null;
             client.PendingContribution = null;
             if (disposed || clients[client.Peer] != client) return;
             client.IsMember = false;
@@ -320,13 +337,14 @@ internal sealed class PeerExchangeServer : PeerExchange
         Task[] sent;
         lock (gate)
         {
-            sent = [.. clients.OfType<Client>().Where(static client => client.IsMember).Select(client => client.Connection.SendAsync(frame))];
+            sent = [.. clients.OfType<Client>().Where(static client => client.IsMember)
+                .Select(client => client.Connection.SendAsync(frame))];
         }
 
         return Task.WhenAny(Task.WhenAll(sent));
     }
 
-    /// <summary>The latest process of a rank that has come, also when it is gone.</summary>
+    /// <summary>The latest process of a rank that has connected. It is retained after it disconnects.</summary>
     private sealed class Client(int peer, long incarnation, FrameConnection connection)
     {
         public int Peer => peer;
@@ -335,16 +353,16 @@ internal sealed class PeerExchangeServer : PeerExchange
 
         public FrameConnection Connection => connection;
 
-        /// <summary>True if the rounds wait for it.</summary>
+        /// <summary>Whether rounds wait for this client.</summary>
         public bool IsMember { get; set; }
 
-        /// <summary>True if it has been dropped or replaced, after which its messages are ignored.</summary>
+        /// <summary>Whether the client has been dropped or replaced, after which its messages are ignored.</summary>
         public bool IsEvicted { get; set; }
 
-        /// <summary>The timestamp of its latest message, or of the end of its latest wait.</summary>
+        /// <summary>The timestamp of the client's latest message, or of the latest answer to it.</summary>
         public long LastActiveAt { get; set; } = Stopwatch.GetTimestamp();
 
-        /// <summary>The message that it brought to the round that is under way.</summary>
+        /// <summary>The client's contribution to the current round; null if it has not sent one yet.</summary>
         public byte[]? PendingContribution { get; set; }
     }
 }

@@ -5,10 +5,14 @@ using Skein.Collectives.Rendezvous;
 
 namespace Skein.Training;
 
-/// <summary>Mixes one rank's parameters with the others': by a push in each step, and exactly when all meet. Not thread-safe.</summary>
+/// <summary>
+/// Mixes one rank's parameters with those of the other ranks in stochastic gradient push. <see cref="Mix"/> does so approximately, with one
+/// asynchronous push per step. <see cref="Average"/> does so exactly, when all ranks synchronize. Not thread-safe.
+/// </summary>
 /// <remarks>
-/// At a meeting, rank 0 receives every model. It averages them in slices that total four models, or 64 KiB per rank if that is more. A rank
-/// that is lost meanwhile counts in the slices that it has sent.
+/// A rank's mass is its push-sum vector x and weight w; see <see cref="PushSum"/>. For the exact average, rank 0 receives every rank's
+/// mass. It averages slices that total four models, or 64 KiB per rank if that is more. A rank that is lost meanwhile counts in the slices
+/// that it has sent.
 /// </remarks>
 internal sealed class PushMixer : IDisposable
 {
@@ -35,7 +39,7 @@ internal sealed class PushMixer : IDisposable
 
     public long BytesSent => sender.BytesSent;
 
-    /// <summary>The most bytes of a message that <see cref="Average"/> exchanges with rank 0.</summary>
+    /// <summary>The maximum length in bytes of a message that <see cref="Average"/> exchanges with rank 0.</summary>
     public int MaximumLength => Math.Max(
         FinalAverage.MaximumLength(Sum.Length, network.WorldSize),
         checked(network.WorldSize * Unsafe.SizeOf<Delivery>()));
@@ -49,7 +53,7 @@ internal sealed class PushMixer : IDisposable
         Sum.ComputeEstimate(parameters);
     }
 
-    /// <summary>Writes the exact mean of the living ranks, from which all continue with a weight of 1. Collective.</summary>
+    /// <summary>Writes the exact mean of the living ranks into the parameters. All ranks continue from it with w = 1. Collective.</summary>
     public FinalAverage Average(PeerExchange peerExchange, ModelBroadcast broadcast, Span<float> parameters)
     {
         Pause(peerExchange);
@@ -69,12 +73,12 @@ internal sealed class PushMixer : IDisposable
     /// <inheritdoc cref="PushSender.AllowRelays"/>
     public void AllowRelays()
     {
-        // After a relay, rescaling would also replace the mass that was only sent away.
+        // Rescaling must precede any relay. Afterwards it would also make up for mass that was merely sent away.
         RescaleIfPeerWasLost();
         sender.AllowRelays();
     }
 
-    /// <summary>Waits for the message that is under way, and sends no other until the next step.</summary>
+    /// <summary>Waits for the message that is in flight, and sends no other until the next step.</summary>
     public void Pause(PeerExchange peerExchange)
     {
         Task sending = sender.Pause();
@@ -97,7 +101,9 @@ internal sealed class PushMixer : IDisposable
         if (Interlocked.Exchange(ref hasLostMass, false)) Sum.Rescale();
     }
 
-    /// <summary>Gives up this rank's x and w. Returns the slices of the mean on rank 0, and none elsewhere. Collective.</summary>
+    /// <summary>
+    /// Sends this rank's entire mass to rank 0. Returns the slices of the mean on rank 0, and none elsewhere. Collective.
+    /// </summary>
     /// <remarks>Each slice is divided by its own Σw, so it is a weighted mean even if a rank is lost between two slices.</remarks>
     private List<FinalAverage> AverageSlices(PeerExchange peerExchange)
     {
@@ -119,11 +125,13 @@ internal sealed class PushMixer : IDisposable
         return slices;
     }
 
-    /// <summary>Waits for every message that another rank has sent here. Collective.</summary>
+    /// <summary>Waits until every message that other ranks have pushed to this rank has arrived. Collective.</summary>
     private void WaitForMessages(PeerExchange peerExchange)
     {
         int peers = network.WorldSize;
-        byte[] answer = peerExchange.RunScatterRound("the count of pushed messages", MemoryMarshal.AsBytes(sender.Delivered).ToArray(), all =>
+        // Each rank reports how many messages it has sent to each peer. Rank 0 transposes that table, as in an all-to-all.
+        byte[] sentCounts = MemoryMarshal.AsBytes(sender.Delivered).ToArray();
+        byte[] answer = peerExchange.RunScatterRound("the count of pushed messages", sentCounts, all =>
         {
             byte[][] byReceiver = [.. all.Select(_ => new byte[peers * Unsafe.SizeOf<Delivery>()])];
             for (int from = 0; from < peers; from++)

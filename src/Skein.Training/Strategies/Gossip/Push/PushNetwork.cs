@@ -5,8 +5,8 @@ using Skein.Core;
 namespace Skein.Training;
 
 /// <summary>
-/// The connections between one peer and the others, and the knowledge of who is lost. A rank may be started again: a later process, its
-/// incarnation, takes the place of those before. Thread-safe.
+/// One rank's connections in push gossip, and its view of which peers are alive. A rank can be restarted. Each of its processes has a
+/// higher incarnation number than the previous one, and replaces it. Thread-safe.
 /// </summary>
 internal sealed class PushNetwork(RankMembership member) : IAsyncDisposable
 {
@@ -21,7 +21,7 @@ internal sealed class PushNetwork(RankMembership member) : IAsyncDisposable
     private readonly EmulatedLink? emulatedLink = member.Options.Emulation is { } network ? new EmulatedLink(network) : null;
     private volatile string? abandonReason;
 
-    /// <summary>Raised on some thread when a peer was found to be lost.</summary>
+    /// <summary>Raised on an arbitrary thread when a peer is found to be lost.</summary>
     public event Action<int>? PeerLost;
 
     public ProcessGroupOptions Options => member.Options;
@@ -30,7 +30,7 @@ internal sealed class PushNetwork(RankMembership member) : IAsyncDisposable
 
     public int WorldSize => Options.WorldSize;
 
-    /// <summary>The number of this process among those of its rank: from 0, and higher each time that the rank was started again.</summary>
+    /// <summary>This process's incarnation number: 0 at first, and higher after each restart of the rank.</summary>
     public long Incarnation => member.Number;
 
     public bool IsAbandoned => abandonReason is not null;
@@ -59,15 +59,19 @@ internal sealed class PushNetwork(RankMembership member) : IAsyncDisposable
         Task.WaitAny([signal], MaxSleep);
     }
 
-    /// <summary>From now on connections for a purpose go to <paramref name="handler"/>.</summary>
-    /// <param name="purpose">A <see cref="ConnectionPurpose"/>: Gossip to push, Lifeline to meet, Data to fetch a broadcast.</param>
+    /// <summary>Passes all future incoming connections of one purpose to <paramref name="handler"/>.</summary>
+    /// <param name="purpose">
+    /// A <see cref="ConnectionPurpose"/>: Gossip for pushes, Lifeline for collectives through rank 0, or Data for broadcasts.
+    /// </param>
     /// <param name="handler">Serves one connection of a peer's incarnation to its end, and owns the stream.</param>
     public void Accept(byte purpose, Func<int, long, PeerStream, Task> handler) =>
         member.Serve(purpose, (peer, incarnation, stream) => handler(peer, incarnation, ApplyEmulation(stream)));
 
-    /// <summary>Connects to a peer that has joined, or for a meeting waits for rank 0 as long as any wait may take.</summary>
-    /// <returns>The connection, and which process of that rank it goes to.</returns>
-    /// <exception cref="SkeinException">It was not reached.</exception>
+    /// <summary>
+    /// Connects to a peer. A Lifeline connection waits for rank 0 for the job's full timeout, and others for at most 10 s.
+    /// </summary>
+    /// <returns>The connection, and the incarnation of the process that accepted it.</returns>
+    /// <exception cref="SkeinException">The peer could not be reached.</exception>
     public async Task<(PeerStream Stream, long Incarnation)> ConnectAsync(int peer, byte purpose, CancellationToken cancellationToken)
     {
         TimeSpan limit = purpose == ConnectionPurpose.Lifeline || Options.Timeout < MaxConnectTime ? Options.Timeout : MaxConnectTime;
@@ -82,25 +86,25 @@ internal sealed class PushNetwork(RankMembership member) : IAsyncDisposable
         lock (gate) return lost[peer];
     }
 
-    /// <summary>The latest process of a rank that this peer has heard of; 0 when it has not of any.</summary>
+    /// <summary>Returns the latest known incarnation of a peer; 0 if none is known.</summary>
     public long IncarnationOf(int peer)
     {
         lock (gate) return incarnations[peer];
     }
 
-    /// <summary>Takes note of the error that a peer may leave by; none when it is empty.</summary>
+    /// <summary>Records the error with which a peer may soon exit. An empty reason clears it.</summary>
     public void RecordLeavingReason(int peer, string reason)
     {
         lock (gate) reasons[peer] = LeavingReason.Clean(reason);
     }
 
-    /// <summary>That error, to end a message about the peer's loss.</summary>
+    /// <summary>Returns a peer's recorded error, as a suffix for a message about its loss. Empty if there is none.</summary>
     public string ReasonOf(int peer)
     {
         lock (gate) return string.IsNullOrEmpty(reasons[peer]) ? "" : $", after an error: {reasons[peer]}";
     }
 
-    /// <summary>One process of a rank is lost, which is nothing new when a later one has taken its place.</summary>
+    /// <summary>Records that a process is lost, unless that is already known or a newer process has replaced it.</summary>
     public void MarkLost(int peer, long incarnation)
     {
         lock (gate)
@@ -113,14 +117,14 @@ internal sealed class PushNetwork(RankMembership member) : IAsyncDisposable
         PeerLost?.Invoke(peer);
     }
 
-    /// <summary>Records that a peer has been given up, whose process may never end by itself.</summary>
+    /// <summary>Records that a peer was evicted. Its process may never exit by itself, so disposal reports it to the launcher.</summary>
     public void MarkDropped(int peer)
     {
         lock (gate) dropped.Add(peer);
     }
 
-    /// <summary>A peer spoke, or rank 0 said that it is there.</summary>
-    /// <returns>False when a later process has taken its place, or it has been dropped.</returns>
+    /// <summary>Records that a process is alive, because it has connected or rank 0 has announced it.</summary>
+    /// <returns>False if a newer process has replaced it, or it has been dropped.</returns>
     public bool MarkAlive(int peer, long incarnation)
     {
         lock (gate)
@@ -142,7 +146,7 @@ internal sealed class PushNetwork(RankMembership member) : IAsyncDisposable
             if (dropped.Count > 0) WorkerEvents.Report(WorkerEventKind.DroppedRanks, string.Join(' ', dropped));
         }
 
-        // Who comes back after rank 0 has ended need not wait for it.
+        // This tells ranks that restart after the end of training not to wait for rank 0.
         if (Rank == 0) await member.LeaveAsync().ConfigureAwait(false);
         await member.DisposeAsync().ConfigureAwait(false);
     }

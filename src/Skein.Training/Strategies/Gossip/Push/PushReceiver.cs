@@ -5,7 +5,10 @@ using Skein.Collectives.Rendezvous;
 
 namespace Skein.Training;
 
-/// <summary>Takes in what other peers push, whenever it comes. Thread-safe.</summary>
+/// <summary>
+/// Receives the messages that peers push in stochastic gradient push, and adds them to this rank's <see cref="PushSum"/> as they arrive.
+/// Thread-safe.
+/// </summary>
 internal sealed class PushReceiver(PushNetwork network, PushSum sum, PushSender sender) : IDisposable
 {
     private readonly Lock gate = new();
@@ -15,7 +18,7 @@ internal sealed class PushReceiver(PushNetwork network, PushSum sum, PushSender 
     private readonly SemaphoreSlim changed = new(0);
     private bool disposed;
 
-    /// <summary>Serves a connection, which replaces an earlier one of that peer, until a later process of that rank is there.</summary>
+    /// <summary>Receives from a peer's connection, which replaces that peer's previous one, until it ends or the peer restarts.</summary>
     public async Task ServeAsync(int peer, long incarnation, PeerStream stream)
     {
         using PeerStream owned = stream;
@@ -36,7 +39,7 @@ internal sealed class PushReceiver(PushNetwork network, PushSum sum, PushSender 
         }
         catch (Exception error) when (error is IOException or ObjectDisposedException)
         {
-            // The connection has ended. The sender takes back the mass of a message that it could not send in full.
+            // The connection has ended. If a message was cut off, its sender adds that message back to its own sum.
         }
         finally
         {
@@ -45,10 +48,10 @@ internal sealed class PushReceiver(PushNetwork network, PushSum sum, PushSender 
         }
     }
 
-    /// <summary>Waits until what a peer delivered over its latest connection is here, or the connection has ended.</summary>
+    /// <summary>Waits until a peer's messages over its latest connection have arrived, or that connection has ended.</summary>
     /// <param name="peer">The sender.</param>
-    /// <param name="count">The messages that it delivered.</param>
-    /// <exception cref="CollectiveTimeoutException">They did not come.</exception>
+    /// <param name="count">The number of messages that the peer has sent.</param>
+    /// <exception cref="CollectiveTimeoutException">The messages did not arrive in time.</exception>
     public void WaitFor(int peer, long count)
     {
         for (long start = Stopwatch.GetTimestamp(); ;)
@@ -79,12 +82,14 @@ internal sealed class PushReceiver(PushNetwork network, PushSum sum, PushSender 
 
     /// <summary>Reads the push-sum weight at the start of a message, whose length the model fixes.</summary>
     /// <exception cref="InvalidDataException">The weight is not a positive finite number.</exception>
-    internal static double ReadWeight(int peer, ReadOnlySpan<byte> message) =>
-        MemoryMarshal.Read<double>(message) is var weight && weight > 0 && double.IsFinite(weight)
-            ? weight
-            : throw new InvalidDataException($"rank {peer} sent the invalid push-sum weight {weight}; it must be greater than 0");
+    internal static double ReadWeight(int peer, ReadOnlySpan<byte> message)
+    {
+        double weight = MemoryMarshal.Read<double>(message);
+        if (weight > 0 && double.IsFinite(weight)) return weight;
+        throw new InvalidDataException($"rank {peer} sent the invalid push-sum weight {weight}; it must be greater than 0");
+    }
 
-    /// <returns>Whether more is wanted of this connection.</returns>
+    /// <summary>Adds a message to the sum. Returns false instead if a newer connection or process has replaced its sender.</summary>
     private bool TryAccumulate(int peer, long incarnation, PeerStream stream, byte[] message)
     {
         double weight = ReadWeight(peer, message);

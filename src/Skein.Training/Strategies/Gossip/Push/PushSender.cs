@@ -6,21 +6,22 @@ using Skein.Collectives.Rendezvous;
 
 namespace Skein.Training;
 
-/// <summary>The messages that a peer got over the latest connection to it.</summary>
-/// <param name="Incarnation">The process of that rank to which the connection went.</param>
-/// <param name="Count">The messages.</param>
+/// <summary>The number of messages that were sent to a peer over the latest connection to it.</summary>
+/// <param name="Incarnation">The peer's process that accepted the connection. A restarted peer has a higher incarnation.</param>
+/// <param name="Count">The number of messages.</param>
 internal readonly record struct Delivery(long Incarnation, long Count);
 
 /// <summary>
-/// Pushes halves of x and w to one peer after the other in the background. One message is under way at most: while it is,
-/// this peer keeps its mass. What cannot be delivered comes back into the sum. Thread-safe.
+/// Sends half of this rank's mass, which is its <see cref="PushSum"/> vector x and weight w, to one peer after another in the background.
+/// At most one message is in flight, and the rank keeps its mass meanwhile. A message that cannot be delivered is added back to the sum.
+/// Thread-safe.
 /// </summary>
 internal sealed class PushSender : IAsyncDisposable
 {
-    /// <summary>Before the vector: the weight, and whether the message is relayed.</summary>
+    /// <summary>The length of a message's header, which has the weight and whether the message is a relay. The vector follows.</summary>
     public const int HeaderLength = sizeof(double) + sizeof(int);
 
-    private const double MinToRelay = 1.5;
+    private const double MinWeightToRelay = 1.5;
 
     private static readonly TimeSpan MaxSendTime = TimeSpan.FromSeconds(30);
 
@@ -37,9 +38,9 @@ internal sealed class PushSender : IAsyncDisposable
     private long startedMessages;
     private bool mayRelay;
 
-    /// <param name="network">All peers.</param>
-    /// <param name="sum">This peer's.</param>
-    /// <param name="outNeighbour">The target of its n-th message, were nobody lost.</param>
+    /// <param name="network">The connections to the peers.</param>
+    /// <param name="sum">This rank's push-sum state.</param>
+    /// <param name="outNeighbour">Returns the target of the n-th message, assuming that no peer is lost.</param>
     public PushSender(PushNetwork network, PushSum sum, Func<long, int> outNeighbour)
     {
         this.network = network;
@@ -60,7 +61,7 @@ internal sealed class PushSender : IAsyncDisposable
 
     public static bool IsRelayed(ReadOnlySpan<byte> message) => MemoryMarshal.Read<int>(message[sizeof(double)..]) != 0;
 
-    /// <summary>Starts to send half of this peer's mass, unless the last message is still under way or there is too little mass.</summary>
+    /// <summary>Starts to send half of this rank's mass, unless a message is still in flight or there is too little mass.</summary>
     public void Push()
     {
         lock (gate)
@@ -84,11 +85,11 @@ internal sealed class PushSender : IAsyncDisposable
     {
         lock (gate)
         {
-            if (mayRelay && sum.Weight >= MinToRelay) StartSend(isRelayed: true);
+            if (mayRelay && sum.Weight >= MinWeightToRelay) StartSend(isRelayed: true);
         }
     }
 
-    /// <summary>Stops relaying. Returns the sending of the message that is under way, which has its own timeouts.</summary>
+    /// <summary>Stops relaying. Returns the task that sends the message in flight, which has its own timeouts.</summary>
     public Task Pause()
     {
         lock (gate)
@@ -120,7 +121,9 @@ internal sealed class PushSender : IAsyncDisposable
 
     private Span<float> MessageVector() => MemoryMarshal.Cast<byte, float>(message.AsSpan(HeaderLength));
 
-    /// <summary>The out-neighbour, or where it is lost the next one, or where all are lost anyone.</summary>
+    /// <summary>
+    /// Returns the first out-neighbour from this step on that is not lost, or else any living peer; null if all are lost.
+    /// </summary>
     private int? ChooseTarget(long step)
     {
         int peers = network.WorldSize;
@@ -149,7 +152,7 @@ internal sealed class PushSender : IAsyncDisposable
         }
         catch (Exception error) when (error is SocketException or IOException or OperationCanceledException or SkeinException)
         {
-            // The other side drops what came in part.
+            // The receiver discards a partial message, so the mass returns to this rank.
             links[target]?.Dispose();
             links[target] = null;
             delivered[target] = default;
@@ -172,9 +175,10 @@ internal sealed class PushSender : IAsyncDisposable
     {
         if (links[target] is { } open)
         {
-            // Nothing ever comes back on it, so that it can only be read from when it has ended. What is written to it
-            // then would be lost without an error. A process that was replaced may still have its end open.
-            if (delivered[target].Incarnation >= network.IncarnationOf(target) && !open.Poll(0, SelectMode.SelectRead)) return open;
+            // The peer never writes to this connection, so it is readable only if it has ended. Writing to it would then lose the message
+            // without an error. A process that was replaced may still have its end open.
+            bool isCurrentProcess = delivered[target].Incarnation >= network.IncarnationOf(target);
+            if (isCurrentProcess && !open.Poll(0, SelectMode.SelectRead)) return open;
             open.Dispose();
             links[target] = null;
         }

@@ -3,28 +3,30 @@ using System.Numerics.Tensors;
 namespace Skein.Training;
 
 /// <summary>
-/// One peer's part of a push-sum (Kempe, Dobra and Gehrke 2003): a vector x and a weight w, of which parts are given to
-/// others. x / w is the peer's estimate of the mean, whoever sends how much to whom and how late, as long as nothing gets
-/// lost: Σ x and Σ w over the peers and what is under way never change by sending. Thread-safe.
+/// One peer's state in the push-sum protocol (Kempe, Dobra and Gehrke 2003): a vector x and a weight w, together called its mass. Peers
+/// send parts of their mass to each other, and x / w is a peer's estimate of the mean. The order and delay of the messages do not matter,
+/// because sending conserves Σx and Σw over all peers and messages in flight. Thread-safe.
 /// </summary>
-/// <param name="initial">The first x; w begins as 1.</param>
+/// <param name="initial">The initial x. The initial w is 1.</param>
 internal sealed class PushSum(ReadOnlySpan<float> initial)
 {
-    /// <summary>Below this weight a peer keeps what it has until it has received something, so that its steps still count.</summary>
-    private const double MinToShare = 0.4;
+    /// <summary>Below this weight, a peer sends nothing until it has received more mass, so that its own steps still count.</summary>
+    private const double MinWeightToSend = 0.4;
 
     private readonly Lock gate = new();
     private readonly float[] vector = initial.ToArray();
+
+    // The sum of the received vectors that have not been added to x yet.
     private readonly float[] inbox = new float[initial.Length];
 
-    // The part of this peer's updates that waits for more weight; see Step.
+    // The part of this peer's updates that waits for more weight; see AddUpdate.
     private readonly float[] deferred = new float[initial.Length];
     private double weight = 1;
     private double inboxWeight;
 
     public int Length => vector.Length;
 
-    /// <summary>Begins anew with a weight and an estimate x / w. What has been received meanwhile still counts.</summary>
+    /// <summary>Restarts from an estimate x / w and a weight. Mass that has been received meanwhile still counts.</summary>
     public void Reset(ReadOnlySpan<float> estimate, double newWeight = 1)
     {
         lock (gate)
@@ -36,8 +38,8 @@ internal sealed class PushSum(ReadOnlySpan<float> initial)
     }
 
     /// <summary>
-    /// Scales x and w so that w = 1, which leaves the estimate as it is: after a peer was lost with its mass, for which the
-    /// deferred updates would wait in vain.
+    /// Scales x and w so that w = 1, which does not change the estimate. Call it after a peer was lost with its mass, because the deferred
+    /// updates would wait for that mass forever.
     /// </summary>
     public void Rescale()
     {
@@ -49,7 +51,9 @@ internal sealed class PushSum(ReadOnlySpan<float> initial)
         }
     }
 
-    /// <summary>Copies x to <paramref name="values"/> and gives w, with what was received, and leaves neither here.</summary>
+    /// <summary>
+    /// Removes all mass, including received mass and deferred updates. Writes x to <paramref name="values"/>, and returns w.
+    /// </summary>
     public double ReadAndClear(Span<float> values)
     {
         lock (gate)
@@ -64,7 +68,7 @@ internal sealed class PushSum(ReadOnlySpan<float> initial)
         }
     }
 
-    /// <summary>w, with what was received and not yet folded in.</summary>
+    /// <summary>The weight w, including received weight that has not been added yet.</summary>
     public double Weight
     {
         get
@@ -74,7 +78,7 @@ internal sealed class PushSum(ReadOnlySpan<float> initial)
     }
 
     /// <summary>
-    /// Takes mass from another peer, or back from a connection that could not deliver it. Counts from the next <see cref="ComputeEstimate"/>.
+    /// Accepts mass from another peer, or from this peer's undelivered message. It counts from the next <see cref="ComputeEstimate"/>.
     /// </summary>
     public void Receive(ReadOnlySpan<float> values, double receivedWeight)
     {
@@ -85,7 +89,7 @@ internal sealed class PushSum(ReadOnlySpan<float> initial)
         }
     }
 
-    /// <summary>Adds what was received, and gives the estimate x / w.</summary>
+    /// <summary>Adds the received mass, and writes the estimate x / w.</summary>
     public void ComputeEstimate(Span<float> estimate)
     {
         lock (gate)
@@ -110,23 +114,21 @@ internal sealed class PushSum(ReadOnlySpan<float> initial)
         }
     }
 
-    /// <summary>Takes half of x and w out, to be sent to one other peer; the other half stays.</summary>
-    /// <returns>The weight that goes with <paramref name="half"/>; 0 when this peer has too little to share.</returns>
+    /// <summary>Removes half of x and w, for sending to another peer.</summary>
+    /// <returns>The weight that belongs to <paramref name="half"/>; 0 if this peer has too little weight to send any.</returns>
     public double SplitOffHalf(Span<float> half)
     {
         lock (gate)
         {
             AddInbox();
-            if (weight < MinToShare) return 0;
+            if (weight < MinWeightToSend) return 0;
             Halve();
             vector.CopyTo(half);
             return weight;
         }
     }
 
-    /// <summary>
-    /// Gives half of x and w away, however little there is, to a peer that knows this one's estimate x / w and begins with it.
-    /// </summary>
+    /// <summary>Removes half of x and w, however small w is, for a rejoining peer that starts from this peer's estimate x / w.</summary>
     /// <returns>The weight that was given away.</returns>
     public double GiveHalf()
     {
@@ -140,6 +142,7 @@ internal sealed class PushSum(ReadOnlySpan<float> initial)
     private void AddInbox()
     {
         if (inboxWeight == 0) return;
+        // The deferred updates are released in proportion to the missing weight, 1 - w, that has now arrived.
         float releasedFraction = (float)(inboxWeight / Math.Max(inboxWeight, 1 - weight));
         TensorPrimitives.MultiplyAdd(deferred, releasedFraction, vector, vector);
         TensorPrimitives.Multiply(deferred, 1 - releasedFraction, deferred);
