@@ -3,19 +3,20 @@ using static TorchSharp.torch;
 namespace Skein.Training;
 
 /// <summary>
-/// The place of a tensor's values in a batch, so that the same part of another batch can be told before a model takes it.
+/// Records where a view, such as one column of indices, lies in a batch tensor. <see cref="RemoteEmbedding"/> uses it to find the same view
+/// of the next batch, and so to prefetch that batch's embedding rows.
 /// </summary>
-internal sealed class BatchView(Tensor part)
+internal sealed class BatchView(Tensor view)
 {
-    private readonly nint storageAddress = BorrowedTensor.StorageAddress(part);
-    private readonly long offset = part.storage_offset();
-    private readonly long[] shape = part.shape;
-    private readonly long[] strides = part.stride();
-    private readonly ScalarType type = part.dtype;
+    private readonly nint storageAddress = BorrowedTensor.StorageAddress(view);
+    private readonly long offset = view.storage_offset();
+    private readonly long[] shape = view.shape;
+    private readonly long[] strides = view.stride();
+    private readonly ScalarType type = view.dtype;
 
     /// <summary>
-    /// The same part of <paramref name="next"/>, of which there may be more or fewer samples; null where this is no view of
-    /// <paramref name="batch"/>, or the two are not alike.
+    /// Returns the same view of <paramref name="next"/>, which may have a different number of samples. Returns null if the recorded tensor
+    /// is not a view of <paramref name="batch"/>, or if the two batches differ in dtype or layout.
     /// </summary>
     public Tensor? FindInNextBatch(Tensor batch, Tensor next)
     {
@@ -24,8 +25,8 @@ internal sealed class BatchView(Tensor part)
         if (!batch.shape.AsSpan(1).SequenceEqual(next.shape.AsSpan(1))) return null;
         long[] sizes = [.. shape.Select((size, dim) => IsBatchDimension(dim) ? next.shape[0] : size)];
         long start = offset - batch.storage_offset();
-        long last = start + sizes.Zip(strides, static (size, stride) => (size - 1) * stride).Sum();
-        return start >= 0 && last < next.numel() ? next.as_strided(sizes, strides, next.storage_offset() + start) : null;
+        long lastElement = start + sizes.Zip(strides, static (size, stride) => (size - 1) * stride).Sum();
+        return start >= 0 && lastElement < next.numel() ? next.as_strided(sizes, strides, next.storage_offset() + start) : null;
 
         bool IsBatchDimension(int dim) => shape[dim] == batch.shape[0] && strides[dim] == batch.stride(0);
     }

@@ -6,22 +6,25 @@ using Skein.ParameterServer.Control;
 
 namespace Skein.Training;
 
-/// <summary>A worker's connection to the coordinator's <see cref="ChunkQueue"/>. Not thread-safe.</summary>
-/// <param name="coordinator">The worker's connection.</param>
-/// <param name="member">The worker.</param>
+/// <summary>
+/// Fetches a parameter-server worker's samples from the <see cref="ChunkQueue"/> on the job's coordinator. A chunk is one worker's part of
+/// a global batch, and a fit is one training run. To save round trips, one call reserves several chunks. Not thread-safe.
+/// </summary>
+/// <param name="coordinator">The worker's connection to the coordinator.</param>
+/// <param name="member">The worker's collectives.</param>
 /// <param name="settings">The job's settings.</param>
-/// <param name="served">The worker's model.</param>
+/// <param name="served">The worker's copy of the servers' parameters.</param>
 /// <param name="addWait">Receives the duration of each wait.</param>
 internal sealed class CoordinatorQueue(
     CoordinatorClient coordinator, JobMember member, JobSettings settings, ServedParameters served, Action<TimeSpan> addWait) : IStepQueue
 {
-    // A short fit would be divided badly if its first calls took many chunks.
+    // The chunks per call grow by one for every so many chunks. A short fit would be unbalanced if its first calls reserved many.
     private const int ChunksPerIncrease = 16;
 
-    // A call costs a few milliseconds of CPU time and a round trip, so it takes chunks for this long.
+    // A call costs a few milliseconds of CPU time and a round trip, so it reserves enough chunks for this long.
     private static readonly TimeSpan TimeBetweenCalls = TimeSpan.FromMilliseconds(250);
 
-    // The chunks that the last call has taken, of which so many are passed on.
+    // The chunks that the latest call has reserved, and how many of them the trainer has consumed.
     private readonly List<long> reserved = [];
     private int consumed;
     private ChunkGrant? latestGrant;
@@ -61,6 +64,7 @@ internal sealed class CoordinatorQueue(
     public ChunkGrant Take(ChunkRequest request)
     {
         if (consumed == reserved.Count) Reserve(request);
+        // The grant's list of untrained chunks dates from the latest call, so the chunks that were trained since are removed.
         IEnumerable<long> trained = reserved.Take(consumed).Where(chunk => chunk < request.FirstUnfinished);
         return latestGrant! with { Chunk = reserved[consumed++], Held = [.. latestGrant!.Held.Except(trained)] };
     }
@@ -68,17 +72,17 @@ internal sealed class CoordinatorQueue(
     public ChunkGrant? Salvage()
     {
         if (coordinator.View.Failure is null) return null;
-        // In this order, so that the parameters include every chunk that counts as trained.
+        // The progress is read before the parameters, so that the parameters include every chunk that counts as trained.
         ChunkGrant? progress = coordinator.FindProgressAsync(fitNumber).Block();
         return progress is not null && served.TryPullAfterFailure() ? progress : null;
     }
 
     public void WaitForAllWorkers()
     {
-        long start = Stopwatch.GetTimestamp();
+        using var timer = new CommunicationTimer(addWait);
+        // This all-reduce serves as a barrier.
         member.AllReduce([1]);
         served.PullLatest();
-        addWait(Stopwatch.GetElapsedTime(start));
     }
 
     public void UpdateRejoinedRanks()
@@ -89,6 +93,7 @@ internal sealed class CoordinatorQueue(
     private void Reserve(ChunkRequest request)
     {
         long max = Math.Min(CoordinatorState.MaxChunks, 1 + (reservedInFit / ChunksPerIncrease));
+        // Scales the previous call's count by how long those chunks lasted.
         int count = (int)Math.Clamp(reserved.Count * (TimeBetweenCalls / Stopwatch.GetElapsedTime(calledAt)), 1, max);
         calledAt = Stopwatch.GetTimestamp();
         latestGrant = coordinator.TakeChunkAsync(fitNumber, isFitPinned, request, count).Block();
@@ -97,6 +102,7 @@ internal sealed class CoordinatorQueue(
         reserved.Clear();
         consumed = 0;
         reservedInFit += count;
+        // The grant names only the last reserved chunk. Pinned chunks, which belong to a fixed worker, are one step apart.
         int stride = isFitPinned ? Workers : 1;
         for (int before = count - 1; before >= 0; before--) reserved.Add(latestGrant.Chunk - (before * stride));
     }

@@ -5,7 +5,8 @@ using static TorchSharp.torch;
 namespace Skein.Training;
 
 /// <summary>
-/// Sends gradients to the servers while the backward pass computes those of earlier layers. Those of small models go with the push.
+/// Overlaps the push of gradients with the backward pass, like the buckets of PyTorch's DDP. A complete bucket is sent to the parameter
+/// servers while earlier layers are still computing. The last bucket, and so all of a small model, goes with the step's ordinary push.
 /// </summary>
 internal sealed class EarlyGradients : IDisposable
 {
@@ -17,31 +18,37 @@ internal sealed class EarlyGradients : IDisposable
     private readonly BackwardObserver? observer;
     private readonly TaskScheduler inOrder = new ConcurrentExclusiveSchedulerPair().ExclusiveScheduler;
     private readonly List<Task> sends = [];
-    private readonly List<(NamedParameter Of, Tensor Gradient, Tensor Sent)> detached = [];
+
+    // The gradients that are being sent. They are removed from their parameters until End.
+    private readonly List<(NamedParameter Entry, Tensor Gradient, Tensor HostCopy)> detached = [];
     private bool isLastBackward;
     private int nextBucket;
     private Exception? failure;
 
     /// <param name="model">The model to observe.</param>
-    /// <param name="held">Its parameters, in the order in which the client has them.</param>
-    /// <param name="client">Nobody else's between <see cref="Begin"/> and <see cref="End"/>.</param>
+    /// <param name="held">The parameters that the servers hold, in the client's order.</param>
+    /// <param name="client">
+    /// The connection to the servers. Nothing else may use it between <see cref="Begin"/> and <see cref="End"/>.
+    /// </param>
     public EarlyGradients(nn.Module model, HeldParameters held, ParameterServerClient client)
     {
         this.client = client;
         parameterIndices = held.All.Index().ToDictionary(static entry => entry.Item.Name, static entry => entry.Index);
-        buckets = BucketPlan.Refine(BucketPlan.Of(model, new DataParallelOptions { BucketBytes = BucketBytes }, smallFirst: false), ranks: 2);
+        var options = new DataParallelOptions { BucketBytes = BucketBytes };
+        buckets = BucketPlan.Refine(BucketPlan.Of(model, options, smallFirst: false), ranks: 2);
         if (buckets.Count > 1) observer = new BackwardObserver(model, buckets, SendCompleteBuckets);
     }
 
-    /// <summary>The backward pass begins that leaves the step's whole gradients behind.</summary>
+    /// <summary>Enables sending. Call it before the step's last backward pass, which completes the gradients.</summary>
     public void Begin() => isLastBackward = true;
 
-    /// <summary>Waits until all is sent, and gives the parameters their gradients back.</summary>
-    /// <returns>The places of the parameters whose gradients the servers have.</returns>
+    /// <summary>Waits for all sends, and restores the parameters' gradients.</summary>
+    /// <returns>The indices of the parameters whose complete gradients the servers already have.</returns>
     public IReadOnlySet<int> End()
     {
         Task[] all = [.. sends];
-        (isLastBackward, nextBucket) = (false, 0);
+        isLastBackward = false;
+        nextBucket = 0;
         sends.Clear();
         observer?.Reset();
         Task.WaitAll(all);
@@ -58,7 +65,7 @@ internal sealed class EarlyGradients : IDisposable
             using (gradient)
             using (Tensor? lateGradient = parameter.grad)
             {
-                // Used outside of its own module, it got another part later, and goes with the push.
+                // A parameter that is also used outside its module can get more gradient after it was sent. The push then sends the sum.
                 if (lateGradient is null) sent.Add(parameterIndices[name]);
                 else gradient.add_(lateGradient);
                 parameter.grad = gradient;
@@ -71,7 +78,7 @@ internal sealed class EarlyGradients : IDisposable
 
     public void Dispose() => observer?.Dispose();
 
-    // Runs inside the backward pass, where an exception would end the process: it is kept for the end of the step.
+    // Runs inside the backward pass, where an exception would end the process. So End throws the error instead.
     private void SendCompleteBuckets(int call)
     {
         if (!isLastBackward || failure is not null) return;
@@ -97,7 +104,7 @@ internal sealed class EarlyGradients : IDisposable
                 continue;
             }
 
-            // So that a later part can be told from it.
+            // Any gradient that arrives later then appears as a new tensor, which End detects.
             entry.Parameter.grad = null;
             // A view of the same memory, unless the gradient is in half precision or on an accelerator.
             using Tensor asFloat32 = gradient.to(float32);

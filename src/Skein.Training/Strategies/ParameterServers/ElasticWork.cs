@@ -1,28 +1,28 @@
-using System.Diagnostics;
 using Skein.Collectives;
 using Skein.ParameterServer.Control;
 
 namespace Skein.Training;
 
 /// <summary>
-/// A worker's part in the fits of an elastic job. Worker 0 trains the chunks of lost workers, because the job cannot outlive it. Extra
-/// workers can join until the first fit ends. Not thread-safe.
+/// Lets workers join and leave an elastic parameter-server job, while each chunk of samples is still trained exactly once. A chunk is one
+/// worker's part of a global batch. Worker 0 adopts the chunks of lost workers, because the job cannot outlive it. Extra workers can join
+/// until the first training run ends. Not thread-safe.
 /// </summary>
 /// <remarks>
 /// A worker that joins follows worker 0's <c>--max-steps</c>, and its <c>ReduceLROnPlateau</c> lacks the earlier validations.
 /// </remarks>
-/// <param name="coordinator">The worker's connection.</param>
-/// <param name="member">The worker.</param>
-/// <param name="workers">The number of workers that the job began with, and of chunks in a step.</param>
+/// <param name="coordinator">The worker's connection to the coordinator.</param>
+/// <param name="member">The worker's collectives.</param>
+/// <param name="workers">The job's initial number of workers, which is also the number of chunks in a step.</param>
 /// <param name="pull">Loads the servers' current parameters into the model.</param>
 /// <param name="addWait">Receives the duration of each wait.</param>
 internal sealed class ElasticWork(CoordinatorClient coordinator, JobMember member, int workers, Action pull, Action<TimeSpan> addWait)
     : IElasticWork
 {
-    // Servers remember the applied chunks of the last two blocks.
+    // Chunks are numbered in blocks. To detect duplicates, servers remember the applied chunks of the last two blocks.
     private const int ChunksPerBlock = 1 << 16;
 
-    // The job's state when no lost worker held a chunk.
+    // The latest view of the job in which no lost worker held a chunk. While the view stays the same, there is nothing to adopt.
     private JobView? viewWithoutOrphans;
     private (int Block, int Chunk)? currentPushId;
     private long chunksOfEarlierFits;
@@ -41,6 +41,7 @@ internal sealed class ElasticWork(CoordinatorClient coordinator, JobMember membe
         coordinator.KeepsJobOpen = true;
         if (member.Id < workers) return 0;
 
+        // An extra worker waits until it is admitted, and then catches up with the others.
         (long step, long missedSums) = coordinator.AwaitAdmissionAsync().Block();
         member.SkipSums(missedSums);
         pull();
@@ -53,7 +54,7 @@ internal sealed class ElasticWork(CoordinatorClient coordinator, JobMember membe
         currentPushId = ((int)block, (int)indexInBlock);
     }
 
-    /// <summary>Returns the name by which servers recognize the next push if it is repeated; null if it is not of a chunk.</summary>
+    /// <summary>Returns the id by which servers recognize a duplicate of the next push; null if that push is not for a chunk.</summary>
     public (int Block, int Chunk)? ConsumePushId()
     {
         (int, int)? id = currentPushId;
@@ -72,11 +73,10 @@ internal sealed class ElasticWork(CoordinatorClient coordinator, JobMember membe
 
     public long[] AdoptAll(long step)
     {
-        long start = Stopwatch.GetTimestamp();
-        member.AllReduce([1]);
-        addWait(Stopwatch.GetElapsedTime(start));
+        // This all-reduce serves as a barrier.
+        using (new CommunicationTimer(addWait)) member.AllReduce([1]);
         lastBarrierStep = step;
-        // The sum's reply may overtake the view without the lost worker.
+        // The barrier's reply may arrive before the view that lacks a lost worker, so Adopt must ask the coordinator in any case.
         viewWithoutOrphans = null;
         long[] chunks = Adopt(step);
         if (chunks.Length > 0) pull();

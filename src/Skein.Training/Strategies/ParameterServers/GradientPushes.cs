@@ -1,13 +1,12 @@
-using System.Diagnostics;
 using Skein.ParameterServer;
 using static TorchSharp.torch;
 
 namespace Skein.Training;
 
-/// <summary>Sends a worker's gradients to the servers, during the backward pass and after it. Not thread-safe.</summary>
+/// <summary>Pushes a worker's gradients to the parameter servers, during the backward pass and after it. Not thread-safe.</summary>
 /// <param name="model">The worker's model.</param>
-/// <param name="served">Its parameters, which are open.</param>
-/// <param name="isSynchronous">Whether the servers add up all workers' gradients before they update.</param>
+/// <param name="served">The worker's copy of the servers' parameters, which must already be connected.</param>
+/// <param name="isSynchronous">Whether the servers sum all workers' gradients before they update.</param>
 /// <param name="addWait">Receives the duration of each wait.</param>
 internal sealed class GradientPushes(nn.Module model, ServedParameters served, bool isSynchronous, Action<TimeSpan> addWait) : IDisposable
 {
@@ -17,17 +16,22 @@ internal sealed class GradientPushes(nn.Module model, ServedParameters served, b
     /// <inheritdoc cref="ParameterServerOptions.Overlap"/>
     public required bool Overlaps { get; init; }
 
-    /// <summary>Names the pushes of an elastic job; otherwise null.</summary>
+    /// <summary>Supplies the ids of an elastic job's pushes; null in other jobs.</summary>
     public ElasticWork? Elastic { get; init; }
 
     /// <summary>Makes the servers expect this worker's pushes again, and forget any request to stop.</summary>
     public void Resume() => served.Client!.Return(clock);
 
-    /// <summary>Runs a step's passes, and returns its outcome with the parameters whose gradients are already sent.</summary>
-    public (StepOutcome Own, IReadOnlySet<int> SentAhead) Backward(TrainingStep step)
+    /// <summary>
+    /// Runs a step's forward and backward passes. Returns the local outcome, and the indices of the parameters whose gradients were already
+    /// sent.
+    /// </summary>
+    public (StepOutcome Local, IReadOnlySet<int> SentAhead) Backward(TrainingStep step)
     {
-        // A layer that is computed again during the backward pass would pull rows then, and a probed LoRA base looks trainable.
-        if (!Overlaps || served.Embeddings.Count > 0 || step.Probe is not null) return (step.BackwardMeasured(1), new HashSet<int>());
+        // With remote embeddings, a recomputed layer would pull rows over the same connection during the backward pass. While the LoRA
+        // probe runs, the frozen base model looks trainable.
+        bool sendsEarly = Overlaps && served.Embeddings.Count == 0 && step.Probe is null;
+        if (!sendsEarly) return (step.BackwardMeasured(1), new HashSet<int>());
         early ??= new EarlyGradients(model, served.Held!, served.Client!);
         IReadOnlySet<int> sent;
         StepOutcome local;
@@ -37,9 +41,7 @@ internal sealed class GradientPushes(nn.Module model, ServedParameters served, b
         }
         finally
         {
-            long start = Stopwatch.GetTimestamp();
-            sent = early.End();
-            addWait(Stopwatch.GetElapsedTime(start));
+            using (new CommunicationTimer(addWait)) sent = early.End();
         }
 
         step.Batch?.LocalNorm.Measure(step, local);
@@ -47,17 +49,18 @@ internal sealed class GradientPushes(nn.Module model, ServedParameters served, b
     }
 
     /// <summary>Pushes one step's gradients, and pulls the parameters into the model.</summary>
-    /// <param name="step">Supplies the clipping limits.</param>
-    /// <param name="gradients">One for each of <see cref="HeldParameters.All"/>.</param>
-    /// <param name="rows">Those of tables.</param>
-    /// <param name="learningRate">The step's.</param>
-    /// <param name="local">What this worker found.</param>
-    /// <param name="weight">This push's part of the weight by which the servers divide a global batch's gradient.</param>
+    /// <param name="step">The step, which has the clipping limits.</param>
+    /// <param name="gradients">The gradient of each parameter in <see cref="HeldParameters.All"/>.</param>
+    /// <param name="rows">The gradients of embedding rows.</param>
+    /// <param name="learningRate">The step's learning rate.</param>
+    /// <param name="local">This worker's loss and stop request.</param>
+    /// <param name="weight">This push's part of the total weight, by which the servers divide the global batch's gradient.</param>
     /// <param name="sentAhead">See <see cref="StepPush.SentAhead"/>.</param>
     public StepOutcome PushPull(
         TrainingStep step, IReadOnlyList<ParameterMemory> gradients, IReadOnlyList<RowGradients> rows, double learningRate,
         StepOutcome local, double weight, IReadOnlySet<int> sentAhead)
     {
+        // With a mean loss, the synchronous workers' gradients already sum to the global mean, so the servers need no weight.
         bool addsUpToMean = isSynchronous && !step.IsSum;
         var push = new StepPush
         {
@@ -74,10 +77,10 @@ internal sealed class GradientPushes(nn.Module model, ServedParameters served, b
             SentAhead = sentAhead,
             Rows = rows,
         };
-        long start = Stopwatch.GetTimestamp();
+        using var timer = new CommunicationTimer(addWait);
         PullAnswer answer = served.PushPull(push);
-        addWait(Stopwatch.GetElapsedTime(start));
-        return isSynchronous ? new StepOutcome((float)answer.Loss, answer.Stop, addsUpToMean ? 1 : (float)answer.Weight) : local;
+        if (!isSynchronous) return local;
+        return new StepOutcome((float)answer.Loss, answer.Stop, addsUpToMean ? 1 : (float)answer.Weight);
     }
 
     /// <summary>Removes the backward hooks, because the model's parameters may change.</summary>

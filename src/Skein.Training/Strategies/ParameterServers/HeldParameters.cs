@@ -6,24 +6,27 @@ using static TorchSharp.torch;
 namespace Skein.Training;
 
 /// <summary>
-/// The parameters of a model that servers hold, each once: those in single precision, and copies in single precision of those in
-/// half precision; also frozen ones, which may be trained in a later fit. What is frozen has no gradient there, so that it neither changes
-/// nor travels. The frozen base under LoRA adapters stays on the workers. Valid until parameters move or are exchanged.
+/// The list of a model's parameters that the parameter servers hold: float32 parameters, and the float32 master weights of half-precision
+/// ones. A tied parameter appears once. The list is valid until parameters are moved or replaced.
 /// </summary>
+/// <remarks>
+/// Frozen parameters are included, because a later training run may unfreeze them. They get no gradient, so they neither change nor are
+/// transferred again. The frozen base model under LoRA adapters stays on the workers.
+/// </remarks>
 internal sealed class HeldParameters
 {
     private HeldParameters(NamedParameter[] all) => All = all;
 
-    /// <summary>All of them, in the order of the model.</summary>
+    /// <summary>All held parameters, in the model's order.</summary>
     public IReadOnlyList<NamedParameter> All { get; }
 
-    /// <summary>Those that require a gradient.</summary>
+    /// <summary>The held parameters that require a gradient.</summary>
     public NamedParameter[] Trained => [.. All.Where(static entry => entry.Parameter.requires_grad)];
 
-    /// <summary>Those of <paramref name="model"/>.</summary>
+    /// <summary>Lists the parameters of a model that the servers hold.</summary>
     /// <param name="model">The model.</param>
-    /// <param name="masterWeightsOf">Returns the copies that stand for parameters in half precision, and others as they are.</param>
-    /// <exception cref="NotSupportedException">One that requires a gradient cannot be held; names it.</exception>
+    /// <param name="masterWeightsOf">Replaces half-precision parameters by their master weights, and returns others unchanged.</param>
+    /// <exception cref="NotSupportedException">The servers cannot hold a trainable parameter. The message names it.</exception>
     public static HeldParameters Of(nn.Module model, Func<IReadOnlyList<Parameter>, IReadOnlyList<Parameter>> masterWeightsOf)
     {
         IReadOnlyList<NamedParameter> parameters = ModelParameters.Of(model);
@@ -44,12 +47,12 @@ internal sealed class HeldParameters
         return new HeldParameters([.. held.Zip(values, static (entry, value) => entry with { Parameter = value })]);
     }
 
-    /// <summary>Tells whether servers can hold a parameter.</summary>
+    /// <summary>Returns whether the servers can hold a parameter.</summary>
     public static bool CanBeHeld(Parameter parameter) =>
         (parameter.dtype == ScalarType.Float32 || MasterWeights.IsNeededFor(parameter)) && parameter.is_contiguous();
 
-    /// <summary>Checks that all workers train the same of them. Collective.</summary>
-    /// <exception cref="InvalidOperationException">They do not; on every worker, naming the first.</exception>
+    /// <summary>Checks that all workers have frozen the same parameters. Collective.</summary>
+    /// <exception cref="InvalidOperationException">The workers differ. Every worker throws, and names the first such parameter.</exception>
     public void CheckSameTrainable(JobMember member)
     {
         SumResult all = member.AllReduce([.. All.Select(static entry => entry.Parameter.requires_grad ? 1.0 : 0)]);

@@ -1,4 +1,3 @@
-using System.Diagnostics;
 using System.Text;
 using Skein.Collectives;
 using Skein.ParameterServer;
@@ -22,6 +21,9 @@ namespace Skein.Training;
 /// </remarks>
 public sealed class HostAggregatedServers : Strategy, IServedModel
 {
+    // The shared buffer has the gradients, then the number of ranks that have each gradient, and then these scalars.
+    private const int LossSlot = 0, WeightSlot = 1, FractionSlot = 2, StopSlot = 3, ScalarCount = 4;
+
     private readonly ProcessGroup world;
     private readonly ProcessGroup host;
     private readonly ParameterServerStrategy? leader;
@@ -42,7 +44,10 @@ public sealed class HostAggregatedServers : Strategy, IServedModel
         Others = new RanksOfGroups([world], leader?.Others);
         if (CoordinatorQueue.IsUsed(settings))
         {
-            Queue = new HostQueue(world, host, leader?.Queue, BroadcastParametersOnHost) { AllowsSharing = CoordinatorQueue.AllowsBalancing(settings) };
+            Queue = new HostQueue(world, host, leader?.Queue, BroadcastParametersOnHost)
+            {
+                AllowsSharing = CoordinatorQueue.AllowsBalancing(settings),
+            };
         }
     }
 
@@ -60,8 +65,8 @@ public sealed class HostAggregatedServers : Strategy, IServedModel
 
     /// <summary>Joins a job; every rank of <paramref name="world"/> calls it.</summary>
     /// <param name="world">All ranks. The caller disposes the group after the strategy.</param>
-    /// <param name="ranksPerHost">How many consecutive ranks push as one; divides the world size.</param>
-    /// <param name="options">The job; null for the one that the environment names.</param>
+    /// <param name="ranksPerHost">The number of consecutive ranks that act as one worker. It must divide the world size.</param>
+    /// <param name="options">The connection to the job; null reads it from the environment.</param>
     /// <param name="cancellationToken">Cancels the operation.</param>
     /// <exception cref="ParameterServerException">The job refused a host, or it is elastic.</exception>
     public static async Task<HostAggregatedServers> JoinAsync(
@@ -76,10 +81,10 @@ public sealed class HostAggregatedServers : Strategy, IServedModel
         }
 
         options ??= ParameterServerOptions.FromEnvironment();
-        (int index, int localRank) = Math.DivRem(world.Rank, ranksPerHost);
-        ProcessGroup host = (await world.SplitAsync(index, world.Rank).ConfigureAwait(false))!;
+        (int hostIndex, int localRank) = Math.DivRem(world.Rank, ranksPerHost);
+        ProcessGroup host = (await world.SplitAsync(hostIndex, world.Rank).ConfigureAwait(false))!;
         ParameterServerStrategy? leader = localRank == 0
-            ? await ParameterServerStrategy.JoinAsync(options with { Rank = index }, cancellationToken).ConfigureAwait(false)
+            ? await ParameterServerStrategy.JoinAsync(options with { Rank = hostIndex }, cancellationToken).ConfigureAwait(false)
             : null;
         JobSettings settings = BroadcastSettings(host, leader?.Settings);
         return settings.Elastic
@@ -92,7 +97,6 @@ public sealed class HostAggregatedServers : Strategy, IServedModel
     protected override void Prepare(nn.Module model, bool isChanged)
     {
         ArgumentNullException.ThrowIfNull(model);
-        bool isFirst = this.model is null;
         if (ModuleTree.OfType<RemoteEmbedding>(model).Any())
         {
             throw new NotSupportedException("server-side embedding tables cannot be used with per-host gradient aggregation");
@@ -103,7 +107,7 @@ public sealed class HostAggregatedServers : Strategy, IServedModel
         if (held is not null) ModelParameters.CheckSame(held.All, current.All);
         Parameter[] trainable = [.. current.Trained.Select(static entry => entry.Parameter)];
         if (isChanged) Replicas.Check(world, model);
-        bool hasCopies = ShareMasterWeights(leader);
+        bool hasMasterWeights = ShareMasterWeights(leader);
         leader?.Attach(model);
         if (isChanged)
         {
@@ -112,8 +116,10 @@ public sealed class HostAggregatedServers : Strategy, IServedModel
         }
 
         Replicas.Unify(host, model);
-        if (hasCopies) Replicas.Broadcast(host, current.All.Select(static entry => entry.Parameter));
-        (this.model, held, trained) = (model, current, trainable);
+        if (hasMasterWeights) Replicas.Broadcast(host, current.All.Select(static entry => entry.Parameter));
+        this.model = model;
+        held = current;
+        trained = trainable;
     }
 
     /// <inheritdoc/>
@@ -147,36 +153,48 @@ public sealed class HostAggregatedServers : Strategy, IServedModel
         step.Probe?.Check();
         MoveGradientsToMasters();
         step.HasChanged = true;
-        long start = Stopwatch.GetTimestamp();
-        Span<float> all = buffer!.GetSpan(), values = all[..^(ScalarCount + trained.Length)];
-        Span<float> present = all[values.Length..^ScalarCount], scalars = all[^ScalarCount..];
-        Gradients.Flatten(trained, values, present);
-        scalars[0] = loss;
-        scalars[1] = (float)step.Weight;
-        scalars[2] = (float)step.LocalFraction;
-        scalars[3] = step.StopRequested ? 1 : 0;
-        host.AllReduce(all);
-        (float weight, float part, bool stop) = (scalars[1], scalars[2], scalars[3] > 0);
-        var outcome = new StepOutcome(scalars[0], stop, step.IsSum ? weight : 1);
 
-        // Where hosts do not add up, each reports the mean loss of its own samples.
+        using var timer = TimeCommunication();
+        StepOutcome outcome = AggregateAndPush(step, loss, rate);
+        outcome = BroadcastOutcomeOnHost(outcome);
+        BroadcastParametersOnHost();
+        return outcome;
+    }
+
+    /// <summary>Sums the gradients over the host's ranks. The first rank then pushes the sum, and pulls the new parameters.</summary>
+    private StepOutcome AggregateAndPush(TrainingStep step, float loss, double rate)
+    {
+        Span<float> all = buffer!.GetSpan();
+        Span<float> values = all[..^(ScalarCount + trained.Length)];
+        Span<float> present = all[values.Length..^ScalarCount];
+        Span<float> scalars = all[^ScalarCount..];
+        Gradients.Flatten(trained, values, present);
+        scalars[LossSlot] = loss;
+        scalars[WeightSlot] = (float)step.Weight;
+        scalars[FractionSlot] = (float)step.LocalFraction;
+        scalars[StopSlot] = step.StopRequested ? 1 : 0;
+        host.AllReduce(all);
+
+        float weight = scalars[WeightSlot];
+        var outcome = new StepOutcome(scalars[LossSlot], Stop: scalars[StopSlot] > 0, step.IsSum ? weight : 1);
         if (!synchronous)
         {
+            // The servers do not sum the hosts' losses, so each host reports the mean loss of its own fraction of the global batch.
+            float fraction = scalars[FractionSlot];
             if (weight == 0) present.Clear();
-            if (part > 0) lastOutcome = outcome with { Loss = outcome.Loss / part, Weight = step.IsSum ? weight / part : 1 };
-            outcome = lastOutcome with { Stop = stop };
+            if (fraction > 0) lastOutcome = outcome with { Loss = outcome.Loss / fraction, Weight = step.IsSum ? weight / fraction : 1 };
+            outcome = lastOutcome with { Stop = outcome.Stop };
         }
 
-        if (leader is not null)
-        {
-            outcome = leader.PushPull(step, LocateGradients(present), [], rate, outcome, weight, sentAhead: new HashSet<int>());
-        }
+        if (leader is null) return outcome;
+        return leader.PushPull(step, LocateGradients(present), [], rate, outcome, weight, sentAhead: new HashSet<int>());
+    }
 
-        Span<float> hostOutcome = [outcome.Loss, outcome.Weight, outcome.Stop ? 1 : 0];
-        host.Broadcast(hostOutcome);
-        BroadcastParametersOnHost();
-        CommunicationTime += Stopwatch.GetElapsedTime(start);
-        return new StepOutcome(hostOutcome[0], hostOutcome[2] > 0, hostOutcome[1]);
+    private StepOutcome BroadcastOutcomeOnHost(StepOutcome outcome)
+    {
+        Span<float> values = [outcome.Loss, outcome.Weight, outcome.Stop ? 1 : 0];
+        host.Broadcast(values);
+        return new StepOutcome(Loss: values[0], Weight: values[1], Stop: values[2] > 0);
     }
 
     /// <inheritdoc/>
@@ -202,16 +220,15 @@ public sealed class HostAggregatedServers : Strategy, IServedModel
         await host.DisposeAsync().ConfigureAwait(false);
     }
 
-    // After the gradients and how many ranks have one of each: the loss, its weight, the part of the global batch, and the wish to stop.
-    private const int ScalarCount = 4;
-
     private void BroadcastParametersOnHost()
     {
         Replicas.Broadcast(host, trained);
         CopyMastersToModel();
     }
 
-    /// <summary>The sums of gradients, one for each parameter that servers hold.</summary>
+    /// <summary>
+    /// Returns the address in the shared buffer of each held parameter's summed gradient; 0 if no rank has a gradient for it.
+    /// </summary>
     private ParameterMemory[] LocateGradients(ReadOnlySpan<float> present)
     {
         var memory = new ParameterMemory[held!.All.Count];

@@ -6,17 +6,17 @@ using static TorchSharp.torch;
 namespace Skein.Training;
 
 /// <summary>
-/// The values of <see cref="HeldParameters"/> in host memory, where the parameter-server client reads and writes them. For CPU parameters
-/// that is their own memory; others have a copy, which <see cref="ToHost"/> and <see cref="ToDevice"/> keep equal.
+/// The parameters that the servers hold, in CPU memory, where the parameter-server client reads and writes them. A CPU parameter uses its
+/// own memory. A parameter on another device has a staging copy, which <see cref="ToHost"/> and <see cref="ToDevice"/> synchronize.
 /// </summary>
 internal sealed class HostParameters : IDisposable
 {
-    // A span has fewer bytes than a parameter may.
+    // A parameter may have more bytes than a span can hold, so it is hashed in pieces.
     private const int PieceLength = 1 << 28;
 
     private readonly List<(Tensor Parameter, Tensor Host)> staged = [];
 
-    /// <summary>Takes the parameters' current values.</summary>
+    /// <summary>Creates the staging copies, with the parameters' current values.</summary>
     public HostParameters(HeldParameters held) =>
         Memory = [.. held.All.Select(entry => new ParameterMemory(HostStaging.Address(Stage(entry.Parameter)), entry.Parameter.numel()))];
 

@@ -3,7 +3,10 @@ using Skein.Core;
 
 namespace Skein.Training;
 
-/// <summary>Lets the ranks of a host take chunks as one worker. All of them make every call.</summary>
+/// <summary>
+/// Lets the ranks of a host act as one worker of the job's work queue. The host's first rank takes each chunk, which is a part of a global
+/// batch, and broadcasts it to the other ranks. All ranks of the host must make every call.
+/// </summary>
 /// <param name="world">All ranks.</param>
 /// <param name="host">The ranks of this host.</param>
 /// <param name="leader">The queue of the host's first rank; null on the others.</param>
@@ -22,12 +25,12 @@ internal sealed class HostQueue(ProcessGroup world, ProcessGroup host, IStepQueu
 
     public ChunkGrant Take(ChunkRequest request)
     {
-        bool wantsMeeting = !Agreement.All(host, !request.WantsMeeting);
-        ChunkGrant? grant = leader?.Take(request with { WantsMeeting = wantsMeeting });
+        bool anyRankWantsToSynchronize = !Agreement.All(host, !request.WantsMeeting);
+        ChunkGrant? grant = leader?.Take(request with { WantsMeeting = anyRankWantsToSynchronize });
         Span<long> numbers = [grant?.Chunk ?? 0, grant?.MeetingStep ?? 0];
         host.Broadcast(numbers);
         // Only the first rank can save alone, so the others need not know which chunks are trained.
-        return grant ?? new ChunkGrant(numbers[0], numbers[1], Next: [0], Held: []);
+        return grant ?? new ChunkGrant(Chunk: numbers[0], MeetingStep: numbers[1], Next: [0], Held: []);
     }
 
     public ChunkGrant? Salvage() => leader?.Salvage();

@@ -5,13 +5,18 @@ using Skein.ParameterServer.Control;
 
 namespace Skein.Training;
 
-/// <summary>A worker among the others of its job: its place, what it adds up with them, and how it leaves. Not thread-safe.</summary>
+/// <summary>
+/// A worker's membership in a parameter-server job: its rank, its small collectives, and whether it leaves cleanly or as a failure. The
+/// workers have no process group, so the collectives go through the job's coordinator. Not thread-safe.
+/// </summary>
 internal sealed class JobMember(CoordinatorClient coordinator, JobSettings settings) : IOtherRanks, IAsyncDisposable
 {
     private const ControlRequests SaveAndStop = ControlRequests.Save | ControlRequests.Cancel;
 
     private readonly CancellationTokenSource leaving = new();
     private Task<bool>? preemption;
+
+    // Each collective has a key at the coordinator. These counters give the same call the same key on all workers.
     private long sums;
     private long comparisons;
     private long broadcasts;
@@ -23,29 +28,37 @@ internal sealed class JobMember(CoordinatorClient coordinator, JobSettings setti
 
     public IReadOnlyList<ProcessGroup> Groups => [];
 
-    /// <summary>In an elastic job, the place among those that took part in the last sum; before, and in others, the id.</summary>
+    /// <summary>
+    /// The worker's id. In an elastic job, its index among the workers of the latest all-reduce, once there has been one.
+    /// </summary>
     public int Rank { get; private set; } = coordinator.Id;
 
     public int WorldSize { get; private set; } = Math.Max(settings.Workers, coordinator.Id + 1);
 
-    /// <summary>True if this worker has not done what it is there for: then it does not leave, but counts as lost.</summary>
+    /// <summary>
+    /// Whether this worker has failed or was cancelled. Disposal then does not leave cleanly, so the worker counts as lost.
+    /// </summary>
     public bool Failed { get; set; }
 
-    /// <summary>Whether the job can do without this worker, because it is elastic and its worker 0 lives.</summary>
+    /// <summary>Whether the job can continue without this worker, because the job is elastic and its worker 0 is alive.</summary>
     public bool IsDispensable => settings.Elastic && Id != 0 && coordinator.View.Workers.Contains(0);
 
-    /// <summary>Whether this worker saves after a failure. One that has waited in vain for the others cannot rely on worker 0.</summary>
+    /// <summary>
+    /// Whether this worker saves a checkpoint after a failure. A worker that has given up waiting cannot rely on worker 0.
+    /// </summary>
     public bool SavesLast => isAbandoned || !IsDispensable;
 
     /// <summary>Whether a queue brings all workers to the same step for <see cref="AllReduceRequests"/>.</summary>
     public bool SynchronizesRequests { get; set; }
 
     /// <summary>
-    /// True if a worker that the job cannot do without has asked all to save and end; for workers that do not meet in their steps.
+    /// Whether an indispensable worker has asked all workers to save and stop. It is for workers whose steps do not synchronize. The first
+    /// call starts to listen for that request.
     /// </summary>
-    public bool IsPreempted => !settings.Elastic && (preemption ??= WaitForPreemptionAsync()) is { IsCompletedSuccessfully: true, Result: true };
+    public bool IsPreempted =>
+        !settings.Elastic && (preemption ??= WaitForPreemptionAsync()) is { IsCompletedSuccessfully: true, Result: true };
 
-    /// <summary>Adds values up over all workers: in an elastic job those that there are.</summary>
+    /// <summary>Sums values over all workers, or in an elastic job over the current ones.</summary>
     /// <exception cref="ParameterServerException">A worker has left a job that is not elastic, or the job failed.</exception>
     public SumResult AllReduce(double[] local)
     {
@@ -55,14 +68,12 @@ internal sealed class JobMember(CoordinatorClient coordinator, JobSettings setti
         return result;
     }
 
-    /// <summary>Counts the sums that the others have made before this worker joined.</summary>
+    /// <summary>Skips the keys of the all-reduces that happened before this worker joined.</summary>
     public void SkipSums(long missed) => sums += missed;
 
-    /// <summary>
-    /// Compares what all workers have to have in common, as worker 0 says it. A job that is not elastic ends if it differs.
-    /// </summary>
-    /// <param name="facts">As <see cref="IOtherRanks.FindDifference"/> has them.</param>
-    /// <returns>What differs here; null on worker 0.</returns>
+    /// <summary>Compares this worker's settings with those of worker 0. A difference fails the job, unless the job is elastic.</summary>
+    /// <param name="facts">The settings to compare; see <see cref="IOtherRanks.FindDifference"/>.</param>
+    /// <returns>A description of the difference; null if there is none, and always on worker 0.</returns>
     public string? FindDifference(string[] facts)
     {
         string name = $"agreement-{comparisons++}";
@@ -78,32 +89,38 @@ internal sealed class JobMember(CoordinatorClient coordinator, JobSettings setti
         return difference;
     }
 
-    /// <summary>Returns what worker 0 says, and waits for it.</summary>
+    /// <summary>Returns worker 0's value, and waits for it if necessary.</summary>
     public long BroadcastFromFirst(long local) => Broadcast($"of-first-{broadcasts++}", local);
 
-    /// <summary>Waits until worker 0 has set the servers' rules. Counted apart, since an extra worker may take no step in a fit.</summary>
+    /// <summary>
+    /// Waits until worker 0 has sent the parameter groups' settings to the servers. This has its own counter, because an extra worker may
+    /// take no step in a training run.
+    /// </summary>
     public void AwaitRules() => Broadcast($"rules-{ruleUpdates++}", 0);
 
+    /// <summary>Combines all workers' requests to save, cancel or finish.</summary>
     public ControlRequests AllReduceRequests(ControlRequests local)
     {
         if (!SynchronizesRequests && !Consistency.Parse(settings.Consistency).Synchronous)
         {
-            // Workers that do not wait for one another share no other request than this.
+            // Workers that do not wait for each other share only one request: to save and stop after a preemption.
             if (local == SaveAndStop) coordinator.KeepAsync(CoordinatorClient.Preemption, default).Block();
             return IsPreempted ? SaveAndStop : local;
         }
 
+        // A worker that an elastic job can do without leaves alone when it is cancelled, and does not cancel the others.
         bool mayLeaveAlone = IsDispensable && local.HasFlag(ControlRequests.Cancel);
         if (mayLeaveAlone) local &= ~ControlRequests.Cancel;
-        var counts = AllReduce(
+        IReadOnlyList<double> totals = AllReduce(
             [(int)(local & ControlRequests.Cancel), (int)(local & ControlRequests.Save), (int)(local & ControlRequests.Finish)]).Sums;
-        if (mayLeaveAlone && counts[0] == 0) coordinator.LeaveAsync().Block();
-        // A cancelled fit has not ended well, but one that a callback stops has.
-        if (counts[0] > 0) Failed = true;
-        else if (counts[2] > 0) Failed = false;
-        return (counts[0] > 0 ? ControlRequests.Cancel : ControlRequests.None)
-            | (counts[1] > 0 ? ControlRequests.Save : ControlRequests.None)
-            | (counts[2] > 0 ? ControlRequests.Finish : ControlRequests.None);
+        (bool cancels, bool saves, bool finishes) = (totals[0] > 0, totals[1] > 0, totals[2] > 0);
+        if (mayLeaveAlone && !cancels) coordinator.LeaveAsync().Block();
+        // A cancelled run counts as failed, but a run that a callback finishes early does not.
+        if (cancels) Failed = true;
+        else if (finishes) Failed = false;
+        return (cancels ? ControlRequests.Cancel : ControlRequests.None)
+            | (saves ? ControlRequests.Save : ControlRequests.None)
+            | (finishes ? ControlRequests.Finish : ControlRequests.None);
     }
 
     public void ReportProgress() => coordinator.ReportProgress();
@@ -112,7 +129,7 @@ internal sealed class JobMember(CoordinatorClient coordinator, JobSettings setti
     {
         if (disposed) return;
         isAbandoned = true;
-        // The signal may have reached only this worker, and worker 0 may merely be slow.
+        // A dispensable worker does not fail the job: the signal may have reached only this worker, and worker 0 may merely be slow.
         if (!IsDispensable) _ = coordinator.FailAsync(reason);
         coordinator.Abandon(reason);
     }
@@ -128,10 +145,10 @@ internal sealed class JobMember(CoordinatorClient coordinator, JobSettings setti
         SynchronizesRequests = false;
     }
 
-    /// <summary>Ends the job, telling all why.</summary>
+    /// <summary>Fails the job, and sends the reason to all its processes.</summary>
     public void Fail(string message) => coordinator.FailAsync(message).Block();
 
-    /// <summary>Makes a call. Whatever the program makes of its error: a worker of which one failed has not finished well.</summary>
+    /// <summary>Runs a call, and marks this worker as failed if the call throws, even if the program then catches the exception.</summary>
     public T FailOnError<T>(Func<T> call)
     {
         try
@@ -169,7 +186,7 @@ internal sealed class JobMember(CoordinatorClient coordinator, JobSettings setti
             Task fetch = coordinator.FetchAsync(CoordinatorClient.Preemption, leaving.Token);
             await fetch.ConfigureAwait(ConfigureAwaitOptions.SuppressThrowing);
             if (fetch.IsCompletedSuccessfully) return true;
-            // The coordinator ends every wait after the job's timeout. Whatever else is wrong with it, a step tells.
+            // The coordinator ends every wait after the job's timeout, so this retries. A training step reports any other error.
             await Task.Delay(TimeSpan.FromSeconds(1), leaving.Token).ConfigureAwait(ConfigureAwaitOptions.SuppressThrowing);
         }
 

@@ -14,9 +14,9 @@ namespace Skein.Training;
 public static class JobOptimizer
 {
     /// <summary>Creates a TorchSharp optimizer with the same kind and settings as the server optimizer.</summary>
-    /// <param name="job">What the servers run (<see cref="JobSettings.Optimizer"/>).</param>
+    /// <param name="job">The servers' optimizer (<see cref="JobSettings.Optimizer"/>).</param>
     /// <param name="parameters">The model's parameters that require a gradient.</param>
-    /// <param name="learningRate">The step size, at least 0.</param>
+    /// <param name="learningRate">The learning rate, at least 0.</param>
     public static optim.Optimizer Create(ServerOptimizerOptions job, IEnumerable<Parameter> parameters, double learningRate)
     {
         ArgumentNullException.ThrowIfNull(job);
@@ -34,14 +34,17 @@ public static class JobOptimizer
         };
     }
 
-    /// <summary>Refuses an optimizer that in one process would update otherwise than the servers do.</summary>
-    /// <param name="optimizer">The trainer's.</param>
-    /// <param name="job">What the servers run.</param>
-    /// <param name="parameters">What they update, by name.</param>
-    /// <param name="optimizedOf">Returns what stands for a parameter among these; the optimizer may have either.</param>
-    /// <exception cref="InvalidOperationException">It is another one, or is over other parameters; says what to do.</exception>
+    /// <summary>Checks that the trainer's optimizer would make the same updates in a single process as the servers do.</summary>
+    /// <param name="optimizer">The trainer's optimizer.</param>
+    /// <param name="job">The servers' optimizer.</param>
+    /// <param name="parameters">The parameters that the servers update.</param>
+    /// <param name="optimizedOf">Returns a parameter's master weights, or else the parameter. The optimizer may hold either.</param>
+    /// <exception cref="InvalidOperationException">
+    /// The optimizer has other settings or lacks a parameter. The message has the remedy.
+    /// </exception>
     internal static void Check(
-        optim.Optimizer optimizer, ServerOptimizerOptions job, IReadOnlyList<NamedParameter> parameters, Func<Parameter, Parameter> optimizedOf)
+        optim.Optimizer optimizer, ServerOptimizerOptions job, IReadOnlyList<NamedParameter> parameters,
+        Func<Parameter, Parameter> optimizedOf)
     {
         ParamGroup[] groups = [.. optimizer.ParamGroups.OfType<ParamGroup>()];
         HashSet<Tensor> optimized = new(groups.SelectMany(static group => group.Parameters).Select(optimizedOf), ModelParameters.Identity);
@@ -66,7 +69,7 @@ public static class JobOptimizer
             // Without weight decay, Adam and AdamW are the same.
             bool isPlainAdam = options is { Kind: ServerOptimizerKind.Adam, AmsGrad: false, WeightDecay: 0 };
             if (isPlainAdam && job.Kind == ServerOptimizerKind.AdamW) options = options! with { Kind = job.Kind };
-            // One group has the job's weight decay; of several, each brings its own.
+            // A single group must have the job's weight decay. Several groups send their own, so theirs is not compared.
             if (groups.Length > 1) options = options! with { WeightDecay = job.WeightDecay };
             if (options!.ToString() != job.ToString())
             {
@@ -77,12 +80,14 @@ public static class JobOptimizer
         }
     }
 
-    /// <summary>Returns how servers are to update each parameter, as the optimizer's groups say.</summary>
-    /// <param name="optimizer">As <see cref="Check"/> takes it.</param>
-    /// <param name="job">What the servers run.</param>
-    /// <param name="parameters">What they hold, by name; frozen ones too.</param>
-    /// <param name="rates">The part of a push's learning rate that each group has.</param>
-    /// <param name="optimizedOf">As for <see cref="Check"/>.</param>
+    /// <summary>
+    /// Returns each parameter's learning-rate factor and weight decay for the servers, from the optimizer's parameter groups.
+    /// </summary>
+    /// <param name="optimizer">An optimizer that has passed <see cref="Check"/>.</param>
+    /// <param name="job">The servers' optimizer.</param>
+    /// <param name="parameters">The parameters that the servers hold, including frozen ones.</param>
+    /// <param name="rates">Each group's learning rate, relative to the learning rate of a push.</param>
+    /// <param name="optimizedOf">Returns a parameter's master weights, or else the parameter.</param>
     internal static ParameterRule[] CreateRules(
         optim.Optimizer optimizer, ServerOptimizerOptions job, IReadOnlyList<NamedParameter> parameters, IReadOnlyList<double> rates,
         Func<Parameter, Parameter> optimizedOf)
@@ -97,7 +102,7 @@ public static class JobOptimizer
         return [.. parameters.Select(entry => rules.GetValueOrDefault(entry.Parameter, new ParameterRule(1, job.WeightDecay)))];
     }
 
-    // What servers cannot do is named apart.
+    /// <summary>Translates a parameter group into server options. The obstacle names any setting that the servers do not support.</summary>
     private static (string Name, ServerOptimizerOptions? Options, string? Obstacle) Describe(ParamGroup group)
     {
         (ServerOptimizerOptions? options, string? obstacle) = group switch
@@ -109,9 +114,7 @@ public static class JobOptimizer
                     Momentum = sgd.momentum ?? 0,
                     WeightDecay = sgd.weight_decay ?? 0,
                 },
-                sgd.maximize == true ? "with maximize enabled"
-                    : sgd.nesterov == true ? "with Nesterov momentum"
-                    : sgd.dampening is > 0 and var dampening ? $"with dampening {Text(dampening)}" : null),
+                FindObstacle(sgd)),
             ParamGroup<Adam.Options> { Options: var adam } => (
                 OfAdam(adam.beta1, adam.beta2, adam.eps, adam.amsgrad, adam.weight_decay),
                 adam.maximize == true ? "with maximize enabled" : null),
@@ -120,8 +123,7 @@ public static class JobOptimizer
                 {
                     Kind = adamW.weight_decay is > 0 ? ServerOptimizerKind.AdamW : ServerOptimizerKind.Adam,
                 },
-                adamW.maximize == true ? "with maximize enabled"
-                    : adamW is { amsgrad: true, weight_decay: > 0 } ? "with AMSGrad" : null),
+                FindObstacle(adamW)),
             ParamGroup<Adagrad.Options> { Options: var adagrad } => (
                 new ServerOptimizerOptions
                 {
@@ -129,11 +131,29 @@ public static class JobOptimizer
                     Epsilon = adagrad.eps ?? 1e-10,
                     WeightDecay = adagrad.weight_decay ?? 0,
                 },
-                adagrad.lr_decay is > 0 and var decay ? $"with learning-rate decay {Text(decay)}"
-                    : adagrad.initial_accumulator_value is > 0 and var initial ? $"with initial accumulator value {Text(initial)}" : null),
+                FindObstacle(adagrad)),
             _ => (default(ServerOptimizerOptions), "(a custom optimizer)"),
         };
         return (options?.ToString() ?? group.GetType().DeclaringType?.Name ?? group.GetType().Name, options, obstacle);
+    }
+
+    private static string? FindObstacle(SGD.Options sgd)
+    {
+        if (sgd.maximize == true) return "with maximize enabled";
+        if (sgd.nesterov == true) return "with Nesterov momentum";
+        return sgd.dampening > 0 ? $"with dampening {Text(sgd.dampening.Value)}" : null;
+    }
+
+    private static string? FindObstacle(AdamW.Options adamW)
+    {
+        if (adamW.maximize == true) return "with maximize enabled";
+        return adamW is { amsgrad: true, weight_decay: > 0 } ? "with AMSGrad" : null;
+    }
+
+    private static string? FindObstacle(Adagrad.Options adagrad)
+    {
+        if (adagrad.lr_decay > 0) return $"with learning-rate decay {Text(adagrad.lr_decay.Value)}";
+        return adagrad.initial_accumulator_value is > 0 and double initial ? $"with initial accumulator value {Text(initial)}" : null;
     }
 
     private static ServerOptimizerOptions OfAdam(

@@ -34,7 +34,7 @@ public sealed record ParameterServerOptions
     /// <summary>
     /// Reads the options from the environment: <c>SKEIN_COORDINATOR</c>, the job secret, and the rank set by the launcher.
     /// </summary>
-    /// <exception cref="RendezvousException">Something is missing or malformed; names the variable.</exception>
+    /// <exception cref="RendezvousException">A variable is missing or malformed. The message names it.</exception>
     public static ParameterServerOptions FromEnvironment() => FromEnvironment(
         Environment.GetEnvironmentVariable(CoordinatorVariable) is { Length: > 0 } address
             ? address
@@ -43,7 +43,7 @@ public sealed record ParameterServerOptions
                 + "or set it to the coordinator's HOST:PORT"));
 
     /// <summary>Reads the options from the environment, but uses the coordinator at <paramref name="address"/> (HOST:PORT).</summary>
-    /// <exception cref="RendezvousException">Something is missing or malformed.</exception>
+    /// <exception cref="RendezvousException">The address or a variable is missing or malformed.</exception>
     public static ParameterServerOptions FromEnvironment(string address)
     {
         (string host, int port) = ParseAddress(address);

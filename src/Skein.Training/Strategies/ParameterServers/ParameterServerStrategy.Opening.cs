@@ -4,7 +4,7 @@ using static TorchSharp.torch;
 
 namespace Skein.Training;
 
-/// <content>How a model comes to the servers, and is found there again.</content>
+/// <content>Attaches a model: registers it with the servers at first, and picks up the program's changes to it later.</content>
 public sealed partial class ParameterServerStrategy
 {
     /// <summary>
@@ -27,7 +27,7 @@ public sealed partial class ParameterServerStrategy
             }
             catch (Exception error) when (!Settings.Elastic)
             {
-                // Else the others would hear of a lost worker, and not why it is gone.
+                // Otherwise the other workers would learn only that a worker is lost, and not why.
                 member.Fail(error.Message);
                 throw;
             }
@@ -40,11 +40,11 @@ public sealed partial class ParameterServerStrategy
         served.Rebind(HeldParameters.Of(model, OptimizedOf));
         Rates.Invalidate();
 
-        // Of a fit that failed, the others are in the middle.
+        // This worker's last fit has failed. The other workers are still in that fit, and would not join a collective.
         if (isPushing) return;
         if (Settings.Elastic && fits == 0)
         {
-            // The others are at work, and more may come.
+            // Other workers may already be training, and more may join, so no broadcast is possible.
             if (!served.HasChanged()) return;
             throw new InvalidOperationException(
                 "parameter values changed after the model was attached, but other workers may already be training with the old values: "
@@ -61,13 +61,17 @@ public sealed partial class ParameterServerStrategy
         // Overlap hid 44% of a CNN's transfer time at 200 Mbit/s, but cost an MLP 14% of its throughput on a host without a free core.
         bool overlaps = options.Overlap ?? (!served.Client!.IsLocal || Environment.ProcessorCount > Settings.Workers + Settings.Servers);
         pushes = new GradientPushes(model, served, Synchronous, AddWait) { Overlaps = overlaps, Elastic = elastic };
+        // Buffers are not on the servers. A worker that may start without waiting for the others gets them through the coordinator.
         using var unservedState = UnservedState.Of(model, served.Held!, coordinator.Id);
         mayStartAlone = Settings.Elastic || BroadcastWhetherToStartAlone(unservedState);
         if (mayStartAlone) unservedState.BroadcastThroughCoordinator(coordinator);
         else unservedState.BroadcastIfDifferent(member.AllReduce);
     }
 
-    // A slow host also starts slowly. The workers of one host start at about the same time, and would only divide a short fit badly.
+    /// <summary>
+    /// Returns worker 0's decision whether each worker may start training without waiting for the others. That helps across hosts, where a
+    /// slow host also starts slowly. The workers of one host start at about the same time, and would only unbalance a short fit.
+    /// </summary>
     private bool BroadcastWhetherToStartAlone(UnservedState unservedState)
     {
         if (queue is not { AllowsSharing: true }) return false;

@@ -4,7 +4,9 @@ using static TorchSharp.torch;
 
 namespace Skein.Training;
 
-/// <content>The state for checkpoints, including a failed job's last one.</content>
+/// <content>
+/// The state for checkpoints. That includes salvaging: fetching the servers' state for a last checkpoint after the job has failed.
+/// </content>
 public sealed partial class ParameterServerStrategy
 {
     bool IServedModel.IsSalvaged => served.IsSalvaged;
@@ -12,7 +14,7 @@ public sealed partial class ParameterServerStrategy
     /// <inheritdoc/>
     public override IEnumerable<StateTensor> State(nn.Module model) =>
     [
-        // All workers continue with the buffers of worker 0.
+        // The buffers are saved unsharded, so that all workers resume with those of worker 0.
         .. base.State(model).Select(static part => part with { Placement = new(TensorSlice.Whole(part.Placement.Slice.Shape)) }),
         .. ListResiduals(),
     ];

@@ -1,4 +1,3 @@
-using System.Diagnostics;
 using Skein.Collectives;
 using Skein.ParameterServer;
 using Skein.ParameterServer.Control;
@@ -63,10 +62,16 @@ public sealed partial class ParameterServerStrategy : Strategy, IServedModel, ID
     private readonly CoordinatorQueue? queue;
     private nn.Module? model;
     private GradientPushes? pushes;
+
+    // Whether this worker may take its first step without waiting for the other workers.
     private bool mayStartAlone;
+
+    // The number of other updates between this worker's latest pull and push; null if unknown.
     private long? staleness;
     private int fits;
     private StepOutcome lastOutcome;
+
+    // Whether the servers expect pushes from this worker, which they do from BeginFit until Finish.
     private bool isPushing;
 
     private ParameterServerStrategy(ParameterServerOptions options, CoordinatorClient coordinator)
@@ -87,7 +92,7 @@ public sealed partial class ParameterServerStrategy : Strategy, IServedModel, ID
     }
 
     /// <inheritdoc/>
-    /// <remarks>In an elastic job this is the worker's id until the workers first meet, and then its index among them.</remarks>
+    /// <remarks>In an elastic job this is the worker's id until the workers first synchronize, and then its index among them.</remarks>
     public override int Rank => member.Rank;
 
     /// <inheritdoc/>
@@ -96,7 +101,7 @@ public sealed partial class ParameterServerStrategy : Strategy, IServedModel, ID
     /// <summary>The settings shared by all workers and servers of the job.</summary>
     public JobSettings Settings { get; }
 
-    /// <summary>True if the servers add all workers' gradients up before they update.</summary>
+    /// <summary>Whether the servers sum all workers' gradients before they update.</summary>
     internal bool Synchronous { get; }
 
     internal ServerRates Rates { get; }
@@ -164,7 +169,7 @@ public sealed partial class ParameterServerStrategy : Strategy, IServedModel, ID
     protected internal override StepInfo WithMeasurements(StepInfo step)
     {
         step = step with { UpdateStaleness = staleness };
-        // Other workers may train all of the next step.
+        // The value is reset, because this worker may push nothing in the next step.
         staleness = null;
         return step;
     }
@@ -183,6 +188,7 @@ public sealed partial class ParameterServerStrategy : Strategy, IServedModel, ID
         return member.FailOnError(() => TrainStep(step));
     }
 
+    /// <summary>Computes the local gradients, pushes them, and pulls the parameters that the servers have updated.</summary>
     private StepOutcome TrainStep(TrainingStep step)
     {
         if (Settings.Elastic && step.Batch is null)
@@ -205,8 +211,9 @@ public sealed partial class ParameterServerStrategy : Strategy, IServedModel, ID
         long updatesAtPull = served.Client!.Updates;
         StepOutcome outcome = PushPull(step, gradients.Memory, gradients.Rows, rate, local, step.Weight, sent);
 
-        // Where every worker tells its own loss, one without samples has none in this step.
         if (Synchronous) return outcome;
+
+        // Otherwise each worker reports the mean loss of its own samples. A worker without samples repeats its last loss.
         staleness = updatesAtPull < 0 ? null : Math.Max(0, served.Client.Updates - updatesAtPull - 1);
         float scale = (float)step.ScaleOfOwn;
         if (step.HasSamples) lastOutcome = local with { Loss = scale * local.Loss, Weight = scale * local.Weight };
@@ -220,39 +227,38 @@ public sealed partial class ParameterServerStrategy : Strategy, IServedModel, ID
     {
         StepOutcome outcome = pushes!.PushPull(step, gradients, rows, learningRate, local, weight, sentAhead);
         member.ReportProgress();
-        // A fit that was cancelled has not ended well; a loop of one's own ends as it wants to.
+        // A trainer's fit stops this way only if it is cancelled, which counts as a failure. A custom training loop may stop at will.
         member.Failed |= outcome.Stop && IsFitting;
         return outcome;
     }
 
-    /// <summary>Takes part in the steps that come, until <see cref="Strategy.Complete"/>.</summary>
+    /// <summary>Registers this worker for the coming steps, until <see cref="Strategy.Complete"/>. Further calls do nothing.</summary>
     internal void BeginFit()
     {
         if (isPushing) return;
         isPushing = true;
 
-        // The servers wait for nobody who has completed a fit; now they have to again, before anybody's first push.
+        // The servers stopped waiting for this worker after its previous fit. They must wait for it again before any worker pushes.
         if (fits > 0) pushes!.Resume();
 
-        // With fixed shares, whoever started first would train its share alone.
+        // With a fixed part of each batch, a worker that started early would train on its part of the data alone.
         bool startsAlone = fits == 0 && mayStartAlone && (Settings.Elastic || queue!.BalancesCurrentFit);
         if (!startsAlone) served.Held!.CheckSameTrainable(member);
         fits++;
     }
 
-    /// <summary>True if a trainer's fit is under way: until it ends, this worker has not done what it is there for.</summary>
+    /// <summary>Whether a trainer's fit is in progress. A worker that is disposed meanwhile counts as failed.</summary>
     internal bool IsFitting { get; set; }
 
     /// <summary>Waits until all workers have pushed their last gradients, and pulls the final parameters.</summary>
     protected internal override void Finish()
     {
-        long start = Stopwatch.GetTimestamp();
+        using var timer = TimeCommunication();
         served.PlanPrefetch(null);
         served.Client!.Leave();
         member.EndFit();
         served.PullLatest();
         served.RecordDigest();
-        CommunicationTime += Stopwatch.GetElapsedTime(start);
         IsFitting = isPushing = false;
     }
 
@@ -260,9 +266,13 @@ public sealed partial class ParameterServerStrategy : Strategy, IServedModel, ID
     protected override void BroadcastBuffers() => served.BroadcastBuffers();
 
     /// <inheritdoc/>
-    protected internal override void Sum(Span<double> values) => member.AllReduce(values.ToArray()).Sums.ToArray().CopyTo(values);
+    protected internal override void Sum(Span<double> values)
+    {
+        SumResult result = member.AllReduce(values.ToArray());
+        result.Sums.ToArray().CopyTo(values);
+    }
 
-    // Waits for at most 5 s until the coordinator knows.
+    // Waits for at most 5 s for the coordinator's confirmation.
     /// <inheritdoc/>
     protected override async ValueTask OnLeaveAsync()
     {
@@ -276,7 +286,7 @@ public sealed partial class ParameterServerStrategy : Strategy, IServedModel, ID
 
     private void AddWait(TimeSpan waited) => CommunicationTime += waited;
 
-    // The servers are not to wait for one whose own loop is over.
+    // The servers must not wait for a worker whose custom training loop has ended.
     private void StopPushing()
     {
         try
@@ -285,7 +295,7 @@ public sealed partial class ParameterServerStrategy : Strategy, IServedModel, ID
         }
         catch (SkeinException)
         {
-            // Who cannot be told is gone, or the job has failed.
+            // A server is gone, or the job has failed.
             member.Failed = true;
         }
     }

@@ -5,17 +5,21 @@ using Skein.Training.Compression;
 namespace Skein.Training;
 
 /// <summary>
-/// Compresses the gradients that a worker pushes, and keeps what was not sent for its next push: error feedback (Karimireddy et al. 2019).
-/// One thread at a time.
+/// Compresses the gradients that a worker pushes to the parameter servers. With error feedback (Karimireddy et al. 2019), the residual that
+/// compression has dropped is added to the next push. Not thread-safe.
 /// </summary>
-/// <param name="spec">A method that has a codec.</param>
-/// <param name="parameters">Those that servers hold.</param>
-/// <param name="seed">Of this worker's random choices.</param>
+/// <param name="spec">A compression method that has a codec.</param>
+/// <param name="parameters">The parameters that the servers hold.</param>
+/// <param name="seed">The seed of this worker's random rounding or sampling.</param>
 internal sealed class PushCompression(CompressionSpec spec, IReadOnlyList<NamedParameter> parameters, long seed)
 {
+    // Each slice of a parameter has its own codec, because the slices go to different servers.
     private readonly Dictionary<(int Parameter, long Start), Codec> codecs = [];
     private readonly List<(int Parameter, int Start, int Length)> encoded = [];
-    private readonly float[][] residual = MakeVectors(spec, parameters), pendingResidual = MakeVectors(spec, parameters);
+
+    // A push writes its new residuals to pendingResidual. They take effect only when the servers have accepted the push.
+    private readonly float[][] residual = AllocateResiduals(spec, parameters);
+    private readonly float[][] pendingResidual = AllocateResiduals(spec, parameters);
     private long plainBytes;
     private long encodedBytes;
 
@@ -25,7 +29,7 @@ internal sealed class PushCompression(CompressionSpec spec, IReadOnlyList<NamedP
     /// <inheritdoc cref="Skein.ParameterServer.GradientEncoder"/>
     public ReadOnlyMemory<byte> Encode(int parameter, long start, ReadOnlySpan<float> gradient)
     {
-        // The servers must see a NaN or an infinite value.
+        // An empty result sends the gradient uncompressed, because the servers must see any NaN or infinite value.
         if (gradient.IsEmpty || !(MathF.Abs(TensorPrimitives.MaxMagnitude(gradient)) <= Codec.LargestValue)) return default;
         ReadOnlyMemory<byte> payload = EncodeFinite(parameter, start, gradient);
         plainBytes += (long)sizeof(float) * gradient.Length;
@@ -33,7 +37,7 @@ internal sealed class PushCompression(CompressionSpec spec, IReadOnlyList<NamedP
         return payload;
     }
 
-    /// <summary>The servers have what was encoded: the rest is for the next push.</summary>
+    /// <summary>Makes the latest push's residuals count for the next push. Call it once the servers have accepted the push.</summary>
     public void CommitResiduals()
     {
         foreach ((int parameter, int start, int length) in encoded)
@@ -44,7 +48,7 @@ internal sealed class PushCompression(CompressionSpec spec, IReadOnlyList<NamedP
         encoded.Clear();
     }
 
-    /// <summary>Returns what was kept, by the parameters' names.</summary>
+    /// <summary>Returns the residuals by parameter name, for a checkpoint.</summary>
     public IEnumerable<StateTensor> State() => residual.Zip(parameters, static (values, entry) => StateTensor.OfArray(
         "compression.residual", entry.Name, values, 0, new Placement(TensorSlice.Whole(entry.Parameter.shape), StateRule.Averaged)));
 
@@ -57,6 +61,8 @@ internal sealed class PushCompression(CompressionSpec spec, IReadOnlyList<NamedP
 
         var payload = new byte[codec.MaxEncodedLength(gradient.Length)];
         if (!spec.HasErrorFeedback) return payload.AsMemory(0, codec.Encode(gradient, payload));
+
+        // Encodes gradient + residual. The new residual is that sum minus its decoded value.
         Span<float> corrected = pendingResidual[parameter].AsSpan((int)start, gradient.Length);
         TensorPrimitives.Add(gradient, residual[parameter].AsSpan((int)start, gradient.Length), corrected);
         int length = codec.Encode(corrected, payload);
@@ -67,6 +73,6 @@ internal sealed class PushCompression(CompressionSpec spec, IReadOnlyList<NamedP
         return payload.AsMemory(0, length);
     }
 
-    private static float[][] MakeVectors(CompressionSpec spec, IReadOnlyList<NamedParameter> parameters) =>
+    private static float[][] AllocateResiduals(CompressionSpec spec, IReadOnlyList<NamedParameter> parameters) =>
         spec.HasErrorFeedback ? [.. parameters.Select(static entry => new float[entry.Parameter.numel()])] : [];
 }

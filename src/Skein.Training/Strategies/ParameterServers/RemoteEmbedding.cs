@@ -29,6 +29,7 @@ public sealed class RemoteEmbedding : nn.Module<Tensor, Tensor>
     // Servers store only the rows that were trained, so a table may be far larger than a worker's memory.
     private const long MaxValuesInMemory = 1 << 28;
 
+    // For each forward pass of the current step: the pulled rows, and where the indices lie in the batch.
     private readonly List<(long[] Ids, Tensor Rows)> pulled = [];
     private readonly List<BatchView> inputs = [];
     private ParameterServerClient? client;
@@ -46,7 +47,7 @@ public sealed class RemoteEmbedding : nn.Module<Tensor, Tensor>
     /// <summary>The table's name, shape and initialization.</summary>
     public EmbeddingSpec Spec { get; }
 
-    /// <summary>The rows that come with the parameters of the step under way, each once, by ascending index; null for none.</summary>
+    /// <summary>The distinct rows that were pulled with the current step's parameters, by ascending index; null for none.</summary>
     internal RowPull? Prefetched { get; private set; }
 
     private ParameterServerClient Servers => client ?? throw new InvalidOperationException(
@@ -54,7 +55,7 @@ public sealed class RemoteEmbedding : nn.Module<Tensor, Tensor>
 
     /// <inheritdoc/>
     /// <param name="input">Integer indices of any type and shape.</param>
-    /// <returns>Their rows: one dimension more.</returns>
+    /// <returns>The embeddings, [.. input.shape, dimension].</returns>
     /// <exception cref="ArgumentException">The input is not an integer tensor.</exception>
     public override Tensor forward(Tensor input)
     {
@@ -82,7 +83,7 @@ public sealed class RemoteEmbedding : nn.Module<Tensor, Tensor>
         return rows.index_select(0, inverse!.to(input.device)).reshape([.. input.shape, Spec.Dimension]).to(type);
     }
 
-    // The servers keep rows in single precision; their table has no parameter here that could tell the model's type.
+    // The servers keep rows in float32. This module has no parameter whose dtype would follow the model's, so it records the dtype.
     /// <inheritdoc/>
     protected override nn.Module _to(ScalarType dtype, bool non_blocking)
     {
@@ -105,7 +106,7 @@ public sealed class RemoteEmbedding : nn.Module<Tensor, Tensor>
 
     /// <summary>Pulls a model's remote tables as float32. Each tensor is valid until the next one is requested.</summary>
     /// <param name="model">The model.</param>
-    /// <param name="warn">Is told of each table that is too large, and is left out.</param>
+    /// <param name="warn">Receives a warning for each table that is omitted because it is too large.</param>
     internal static IEnumerable<(string Name, Tensor Value)> ReadAll(nn.Module model, Action<string> warn)
     {
         foreach ((string name, RemoteEmbedding table) in FindAll(model))
@@ -132,23 +133,27 @@ public sealed class RemoteEmbedding : nn.Module<Tensor, Tensor>
         table = index;
     }
 
-    /// <summary>Finds out which rows the next step needs, as far as its batches tell, and forgets those of this one.</summary>
-    /// <param name="batches">Parts of this step's batches, each with the same of the next step's; none where that is not known.</param>
+    /// <summary>
+    /// Determines the rows to prefetch for the next step, from that step's batches, and discards the current step's rows.
+    /// </summary>
+    /// <param name="batches">
+    /// Each tensor of this step's batches, paired with its counterpart in the next step. Empty if that is unknown.
+    /// </param>
     internal void PlanPrefetch(IReadOnlyList<(Tensor Now, Tensor Next)> batches)
     {
         using DisposeScope scope = NewDisposeScope();
-        Tensor[] next =
-            [.. inputs.SelectMany(input => batches.Select(batch => input.FindInNextBatch(batch.Now, batch.Next))).OfType<Tensor>().Select(FlattenIndices)];
+        Tensor[] next = [.. inputs.SelectMany(input => batches.Select(batch => input.FindInNextBatch(batch.Now, batch.Next)))
+            .OfType<Tensor>().Select(FlattenIndices)];
         inputs.Clear();
         Prefetched = null;
         if (next.Length == 0) return;
         (Tensor distinct, _, _) = cat(next).unique();
-        // What is no row may be there for the model to leave out.
+        // A batch may contain invalid indices, such as padding, which the model masks before the lookup.
         long[] ids = [.. distinct.data<long>().ToArray().Where(id => id >= 0 && id < Spec.Rows)];
         Prefetched = new RowPull(table, ids, new float[ids.Length * Spec.Dimension]);
     }
 
-    /// <summary>The gradients since the last call, of which each may name the same rows.</summary>
+    /// <summary>Returns the gradients of the rows that were pulled since the last call. Several entries may have the same row.</summary>
     internal IEnumerable<RowGradients> ReadAndResetGradients()
     {
         var gradients = new List<RowGradients>(pulled.Count);
@@ -167,7 +172,7 @@ public sealed class RemoteEmbedding : nn.Module<Tensor, Tensor>
 
     private static Tensor FlattenIndices(Tensor indices) => indices.reshape(-1).to(ScalarType.Int64).cpu();
 
-    // A few megabytes at a time, each with the index of its first row.
+    // Pulls the entire table a few megabytes at a time, and passes on each piece with the index of its first row.
     private void PullRows(Action<long, ReadOnlySpan<float>> consume)
     {
         var ids = new long[Math.Min(Spec.Rows, Math.Max(1, ValuesPerPull / Spec.Dimension))];
@@ -182,10 +187,10 @@ public sealed class RemoteEmbedding : nn.Module<Tensor, Tensor>
         }
     }
 
-    /// <summary>Copies rows from those that have come ahead.</summary>
-    /// <param name="ids">Ascending, each once.</param>
-    /// <param name="values">Gets them.</param>
-    /// <returns>False if one of them has not.</returns>
+    /// <summary>Copies rows from the prefetched ones.</summary>
+    /// <param name="ids">The distinct row indices, in ascending order.</param>
+    /// <param name="values">Receives the rows.</param>
+    /// <returns>False if any row was not prefetched.</returns>
     private bool TryCopyPrefetched(long[] ids, Span<float> values)
     {
         if (Prefetched is null) return false;

@@ -7,9 +7,12 @@ using static TorchSharp.torch;
 
 namespace Skein.Training;
 
-/// <summary>Keeps a worker's model equal to the servers' parameters, and moves their state for checkpoints. Not thread-safe.</summary>
-/// <param name="coordinator">The worker's connection.</param>
-/// <param name="member">The worker.</param>
+/// <summary>
+/// A worker's copy of the parameters that the servers hold. It pushes gradients, pulls the parameters into the model, and transfers the
+/// servers' state for checkpoints. Not thread-safe.
+/// </summary>
+/// <param name="coordinator">The worker's connection to the coordinator.</param>
+/// <param name="member">The worker's collectives.</param>
 /// <param name="settings">The job's settings.</param>
 /// <param name="onPulled">Called when the parameters have new values.</param>
 internal sealed class ServedParameters(CoordinatorClient coordinator, JobMember member, JobSettings settings, Action onPulled) : IDisposable
@@ -17,6 +20,8 @@ internal sealed class ServedParameters(CoordinatorClient coordinator, JobMember 
     private nn.Module? model;
     private HostParameters? values;
     private PushCompression? compression;
+
+    // The servers' state that was fetched for a last checkpoint after the job failed; null before that.
     private StateTensor[]? salvaged;
 
     // The digest of the values that the servers had when this worker last stopped training.
@@ -35,15 +40,15 @@ internal sealed class ServedParameters(CoordinatorClient coordinator, JobMember 
 
     public bool IsSalvaged => salvaged is not null;
 
-    /// <summary>Registers a model with the servers, which start from worker 0's values, and pulls theirs.</summary>
+    /// <summary>Registers a model with the servers, which start from worker 0's values, and pulls the parameters.</summary>
     public void Open(nn.Module model, HeldParameters held, ParameterServerOptions options)
     {
         this.model = model;
         Held = held;
         values = new HostParameters(held);
         Embeddings = [.. ModuleTree.OfType<RemoteEmbedding>(model)];
-        var names = Embeddings.GroupBy(static embedding => embedding.Spec.Name);
-        if (names.FirstOrDefault(static group => group.Count() > 1) is { Key: { } duplicate })
+        var tablesByName = Embeddings.GroupBy(static embedding => embedding.Spec.Name);
+        if (tablesByName.FirstOrDefault(static group => group.Count() > 1) is { Key: { } duplicate })
         {
             throw new ArgumentException(
                 $"two tables of the model are named '{duplicate}': give each its own name, or use one module twice", nameof(model));
@@ -69,7 +74,7 @@ internal sealed class ServedParameters(CoordinatorClient coordinator, JobMember 
         LoadPulledValues();
     }
 
-    /// <summary>Follows parameters that have moved, or have been frozen or unfrozen.</summary>
+    /// <summary>Updates the references to parameters that have moved, or have been frozen or unfrozen.</summary>
     /// <exception cref="InvalidOperationException">Parameters were added, removed or replaced.</exception>
     public void Rebind(HeldParameters held)
     {
@@ -89,7 +94,7 @@ internal sealed class ServedParameters(CoordinatorClient coordinator, JobMember 
         return !values.Digest().SequenceEqual(digest);
     }
 
-    /// <summary>Between fits, gives worker 0's parameters to the servers and all workers, and its buffers too. Collective.</summary>
+    /// <summary>Between fits, sends worker 0's parameters to the servers and all workers, and broadcasts its buffers. Collective.</summary>
     public void BroadcastChanges()
     {
         bool isChanged = HasChanged();
@@ -105,14 +110,16 @@ internal sealed class ServedParameters(CoordinatorClient coordinator, JobMember 
         BroadcastBuffers();
     }
 
-    /// <summary>Gives all workers the buffers of the first. Collective.</summary>
+    /// <summary>Broadcasts the first worker's buffers. Collective.</summary>
     public void BroadcastBuffers()
     {
         using var buffers = UnservedState.OfBuffers(model!, coordinator.Id);
         buffers.BroadcastIfDifferent(member.AllReduce);
     }
 
-    /// <summary>Lets tables know what the next step needs; null where that is not known, so that they forget what they have.</summary>
+    /// <summary>
+    /// Tells the embedding tables which rows to prefetch for the step after this batch. Null discards the prefetched rows.
+    /// </summary>
     public void PlanPrefetch(StepBatch? batch)
     {
         if (Embeddings.Count == 0) return;
@@ -123,7 +130,8 @@ internal sealed class ServedParameters(CoordinatorClient coordinator, JobMember 
     /// <summary>Pushes gradients, and pulls the parameters and the next step's rows.</summary>
     public PullAnswer PushPull(StepPush push)
     {
-        PullAnswer answer = Client!.PushPull(push, values!.Memory, [.. Embeddings.Select(static table => table.Prefetched).OfType<RowPull>()]);
+        PullAnswer answer =
+            Client!.PushPull(push, values!.Memory, [.. Embeddings.Select(static table => table.Prefetched).OfType<RowPull>()]);
         LoadPulledValues();
         compression?.CommitResiduals();
         return answer;
@@ -135,7 +143,7 @@ internal sealed class ServedParameters(CoordinatorClient coordinator, JobMember 
         LoadPulledValues();
     }
 
-    /// <summary>Returns worker 0's compression residuals. Those of the others are not saved.</summary>
+    /// <summary>Returns the compression residuals on worker 0. The other workers' residuals are not saved.</summary>
     public IEnumerable<StateTensor> ListResiduals() => coordinator.Id == 0 && compression is not null ? compression.State() : [];
 
     /// <inheritdoc cref="IServedModel.PullState"/>
@@ -152,7 +160,7 @@ internal sealed class ServedParameters(CoordinatorClient coordinator, JobMember 
             new ServerState(Client, Held!, settings.Optimizer).Push(saved);
         }
 
-        // The others wait here until the servers have it.
+        // The other workers wait here until the servers have the restored state.
         member.BroadcastFromFirst(0);
         Client!.PullAll(values!.Memory);
         values.ToDevice();
@@ -181,7 +189,7 @@ internal sealed class ServedParameters(CoordinatorClient coordinator, JobMember 
     public void Salvage(Action<string> warn)
     {
         bool isPulled = TryPullAfterFailure(reader => salvaged = [.. new ServerState(reader, Held!, settings.Optimizer).Pull()]);
-        // This worker's copy of the parameters is a whole model, unless its tables were on the servers.
+        // If a server is gone, this worker's copy is still a complete model, unless the model has embedding tables on the servers.
         if (isPulled || Embeddings.Count > 0) return;
         salvaged = [];
         warn("a server is gone, so a last checkpoint has this worker's parameters, and resuming it restarts the optimizer");

@@ -4,11 +4,14 @@ using static TorchSharp.torch;
 
 namespace Skein.Training;
 
-/// <summary>Makes the servers follow the learning rates and weight decays of a worker's optimizer. Not thread-safe.</summary>
-/// <param name="served">The worker's model.</param>
-/// <param name="member">The worker.</param>
+/// <summary>
+/// Sends the learning rates and weight decays of a worker's parameter groups to the servers, which run the optimizer. Each push carries the
+/// largest learning rate. The groups' rates relative to it are sent only when they change. Not thread-safe.
+/// </summary>
+/// <param name="served">The worker's copy of the servers' parameters.</param>
+/// <param name="member">The worker's collectives.</param>
 /// <param name="serverOptimizer">The servers' optimizer.</param>
-/// <param name="optimizedOf">Returns the master copy of a parameter in half precision, and any other as it is.</param>
+/// <param name="optimizedOf">Returns the master weights of a half-precision parameter, and any other parameter unchanged.</param>
 internal sealed class ServerRates(
     ServedParameters served, JobMember member, ServerOptimizerOptions serverOptimizer, Func<Parameter, Parameter> optimizedOf)
 {
@@ -18,8 +21,8 @@ internal sealed class ServerRates(
     /// <summary>Makes the next step check its optimizer again.</summary>
     public void Invalidate() => checkedOptimizer = null;
 
-    /// <summary>Refuses an optimizer of the trainer that is not the job's, and lets servers know in what its groups differ.</summary>
-    /// <returns>The learning rate to push with.</returns>
+    /// <summary>Checks that a new optimizer matches the servers' optimizer, and sends the groups' settings if they have changed.</summary>
+    /// <returns>The learning rate for the push.</returns>
     public double SynchronizeOptimizer(optim.Optimizer optimizer)
     {
         try
@@ -28,8 +31,8 @@ internal sealed class ServerRates(
             if (isNew) JobOptimizer.Check(optimizer, serverOptimizer, served.Held!.Trained, optimizedOf);
             checkedOptimizer = optimizer;
             double rate = optimizer.ParamGroups.Max(static group => group.LearningRate);
-            double[] currentRates = [.. optimizer.ParamGroups.Select(group => rate > 0 ? group.LearningRate / rate : 1)];
-            if (!currentRates.SequenceEqual(relativeRates) || (isNew && currentRates.Length > 1)) SetRules(optimizer, currentRates, isNew);
+            double[] rates = [.. optimizer.ParamGroups.Select(group => rate > 0 ? group.LearningRate / rate : 1)];
+            if (!rates.SequenceEqual(relativeRates) || (isNew && rates.Length > 1)) SetRules(optimizer, rates, isNew);
             return rate;
         }
         catch (InvalidOperationException error)
@@ -39,11 +42,15 @@ internal sealed class ServerRates(
         }
     }
 
-    private void SetRules(optim.Optimizer optimizer, double[] currentRates, bool isNew)
+    private void SetRules(optim.Optimizer optimizer, double[] rates, bool isNew)
     {
-        relativeRates = currentRates;
-        if (member.Id == 0) served.Client!.SetRules(JobOptimizer.CreateRules(optimizer, serverOptimizer, served.Held!.All, currentRates, optimizedOf));
-        // Whoever does not wait for the first worker's pushes could else have an update before.
+        relativeRates = rates;
+        if (member.Id == 0)
+        {
+            served.Client!.SetRules(JobOptimizer.CreateRules(optimizer, serverOptimizer, served.Held!.All, rates, optimizedOf));
+        }
+
+        // Otherwise an asynchronous worker could push before the servers have the settings.
         if (isNew) member.AwaitRules();
     }
 }

@@ -6,18 +6,19 @@ using static TorchSharp.torch;
 namespace Skein.Training;
 
 /// <summary>
-/// The state that servers have besides the parameters: the optimizer's state under the names of torch's, so that any strategy goes on with
-/// it, and the rows of tables.
+/// Transfers the servers' state between them and a checkpoint: the optimizer's state, and the rows of embedding tables. The optimizer's
+/// state has PyTorch's names, such as <c>exp_avg</c>, so that any strategy can resume from it.
 /// </summary>
 internal sealed class ServerState(ParameterServerClient client, HeldParameters held, ServerOptimizerOptions optimizer)
 {
+    // The kinds of state in a checkpoint. Each saved row has the embedding, followed by its optimizer state.
     private const string Step = "optimizer.step";
     private const string Ids = "table.ids";
     private const string Updates = "table.updates";
     private const string Rows = "table.rows";
 
-    // Of a table in a message.
-    private const int MaxValues = 1 << 20;
+    // Limits the size of a message with embedding rows.
+    private const int MaxValuesPerMessage = 1 << 20;
 
     private readonly string[] stateNames = optimizer.Kind switch
     {
@@ -37,20 +38,20 @@ internal sealed class ServerState(ParameterServerClient client, HeldParameters h
         return saved.Names.Where(name => name.StartsWith(prefix, StringComparison.Ordinal)).Select(name => name[prefix.Length..]);
     }
 
-    /// <summary>Reads all of it into this worker's memory.</summary>
+    /// <summary>Reads all state from the servers into this worker's memory.</summary>
     public IEnumerable<StateTensor> Pull()
     {
-        foreach ((int vector, string name) in stateNames.Index())
+        foreach ((int slot, string name) in stateNames.Index())
         {
             Tensor[] values = AllocateState();
-            long[] updates = client.PullState(vector, Memory(values));
+            long[] updates = client.PullState(slot, Memory(values));
             foreach (((string parameter, _), Tensor value, long count) in held.All.Zip(values, updates))
             {
-                // What was never updated has no state.
+                // A parameter that was never updated has no state.
                 if (count == 0) continue;
                 var placement = Placement.Whole(value.shape);
                 yield return new StateTensor($"optimizer.{name}", parameter, value, placement) { FollowsParameter = true };
-                if (vector == 0 && CountsSteps) yield return StateTensor.OfNumber(Step, parameter, count, placement, static _ => { });
+                if (slot == 0 && CountsSteps) yield return StateTensor.OfNumber(Step, parameter, count, placement, static _ => { });
             }
         }
 
@@ -65,12 +66,12 @@ internal sealed class ServerState(ParameterServerClient client, HeldParameters h
         }
     }
 
-    /// <summary>Gives the servers what was saved, by whatever strategy; what is not there begins anew.</summary>
+    /// <summary>Sends saved state to the servers, whichever strategy saved it. Missing state starts from zero.</summary>
     public void Push(TrainingState saved)
     {
         using DisposeScope scope = NewDisposeScope();
         using var noGradient = no_grad();
-        foreach ((int vector, string name) in stateNames.Index())
+        foreach ((int slot, string name) in stateNames.Index())
         {
             Tensor[] values = AllocateState();
             var updates = new long[values.Length];
@@ -81,7 +82,7 @@ internal sealed class ServerState(ParameterServerClient client, HeldParameters h
                 updates[index] = Read(saved, Step, parameter, [])?.to(int64).item<long>() ?? 1;
             }
 
-            client.PushState(vector, Memory(values), updates);
+            client.PushState(slot, Memory(values), updates);
             foreach (Tensor value in values) value.Dispose();
         }
 
@@ -94,10 +95,10 @@ internal sealed class ServerState(ParameterServerClient client, HeldParameters h
         using Tensor rowIds = ids.Read(), updates = saved[StateTensor.NameOf(Updates, table.Name)][0].Read();
         SavedPart rows = saved[StateTensor.NameOf(Rows, table.Name)][0];
         using Tensor values = rows.Read().reshape(rows.Placement.Slice.Shape[0], rows.Placement.Slice.Shape[1]);
-        // Of another optimizer the rows alone mean something.
+        // If a different optimizer saved the rows, only the embeddings are restored, and their optimizer state is zero.
         int length = table.Dimension * (1 + stateNames.Length);
         bool hasSameOptimizer = values.shape[1] == length;
-        int rowsPerMessage = Math.Max(1, MaxValues / length);
+        int rowsPerMessage = Math.Max(1, MaxValuesPerMessage / length);
         for (long from = 0; from < rowIds.numel(); from += rowsPerMessage)
         {
             using DisposeScope scope = NewDisposeScope();

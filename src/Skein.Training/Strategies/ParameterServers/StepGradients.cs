@@ -5,14 +5,14 @@ using static TorchSharp.torch;
 namespace Skein.Training;
 
 /// <summary>
-/// The gradients of a worker's step as they are pushed: those of parameters, in host memory, and those of rows of tables.
+/// One step's gradients, ready for a push to the parameter servers: the dense gradients in CPU memory, and the gradients of embedding rows.
 /// </summary>
-/// <remarks>Creating it takes what the backward passes have left.</remarks>
+/// <remarks>The constructor collects the gradients that the backward passes have left, and resets those of the embedding tables.</remarks>
 internal sealed class StepGradients(HeldParameters held, IEnumerable<RemoteEmbedding> tables) : IDisposable
 {
     private readonly Tensor?[] gradients = [.. held.All.Select(static entry => GetHostGradient(entry.Parameter))];
 
-    /// <summary>One for each parameter that servers hold; absent for what has none or is frozen.</summary>
+    /// <summary>The gradient of each held parameter. The address is 0 if the parameter is frozen or has no gradient.</summary>
     public ParameterMemory[] Memory => [.. gradients.Zip(held.All, static (gradient, entry) =>
         new ParameterMemory(gradient is null ? 0 : HostStaging.Address(gradient), entry.Parameter.numel()))];
 

@@ -12,9 +12,11 @@ using static TorchSharp.torch;
 namespace Skein.Training;
 
 /// <summary>
-/// The part of a model that servers do not hold: its buffers, and frozen parameters of other types. All workers get those of the first one,
-/// bit by bit; usually they have them, as after one seed, and nothing has to travel but digests. To be disposed by the thread that made it.
+/// The part of a model that the parameter servers do not hold: its buffers, and frozen parameters of unsupported dtypes. This class gives
+/// all workers a bitwise copy of the first worker's values. Usually the values are already equal, as after the same seed, so only digests
+/// are exchanged.
 /// </summary>
+/// <remarks>The thread that creates an instance must dispose it.</remarks>
 internal sealed class UnservedState : IDisposable
 {
     private const string StorageKey = "fixed state";
@@ -24,6 +26,8 @@ internal sealed class UnservedState : IDisposable
     private readonly int worker;
     private readonly (string Name, Tensor Value)[] state;
     private readonly string description;
+
+    // The layout is the tensors' names, dtypes and shapes, and which parameters are frozen. The second digest also covers the values.
     private readonly byte[] layoutDigest;
     private readonly byte[] digest;
 
@@ -44,22 +48,23 @@ internal sealed class UnservedState : IDisposable
 
     private Tensor[] Values => [.. state.Select(static entry => entry.Value)];
 
-    /// <summary>All of a model's, and which of the parameters that servers hold are frozen.</summary>
-    public static UnservedState Of(nn.Module model, HeldParameters held, int worker) => new(
-        worker,
-        ModelParameters.Of(model).Where(static entry => !HeldParameters.CanBeHeld(entry.Parameter))
-            .Select(static entry => (entry.Name, (Tensor)entry.Parameter))
-            .Concat(model.named_buffers().Select(static entry => (entry.name, entry.buffer))),
-        held.All.Where(static entry => !entry.Parameter.requires_grad).Select(static entry => $"{entry.Name} frozen")
-            .Concat(DescribeLoraBase(model)));
+    /// <summary>Collects a model's unserved state. Its layout also records which of the servers' parameters are frozen.</summary>
+    public static UnservedState Of(nn.Module model, HeldParameters held, int worker)
+    {
+        var parameters = ModelParameters.Of(model).Where(static entry => !HeldParameters.CanBeHeld(entry.Parameter))
+            .Select(static entry => (entry.Name, (Tensor)entry.Parameter));
+        var buffers = model.named_buffers().Select(static entry => (entry.name, entry.buffer));
+        var frozen = held.All.Where(static entry => !entry.Parameter.requires_grad).Select(static entry => $"{entry.Name} frozen");
+        return new(worker, parameters.Concat(buffers), frozen.Concat(DescribeLoraBase(model)));
+    }
 
-    /// <summary>A model's buffers.</summary>
+    /// <summary>Collects only a model's buffers.</summary>
     public static UnservedState OfBuffers(nn.Module model, int worker) =>
         new(worker, model.named_buffers().Select(static entry => (entry.name, entry.buffer)), []);
 
-    /// <summary>Takes over that of the first worker that takes part. Collective.</summary>
-    /// <param name="allReduce">Adds values up over all workers that take part.</param>
-    /// <exception cref="ParameterServerException">This worker's is of another form.</exception>
+    /// <summary>Broadcasts the first worker's values, unless all workers' digests are equal. Collective.</summary>
+    /// <param name="allReduce">Sums values over the current workers. It is the only collective that they have.</param>
+    /// <exception cref="ParameterServerException">This worker's layout differs from that of the first worker.</exception>
     public void BroadcastIfDifferent(Func<double[], SumResult> allReduce)
     {
         double[] words = [.. SplitIntoWords(layoutDigest, sizeof(ushort)), .. SplitIntoWords(digest, sizeof(ushort))];
@@ -74,8 +79,11 @@ internal sealed class UnservedState : IDisposable
         if (worker != first) TensorBytes.Write(Values, values);
     }
 
-    /// <summary>In a job whose workers come one by one: worker 0 leaves its own at the coordinator, and the others fetch it.</summary>
-    /// <exception cref="ParameterServerException">This worker's is of another form, or the job failed.</exception>
+    /// <summary>
+    /// Broadcasts without a collective, for workers that start at different times. Worker 0 stores its values at the coordinator, and the
+    /// other workers fetch them.
+    /// </summary>
+    /// <exception cref="ParameterServerException">This worker's layout differs from that of worker 0, or the job failed.</exception>
     public void BroadcastThroughCoordinator(CoordinatorClient coordinator)
     {
         if (worker == 0) Publish(coordinator);
@@ -91,7 +99,7 @@ internal sealed class UnservedState : IDisposable
             coordinator.KeepAsync(KeyOfPiece(index), piece).Block();
         }
 
-        // Last, so that who sees it finds the rest.
+        // The digests are stored last, so that a worker that finds them also finds all pieces.
         coordinator.KeepAsync(StorageKey, (byte[])[.. digest, .. layoutDigest]).Block();
     }
 
@@ -109,7 +117,7 @@ internal sealed class UnservedState : IDisposable
         TensorBytes.Write(Values, values);
     }
 
-    /// <summary>Gives all workers the bytes of the first, since the others add zeros to them.</summary>
+    /// <summary>Broadcasts the first worker's bytes with an all-reduce, to which the other workers contribute zeros.</summary>
     private void BroadcastBytes(byte[] bytes, int first, Func<double[], SumResult> allReduce)
     {
         for (int offset = 0; offset < bytes.Length; offset += PieceBytes)
@@ -136,10 +144,12 @@ internal sealed class UnservedState : IDisposable
             + $"{(description.Length == 0 ? "none" : description)}");
     }
 
-    // The mean of squares is the square of the mean where all are the same, and words of 16 bits keep that exact for a thousand workers.
+    // All workers have the same word exactly if its variance is zero: n · Σx² = (Σx)². With 16-bit words, doubles compute that exactly for
+    // a thousand workers.
     private static bool AreEqual(IReadOnlyList<double> sums, int words, int workers) =>
         Enumerable.Range(0, words).All(i => sums[words + i] * workers == sums[i] * sums[i]);
 
+    /// <summary>Converts every <c>width</c> bytes into a double, which represents them exactly.</summary>
     private static double[] SplitIntoWords(ReadOnlySpan<byte> bytes, int width)
     {
         var words = new double[(bytes.Length + width - 1) / width];
@@ -157,7 +167,7 @@ internal sealed class UnservedState : IDisposable
     private static string Describe((string Name, Tensor Value) entry) =>
         $"{entry.Name} {entry.Value.dtype} [{string.Join(", ", entry.Value.shape)}]";
 
-    // A base model is too large to send through the coordinator, so a worker with another one is refused.
+    // A base model is too large to send through the coordinator, so a worker with a different one is refused.
     private static string[] DescribeLoraBase(nn.Module model)
     {
         IReadOnlySet<string> names = Lora.BaseNames(model);
