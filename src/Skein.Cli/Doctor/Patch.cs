@@ -107,7 +107,7 @@ internal sealed record Patch(string Name, Action Probe)
         new("tree-messages", static () => RootMessage.Probe())
         {
             Purpose = "pools LightGBM's sums over a federation's sites",
-            Fallback = "federated trees are refused, and outside Linux other trees too",
+            Fallback = "federated trees are refused, and without glibc's allocator other trees too",
         },
     ];
 

@@ -14,8 +14,8 @@ namespace Skein.Workloads.Trees;
 /// depend on the number of workers, a lone worker runs the data-parallel learner too, as two ranks that divide its threads.
 /// <para>
 /// When LightGBM splits a leaf of which a rank has no rows, its <c>ParallelPartitionRunner</c> takes the number of rows that go left from
-/// the four bytes before two arrays. They are zero with glibc. Elsewhere the process crashes, so there every booster holds all rows.
-/// A federation's site cannot, and uses a <see cref="GuardedGrower"/> on every system, unless an option draws random numbers.
+/// the four bytes before two arrays. They are zero with glibc's allocator. With any other the process crashes, so then every booster holds
+/// all rows. A federation's site cannot, and uses a <see cref="GuardedGrower"/> on every system, unless an option draws random numbers.
 /// LightGBM's pull request 7418, merged after 4.7.0, corrects this. With a release that has it, every system can divide the rows.
 /// </para>
 /// </remarks>
@@ -101,7 +101,8 @@ internal sealed class LocalBoosters : IRoundSource
         if (unable[0] > 0 && group.Rank == 0)
         {
             NoticeLog.Raise(NoticeCode.OptionEffect,
-                "every worker grows the trees from all rows, because LightGBM can divide the rows only among workers on Linux");
+                "every worker grows the trees from all rows, because LightGBM can divide the rows only among workers on Linux with "
+                + "glibc's allocator");
         }
 
         return unable[0] == 0;

@@ -30,7 +30,7 @@ internal sealed unsafe partial class LinuxMemory : PosixMemory
 
     public override int CurrentCore => sched_getcpu() + 1;
 
-    public override bool HasZerosBeforeBlocks => true;
+    public override bool HasZerosBeforeBlocks { get; } = AllocatesWithGlibc();
 
     public override SharedSegment Create(string name, long length)
     {
@@ -88,6 +88,19 @@ internal sealed unsafe partial class LinuxMemory : PosixMemory
     public override void TrimHeap() => WithGlibc(static () => malloc_trim(0));
 
     public override void MapBlocksFrom(int bytes) => WithGlibc(() => mallopt(MappingThreshold, bytes) + mallopt(MaxMappings, 1 << 16));
+
+    // Libraries call the first malloc in the program's search order, whether it was preloaded or linked into the host.
+    private static bool AllocatesWithGlibc()
+    {
+        // The loader of musl answers to glibc's file name too.
+        if (!NativeLibrary.TryLoad("libc.so.6", out nint libc) || !NativeLibrary.TryGetExport(libc, "gnu_get_libc_version", out _))
+        {
+            return false;
+        }
+
+        return NativeLibrary.TryGetExport(NativeLibrary.GetMainProgramHandle(), "malloc", out nint used)
+            && used == NativeLibrary.GetExport(libc, "malloc");
+    }
 
     private static bool TrySetAffinity(byte[] processors)
     {
