@@ -52,9 +52,9 @@ internal enum NoticeCode
     [Note] BadRows,
 
     /// <summary>
-    /// Skein does not read one of the files in the data. The file may have another format, belong to a split that an option replaces, or be
-    /// a damaged Delta Lake checkpoint. A resumed run also ignores files that arrived after it began. If you need the file, pass a path or
-    /// pattern that selects it, or start a new run.
+    /// Skein does not read one of the files in the data. The file may have another format, match the pattern only in another letter case,
+    /// belong to a split that an option replaces, or be a damaged Delta Lake checkpoint. A resumed run also ignores files that arrived
+    /// after it began. If you need the file, pass a path or pattern that selects it, or start a new run.
     /// </summary>
     [Note] UnusedFile,
 

@@ -67,10 +67,9 @@ public static partial class ImageSet
             else images.Add(file);
         }
 
-        return images.Count > 0
-            ? images
-            : throw new FileNotFoundException(
-                $"{path} has no PNG, JPEG, DICOM or NIfTI images, and no shards of them{ClipNames.AdviseOn(path)}", path);
+        if (images.Count > 0) return images;
+        string advice = ClipNames.AdviseOn(path) + string.Concat(Expand(path).Select(AdviseOnCase));
+        throw new FileNotFoundException($"{path} has no PNG, JPEG, DICOM or NIfTI images, and no shards of them{advice}", path);
     }
 
     /// <summary>Lists images, as <see cref="Open(string)"/> does, in a table with the columns <c>path</c> and <c>label</c>.</summary>
@@ -164,6 +163,7 @@ public static partial class ImageSet
     {
         (RemoteFiles? remote, string root, string[] images, string[] others) = ListAll(path, rules);
         UnusedFiles.Note(others.Select(name => Join(remote, root, name)), UnusedFiles.NoImages, images is [] ? null : notify);
+        new PatternCase(path, remote, IsHidden).Note(images is [] ? null : notify);
         return (remote, root, images);
     }
 
@@ -199,6 +199,8 @@ public static partial class ImageSet
                 + number.ToString(CultureInfo.InvariantCulture).PadLeft(first.Length, '0') + path[(range.Index + range.Length)..])
             : throw new FileNotFoundException($"the range in {path} must rise, and name at most {MaxShards} shards", path);
     }
+
+    private static string AdviseOnCase(string path) => new PatternCase(path, RemoteFiles.Of(path), IsHidden).Advise();
 
     [GeneratedRegex(@"\{([0-9]{1,9})\.\.([0-9]{1,9})\}")]
     private static partial Regex Range();

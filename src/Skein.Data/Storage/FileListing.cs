@@ -45,6 +45,9 @@ internal sealed class FileListing
     /// <summary>Whether a running job gets the names that it began with.</summary>
     public bool IsPinned { get; init; }
 
+    /// <summary>The files that the pattern matches only in another letter case.</summary>
+    public PatternCase Case => new(Path, remote.Value, IsHidden);
+
     public static string FolderOf(string name) => name[..Math.Max(0, name.LastIndexOf('/'))];
 
     /// <summary>Returns a name's URL, or its absolute path after following links, with '/' between its parts only.</summary>

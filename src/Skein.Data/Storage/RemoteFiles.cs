@@ -42,9 +42,15 @@ internal sealed class RemoteFiles
     public static RemoteFiles? Of(string path) => ObjectStore.Of(path) is { } store ? new(store, store.Normalize(path)) : null;
 
     /// <summary>Returns the matching names in natural order, without hidden files and the contents of hidden folders.</summary>
-    public (string Root, string[] Names) List(Func<string, bool> isHidden) => (Root, IsSingle ? [""] : LocalFiles.InNaturalOrder(
-        objects.Keys.Where(name => name.Split('/', StringSplitOptions.RemoveEmptyEntries) is var parts
-            && !parts.Any(isHidden) && Matches(pattern, parts))));
+    public (string Root, string[] Names) List(Func<string, bool> isHidden) =>
+        (Root, IsSingle ? [""] : LocalFiles.InNaturalOrder(Enumerate(isHidden)));
+
+    /// <summary>Returns the same names in no order. The objects were listed by the URL up to its first wildcard, in its case.</summary>
+    public IEnumerable<string> Enumerate(Func<string, bool> isHidden, bool ignoresCase = false) => objects.Keys.Where(name =>
+    {
+        string[] parts = name.Split('/', StringSplitOptions.RemoveEmptyEntries);
+        return !parts.Any(isHidden) && Matches(pattern, parts, ignoresCase);
+    });
 
     /// <summary>Returns the listed objects directly in a folder, given as a URL with a final slash.</summary>
     public IEnumerable<StoredObject> In(string folder) =>
@@ -59,8 +65,14 @@ internal sealed class RemoteFiles
         return new RemoteObject(store, source).ToFile(FileListing.FolderOf(name));
     }
 
-    public static bool Matches(ReadOnlySpan<string> pattern, ReadOnlySpan<string> parts) =>
-        pattern.IsEmpty || parts.IsEmpty ? pattern.IsEmpty && parts.IsEmpty
-        : pattern[0] == "**" ? pattern.Length == 1 || Matches(pattern[1..], parts) || Matches(pattern, parts[1..])
-        : FileSystemName.MatchesSimpleExpression(pattern[0], parts[0], ignoreCase: false) && Matches(pattern[1..], parts[1..]);
+    public static bool Matches(ReadOnlySpan<string> pattern, ReadOnlySpan<string> parts, bool ignoresCase = false)
+    {
+        if (pattern.IsEmpty || parts.IsEmpty) return pattern.IsEmpty && parts.IsEmpty;
+        if (pattern[0] == "**")
+        {
+            return pattern.Length == 1 || Matches(pattern[1..], parts, ignoresCase) || Matches(pattern, parts[1..], ignoresCase);
+        }
+
+        return FileSystemName.MatchesSimpleExpression(pattern[0], parts[0], ignoresCase) && Matches(pattern[1..], parts[1..], ignoresCase);
+    }
 }

@@ -58,10 +58,11 @@ internal static partial class LocalFiles
         ILookup<bool, string> isTable = names.ToLookup(name => Likelihood(name) == best);
         if (!isTable[true].Any())
         {
-            throw new FileNotFoundException(
-                $"{path} has no CSV, TSV, Parquet, Arrow, JSON Lines or xlsx files{ClipNames.AdviseOn(names)}", path);
+            string advice = ClipNames.AdviseOn(names) + listing.Case.Advise();
+            throw new FileNotFoundException($"{path} has no CSV, TSV, Parquet, Arrow, JSON Lines or xlsx files{advice}", path);
         }
 
+        listing.Case.Note(notices.Add);
         if (isTable[false].Any())
         {
             notices.Add(
@@ -82,12 +83,12 @@ internal static partial class LocalFiles
         (SplitPattern(path).Root, InNaturalOrder(Enumerate(path, isHidden)));
 
     /// <summary>Returns the names of <see cref="List"/> lazily, in no particular order.</summary>
-    public static IEnumerable<string> Enumerate(string path, Func<string, bool> isHidden)
+    public static IEnumerable<string> Enumerate(string path, Func<string, bool> isHidden, bool ignoresCase = false)
     {
         (string root, string[] pattern) = SplitPattern(path);
         string folder = root == "" ? "." : root;
         if (!Directory.Exists(folder)) throw new FileNotFoundException($"{path} does not exist", path);
-        IEnumerable<string> names = Match(folder, "", pattern, isHidden, 0);
+        IEnumerable<string> names = Match(folder, "", pattern, isHidden, ignoresCase, 0);
         // Only a pattern with several ** can match a file in two ways, and finding those means holding every name.
         return pattern.Count(static part => part == "**") > 1 ? names.Distinct() : names;
     }
@@ -110,26 +111,27 @@ internal static partial class LocalFiles
 
     public static string NaturalKey(string name) => Digits().Replace(name, static run => run.Value.PadLeft(20, '0'));
 
-    private static IEnumerable<string> Match(string root, string relative, string[] pattern, Func<string, bool> isHidden, int depth)
+    private static IEnumerable<string> Match(
+        string root, string relative, string[] pattern, Func<string, bool> isHidden, bool ignoresCase, int depth)
     {
         if (depth > 32) throw new InvalidDataException($"{Path.Join(root, relative)} is over 32 folders deep; look for a loop of links");
         if (pattern is ["**", _, ..])
         {
-            foreach (string found in Match(root, relative, pattern[1..], isHidden, depth)) yield return found;
+            foreach (string found in Match(root, relative, pattern[1..], isHidden, ignoresCase, depth)) yield return found;
         }
 
-        // Unlike a FileInfo, a name needs no system call of its own.
+        // Unlike a FileInfo, a name needs no system call of its own. A folder that matches only in another case is no part of the data.
         var entries = new FileSystemEnumerable<(string, bool)>(
             Join(root, relative), static (ref entry) => (entry.FileName.ToString(), entry.IsDirectory),
-            new() { AttributesToSkip = 0, IgnoreInaccessible = false });
+            new() { AttributesToSkip = 0, IgnoreInaccessible = ignoresCase });
         string[] below = pattern[0] == "**" ? pattern : pattern[1..];
         foreach ((string name, bool isFolder) in entries)
         {
             string child = relative == "" ? name : $"{relative}/{name}";
-            if (isHidden(name) || !FileSystemName.MatchesSimpleExpression(pattern[0], name, ignoreCase: false)) continue;
+            if (isHidden(name) || !FileSystemName.MatchesSimpleExpression(pattern[0], name, ignoresCase)) continue;
             if (!isFolder && pattern.Length == 1) yield return child;
             if (!isFolder || below is [] || SystemFolders.Contains(name)) continue;
-            foreach (string found in Match(root, child, below, isHidden, depth + 1)) yield return found;
+            foreach (string found in Match(root, child, below, isHidden, ignoresCase, depth + 1)) yield return found;
         }
     }
 

@@ -32,6 +32,15 @@ public sealed class ObjectStoreTests : TableTest
     }
 
     [Fact]
+    public void Pattern_names_the_objects_that_match_it_in_another_letter_case()
+    {
+        Serve();
+        Write("a\n1\n", "bucket/t/1.csv");
+        Write("a\n2\n", "bucket/t/2.CSV");
+        Assert.Contains($"{root}t/2.CSV", Assert.Single(Table.Open($"{root}t/*.csv").Notices), StringComparison.Ordinal);
+    }
+
+    [Fact]
     public void Object_is_downloaded_once_until_it_changes()
     {
         FolderStore store = Serve();

@@ -29,6 +29,7 @@ internal abstract class ImageListing(string path)
             IEnumerable<string> listed = local.Where(name => ImageSet.IsListed(name) || bare.Contains(name));
             IEnumerable<string> others = local.Where(name => !ImageSet.IsListed(name) && !bare.Contains(name));
             UnusedFiles.Note(others.Select(name => LocalFiles.Join(top, name)), UnusedFiles.NoImages, notify);
+            new PatternCase(path, remote: null, ImageSet.IsHidden).Note(notify);
             return FolderListing.Of(path, null, top, ReleasedImageNames.Filter(listed, rules));
         }
 

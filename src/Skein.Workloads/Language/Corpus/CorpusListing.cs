@@ -45,6 +45,7 @@ internal sealed class CorpusListing(string path, bool unpacks)
     public IEnumerable<DataFile> ListTexts(List<Notice> notices)
     {
         ILookup<bool, string> isText = listing.Names.ToLookup(name => listing.IsSingle || IsText(name));
+        listing.Case.Note(notices.Add);
         if (isText[false].Any())
         {
             string others = Plural.Count(isText[false].Count(), "other file");
