@@ -22,6 +22,11 @@ public sealed class HelpTests
         Assert.All(page.Examples, static example => Assert.Empty(InProcess.Root.Parse(example.Command["skein ".Length..]).Errors));
     });
 
+    [Fact]
+    public void No_example_takes_a_port_of_AirPlay() => Assert.All(
+        ListPages([InProcess.Root]).SelectMany(static page => page.Examples),
+        static example => Assert.DoesNotMatch(@"(port |:)[57]000\b", example.Command));
+
     [Theory]
     [InlineData("classification", "--target")]
     [InlineData("regression", "--target")]

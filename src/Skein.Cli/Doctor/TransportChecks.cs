@@ -27,13 +27,28 @@ internal static class TransportChecks
         var range = SystemCounters.Current.EphemeralPorts;
         try
         {
-            using var listener = new TcpListener(IPAddress.Any, 0);
-            listener.Start();
+            BindFreePort().Dispose();
             return Finding.Ok(Name, $"ephemeral range {range}; multi-node jobs need it open between the nodes");
         }
         catch (SocketException error)
         {
             return Finding.Failed(Name, $"cannot listen on any port in {range}: {error.Message}", "free some ports (ss -ltn lists them)");
+        }
+    }
+
+    /// <summary>Takes a port on all interfaces. It does not listen, which would make Windows or macOS ask about its firewall.</summary>
+    public static Socket BindFreePort()
+    {
+        var socket = new Socket(AddressFamily.InterNetwork, SocketType.Stream, ProtocolType.Tcp);
+        try
+        {
+            socket.Bind(new IPEndPoint(IPAddress.Any, 0));
+            return socket;
+        }
+        catch
+        {
+            socket.Dispose();
+            throw;
         }
     }
 
