@@ -23,8 +23,9 @@ public sealed class WorkerPlacementTests : IDisposable
     [InlineData(TwoNodes, "0-4", 5, "0,1,2,3", 4)]
     [InlineData(TwoNodes, "1-7", 7, "4,5,6,7 1,2,3", 3)]
     [InlineData(TwoNodes, "2-3", 2, null, 2)]
-    // Containers with a quota.
-    [InlineData(TwoNodes, "0-15", 3, "0,1,2,3", 3)]
+    // Containers with a quota. If it leaves a node unused, the other containers of the host would all get the same one.
+    [InlineData(TwoNodes, "0-15", 3, null, 3)]
+    [InlineData(TwoNodes, "0-15", 5, null, 4)]
     [InlineData(TwoNodes, "0-15", 6, "0,1,2,3 4,5,6,7", 3)]
     [InlineData(OneNode, "0-15", 2, null, 2)]
     public void Each_node_that_adds_threads_gets_a_worker_on_its_physical_cores(

@@ -2,8 +2,8 @@ namespace Skein.Hosting;
 
 /// <summary>The workers that suit a host: one for each GPU, or else one for each NUMA node.</summary>
 /// <remarks>
-/// A NUMA node's worker is pinned to the node's physical cores, within the container's limits. Only Linux lists its nodes, so other systems
-/// get one worker.
+/// A NUMA node's worker is pinned to the node's physical cores, within the container's limits, unless its quota leaves nodes unused. Only
+/// Linux lists its nodes, so other systems get one worker.
 /// </remarks>
 /// <param name="Workers">Their number, 1 or more.</param>
 /// <param name="Description">The reason for that number, as the plan shows it.</param>
@@ -15,7 +15,7 @@ internal sealed record WorkerPlacement(int Workers, string Description)
     /// <summary>The processors of each worker; null if the workers are not pinned.</summary>
     public IReadOnlyList<int[]>? Cores { get; private init; }
 
-    /// <summary>The number of threads of a pinned worker. All have as many, since each waits for the slowest.</summary>
+    /// <summary>The threads of a NUMA node's worker; otherwise 0. All have as many, since each waits for the slowest.</summary>
     public int Threads { get; private init; }
 
     public static WorkerPlacement OnGpus(int gpus) => new(gpus, "one for each GPU");
@@ -28,10 +28,12 @@ internal sealed record WorkerPlacement(int Workers, string Description)
         if (used.Length == 0) return new(1, "since this system does not list its NUMA nodes");
         int threads = Math.Min(used.Min(static cores => cores.Length), usable / used.Length);
         // A single worker that has all processors gains nothing from being pinned.
-        bool isPinned = nodes.Count > 1 || threads < usable;
+        bool gainsFromPinning = nodes.Count > 1 || threads < usable;
+        // Every such container of the host would choose the same nodes, whereas the kernel spreads them.
+        bool quotaLeavesNodes = used.Length < ChooseNodes(nodes, usable: int.MaxValue).Length;
         return new(used.Length, $"one for each NUMA node in use, with {Plural.Count(threads, "physical core")}")
         {
-            Cores = isPinned ? used : null,
+            Cores = gainsFromPinning && !quotaLeavesNodes ? used : null,
             Threads = threads,
         };
     }
