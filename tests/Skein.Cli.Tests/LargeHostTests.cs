@@ -8,6 +8,20 @@ public sealed class LargeHostTests
 {
     private static readonly CoreUsage Busy = new(Cores: 64, Threads: 64, Seconds: 600, StepSeconds: 0.5) { LargerBatch = 1536 };
 
+    private static readonly DeviceUsage Devices = new(FlopsPerSample: 1e9, Peak: 2e11, Gpu: null);
+
+    private static readonly TrainingReport Report = new()
+    {
+        Steps = 50,
+        Epochs = 1,
+        Samples = 500,
+        TrainLoss = 1,
+        LossHistory = [],
+        WallTime = TimeSpan.FromSeconds(30),
+        ComputeTime = TimeSpan.FromSeconds(25),
+        CommunicationTime = TimeSpan.FromSeconds(5),
+    };
+
     [Fact]
     public void A_busy_or_small_host_and_a_short_fit_get_no_note()
     {
@@ -35,6 +49,10 @@ public sealed class LargeHostTests
     }
 
     [Fact]
+    public void A_host_is_large_by_its_logical_processors_and_is_told_its_physical_cores() =>
+        MessageAssert.Names("OMP_NUM_THREADS=16", CoreAdvice.Judge(Busy with { Cores = 16, Threads = 1, ProcessorsPerCore = 2 })!.Text);
+
+    [Fact]
     public void Small_steps_get_a_larger_batch_if_the_data_has_one()
     {
         MessageAssert.Names("64 cores…4 ms…--batch-size 1536…smaller host", CoreAdvice.Judge(Busy with { StepSeconds = 0.004 })!.Text);
@@ -46,23 +64,28 @@ public sealed class LargeHostTests
     public void The_usage_follows_from_the_time_without_communication()
     {
         PreparedJob job = Planned.Resolve(new() { Workload = "language-model", BatchSize = 10 }).WithSamples(40);
-        var report = new TrainingReport
-        {
-            Steps = 50,
-            Epochs = 1,
-            Samples = 500,
-            TrainLoss = 1,
-            LossHistory = [],
-            WallTime = TimeSpan.FromSeconds(30),
-            ComputeTime = TimeSpan.FromSeconds(25),
-            CommunicationTime = TimeSpan.FromSeconds(5),
-        };
-        var devices = new DeviceUsage(FlopsPerSample: 1e9, Peak: 2e11, Gpu: null);
 
-        CoreUsage usage = CoreAdvice.Measure(job, report, devices);
+        CoreUsage usage = CoreAdvice.Measure(job, Report, Devices);
 
         Assert.Equal((0.5, 0.1, 40), (usage.StepSeconds, usage.Utilization!.Value, usage.LargerBatch!.Value));
-        Assert.Null(CoreAdvice.Measure(job.WithSamples(39), report, devices).LargerBatch);
+        Assert.Null(CoreAdvice.Measure(job.WithSamples(39), Report, Devices).LargerBatch);
+    }
+
+    // Under Slurm, the mask that all workers of a launcher share looks like one that binds a single worker.
+    [Fact]
+    public void A_launched_worker_has_the_launchers_share_whatever_its_mask()
+    {
+        const string Variable = "SKEIN_CORE_SHARE";
+        PreparedJob job = Planned.Resolve(new() { Workload = "digits" });
+        Environment.SetEnvironmentVariable(Variable, "1000");
+        try
+        {
+            Assert.Equal(1000, CoreAdvice.Measure(job, Report, Devices).Cores);
+        }
+        finally
+        {
+            Environment.SetEnvironmentVariable(Variable, null);
+        }
     }
 
     [Fact]

@@ -156,7 +156,8 @@ public sealed partial class LaunchTests
             Assert.Equal("2", Variable(environ, "LOCAL_WORLD_SIZE"));
             Assert.Equal("127.0.0.1", Variable(environ, "MASTER_ADDR"));
             Assert.Equal("1", Variable(environ, "SKEIN_LAUNCHER_STORE"));
-            Assert.Equal($"{Math.Max(1, Environment.ProcessorCount / 2)}", Variable(environ, "OMP_NUM_THREADS"));
+            Assert.Equal($"{Math.Max(1, Core.Platform.PhysicalCores.Usable / 2)}", Variable(environ, "OMP_NUM_THREADS"));
+            Assert.Equal(Variable(environ, "OMP_NUM_THREADS"), Variable(environ, "SKEIN_CORE_SHARE"));
         });
         var secret = Assert.Single(workers.Select(environ => Variable(environ, "SKEIN_JOB_SECRET")).Distinct());
         Assert.Equal(64, secret.Length);

@@ -5,7 +5,7 @@ namespace Skein.Core.Platform;
 /// <summary>Counters and settings that only some systems tell. This class has the answers of the others. Thread-safe.</summary>
 internal class SystemCounters
 {
-    public static SystemCounters Current { get; } = HostSystem.IsLinux ? new LinuxCounters() : new SystemCounters();
+    public static SystemCounters Current { get; } = Create();
 
     /// <summary>The setting of transparent huge pages and the file that holds it; null on a system without them.</summary>
     public virtual (string Setting, string File)? HugePages => null;
@@ -29,6 +29,16 @@ internal class SystemCounters
     /// <summary>Returns the CPU time that this process may use in a second, in cores; null if it has no quota.</summary>
     public virtual double? ReadCpuQuota() => null;
 
+    /// <summary>Returns the number of <see cref="PhysicalCores"/> that this process may run on; 0 if unknown.</summary>
+    public virtual int CountPhysicalCores() => 0;
+
     /// <summary>Returns how long this thread has waited for a core and run in the kernel, and its page faults; zeros if unknown.</summary>
     public virtual (TimeSpan CoreWait, TimeSpan Kernel, long PageFaults) ReadThread() => default;
+
+    private static SystemCounters Create()
+    {
+        if (HostSystem.IsLinux) return new LinuxCounters();
+        if (OperatingSystem.IsWindows()) return new WindowsCounters();
+        return OperatingSystem.IsMacOS() ? new MacCounters() : new SystemCounters();
+    }
 }

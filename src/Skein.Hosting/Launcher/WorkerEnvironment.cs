@@ -3,6 +3,7 @@ using System.Net;
 using Skein.Collectives.Chaos;
 using Skein.Collectives.Recording;
 using Skein.Collectives.Rendezvous;
+using Skein.Core.Platform;
 
 namespace Skein.Hosting;
 
@@ -35,6 +36,7 @@ public static partial class WorkerEnvironment
         {
             ["SKEIN_JOB_SECRET"] = secret.ToHex(),
             ["SKEIN_JOB_ID"] = jobId,
+            [PhysicalCores.ShareVariable] = Number(ShareCores(options)),
         };
         if (options.RunDirectory is { } directory) environment["SKEIN_RUN_DIR"] = Path.GetFullPath(directory);
         if (options.Ports is { } ports) environment[NodeAddress.PortsVariable] = ports.ToString();
@@ -52,8 +54,7 @@ public static partial class WorkerEnvironment
     private static IEnumerable<(string Name, string Value)> Defaults(LaunchOptions options)
     {
         // Ranks that each start a thread per core fight over the cores.
-        int share = Math.Max(1, Environment.ProcessorCount / options.ProcessesPerNode);
-        yield return ("OMP_NUM_THREADS", Number(options.Placement is { Cores: not null } pinned ? pinned.Threads : share));
+        yield return ("OMP_NUM_THREADS", Number(ShareCores(options)));
 
         // Memory that glibc returns to the kernel after a tensor dies is faulted in again, page by page, for the next
         // one: ten times slower than the arithmetic on it. So keep it. LibTorch's huge pages gain nothing then, but their alignment
@@ -70,6 +71,9 @@ public static partial class WorkerEnvironment
         // of a recovery. It pays from some 10,000 calls on, which this says in hexadecimal.
         yield return ("DOTNET_TC_CallCountThreshold", "2710");
     }
+
+    private static int ShareCores(LaunchOptions options) =>
+        options.Placement is { Threads: > 0 } placement ? placement.Threads : PhysicalCores.Divide(options.ProcessesPerNode);
 
     private static string Number(int value) => value.ToString(CultureInfo.InvariantCulture);
 }

@@ -141,7 +141,8 @@ internal static class SpeedChecks
         StepLine line = replay.Lines[0][^1];
         int ranks = RanksOfHost(run), busy = ranks * line.Threads;
         double computing = replay.Lines.Min(static rank => rank.Average(static step => step.ForwardSeconds + step.BackwardSeconds));
-        if (line.Threads == 0 || 2 * busy > line.Cores || computing < DividedWork) return null;
+        // The line counts logical processors, of which one thread for each physical core leaves half out.
+        if (line.Threads == 0 || 3 * busy > line.Cores || computing < DividedWork) return null;
         return new Finding(
             "idle-cores",
             $"{line.Cores - busy} of {line.Cores} cores are idle: {ranks} ranks compute with {line.Threads} threads each, "

@@ -1,10 +1,11 @@
+using Skein.Core.Platform;
 using Skein.Training;
 using Skein.Training.LibTorch;
 
 namespace Skein.Jobs;
 
 /// <summary>One worker's measurements of a network's fit on a CPU.</summary>
-/// <param name="Cores">Its share of the host's logical processors.</param>
+/// <param name="Cores">Its share of the host's physical cores.</param>
 /// <param name="Threads">The number of threads that it computed with.</param>
 /// <param name="Seconds">The time of its steps, without communication.</param>
 /// <param name="StepSeconds">The same for one step.</param>
@@ -12,6 +13,9 @@ internal sealed record CoreUsage(int Cores, int Threads, double Seconds, double 
 {
     /// <summary>The number of workers on the host.</summary>
     public int Workers { get; init; } = 1;
+
+    /// <summary>The logical processors for each physical core.</summary>
+    public double ProcessorsPerCore { get; init; } = 1;
 
     /// <summary>The share of its threads' peak FLOP/s that a language model has reached in float32; null for any other job.</summary>
     public double? Utilization { get; init; }
@@ -25,8 +29,8 @@ internal sealed record CoreUsage(int Cores, int Threads, double Seconds, double 
 /// CPU time cannot tell that, because LibTorch's threads spin while they wait for the next operator.
 /// <para>
 /// The note <c>idle-cores</c> needs 32 or more logical processors, and a fit of at least ten seconds. One cause is an
-/// <c>OMP_NUM_THREADS</c> that allows less than a third of the processors. The others are a step under 10 ms, and a new language model that
-/// reaches under 15% of the peak FLOP/s.
+/// <c>OMP_NUM_THREADS</c> that allows less than half of the cores. The others are a step under 10 ms, and a new language model that reaches
+/// under 15% of the peak FLOP/s.
 /// </para>
 /// </remarks>
 internal static class CoreAdvice
@@ -45,8 +49,7 @@ internal static class CoreAdvice
     // A language model that keeps its cores busy reaches four times as much.
     private const double LowUtilization = 0.15;
 
-    // Less than a half, because one thread for each physical core leaves half of the logical processors out.
-    private const double FewThreads = 1.0 / 3;
+    private const double FewThreads = 0.5;
 
     private const int BatchFactor = 4;
 
@@ -69,6 +72,7 @@ internal static class CoreAdvice
         return new(CoreShare.Of(workers), ProcessTuning.CountThreads(workers), seconds, seconds / steps)
         {
             Workers = workers,
+            ProcessorsPerCore = (double)Environment.ProcessorCount / PhysicalCores.Usable,
             Utilization = nearsPeak ? report.Samples / seconds * devices.FlopsPerSample / devices.Peak : null,
             LargerBatch = largerBatch <= job.Size.Samples ? (int)largerBatch : null,
         };
@@ -78,7 +82,7 @@ internal static class CoreAdvice
     public static Notice? Judge(CoreUsage usage)
     {
         int hostCores = usage.Cores * usage.Workers;
-        if (hostCores < LargeHost || usage.Seconds < ShortestFitSeconds) return null;
+        if (hostCores * usage.ProcessorsPerCore < LargeHost || usage.Seconds < ShortestFitSeconds) return null;
         bool hasFewThreads = usage.Threads < FewThreads * usage.Cores;
         string? tooSmall = ExplainSmallSteps(usage);
         if (hasFewThreads && tooSmall is null)

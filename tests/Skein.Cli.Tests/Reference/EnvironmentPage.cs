@@ -43,8 +43,9 @@ internal static class EnvironmentPage
         new("Threads, libraries and logs",
         [
             new("OMP_NUM_THREADS", """
-                The number of LibTorch threads of each rank. By default, a host's cores are divided among its ranks, within any CPU affinity
-                and cgroup quota. If you leave a core spare, a worker uses it to prefetch the rows of Parquet files.
+                The number of LibTorch threads of each rank. By default, a host's physical cores are divided among its ranks, within any CPU
+                affinity and cgroup quota. On Apple silicon, only the performance cores count. If a logical processor is spare, a worker
+                uses it to prefetch the rows of Parquet files.
                 """),
             new("SKEIN_LIBTORCH", """
                 The folder of a LibTorch 2.10 to load instead of the NuGet package, such as a [CUDA build](../start/install.md).
@@ -153,7 +154,7 @@ internal static class EnvironmentPage
         [
             new("SKEIN_LAUNCHER_STORE SKEIN_LAUNCH_ID SKEIN_STOP_FILE SKEIN_DISPENSABLE SKEIN_INVOKED_AS SKEIN_EVENTS_FILE SKEIN_TAG_LINES "
                 + "SKEIN_TAG_NOTICES SKEIN_NOTICES_FILE SKEIN_STATUS_REPORTS SKEIN_RUN_URL SKEIN_REPLAY_OF SKEIN_S3_ASSEMBLY "
-                + "SKEIN_AZURE_ASSEMBLY FOR_DISABLE_CONSOLE_CTRL_HANDLER",
+                + "SKEIN_AZURE_ASSEMBLY SKEIN_CORE_SHARE FOR_DISABLE_CONSOLE_CTRL_HANDLER",
                 "Skein sets these for its own processes. Do not set them yourself."),
         ]),
     ];

@@ -56,7 +56,7 @@ internal sealed partial record WarmCommand(string[] Arguments, string Folder, Di
     [GeneratedRegex(
         """
         ^( (LOCAL_)?(RANK|WORLD_SIZE) | MASTER_(ADDR|PORT) | PATH | PWD | OLDPWD | SHLVL | TERM | _
-         | SKEIN_(DISPENSABLE|SERVER_SETTINGS|GRACE_SECONDS)
+         | SKEIN_(DISPENSABLE|SERVER_SETTINGS|GRACE_SECONDS|CORE_SHARE)
          | MALLOC_.* | DOTNET_TC_CallCountThreshold | DOTNET_ThreadPool_UnfairSemaphoreSpinLimit
          | SKEIN_(TEST_.*|JOB_.*|LAUNCH_ID|LAUNCHER_STORE|RUN_DIR|NOTICES_FILE|COORDINATOR|ELASTIC|CHAOS|DATA_VERSION)
          | SKEIN_(TIMEOUT_SECONDS|TRANSPORT|ALGORITHM|EVENTS_FILE|STATUS_REPORTS)

@@ -166,6 +166,10 @@ public sealed class DiagnosisTests : IDisposable
     }
 
     [Fact]
+    public void One_thread_for_each_pair_of_logical_processors_leaves_no_core_idle() =>
+        Assert.Empty(Diagnosis.Of(Write("paired", 1, static line => (line.Cores, line.Backward) = (6, line.Backward + 0.02))));
+
+    [Fact]
     public void Cores_without_work_and_a_disk_that_fails_are_found()
     {
         Finding idle = Assert.Single(Diagnosis.Of(

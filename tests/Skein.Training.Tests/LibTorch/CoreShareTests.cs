@@ -19,7 +19,19 @@ public sealed class CoreShareTests
     [InlineData(2, 16, 16, 4, 2)]
     [InlineData(8, 16, 16, 4, 1)]
     public void Ranks_of_a_host_share_its_cores(int ranks, int allowed, int all, int usable, int expected) =>
-        Assert.Equal(expected, CoreShare.Of(ranks, allowed, all, usable));
+        Assert.Equal(expected, CoreShare.Of(ranks, allowed, all, usable, physical: allowed));
+
+    [Theory]
+    [InlineData(2, 16, 16, 16, 8, 4)]
+    // Six performance cores of ten.
+    [InlineData(2, 10, 10, 10, 6, 3)]
+    // Each rank is bound to two cores with both of their processors.
+    [InlineData(4, 4, 16, 4, 2, 2)]
+    // Quotas below and above the number of physical cores.
+    [InlineData(2, 16, 16, 4, 8, 2)]
+    [InlineData(2, 16, 16, 12, 8, 4)]
+    public void Only_physical_cores_get_threads(int ranks, int allowed, int all, int usable, int physical, int expected) =>
+        Assert.Equal(expected, CoreShare.Of(ranks, allowed, all, usable, physical));
 
     [Theory]
     [InlineData("0-3", 4)]

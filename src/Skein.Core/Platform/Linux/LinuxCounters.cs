@@ -23,6 +23,8 @@ internal sealed unsafe partial class LinuxCounters : SystemCounters
 
     public override double? ReadCpuQuota() => CpuQuota.Read();
 
+    public override int CountPhysicalCores() => NumaNodes.ListCores().Sum(static cores => cores.Length);
+
     public override (TimeSpan CoreWait, TimeSpan Kernel, long PageFaults) ReadThread()
     {
         // The C library's rusage: seconds and microseconds of the program and of the system, four sizes, minor and major faults, and more.

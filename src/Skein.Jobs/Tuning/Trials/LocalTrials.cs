@@ -1,5 +1,6 @@
 using System.Diagnostics;
 using System.Globalization;
+using Skein.Core.Platform;
 using Skein.Hosting;
 
 namespace Skein.Jobs.Tuning;
@@ -35,6 +36,6 @@ internal sealed class LocalTrials(JobTuner tuner, Study study, JobSpec spec, Tun
     {
         if (Study.Parallel == 1 || Environment.GetEnvironmentVariable(ThreadsVariable) is not null) return [];
         int processes = Study.Parallel * JobResolver.Validate(job).WorldSize;
-        return new() { [ThreadsVariable] = Math.Max(1, Environment.ProcessorCount / processes).ToString(CultureInfo.InvariantCulture) };
+        return new() { [ThreadsVariable] = PhysicalCores.Divide(processes).ToString(CultureInfo.InvariantCulture) };
     }
 }
