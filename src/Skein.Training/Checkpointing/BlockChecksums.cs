@@ -1,31 +1,34 @@
 namespace Skein.Training.Checkpointing;
 
 /// <summary>
-/// The checksums of a slice from its first byte to the end of each of its blocks. The last is that of the whole, and any two verify the
-/// blocks between them: so a rank that needs a part of a slice reads little more than that, and believes none of it unchecked.
+/// Cumulative CRC-32C checksums of a stored tensor slice: checksum i covers the bytes from the slice's start to the end of block i. Any two
+/// checksums verify the blocks between them, so a rank that needs only a range of a slice reads and verifies little more than that range.
+/// The last checksum is that of the full slice.
 /// </summary>
-/// <remarks>
-/// Above 32 ranks, per-rank copies and slices of less than 1/32 of their tensor have one checksum, and are read whole.
-/// </remarks>
+/// <remarks>Above 32 ranks, per-rank copies and slices of less than 1/32 of their tensor have one checksum, and are read in full.</remarks>
 internal static class BlockChecksums
 {
     public const int MaxBlocks = 32;
 
     private const long BlockAlignment = 16 << 10;
 
-    /// <summary>The length of each block but the last, in a slice of so many bytes.</summary>
+    /// <summary>Returns the size of each block but the last, in a slice of the given size.</summary>
     public static long BlockBytes(long bytes) => (((bytes - 1) / (MaxBlocks * BlockAlignment)) + 1) * BlockAlignment;
 
-    /// <summary>The number of blocks, 1 or more.</summary>
+    /// <summary>Returns the number of blocks in a slice of the given size, 1 or more.</summary>
     public static int Count(long bytes) => (int)((bytes - 1) / BlockBytes(bytes)) + 1;
 
-    /// <summary>Returns those of a slice in memory.</summary>
+    /// <summary>Computes the checksums of a slice in memory.</summary>
     public static unsafe uint[] Compute(byte* memory, long bytes)
     {
         var checksums = new uint[Count(bytes)];
-        long block = BlockBytes(bytes);
-        uint checksum = 0;
-        for (int i = 0; i < checksums.Length; i++) checksums[i] = checksum = Crc32C.Of(memory + (i * block), Math.Min(block, bytes - (i * block)), checksum);
+        long blockBytes = BlockBytes(bytes);
+        for (int block = 0; block < checksums.Length; block++)
+        {
+            long start = block * blockBytes;
+            checksums[block] = Crc32C.Of(memory + start, Math.Min(blockBytes, bytes - start), block == 0 ? 0 : checksums[block - 1]);
+        }
+
         return checksums;
     }
 }

@@ -2,18 +2,18 @@ using static TorchSharp.torch;
 
 namespace Skein.Training.Checkpointing;
 
-/// <content>Checkpoints written outside of training.</content>
+/// <content>Writes checkpoints outside of training: a resharded copy, or pretrained weights.</content>
 public sealed partial class Checkpoint
 {
     /// <summary>
     /// Writes a copy of the checkpoint resharded for another world size, following each tensor's <see cref="SavedTensor.Rule"/>. Resuming
     /// does not need this; it is for tools that read the per-rank files directly.
     /// </summary>
-    /// <remarks>Where each host keeps its ranks' own state, the copy has only the mean of it, even for the same world size.</remarks>
+    /// <remarks>If per-rank state was stored on each host's disk, the copy has only its mean, even for the same world size.</remarks>
     /// <param name="storage">The destination, which must not have a checkpoint of this step.</param>
     /// <param name="ranks">The new world size, 1 or more.</param>
-    /// <exception cref="IOException">It cannot be written, or there is one already.</exception>
-    /// <exception cref="InvalidDataException">A tensor is damaged; names it.</exception>
+    /// <exception cref="IOException">The storage cannot be written, or already has a checkpoint of that step.</exception>
+    /// <exception cref="InvalidDataException">A tensor is damaged; the message names it.</exception>
     public Checkpoint Reshard(CheckpointStorage storage, int ranks)
     {
         ArgumentNullException.ThrowIfNull(storage);
@@ -29,24 +29,27 @@ public sealed partial class Checkpoint
             {
                 if (tensor.Rule == "sharded" && tensor.Shape.Count > 0) ShardAcrossRanks(tensor);
                 else if (copies > 1) partsByRank[copy % ranks].Add(DescribePart(tensor, TensorSlice.Whole(tensor.Shape), copy, copies));
-                else foreach (List<PartMetadata> rank in partsByRank) rank.Add(DescribePart(tensor, TensorSlice.Whole(tensor.Shape), 0, 1));
+                else foreach (List<PartMetadata> parts in partsByRank) parts.Add(DescribePart(tensor, TensorSlice.Whole(tensor.Shape)));
             }
         }
 
-        return Write(storage, Index with { RankState = null }, partsByRank, part => Read(
-            Index.Tensors.First(tensor => tensor.Name == part.Name), part.Box, isSameWorldSize ? part.Copy : null)!);
+        return Write(storage, Index with { RankState = null }, partsByRank, ReadPart);
+
+        Tensor ReadPart(PartMetadata part) =>
+            Read(Index.Tensors.First(tensor => tensor.Name == part.Name), part.Box, isSameWorldSize ? part.Copy : null)!;
 
         void ShardAcrossRanks(SavedTensor tensor)
         {
             long length = tensor.Shape[0];
             for (int rank = 0; rank < ranks; rank++)
             {
-                long start = length * rank / ranks, end = length * (rank + 1) / ranks;
-                if (end > start) partsByRank[rank].Add(DescribePart(tensor, TensorSlice.Whole(tensor.Shape).Along(0, start, end - start), 0, 1));
+                long start = length * rank / ranks;
+                long end = length * (rank + 1) / ranks;
+                if (end > start) partsByRank[rank].Add(DescribePart(tensor, TensorSlice.Whole(tensor.Shape).Along(0, start, end - start)));
             }
         }
 
-        static PartMetadata DescribePart(SavedTensor tensor, TensorSlice box, int copy, int copies) => PartMetadata.Of(
+        static PartMetadata DescribePart(SavedTensor tensor, TensorSlice box, int copy = 0, int copies = 1) => PartMetadata.Of(
             tensor.Name, tensor.Type, new Placement(box, tensor.StateRule, copy, copies));
     }
 
@@ -55,7 +58,7 @@ public sealed partial class Checkpoint
     /// <param name="model">
     /// The tensors by their names in the model, as <see cref="SafeTensors"/> and <see cref="PyTorchFile"/> read them. They are disposed.
     /// </param>
-    /// <exception cref="IOException">It cannot be written, or there is one already.</exception>
+    /// <exception cref="IOException">The storage cannot be written, or already has a checkpoint of that step.</exception>
     /// <exception cref="ArgumentException">There are no tensors, or two have the same name.</exception>
     public static Checkpoint Create(CheckpointStorage storage, IEnumerable<(string Name, Tensor Value)> model)
     {
@@ -66,7 +69,8 @@ public sealed partial class Checkpoint
         {
             foreach ((string name, Tensor value) in model)
             {
-                if (!values.TryAdd(ModelPrefix + name, value)) throw new ArgumentException($"duplicate tensor name '{name}'", nameof(model));
+                if (values.TryAdd(ModelPrefix + name, value)) continue;
+                throw new ArgumentException($"duplicate tensor name '{name}'", nameof(model));
             }
 
             if (values.Count == 0) throw new ArgumentException("there are no tensors", nameof(model));
@@ -78,11 +82,12 @@ public sealed partial class Checkpoint
         }
     }
 
-    /// <summary>Writes whole tensors, by their names in a checkpoint, as one rank's.</summary>
+    /// <summary>Writes full tensors, under their names in a checkpoint, as the checkpoint of a single rank.</summary>
     internal static Checkpoint Create(
         CheckpointStorage storage, IReadOnlyDictionary<string, Tensor> tensors, TrainingPosition position, string strategy)
     {
-        PartMetadata[] parts = [.. tensors.Select(static entry => PartMetadata.Of(entry.Key, entry.Value.dtype, Placement.Whole(entry.Value.shape)))];
+        PartMetadata[] parts =
+            [.. tensors.Select(static entry => PartMetadata.Of(entry.Key, entry.Value.dtype, Placement.Whole(entry.Value.shape)))];
         return Write(storage, CheckpointIndex.Empty(position, strategy), [parts], part => tensors[part.Name].alias());
     }
 

@@ -17,10 +17,10 @@ public sealed partial class Checkpoint
     private readonly CheckpointStorage storage;
     private readonly string folderName;
 
-    /// <param name="storage">Holds the checkpoint.</param>
-    /// <param name="index">Its validated index.</param>
-    /// <param name="folder">Its folder; null for the usual name.</param>
-    /// <param name="state">Its state; null to read all of it from the files.</param>
+    /// <param name="storage">The storage that holds the checkpoint.</param>
+    /// <param name="index">The checkpoint's validated index.</param>
+    /// <param name="folder">The checkpoint's folder; null for the usual name.</param>
+    /// <param name="state">The checkpoint's state; null to read all of it from the files.</param>
     internal Checkpoint(CheckpointStorage storage, CheckpointIndex index, string? folder = null, TrainingState? state = null)
     {
         folder ??= CheckpointFolder.NameOf(index.Step);
@@ -41,7 +41,7 @@ public sealed partial class Checkpoint
     /// <summary>The saved state, whose values are read on demand.</summary>
     internal TrainingState State => state;
 
-    /// <summary>Returns the same checkpoint with other parts for some tensors, which this rank has received.</summary>
+    /// <summary>Returns this checkpoint with some tensors replaced by parts that this rank has received from other ranks.</summary>
     internal Checkpoint ReplaceParts(IEnumerable<(string Name, IEnumerable<SavedPart> Parts)> tensors) =>
         new(storage, Index, folderName, state.Replace(tensors));
 
@@ -64,9 +64,9 @@ public sealed partial class Checkpoint
     }
 
     /// <summary>Opens a checkpoint, and checks that all its files have their recorded lengths.</summary>
-    /// <param name="storage">The storage that holds it.</param>
-    /// <param name="step">Its step; null for the latest complete one.</param>
-    /// <exception cref="InvalidDataException">It is missing or damaged; the message names the file.</exception>
+    /// <param name="storage">The storage that holds the checkpoint.</param>
+    /// <param name="step">The checkpoint's step; null for the latest complete one.</param>
+    /// <exception cref="InvalidDataException">The checkpoint is missing or damaged; the message names the file.</exception>
     public static Checkpoint Open(CheckpointStorage storage, long? step = null)
     {
         ArgumentNullException.ThrowIfNull(storage);
@@ -85,7 +85,7 @@ public sealed partial class Checkpoint
     internal static Checkpoint OpenFolder(CheckpointStorage storage, string folder) =>
         new(storage, new CheckpointFolder(storage).Read(folder), folder);
 
-    /// <summary>Reads a whole tensor into CPU memory. The caller owns it.</summary>
+    /// <summary>Reads a full tensor into CPU memory. The caller must dispose it.</summary>
     /// <param name="name">The name of one of <see cref="CheckpointIndex.Tensors"/>.</param>
     /// <param name="copy">
     /// The rank whose copy to read, for per-rank state (<see cref="SavedTensor.Copies"/>). Null reads what a single process would resume
@@ -93,14 +93,17 @@ public sealed partial class Checkpoint
     /// </param>
     /// <returns>Null for state that a single process would reset.</returns>
     /// <exception cref="ArgumentException">There is no such tensor, or copy.</exception>
-    /// <exception cref="InvalidDataException">It is damaged; names the file and the tensor.</exception>
+    /// <exception cref="InvalidDataException">The tensor is damaged; the message names it and its file.</exception>
     public Tensor? Read(string name, int? copy = null)
     {
         SavedTensor tensor = Index.Tensors.FirstOrDefault(tensor => tensor.Name == name)
             ?? throw new ArgumentException($"{Name} has no tensor '{name}'", nameof(name));
-        return copy is null or >= 0 && !(copy >= tensor.Copies)
-            ? Read(tensor, TensorSlice.Whole(tensor.Shape), copy)
-            : throw new ArgumentException($"'{name}' has {tensor.Copies} copies (from 0), and no copy {copy}", nameof(copy));
+        if (copy < 0 || copy >= tensor.Copies)
+        {
+            throw new ArgumentException($"'{name}' has {tensor.Copies} copies (from 0), and no copy {copy}", nameof(copy));
+        }
+
+        return Read(tensor, TensorSlice.Whole(tensor.Shape), copy);
     }
 
     /// <summary>The names of the model's parameters and buffers, as in its <c>state_dict</c>.</summary>
@@ -122,7 +125,7 @@ public sealed partial class Checkpoint
 
     /// <summary>Checks the checkpoint for corruption by reading all its data and verifying the checksums.</summary>
     /// <returns>One message for each corrupt file or tensor; empty if the checkpoint is intact.</returns>
-    /// <remarks>Where each host keeps its ranks' own state, this includes the copies in this storage.</remarks>
+    /// <remarks>If per-rank state was stored on each host's disk, the copies in this storage are checked too.</remarks>
     public IEnumerable<string> Verify() => VerifyFiles().Concat(HostCopies.ListFolders(storage, Index).SelectMany(VerifyHostCopy));
 
     private IEnumerable<string> VerifyHostCopy(string folder)
@@ -169,12 +172,13 @@ public sealed partial class Checkpoint
         }
     }
 
-    /// <summary>Verifies one rank's share of the slices, without keeping their values.</summary>
-    /// <returns>The reason why one of them is damaged; null if all are intact.</returns>
+    /// <summary>Verifies the slices that are assigned to one rank, so that all ranks together verify the checkpoint.</summary>
+    /// <returns>The reason why a slice is damaged; null if all are intact.</returns>
     /// <exception cref="IOException">The storage cannot be read, which says nothing about the checkpoint.</exception>
     internal string? FindDamage(int rank, int ranks)
     {
-        // Few ranks open each file. Dealing its slices out by size gives each of them about as many bytes.
+        // The ranks form teams, and each file belongs to one team, so that few ranks open it. A team's members get its slices in turn, the
+        // largest first, so that they read about equally many bytes.
         int teams = Math.Clamp(Index.Files.Count, 1, ranks);
         (int member, int team) = Math.DivRem(rank, teams);
         int members = (ranks - team + teams - 1) / teams;
@@ -205,15 +209,15 @@ public sealed partial class Checkpoint
         Dictionary<string, SavedTensor> unmatched = other.Index.Tensors.ToDictionary(static tensor => tensor.Name);
         foreach (SavedTensor tensor in Index.Tensors)
         {
-            if (!unmatched.Remove(tensor.Name, out SavedTensor? otherTensor)) yield return new TensorDifference(tensor.Name, tensor, null, null);
-            else if (!tensor.Shape.SequenceEqual(otherTensor.Shape)) yield return new TensorDifference(tensor.Name, tensor, otherTensor, null);
-            else if (FindMaxDifference(tensor, other, otherTensor) is { } maxDifference) yield return new TensorDifference(tensor.Name, tensor, otherTensor, maxDifference);
+            if (!unmatched.Remove(tensor.Name, out SavedTensor? match)) yield return new(tensor.Name, tensor, There: null, Largest: null);
+            else if (!tensor.Shape.SequenceEqual(match.Shape)) yield return new(tensor.Name, tensor, match, Largest: null);
+            else if (FindMaxDifference(tensor, other, match) is { } largest) yield return new(tensor.Name, tensor, match, largest);
         }
 
         foreach (SavedTensor tensor in unmatched.Values) yield return new TensorDifference(tensor.Name, null, tensor, null);
     }
 
-    // Null: they are the same.
+    /// <summary>Returns the largest absolute difference between the elements of two tensors; null if the tensors are equal.</summary>
     private double? FindMaxDifference(SavedTensor tensor, Checkpoint other, SavedTensor otherTensor)
     {
         using DisposeScope scope = NewDisposeScope();
@@ -221,9 +225,10 @@ public sealed partial class Checkpoint
         double? maxDifference = null;
         foreach (int? copy in copies)
         {
-            // What means nothing among another number of ranks.
+            // Per-rank state that another world size resets reads as null, and cannot be compared.
             if (Read(tensor.Name, copy) is not { } values || other.Read(tensor.Name, copy) is not { } otherValues) continue;
-            Tensor differs = values.ne(otherValues).logical_and_(values.isnan().logical_and_(otherValues.isnan()).logical_not_());
+            Tensor bothNaN = values.isnan().logical_and_(otherValues.isnan());
+            Tensor differs = values.ne(otherValues).logical_and_(bothNaN.logical_not_());
             bool isSame = !differs.any().item<bool>();
             if (isSame && values.dtype == otherValues.dtype) continue;
             double difference = isSame ? 0 : (values[differs].to(float64) - otherValues[differs].to(float64)).abs().max().item<double>();
@@ -236,7 +241,7 @@ public sealed partial class Checkpoint
     private Tensor? Read(SavedTensor tensor, TensorSlice slice, int? copy)
     {
         using DisposeScope scope = NewDisposeScope();
-        // Of 0 copies: another number of ranks than any.
+        // No world size has 0 copies, so asking for that count applies the tensor's resharding rule, such as averaging.
         var wanted = new Placement(slice, tensor.StateRule, copy ?? 0, copy is null ? 0 : tensor.Copies);
         Tensor? values = Checkpointing.Reshard.Read(tensor.Name, wanted, state[tensor.Name]);
         return values?.to(tensor.Type).reshape([.. slice.Lengths]).MoveToOuterDisposeScope();
@@ -244,7 +249,7 @@ public sealed partial class Checkpoint
 }
 
 /// <summary>A tensor that differs between two checkpoints.</summary>
-/// <param name="Name">Its name.</param>
+/// <param name="Name">The tensor's name.</param>
 /// <param name="Here">The tensor in the first checkpoint; null if only the second has it.</param>
 /// <param name="There">The tensor in the second checkpoint; null if only the first has it.</param>
 /// <param name="Largest">The largest absolute difference, which may be NaN; null if the tensors cannot be compared.</param>

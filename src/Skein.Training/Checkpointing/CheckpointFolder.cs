@@ -7,22 +7,26 @@ using static TorchSharp.torch;
 
 namespace Skein.Training.Checkpointing;
 
-/// <summary>The checkpoints of one run by step: which are intact, which to resume from, and which to keep. Thread-safe.</summary>
+/// <summary>
+/// Manages one run's checkpoints, each in a folder <c>step-NNNNNNNN</c>: finds the latest intact one, commits new ones, and marks or
+/// deletes old ones. Thread-safe.
+/// </summary>
 /// <remarks>
-/// Each rank writes one file, <c>part-RANK-of-SIZE-TAG.safetensors</c>. If several survivors saved a step at once, its folder may also hold
-/// parts that its index does not name. Marker files stand beside the index: <c>attempts</c> counts the jobs that crashed after resuming,
-/// <c>superseded</c> marks a damaged or rolled-back checkpoint, and <c>finished</c> marks a finished run's last one. Until a run on a
-/// folder of data has finished, <c>data-files.json</c> lists the files that it began with.
-/// If the folder has no checkpoint yet, <c>--resume</c> starts from step 0. If it holds weight files instead, such as <c>.pt</c> files,
-/// <c>--resume</c> stops with an error.
+/// Each rank writes one file, <c>part-RANK-of-SIZE-TAG.safetensors</c>, and <c>index.json</c> is written last. If several ranks saved a
+/// step alone after a failure, its folder may also hold parts that its index does not name.
+/// Marker files stand beside the index: <c>attempts</c> counts the jobs that crashed after resuming, <c>superseded</c> marks a damaged or
+/// rolled-back checkpoint, and <c>finished</c> marks a finished run's last one. An automatic checkpoint is one that no user has asked for.
+/// Until a run on a folder of data has finished, <c>data-files.json</c> lists the files that it began with. If the storage has no
+/// checkpoint yet, <c>--resume</c> starts from step 0. If it holds weight files instead, such as <c>.pt</c> files, <c>--resume</c> stops
+/// with an error.
 /// </remarks>
-/// <param name="storage">Holds them.</param>
+/// <param name="storage">The storage that holds the checkpoints.</param>
 internal sealed class CheckpointFolder(CheckpointStorage storage)
 {
     /// <summary>The name of the checkpoint folder in a run directory.</summary>
     public const string InRunDirectory = RunFiles.CheckpointFolder;
 
-    /// <summary>The start of the names of the files and folders that hold the work of folds.</summary>
+    /// <summary>The prefix of the files and folders that hold the progress of cross-validation folds.</summary>
     public const string FoldPrefix = "fold-";
 
     private const string Prefix = "step-";
@@ -103,8 +107,8 @@ internal sealed class CheckpointFolder(CheckpointStorage storage)
     }
 
     /// <summary>Finds the latest intact checkpoint.</summary>
-    /// <param name="onSkipped">Receives the reason for each later one that is skipped.</param>
-    /// <param name="below">Only earlier steps count.</param>
+    /// <param name="onSkipped">Receives the reason for each later checkpoint that is skipped.</param>
+    /// <param name="below">The exclusive upper bound of the steps to consider.</param>
     /// <returns>Null if there is none.</returns>
     public CheckpointIndex? FindLatestIntact(Action<string> onSkipped, long below = long.MaxValue)
     {
@@ -133,25 +137,25 @@ internal sealed class CheckpointFolder(CheckpointStorage storage)
             }
         }
 
-        // Still better than starting from step 0.
+        // A suspect or non-finite checkpoint is still better than starting from step 0.
         return suspect ?? nonFinite;
     }
 
     /// <summary>Tells whether a step has an intact checkpoint that belongs to the current run.</summary>
     public bool IsUsable(long step) => TryRead(step) is not null && !IsSuperseded(step);
 
-    /// <summary>Returns whether there is a checkpoint, or any work of folds.</summary>
+    /// <summary>Returns whether there is a checkpoint, or any progress of cross-validation folds.</summary>
     public bool HasWork() => CompletedSteps().Any()
         || storage.Folders().Concat(storage.Files("").Keys).Any(static name => name.StartsWith(FoldPrefix, StringComparison.Ordinal));
 
-    /// <summary>Returns whether there are checkpoints, and nobody has asked for any of them.</summary>
+    /// <summary>Returns whether there are checkpoints, and all of them are automatic.</summary>
     public bool AreAllAutomatic()
     {
         long[] steps = [.. CompletedSteps()];
         return steps.Length > 0 && steps.All(step => TryRead(step) is { IsAutomatic: true });
     }
 
-    /// <summary>Returns whether there are checkpoints, and Skein has kept them only in case, so that a new run may replace them.</summary>
+    /// <summary>Returns whether there are only automatic checkpoints, which a new run may replace.</summary>
     public bool AreReplaceable()
     {
         if (!AreAllAutomatic()) return false;
@@ -166,29 +170,34 @@ internal sealed class CheckpointFolder(CheckpointStorage storage)
     }
 
     /// <summary>Refuses storage that has no checkpoints only because it is one folder level off.</summary>
-    /// <exception cref="InvalidDataException">It is; the message names the right folder.</exception>
+    /// <exception cref="InvalidDataException">The checkpoints are one level above or below; the message names the right folder.</exception>
     public void CheckFolderLevel()
     {
         if (CompletedSteps().Any()) return;
         string name = storage.Name.TrimEnd('/', Path.DirectorySeparatorChar);
         string? parent = storage is FolderStorage && Path.GetFileName(name) == InRunDirectory ? Path.GetDirectoryName(name) : null;
-        if ((IsCheckpoint(storage) ? name : parent is not null && IsCheckpoint(new FolderStorage(parent)) ? parent : null) is { } single)
-        {
-            throw new InvalidDataException(
-                $"{single} is a single checkpoint, not a folder of checkpoints: pass it as --resume-from (CheckpointOptions.ResumeFrom)");
-        }
+        if (IsCheckpoint(storage)) throw CreateSingleCheckpointError(name);
+        if (parent is not null && IsCheckpoint(new FolderStorage(parent))) throw CreateSingleCheckpointError(parent);
 
         string child = $"{name}/{InRunDirectory}";
         bool isBelow = storage is FolderStorage ? HasCheckpoints(child) : storage.Files(InRunDirectory).ContainsKey(LatestFile);
-        if ((isBelow ? child : parent is not null && HasCheckpoints(parent) ? parent : null) is { } right)
-        {
-            throw new InvalidDataException($"{name} has no checkpoints, but {right} does: use that as the checkpoint directory");
-        }
+        if (isBelow) throw CreateWrongLevelError(child);
+        if (parent is not null && HasCheckpoints(parent)) throw CreateWrongLevelError(parent);
+
+        static InvalidDataException CreateSingleCheckpointError(string path) =>
+            new($"{path} is a single checkpoint, not a folder of checkpoints: pass it as --resume-from (CheckpointOptions.ResumeFrom)");
+
+        InvalidDataException CreateWrongLevelError(string right) =>
+            new($"{name} has no checkpoints, but {right} does: use that as the checkpoint directory");
 
         static bool HasCheckpoints(string path) => new CheckpointFolder(new FolderStorage(path)).CompletedSteps().Any();
 
-        static bool IsCheckpoint(CheckpointStorage place) => place.Files("") is var files && files.ContainsKey(CheckpointIndex.FileName)
-            && files.Keys.Any(static file => file.StartsWith("part-", StringComparison.Ordinal));
+        static bool IsCheckpoint(CheckpointStorage location)
+        {
+            IReadOnlyDictionary<string, long> files = location.Files("");
+            return files.ContainsKey(CheckpointIndex.FileName)
+                && files.Keys.Any(static file => file.StartsWith("part-", StringComparison.Ordinal));
+        }
     }
 
     /// <summary>Writes one rank's file of a checkpoint.</summary>
@@ -210,21 +219,23 @@ internal sealed class CheckpointFolder(CheckpointStorage storage)
             throw new IOException("its weights are NaN or infinite, and it would replace a finite checkpoint of the same step");
         }
 
-        // A rival that has written its index has finished, so its files are safe to delete.
+        // A concurrent writer that has written its index has finished, so its files are safe to delete.
         IEnumerable<string> replaced = hasConcurrentWriters ? TryRead(index.Step)?.Files.Keys ?? [] : [];
         storage.Write(folder, CheckpointIndex.FileName, new MemoryStream(index.Write()));
-        IEnumerable<string> candidates = hasConcurrentWriters ? [AttemptsMarker, SupersededMarker, FinishedMarker, .. replaced] : storage.Files(folder).Keys;
+        IEnumerable<string> candidates =
+            hasConcurrentWriters ? [AttemptsMarker, SupersededMarker, FinishedMarker, .. replaced] : storage.Files(folder).Keys;
         storage.Delete(folder, [.. candidates.Where(file => file != CheckpointIndex.FileName && !index.Files.ContainsKey(file))]);
         storage.Write("", LatestFile, new MemoryStream(Encoding.UTF8.GetBytes($"{folder}\n")));
     }
 
-    /// <summary>Writes a whole checkpoint from this process.</summary>
+    /// <summary>Writes every rank's file and the index from this one process.</summary>
     /// <param name="baseIndex">The index without files and tensors.</param>
     /// <param name="partsByRank">The parts for each rank's file.</param>
     /// <param name="valueOf">Returns the values of a part, by rank and position in that rank's list.</param>
     /// <param name="hasConcurrentWriters">Whether other processes may be writing the same step. The last index then wins.</param>
     public CheckpointIndex WriteAll(
-        CheckpointIndex baseIndex, IReadOnlyList<PartMetadata>[] partsByRank, Func<int, int, Tensor> valueOf, bool hasConcurrentWriters = false)
+        CheckpointIndex baseIndex, IReadOnlyList<PartMetadata>[] partsByRank, Func<int, int, Tensor> valueOf,
+        bool hasConcurrentWriters = false)
     {
         CheckpointPlan plan = CheckpointPlan.Create(partsByRank);
         var files = new List<WrittenFile>();
@@ -242,7 +253,7 @@ internal sealed class CheckpointFolder(CheckpointStorage storage)
         return index;
     }
 
-    /// <summary>Rotates old checkpoints after a run has completed a new one, and reports that one.</summary>
+    /// <summary>Deletes the checkpoints that a newly completed one makes unnecessary, and reports the new one.</summary>
     public void RotateAndReport(CheckpointIndex index, CheckpointOptions options)
     {
         TrainingInstruments.RecordCheckpoint();
@@ -297,7 +308,7 @@ internal sealed class CheckpointFolder(CheckpointStorage storage)
     /// <summary>Returns whether the run has ended with a model, and this is its last checkpoint.</summary>
     public bool IsFinished(long step) => storage.Files(NameOf(step)).ContainsKey(FinishedMarker);
 
-    /// <summary>Keeps a checkpoint whose values are damaged from counting as saved, until its step is written again.</summary>
+    /// <summary>Marks a checkpoint with damaged values as superseded, until its step is written again.</summary>
     public void Supersede(long step) => WriteMarker(step, SupersededMarker, "damaged\n");
 
     /// <summary>Records that a job has crashed after resuming from a checkpoint.</summary>
@@ -311,7 +322,7 @@ internal sealed class CheckpointFolder(CheckpointStorage storage)
     public long[] RollBackTo(long step)
     {
         long[] later = [.. CompletedSteps().Where(candidate => candidate > step && !IsSuperseded(candidate)).Order()];
-        // Both ends tell these checkpoints from those that another rollback has superseded.
+        // The marker names the rollback's first and last step, which tell it apart from other rollbacks.
         foreach (long candidate in later) WriteMarker(candidate, SupersededMarker, $"{NameOf(step)}\n{NameOf(later[^1])}\n");
         RestoreHistory(step);
         foreach (string marker in (string[])[SupersededMarker, FinishedMarker, AttemptsMarker]) DeleteMarker(step, marker);
@@ -333,7 +344,7 @@ internal sealed class CheckpointFolder(CheckpointStorage storage)
 
     public bool IsSuperseded(long step) => storage.Files(NameOf(step)).ContainsKey(SupersededMarker);
 
-    /// <summary>Restores the earlier checkpoints that were superseded together with a step. Rotation would delete them.</summary>
+    /// <summary>Restores the earlier checkpoints that the same rollback superseded, which rotation would otherwise delete.</summary>
     private void RestoreHistory(long step)
     {
         string cause = ReadMarker(step, SupersededMarker);
@@ -345,7 +356,8 @@ internal sealed class CheckpointFolder(CheckpointStorage storage)
         }
     }
 
-    private int ReadCrashCount(long step) => int.TryParse(ReadMarker(step, AttemptsMarker), CultureInfo.InvariantCulture, out int count) ? count : 0;
+    private int ReadCrashCount(long step) =>
+        int.TryParse(ReadMarker(step, AttemptsMarker), CultureInfo.InvariantCulture, out int count) ? count : 0;
 
     /// <summary>Returns the content of a marker file; empty if there is none.</summary>
     private string ReadMarker(long step, string marker)

@@ -28,7 +28,7 @@ public sealed partial record CheckpointIndex
     /// <summary>The largest file that is written or read.</summary>
     internal const int MaxBytes = 512 << 20;
 
-    // Up to 10 MB of JSON.
+    // This many slices take up to 10 MB as plain JSON.
     private const int MaxPlainSlices = 20_000;
 
     private static ReadOnlySpan<byte> ChecksumField => ",\"crc32c\":"u8;
@@ -78,87 +78,61 @@ public sealed partial record CheckpointIndex
     public required IReadOnlyList<SavedTensor> Tensors { get; init; }
 
     /// <summary>The inputs of the order of samples; null for streams, custom loops and checkpoints that do not record them.</summary>
-    [JsonInclude]
-    [JsonPropertyName("sample_order")]
-    [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
+    [JsonInclude, JsonPropertyName("sample_order"), JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
     internal SampleOrder? Order { get; init; }
 
-    /// <summary>The <see cref="CheckpointNote.DataRules"/>.</summary>
-    [JsonInclude]
-    [JsonPropertyName("data_rules")]
-    [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
+    /// <summary>The version of the rules that split and preprocessed the data (<see cref="CheckpointNote.DataRules"/>).</summary>
+    [JsonInclude, JsonPropertyName("data_rules"), JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
     internal int? DataRules { get; init; }
 
-    /// <summary>The <see cref="CheckpointNote.DataVersion"/>.</summary>
-    [JsonInclude]
-    [JsonPropertyName("data_version")]
-    [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
+    /// <summary>The version of the Delta Lake table that the job read (<see cref="CheckpointNote.DataVersion"/>).</summary>
+    [JsonInclude, JsonPropertyName("data_version"), JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
     internal long? DataVersion { get; init; }
 
-    /// <summary>The <see cref="CheckpointNote.ModelOutline"/>.</summary>
-    [JsonInclude]
-    [JsonPropertyName("model_outline")]
-    [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
+    /// <summary>What is needed to load the checkpoint as a model (<see cref="CheckpointNote.ModelOutline"/>).</summary>
+    [JsonInclude, JsonPropertyName("model_outline"), JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
     internal string? ModelOutline { get; init; }
 
-    /// <summary>The <see cref="ICheckpointedJob.Options"/>; null for a program's trainer, and for earlier releases.</summary>
-    [JsonInclude]
-    [JsonPropertyName("options")]
-    [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
+    /// <summary>The job's options that shape the model, by flag; null for a program's trainer, and for earlier releases.</summary>
+    [JsonInclude, JsonPropertyName("options"), JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
     internal IReadOnlyDictionary<string, string>? Options { get; init; }
 
-    /// <summary>The <see cref="ICheckpointedJob.Resolved"/>; null for a program's trainer, and for earlier releases.</summary>
-    [JsonInclude]
-    [JsonPropertyName("resolved")]
-    [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
+    /// <summary>The values that Skein chose for the job; null for a program's trainer, and for earlier releases.</summary>
+    [JsonInclude, JsonPropertyName("resolved"), JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
     internal string? Resolved { get; init; }
 
     /// <summary>Whether the default interval, a preemption or a failure caused the checkpoint, so that Skein may delete it.</summary>
-    [JsonInclude]
-    [JsonPropertyName("automatic")]
-    [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingDefault)]
+    [JsonInclude, JsonPropertyName("automatic"), JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingDefault)]
     internal bool IsAutomatic { get; init; }
 
     /// <summary>Whether <see cref="CheckpointOptions.IsIntervalOptional"/> caused the checkpoint, so that it blocks no new run.</summary>
-    [JsonInclude]
-    [JsonPropertyName("optional")]
-    [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingDefault)]
+    [JsonInclude, JsonPropertyName("optional"), JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingDefault)]
     internal bool IsOptional { get; init; }
 
     /// <summary>Whether the weights are NaN or infinite.</summary>
-    [JsonInclude]
-    [JsonPropertyName("non_finite")]
-    [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingDefault)]
+    [JsonInclude, JsonPropertyName("non_finite"), JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingDefault)]
     internal bool IsNonFinite { get; init; }
 
     /// <summary>Whether the learning rate begins its final decay here, which makes it the best start of a longer run.</summary>
-    [JsonInclude]
-    [JsonPropertyName("precedes_decay")]
-    [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingDefault)]
+    [JsonInclude, JsonPropertyName("precedes_decay"), JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingDefault)]
     internal bool PrecedesDecay { get; init; }
 
     /// <summary>The training time that has led to the checkpoint, over all attempts; 0 if it is not known.</summary>
-    [JsonInclude]
-    [JsonPropertyName("trained_seconds")]
-    [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingDefault)]
+    [JsonInclude, JsonPropertyName("trained_seconds"), JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingDefault)]
     internal double TrainedSeconds { get; init; }
 
-    /// <summary>The <see cref="ICheckpointedJob.SkipSteps"/>.</summary>
-    [JsonInclude]
-    [JsonPropertyName("skip_steps")]
-    [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
+    /// <summary>The ranges of steps that the run skips (<see cref="ICheckpointedJob.SkipSteps"/>).</summary>
+    [JsonInclude, JsonPropertyName("skip_steps"), JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
     internal string? SkipSteps { get; init; }
 
-    /// <summary>The tag of the checkpoint's <see cref="HostCopies"/>; null if it has every rank's state itself.</summary>
-    [JsonInclude]
-    [JsonPropertyName("rank_state")]
-    [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
+    /// <summary>
+    /// The tag of the per-rank state on the hosts' disks (<see cref="HostCopies"/>); null if the checkpoint holds that state itself.
+    /// </summary>
+    [JsonInclude, JsonPropertyName("rank_state"), JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
     internal string? RankState { get; init; }
 
-    /// <summary>The note of a loop that calls <see cref="TrainingCheckpoints"/> itself; null if it has nothing to record.</summary>
-    [JsonInclude]
-    [JsonPropertyName("custom_loop")]
-    [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
+    /// <summary>The facts about a custom loop that calls <see cref="TrainingCheckpoints"/> itself; null if there are none.</summary>
+    [JsonInclude, JsonPropertyName("custom_loop"), JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
     internal CustomLoopNote? CustomLoop { get; init; }
 
     /// <summary>The total size of <see cref="Files"/>.</summary>
@@ -181,7 +155,7 @@ public sealed partial record CheckpointIndex
     internal static int ChooseVersion(IEnumerable<SavedTensor> tensors) =>
         tensors.Sum(static tensor => tensor.Slices.Count) > MaxPlainSlices ? PackedVersion : PlainVersion;
 
-    /// <summary>The bytes of the file. Its last member is the checksum of all that is before.</summary>
+    /// <summary>Serializes the index as JSON, whose last member is the checksum of all preceding bytes.</summary>
     internal byte[] Write()
     {
         ReadOnlySpan<byte> members = JsonSerializer.SerializeToUtf8Bytes(Version == PackedVersion ? Pack() : this, Json).AsSpan()[..^1];
@@ -189,10 +163,10 @@ public sealed partial record CheckpointIndex
         return file.Length <= MaxBytes ? file : throw new IOException($"its index has {file.Length} bytes, and the limit is {MaxBytes}");
     }
 
-    /// <summary>Reads and checks what <see cref="Write"/> gave, or whatever else is there.</summary>
+    /// <summary>Parses and validates an <c>index.json</c>.</summary>
     /// <param name="json">The bytes of the file.</param>
-    /// <param name="name">The file's, for errors.</param>
-    /// <exception cref="InvalidDataException">It is no such index, or one that does not fit together; says what.</exception>
+    /// <param name="name">The file's path, for error messages.</param>
+    /// <exception cref="InvalidDataException">The file is not an index, or is inconsistent; the message says why.</exception>
     internal static CheckpointIndex Read(ReadOnlySpan<byte> json, string name)
     {
         new StoredFormat(FormatName, PackedVersion).Check(name, json);
@@ -203,10 +177,10 @@ public sealed partial record CheckpointIndex
             index.Check();
             if (index.Version == PackedVersion) index = index.Unpack();
             foreach (SavedTensor tensor in index.Tensors) tensor.Check(index.Files);
-            int members = json.LastIndexOf(ChecksumField);
-            return members >= 0 && Encoding.UTF8.GetString(json[(members + ChecksumField.Length)..]) == $"{Crc32C.Of(json[..members])}}}"
-                ? index
-                : throw new InvalidDataException("its checksum does not match");
+            int checksumAt = json.LastIndexOf(ChecksumField);
+            bool isIntact = checksumAt >= 0
+                && Encoding.UTF8.GetString(json[(checksumAt + ChecksumField.Length)..]) == $"{Crc32C.Of(json[..checksumAt])}}}";
+            return isIntact ? index : throw new InvalidDataException("its checksum does not match");
         }
         catch (Exception error) when (
             error is JsonException or InvalidDataException or OverflowException or FormatException or EndOfStreamException)
@@ -283,19 +257,19 @@ public sealed partial record CheckpointIndex
 public sealed record CheckpointWorld(int Size, string Strategy, string? Mesh = null);
 
 /// <summary>The metadata of one tensor in a checkpoint: its name, dtype, shape, resharding rule and the location of its slices.</summary>
-/// <param name="Name">As <see cref="StateTensor.Name"/>.</param>
+/// <param name="Name">The tensor's name, as in <see cref="StateTensor.Name"/>.</param>
 /// <param name="Dtype">The element type as safetensors names it: <c>F32</c>, <c>I64</c>, ….</param>
-/// <param name="Shape">The shape of the whole tensor.</param>
+/// <param name="Shape">The shape of the full tensor.</param>
 /// <param name="Rule">
 /// The resharding rule: <c>sharded</c>, <c>replicated</c>, <c>averaged</c>, <c>per-rank</c> or <c>dropped</c>.
 /// </param>
-/// <param name="Slices">Its slices; for the last three rules, those of every copy.</param>
+/// <param name="Slices">The tensor's slices; for the last three rules, those of every copy.</param>
 /// <param name="Copies">The number of per-rank copies; 1 for a sharded or replicated tensor.</param>
 [EditorBrowsable(EditorBrowsableState.Never)]
 public sealed record SavedTensor(
     string Name, string Dtype, IReadOnlyList<long> Shape, string Rule, IReadOnlyList<SavedSlice> Slices, int Copies = 1)
 {
-    // One for each rank.
+    // There is one copy for each rank, so this bounds the world size.
     private const int MaxCopies = 1 << 20;
 
     private static readonly Dictionary<string, StateRule> Rules = new()
@@ -312,24 +286,22 @@ public sealed record SavedTensor(
     public ScalarType Type =>
         SafeTensorsHeader.TypeOf(Dtype) ?? throw new InvalidDataException($"{Name} has elements of the unknown type {Dtype}");
 
-    /// <summary>The size of the whole tensor in bytes.</summary>
+    /// <summary>The size of the full tensor in bytes.</summary>
     [JsonIgnore]
     public long Bytes => SafeTensorsHeader.Bytes(Shape, Type)!.Value;
 
     /// <summary>The stored form of <see cref="PackedSlices"/>; null in an index that has been read.</summary>
-    [JsonInclude]
-    [JsonPropertyName("packed_slices")]
-    [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
+    [JsonInclude, JsonPropertyName("packed_slices"), JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
     internal byte[]? Packed { get; init; }
 
-    /// <summary>The rule.</summary>
+    /// <summary>The parsed <see cref="Rule"/>.</summary>
     internal StateRule StateRule => Rules[Rule];
 
-    /// <summary>The name of a rule.</summary>
+    /// <summary>Returns the name under which a resharding rule is stored.</summary>
     internal static string NameOf(StateRule rule, bool isFullTensor) =>
         rule == StateRule.Placed && isFullTensor ? "replicated" : Rules.First(entry => entry.Value == rule).Key;
 
-    /// <exception cref="InvalidDataException">Something does not fit.</exception>
+    /// <exception cref="InvalidDataException">A field is missing, or a slice lies outside the tensor or its file.</exception>
     internal void Check(IReadOnlyDictionary<string, long> files)
     {
         if (string.IsNullOrEmpty(Name) || Shape is null || Slices is null || Rule is null || !Rules.ContainsKey(Rule)
@@ -379,24 +351,22 @@ public sealed record SavedTensor(
 }
 
 /// <summary>The location and checksum of one rectangular slice of a checkpointed tensor, which is stored in a single file.</summary>
-/// <param name="File">The file beside the index, in the format safetensors.</param>
-/// <param name="Key">The part's name in it.</param>
-/// <param name="Offset">Where it begins in each dimension of the whole.</param>
-/// <param name="Shape">How long it is in each dimension.</param>
-/// <param name="Crc32c">The checksum of its bytes (Castagnoli's polynomial, RFC 3720).</param>
-/// <param name="Copy">The per-rank copy that it belongs to.</param>
+/// <param name="File">The safetensors file beside the index that holds the slice.</param>
+/// <param name="Key">The slice's name in that file.</param>
+/// <param name="Offset">The slice's offset in each dimension of the full tensor.</param>
+/// <param name="Shape">The slice's shape.</param>
+/// <param name="Crc32c">The CRC-32C of the slice's bytes (RFC 3720).</param>
+/// <param name="Copy">The per-rank copy that the slice belongs to.</param>
 [EditorBrowsable(EditorBrowsableState.Never)]
 public sealed record SavedSlice(string File, string Key, IReadOnlyList<long> Offset, IReadOnlyList<long> Shape, uint Crc32c, int Copy = 0)
 {
-    /// <summary>The checksums by which a part of it is verified (<see cref="BlockChecksums"/>); null where it is one block.</summary>
-    [JsonInclude]
-    [JsonPropertyName("crc32c_of_blocks")]
-    [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
+    /// <summary>The <see cref="BlockChecksums"/>, which verify a range of the slice; null if the slice is one block.</summary>
+    [JsonInclude, JsonPropertyName("crc32c_of_blocks"), JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
     internal IReadOnlyList<uint>? Crc32cOfBlocks { get; init; }
 
-    /// <summary>Returns the key of a tensor's slice, by its number among that tensor's in the file, from 1.</summary>
+    /// <summary>Returns the key of a tensor's n-th slice within one file, counted from 1.</summary>
     internal static string KeyOf(string tensor, int number) => number == 1 ? tensor : $"{tensor}#{number}";
 
-    /// <summary>Returns whether two slices share the objects that give their place, as a tensor's packed copies do.</summary>
+    /// <summary>Returns whether two slices reference the same offset and shape objects, as a tensor's packed copies do.</summary>
     internal bool SharesBoxWith(SavedSlice? other) => ReferenceEquals(Offset, other?.Offset) && ReferenceEquals(Shape, other?.Shape);
 }

@@ -2,13 +2,13 @@ using Skein.Core.Units;
 
 namespace Skein.Training.Checkpointing;
 
-/// <summary>The text form of <see cref="CheckpointOptions.Interval"/>.</summary>
+/// <summary>Parses <c>--checkpoint-interval</c>, the text form of <see cref="CheckpointOptions.Interval"/>.</summary>
 internal static class CheckpointInterval
 {
     private const double MinSeconds = 0.001, MaxSeconds = 30 * 86_400;
 
     /// <summary>Parses a duration; returns null for <c>off</c>.</summary>
-    /// <exception cref="FormatException">It is neither.</exception>
+    /// <exception cref="FormatException">The text is neither a duration within the limits nor <c>off</c>.</exception>
     public static TimeSpan? Parse(string text)
     {
         if (text == "off") return null;

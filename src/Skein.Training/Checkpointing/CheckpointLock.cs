@@ -3,24 +3,24 @@ using Skein.Collectives;
 namespace Skein.Training.Checkpointing;
 
 /// <summary>
-/// Keeps other jobs from a training's checkpoints; the first rank holds it. A bucket takes many seconds to tell a job that has died from
-/// one that lives, and so it is asked on a thread of its own. Not thread-safe.
+/// The lock that keeps other jobs from writing to a run's checkpoint storage; the first rank holds it. It is acquired on a background
+/// thread, because an object store needs many seconds to tell a dead holder from a live one. Not thread-safe.
 /// </summary>
-/// <param name="storage">Where they are.</param>
+/// <param name="storage">The storage to lock.</param>
 internal sealed class CheckpointLock(CheckpointStorage storage) : IDisposable
 {
     private Task<IDisposable?>? request;
 
-    /// <summary>Asks for it without waiting, unless it is held or the answer is still to come.</summary>
+    /// <summary>Starts to acquire the lock, unless it is held or already requested. Does not wait.</summary>
     public void Request()
     {
         if (request is { IsCompleted: false } or { IsCompletedSuccessfully: true, Result: not null }) return;
         request = Task.Factory.StartNew(storage.TryLock, CancellationToken.None, TaskCreationOptions.LongRunning, TaskScheduler.Default);
     }
 
-    /// <summary>Waits for the answer to <see cref="Request"/>.</summary>
-    /// <returns>True once it is held, false if the time is over before.</returns>
-    /// <exception cref="IOException">Another job has it, or the storage cannot be written to.</exception>
+    /// <summary>Waits for the outcome of <see cref="Request"/>.</summary>
+    /// <returns>True once the lock is held; false if the timeout has passed first.</returns>
+    /// <exception cref="IOException">Another job holds the lock, or the storage cannot be written to.</exception>
     public bool Wait(TimeSpan timeout)
     {
         if (Task.WaitAny([request!], timeout) < 0) return false;
@@ -28,7 +28,7 @@ internal sealed class CheckpointLock(CheckpointStorage storage) : IDisposable
         throw new IOException($"another job writes its checkpoints to {storage.Name}: choose another folder, or wait until that job ends");
     }
 
-    /// <summary>Lets go of it: now, or as soon as the answer has come.</summary>
+    /// <summary>Releases the lock, now or as soon as a pending request has acquired it.</summary>
     public void Dispose() => request?.ContinueWith(
         static completed => completed.Result?.Dispose(), CancellationToken.None,
         TaskContinuationOptions.OnlyOnRanToCompletion | TaskContinuationOptions.ExecuteSynchronously, TaskScheduler.Default);

@@ -5,13 +5,13 @@ namespace Skein.Training.Checkpointing;
 /// rank.
 /// </summary>
 /// <param name="Storage">
-/// Where checkpoints are, such as a <see cref="FolderStorage"/>. One job at a time may write to it. If the hosts do not share it, the first
-/// rank writes whole checkpoints, and periodic saving or resuming of a divided model is refused with an <see cref="IOException"/>.
+/// The checkpoints' storage, such as a <see cref="FolderStorage"/>. One job at a time may write to it. If the hosts do not share it, the
+/// first rank writes full checkpoints, and periodic saving or resuming of a sharded model is refused with an <see cref="IOException"/>.
 /// </param>
 public sealed record CheckpointOptions(CheckpointStorage Storage)
 {
     /// <summary>Stores checkpoints in a directory that all ranks share.</summary>
-    /// <param name="directory">Created if missing.</param>
+    /// <param name="directory">The directory, which is created if missing.</param>
     public CheckpointOptions(string directory) : this(new FolderStorage(directory)) { }
 
     /// <summary>
@@ -111,7 +111,7 @@ public sealed record CheckpointOptions(CheckpointStorage Storage)
     /// <summary>The number of samples after which the learning rate begins its final decay; null if it has no such point.</summary>
     internal long? DecayStart { get; init; }
 
-    /// <summary>The settings that tell a new rollback from an earlier one to the same step.</summary>
+    /// <summary>The job's settings as text. If they have changed, going back to the same step counts as a new rollback.</summary>
     internal string RollbackSettings { get; init; } = "";
 
     /// <summary>Returns whether the job continues the finished run that wrote a checkpoint; null if it resumes any.</summary>
@@ -120,10 +120,10 @@ public sealed record CheckpointOptions(CheckpointStorage Storage)
     /// <summary>Whether the storage is locked against other jobs. A subfolder that only one job can name needs no lock.</summary>
     internal bool UsesLock { get; init; } = true;
 
-    /// <summary>The job that saves; null for a program's own trainer.</summary>
+    /// <summary>The <c>skein train</c> job that saves; null for a trainer in a user's program.</summary>
     internal ICheckpointedJob? Job { get; init; }
 
-    /// <summary>Measures <see cref="Interval"/>.</summary>
+    /// <summary>The clock that measures <see cref="Interval"/>.</summary>
     internal TimeProvider Clock { get; init; } = TimeProvider.System;
 
     /// <summary>

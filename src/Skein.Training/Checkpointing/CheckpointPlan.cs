@@ -5,34 +5,27 @@ using TorchSharp;
 namespace Skein.Training.Checkpointing;
 
 /// <summary>
-/// The division of a checkpoint among the ranks that write it: each part is written once, by the rank that has the least to write of those
-/// that have it. Every rank makes the same plan from what all have told, and keeps it as long as they have the same parts.
+/// Decides which rank writes each part of a checkpoint, like PyTorch's <c>SavePlanner</c>. A part is one rank's shard or copy of a state
+/// tensor. A part that several ranks have is written once, by the rank with the fewest bytes to write. Every rank computes the same plan
+/// from all ranks' metadata, and reuses it as long as the parts stay the same.
 /// </summary>
-internal sealed class CheckpointPlan
+/// <param name="thisRank">This rank.</param>
+/// <param name="tag">The random suffix of this plan's file names.</param>
+/// <param name="ranks">The parts of each rank.</param>
+/// <param name="balancesLoad">Whether to balance the bytes among the ranks. False gives each part to the first rank that has it.</param>
+internal sealed class CheckpointPlan(int thisRank, string tag, IReadOnlyList<CheckpointPlan.RankParts> ranks, bool balancesLoad)
 {
     // Beyond this many files, the checksums of blocks would be most of the index, so only a tensor's large slices have them.
     private const int MaxFilesWithAllBlocks = 32;
 
-    private readonly IReadOnlyList<RankParts> ranks;
-    private readonly bool[][] writes;
+    // Whether a rank writes one of its parts, by rank and by the part's position in that rank's list.
+    private readonly bool[][] writes = ChooseWriters(ranks, balancesLoad);
 
-    /// <param name="rank">This rank.</param>
-    /// <param name="tag">Tells this plan's files from those of others.</param>
-    /// <param name="ranks">What each rank has.</param>
-    /// <param name="balancesLoad">False gives each part to the first rank that has it.</param>
-    public CheckpointPlan(int rank, string tag, IReadOnlyList<RankParts> ranks, bool balancesLoad)
-    {
-        Rank = rank;
-        Tag = tag;
-        this.ranks = ranks;
-        writes = ChooseWriters(ranks, balancesLoad);
-    }
+    /// <summary>This rank's number among the ranks of all process groups, from 0.</summary>
+    public int Rank => thisRank;
 
-    /// <summary>This rank, from 0, in an order of all ranks that they have in common.</summary>
-    public int Rank { get; }
-
-    /// <summary>Tells this plan's files from those of others.</summary>
-    public string Tag { get; }
+    /// <summary>A random suffix that tells this plan's files apart from those of other saves of the same step.</summary>
+    public string Tag => tag;
 
     /// <summary>The number of ranks, and of files.</summary>
     public int Ranks => ranks.Count;
@@ -40,13 +33,16 @@ internal sealed class CheckpointPlan
     /// <summary>The parts that this rank had when the plan was made.</summary>
     public IEnumerable<PartMetadata> Parts => ranks[Rank].Parts.Select(part => part.ShiftCopy(ranks[Rank].Copy));
 
-    /// <summary>Makes a plan with all other ranks. Collective.</summary>
-    /// <param name="groups">Whose ranks train together: each rank is in one of each kind.</param>
-    /// <param name="parts">What this rank has.</param>
-    /// <param name="balancesLoad">False gives the first rank all that it has, since the others' files must be sent to it.</param>
+    /// <summary>All-gathers the ranks' metadata, and creates the plan. Collective.</summary>
+    /// <param name="groups">The process groups that this rank belongs to, one for each axis of the mesh.</param>
+    /// <param name="parts">This rank's parts.</param>
+    /// <param name="balancesLoad">
+    /// False lets the first rank write all of its parts, because the other ranks' files must be sent to it.
+    /// </param>
     public static CheckpointPlan Create(IReadOnlyList<ProcessGroup> groups, IReadOnlyList<PartMetadata> parts, bool balancesLoad = true)
     {
         if (groups.Count == 0) return Create([parts]);
+        // Each rank describes its per-rank state as copy 0, so that most lists are equal and travel only once.
         int copy = parts.FirstOrDefault(static part => part.IsRankCopy)?.Copy ?? 0;
         (int rank, IReadOnlyList<RankHeader> headers) = Agreement.Gather(groups, new RankHeader(NewTag(), copy));
         PartMetadata[][] lists = RankLists.AllGather(groups, parts.Select(part => part.ShiftCopy(-copy)));
@@ -54,8 +50,8 @@ internal sealed class CheckpointPlan
         return new(rank, headers[0].Tag, ranks, balancesLoad);
     }
 
-    /// <summary>Makes the plan of ranks that are not there, for one process that writes all of their files.</summary>
-    /// <param name="ranks">What each is to have.</param>
+    /// <summary>Creates the plan for a single process that writes the files of all ranks.</summary>
+    /// <param name="ranks">The parts of each rank.</param>
     public static CheckpointPlan Create(IReadOnlyList<IReadOnlyList<PartMetadata>> ranks) =>
         new(0, NewTag(), [.. ranks.Select(static parts => new RankParts(parts, 0))], balancesLoad: true);
 
@@ -87,9 +83,9 @@ internal sealed class CheckpointPlan
         return slices;
     }
 
-    /// <summary>Says in an index what has been written.</summary>
-    /// <param name="baseIndex">What else it is to say.</param>
-    /// <param name="files">Of each rank.</param>
+    /// <summary>Builds the checkpoint's index from the files that the ranks have written.</summary>
+    /// <param name="baseIndex">The index without files and tensors.</param>
+    /// <param name="files">Each rank's file.</param>
     public CheckpointIndex BuildIndex(CheckpointIndex baseIndex, IReadOnlyList<WrittenFile> files)
     {
         SavedTensor[] tensors =
@@ -118,12 +114,12 @@ internal sealed class CheckpointPlan
 
     private static string NewTag() => $"{Guid.NewGuid():N}"[..8];
 
-    /// <summary>Returns for each rank's parts whether it writes them.</summary>
+    /// <summary>Returns, for each part of each rank, whether that rank writes it.</summary>
     private static bool[][] ChooseWriters(IReadOnlyList<RankParts> ranks, bool balancesLoad)
     {
         bool[][] writes = [.. ranks.Select(static rank => new bool[rank.Parts.Count])];
         var bytesByRank = new long[ranks.Count];
-        // Unless the model is divided, no two ranks have the same copy, which saves a look-up for each of a million parts.
+        // Unless the model is sharded, no two ranks have the same per-rank copy, which saves a look-up for each of a million parts.
         bool areCopiesDistinct = ranks.DistinctBy(static rank => rank.Copy).Count() == ranks.Count;
         Dictionary<(string Identity, int Copy), List<(int Rank, int Index)>> holders = [];
         foreach ((int rank, RankParts rankParts) in ranks.Index())
@@ -137,7 +133,7 @@ internal sealed class CheckpointPlan
             }
         }
 
-        // The largest first, so that what is small evens out the rest.
+        // The largest parts are assigned first, so that the small ones even out the load.
         foreach (List<(int Rank, int Index)> candidates in holders.Values.OrderByDescending(candidates => BytesOf(candidates[0])))
         {
             Assign(balancesLoad ? candidates.MinBy(holder => bytesByRank[holder.Rank]) : candidates[0]);
@@ -154,12 +150,15 @@ internal sealed class CheckpointPlan
         }
     }
 
+    /// <summary>Returns whether a slice gets a checksum for each block, instead of a single one.</summary>
     private bool HasBlocks(PartMetadata part, TensorSlice box)
     {
         if (Ranks <= MaxFilesWithAllBlocks) return true;
-        return !part.IsRankCopy && box.Count * part.Type.ElementSize() * MaxFilesWithAllBlocks >= SafeTensorsHeader.Bytes(part.Shape, part.Type);
+        long sliceBytes = box.Count * part.Type.ElementSize();
+        return !part.IsRankCopy && sliceBytes * MaxFilesWithAllBlocks >= SafeTensorsHeader.Bytes(part.Shape, part.Type);
     }
 
+    /// <summary>Pairs each slice in a rank's file with its checksums, which the file lists consecutively.</summary>
     private IEnumerable<(PartMetadata Part, SavedSlice Slice)> ListSavedSlices(WrittenFile file, int rank)
     {
         string name = FileOf(rank);
@@ -182,20 +181,21 @@ internal sealed class CheckpointPlan
         public int CopyOf(PartMetadata part) => part.IsRankCopy ? part.Copy + Copy : part.Copy;
     }
 
+    /// <summary>What a rank sends before its parts: a proposal for the tag, and the number of its per-rank copy.</summary>
     private sealed record RankHeader(string Tag, int Copy);
 }
 
 /// <summary>The file that a rank has written.</summary>
-/// <param name="Length">The file's, in bytes.</param>
-/// <param name="Checksums">Those of each slice, in order.</param>
+/// <param name="Length">The file's size in bytes.</param>
+/// <param name="Checksums">The checksums of all slices, in the file's order.</param>
 internal sealed record WrittenFile(long Length, uint[] Checksums);
 
-/// <summary>A slice that is one tensor in a file.</summary>
-/// <param name="Part">What it is of.</param>
-/// <param name="Index">That part's place among those of its rank.</param>
-/// <param name="From">The first of the part's elements that are in it.</param>
-/// <param name="Box">Which elements of the whole tensor they are.</param>
-/// <param name="Key">Its name in the file.</param>
-/// <param name="Copy">The per-rank copy that it belongs to.</param>
-/// <param name="HasBlocks">Whether it has <see cref="BlockChecksums"/>, instead of one checksum.</param>
+/// <summary>A rectangular slice of a part, which is stored as one tensor in a safetensors file.</summary>
+/// <param name="Part">The part that contains the slice.</param>
+/// <param name="Index">That part's position in its rank's list.</param>
+/// <param name="From">The slice's first element within the flattened part.</param>
+/// <param name="Box">The slice's position in the full tensor.</param>
+/// <param name="Key">The slice's name in the file.</param>
+/// <param name="Copy">The per-rank copy that the slice belongs to.</param>
+/// <param name="HasBlocks">Whether the slice has <see cref="BlockChecksums"/>, instead of one checksum.</param>
 internal sealed record PlannedSlice(PartMetadata Part, int Index, long From, TensorSlice Box, string Key, int Copy, bool HasBlocks);

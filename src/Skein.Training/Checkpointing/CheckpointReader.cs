@@ -5,32 +5,37 @@ using TorchSharp;
 
 namespace Skein.Training.Checkpointing;
 
-/// <summary>Reads of a checkpoint's files the blocks that are asked for, and verifies them. Thread-safe.</summary>
-/// <param name="storage">Where the checkpoint is.</param>
-/// <param name="index">Its index.</param>
-/// <param name="folder">Its folder; null for the usual name.</param>
+/// <summary>
+/// Reads tensor slices from a checkpoint's safetensors files. It reads only the blocks that contain the requested elements, and verifies
+/// their checksums. Thread-safe.
+/// </summary>
+/// <param name="storage">The storage that holds the checkpoint.</param>
+/// <param name="index">The checkpoint's index.</param>
+/// <param name="folder">The checkpoint's folder; null for the usual name.</param>
 internal sealed unsafe class CheckpointReader(CheckpointStorage storage, CheckpointIndex index, string? folder = null)
 {
-    // A bucket is asked again for all of a request that fails.
+    // An object store repeats all of a failed request, so requests are kept short.
     private const long MaxRequestBytes = 16 << 20;
     private const int MaxPieceBytes = 512 << 10;
 
     private readonly string folder = folder ?? CheckpointFolder.NameOf(index.Step);
     private readonly Dictionary<string, Dictionary<string, (long Begin, long Bytes)>> headers = [];
 
-    /// <summary>Returns what was saved, whose values are read when a rank takes its part of them.</summary>
+    /// <summary>Returns the saved state. Values are read lazily, when a rank restores its parts.</summary>
     public TrainingState OpenState() => new(index.Tensors.ToDictionary(static tensor => tensor.Name, ListParts), storage.ReadsAtOnce);
 
     /// <summary>Compares the values of a slice with its checksum.</summary>
-    /// <exception cref="InvalidDataException">They are not what was written; names the file and the tensor.</exception>
+    /// <exception cref="InvalidDataException">The values are damaged; the message names the file and the tensor.</exception>
     public void Verify(SavedTensor tensor, SavedSlice slice)
     {
         long bytes = SafeTensorsHeader.Bytes(slice.Shape, tensor.Type)!.Value;
-        if (bytes > 0 && ReadRange(slice.File, FindOffset(tensor, slice), (0, bytes), [], null, 0) != slice.Crc32c) throw CreateMismatchError(tensor, slice);
+        if (bytes == 0) return;
+        uint checksum = ReadRange(slice.File, FindOffset(tensor, slice), (0, bytes), runs: [], destination: null, checksum: 0);
+        if (checksum != slice.Crc32c) throw CreateMismatchError(tensor, slice);
     }
 
-    /// <summary>Compares the header of a file with what was written.</summary>
-    /// <exception cref="InvalidDataException">It is another; names the file.</exception>
+    /// <summary>Checks that a file's header still has the exact form in which it was written.</summary>
+    /// <exception cref="InvalidDataException">The header has changed; the message names the file.</exception>
     public void VerifyHeader(string file)
     {
         (byte[] header, IReadOnlyList<SafeTensor> tensors) = ReadHeader(file);
@@ -59,6 +64,7 @@ internal sealed unsafe class CheckpointReader(CheckpointStorage storage, Checkpo
     private InvalidDataException CreateMismatchError(SavedTensor tensor, SavedSlice slice) =>
         new($"{NameOf(tensor, slice)} is damaged: its checksum does not match");
 
+    /// <summary>Returns the byte offset of a slice's values in its file. Each file's header is read once.</summary>
     private long FindOffset(SavedTensor tensor, SavedSlice slice)
     {
         Dictionary<string, (long Begin, long Bytes)> header;
@@ -96,30 +102,34 @@ internal sealed unsafe class CheckpointReader(CheckpointStorage storage, Checkpo
         }
     }
 
-    /// <summary>Reads a stretch of a slice, and puts where it belongs what is wanted of it.</summary>
-    /// <param name="file">The slice's.</param>
-    /// <param name="begin">Where the slice begins in it.</param>
-    /// <param name="range">In bytes from there.</param>
-    /// <param name="runs">What is wanted, in bytes and in rising order.</param>
-    /// <param name="destination">The memory that they go to.</param>
-    /// <param name="checksum">The checksum of what is before the stretch.</param>
-    /// <returns>The checksum up to its end: taken while a piece is in the processor's cache.</returns>
-    private uint ReadRange(string file, long begin, (long Start, long End) range, ReadOnlySpan<CommonRun> runs, byte* destination, uint checksum)
+    /// <summary>Reads a byte range of a slice, copies the requested runs of it, and continues the slice's checksum.</summary>
+    /// <param name="file">The slice's file.</param>
+    /// <param name="begin">The slice's byte offset in the file.</param>
+    /// <param name="range">The bytes to read, relative to the slice.</param>
+    /// <param name="runs">The contiguous runs to copy, in bytes and in ascending order.</param>
+    /// <param name="destination">The memory that the runs are copied to.</param>
+    /// <param name="checksum">The checksum of the slice's bytes before the range.</param>
+    /// <returns>The checksum up to the range's end, computed while each piece is in the processor's cache.</returns>
+    private uint ReadRange(
+        string file, long begin, (long Start, long End) range, ReadOnlySpan<CommonRun> runs, byte* destination, uint checksum)
     {
         using IMemoryOwner<byte> scratch = MemoryPool<byte>.Shared.Rent(MaxPieceBytes);
-        for (long position = range.Start, end; position < range.End; position = end)
+        for (long requestStart = range.Start; requestStart < range.End; requestStart += MaxRequestBytes)
         {
-            end = Math.Min(position + MaxRequestBytes, range.End);
-            using Stream part = storage.OpenRead(folder, file, begin + position, end - position);
-            for (; position < end; position += MaxPieceBytes)
+            long end = Math.Min(requestStart + MaxRequestBytes, range.End);
+            using Stream part = storage.OpenRead(folder, file, begin + requestStart, end - requestStart);
+            for (long position = requestStart; position < end; position += MaxPieceBytes)
             {
                 int length = (int)Math.Min(MaxPieceBytes, end - position);
                 while (runs is [var done, ..] && done.From + done.Count <= position) runs = runs[1..];
-                bool isWanted = runs is [var next, ..] && next.From <= position && position + length <= next.From + next.Count;
-                Span<byte> piece = isWanted ? new Span<byte>(destination + runs[0].To + position - runs[0].From, length) : scratch.Memory.Span[..length];
+                // A piece that lies within one run is read straight into the destination.
+                bool isInOneRun = runs is [var next, ..] && next.From <= position && position + length <= next.From + next.Count;
+                Span<byte> piece = isInOneRun
+                    ? new Span<byte>(destination + runs[0].To + position - runs[0].From, length)
+                    : scratch.Memory.Span[..length];
                 storage.Fill(piece, part, folder, file);
                 checksum = Crc32C.Of(piece, checksum);
-                if (!isWanted) CopyRuns(piece, position, runs, destination);
+                if (!isInOneRun) CopyRuns(piece, position, runs, destination);
             }
         }
 
@@ -130,39 +140,41 @@ internal sealed unsafe class CheckpointReader(CheckpointStorage storage, Checkpo
     {
         foreach (CommonRun run in runs)
         {
-            long first = Math.Max(position, run.From), count = Math.Min(position + piece.Length, run.From + run.Count) - first;
+            long first = Math.Max(position, run.From);
+            long count = Math.Min(position + piece.Length, run.From + run.Count) - first;
             if (count <= 0) return;
             piece.Slice((int)(first - position), (int)count).CopyTo(new Span<byte>(destination + run.To + first - run.From, (int)count));
         }
     }
 
-    /// <summary>A part that is read when it is needed.</summary>
+    /// <summary>A saved slice whose values stay in the file until a rank copies elements from it.</summary>
     private sealed class PartInFile(CheckpointReader reader, SavedTensor tensor, SavedSlice slice, Placement place, torch.ScalarType type)
         : SavedPart(place, type)
     {
         public override void Copy(IReadOnlyList<CommonRun> runs, byte* destination)
         {
-            long size = Type.ElementSize(), begin = reader.FindOffset(tensor, slice), bytes = Placement.Slice.Count * size;
+            long size = Type.ElementSize();
+            long begin = reader.FindOffset(tensor, slice);
+            long bytes = Placement.Slice.Count * size;
             IReadOnlyList<uint> checksums = slice.Crc32cOfBlocks ?? [slice.Crc32c];
-            long block = checksums.Count > 1 ? BlockChecksums.BlockBytes(bytes) : bytes;
-            ReadOnlySpan<CommonRun> rest = runs.Where(static run => run.Count > 0)
+            long blockBytes = checksums.Count > 1 ? BlockChecksums.BlockBytes(bytes) : bytes;
+            ReadOnlySpan<CommonRun> unread = runs.Where(static run => run.Count > 0)
                 .Select(run => new CommonRun(run.To * size, run.From * size, run.Count * size)).ToArray();
-            while (!rest.IsEmpty)
+            while (!unread.IsEmpty)
             {
-                // Blocks that follow one another are asked for at once.
-                int first = (int)(rest[0].From / block), last = first, count = 0;
-                for (; count < rest.Length && rest[count].From / block <= last + 1; count++)
+                // Runs in adjacent blocks are read together.
+                int firstBlock = (int)(unread[0].From / blockBytes), lastBlock = firstBlock;
+                int runCount = 0;
+                for (; runCount < unread.Length && unread[runCount].From / blockBytes <= lastBlock + 1; runCount++)
                 {
-                    last = (int)((rest[count].From + rest[count].Count - 1) / block);
+                    lastBlock = (int)((unread[runCount].From + unread[runCount].Count - 1) / blockBytes);
                 }
 
-                (long, long) range = (first * block, Math.Min(bytes, (last + 1) * block));
-                if (reader.ReadRange(slice.File, begin, range, rest[..count], destination, first == 0 ? 0 : checksums[first - 1]) != checksums[last])
-                {
-                    throw reader.CreateMismatchError(tensor, slice);
-                }
-
-                rest = rest[count..];
+                (long, long) range = (firstBlock * blockBytes, Math.Min(bytes, (lastBlock + 1) * blockBytes));
+                uint checksumBefore = firstBlock == 0 ? 0 : checksums[firstBlock - 1];
+                uint checksum = reader.ReadRange(slice.File, begin, range, unread[..runCount], destination, checksumBefore);
+                if (checksum != checksums[lastBlock]) throw reader.CreateMismatchError(tensor, slice);
+                unread = unread[runCount..];
             }
         }
     }

@@ -2,7 +2,10 @@ using Skein.Core.Units;
 
 namespace Skein.Training.Checkpointing;
 
-/// <summary>Deletes the checkpoints that a run no longer needs. Every kind of job and storage has this one policy.</summary>
+/// <summary>
+/// Deletes the checkpoints that a run no longer needs. With <see cref="CheckpointOptions.Keep"/>, the latest K stay, as with torchtitan's
+/// <c>keep_latest_k</c>. Otherwise, old checkpoints thin out with age. Every kind of job and storage has this policy.
+/// </summary>
 /// <remarks>
 /// By default, a checkpoint is deleted once its older neighbour is at most twice as old as its newer one. Any moment N hours ago is then
 /// preceded by a checkpoint of at most 2N hours ago, and the number of checkpoints grows with the logarithm of the training time.
@@ -16,7 +19,7 @@ internal sealed class CheckpointRetention(CheckpointFolder folder, CheckpointOpt
     private const int MinRetained = 2;
     private const double MaxAgeRatio = 2;
 
-    // Of the space that would be free without the checkpoints.
+    // The fraction of the disk space that would be free without the checkpoints.
     private const double MaxDiskFraction = 0.25;
 
     private bool hasWarnedOfDisk;
@@ -34,7 +37,10 @@ internal sealed class CheckpointRetention(CheckpointFolder folder, CheckpointOpt
         }
     }
 
-    /// <summary>Returns the ratio of the ages of a checkpoint's neighbours, in a history whose latest checkpoint is first.</summary>
+    /// <summary>
+    /// Returns the gap that deleting a checkpoint would leave: the age of its older neighbour divided by that of its newer one. The history
+    /// lists the latest checkpoint first.
+    /// </summary>
     private static double MeasureGap(List<CheckpointIndex> history, int position)
     {
         if (position == history.Count - 1) return double.PositiveInfinity;
@@ -43,9 +49,10 @@ internal sealed class CheckpointRetention(CheckpointFolder folder, CheckpointOpt
         return olderAge / Math.Max(newerAge, double.Epsilon);
     }
 
+    /// <summary>Lists the steps before the latest <c>keep</c> checkpoints, except the last finite ones and the permanent ones.</summary>
     private List<long> ListExpiredByCount(long[] steps, int keep)
     {
-        // Each check reads an index, possibly from a bucket, and those kept for good may be thousands.
+        // Each check reads an index, possibly from an object store, and a run may have thousands of permanent checkpoints.
         if (steps.Length <= keep) return [];
         CheckpointIndex[] latest = [.. ReadUsable(steps).Take(keep)];
         if (latest.Length < keep) return [];
@@ -71,6 +78,7 @@ internal sealed class CheckpointRetention(CheckpointFolder folder, CheckpointOpt
         }
     }
 
+    /// <summary>Lists the old incomplete folders, and the automatic checkpoints that are unusable or too close together.</summary>
     private List<long> ListExpiredByAge(long[] steps)
     {
         List<long> expired = [];

@@ -18,23 +18,26 @@ public sealed class CheckpointSource
         ArgumentException.ThrowIfNullOrEmpty(path);
         path = Path.TrimEndingDirectorySeparator(new FolderStorage(path).Name);
         if (Path.GetFileName(path) == CheckpointIndex.FileName) path = Path.GetDirectoryName(path)!;
-        string name = Path.GetFileName(path), inRun = Path.Combine(path, CheckpointFolder.InRunDirectory);
+        string name = Path.GetFileName(path);
+        string inRun = Path.Combine(path, CheckpointFolder.InRunDirectory);
         if (Directory.Exists(inRun)) path = inRun;
         else if (CheckpointFolder.StepOf(name) is not null || File.Exists(Path.Combine(path, CheckpointIndex.FileName)))
         {
-            (path, folder) = (Path.GetDirectoryName(path) ?? path, name);
+            folder = name;
+            path = Path.GetDirectoryName(path) ?? path;
         }
 
         Storage = new FolderStorage(path);
     }
 
     /// <summary>Creates a reference to a checkpoint in any storage, such as an S3 bucket.</summary>
-    /// <param name="storage">The storage that holds it.</param>
-    /// <param name="step">Its step; null for the latest complete one.</param>
+    /// <param name="storage">The storage that holds the checkpoint.</param>
+    /// <param name="step">The checkpoint's step; null for the latest complete one.</param>
     public CheckpointSource(CheckpointStorage storage, long? step)
     {
         ArgumentNullException.ThrowIfNull(storage);
-        (Storage, this.step) = (storage, step);
+        Storage = storage;
+        this.step = step;
     }
 
     /// <summary>The storage that holds the checkpoint.</summary>
@@ -54,7 +57,7 @@ public sealed class CheckpointSource
     }
 
     /// <summary>Opens the checkpoint.</summary>
-    /// <exception cref="InvalidDataException">It is missing or damaged; the message names the file.</exception>
+    /// <exception cref="InvalidDataException">The checkpoint is missing or damaged; the message names the file.</exception>
     public Checkpoint Open() => Open(step);
 
     /// <summary>Returns the checkpoint's location.</summary>
@@ -62,7 +65,8 @@ public sealed class CheckpointSource
         (folder ?? (step is { } known ? CheckpointFolder.NameOf(known) : null)) is { } name ? $"{Storage.Name}/{name}" : Storage.Name;
 
     /// <summary>Opens the step that another rank has found, since the latest may change meanwhile.</summary>
-    internal Checkpoint Open(long? chosenStep) => folder is null ? Checkpoint.Open(Storage, chosenStep) : Checkpoint.OpenFolder(Storage, folder);
+    internal Checkpoint Open(long? chosenStep) =>
+        folder is null ? Checkpoint.Open(Storage, chosenStep) : Checkpoint.OpenFolder(Storage, folder);
 }
 
 /// <summary>The outcome of looking for a checkpoint to resume from.</summary>

@@ -21,18 +21,18 @@ public abstract class CheckpointStorage
     public abstract IReadOnlyDictionary<string, long> Files(string folder);
 
     /// <summary>Writes a file atomically and durably: until this returns, readers and crashes see the previous content.</summary>
-    /// <param name="folder">Created if missing; empty for the top level.</param>
+    /// <param name="folder">The file's folder, which is created if missing; empty for the top level.</param>
     /// <param name="file">The file's name.</param>
-    /// <param name="content">Read from its beginning to its end.</param>
-    /// <exception cref="IOException">It cannot be written; says why.</exception>
+    /// <param name="content">The content, which is read from its beginning to its end.</param>
+    /// <exception cref="IOException">The file cannot be written; the message says why.</exception>
     public abstract void Write(string folder, string file, Stream content);
 
     /// <summary>Opens a byte range of a file for sequential reading.</summary>
     /// <param name="folder">The file's folder.</param>
-    /// <param name="file">Its name.</param>
-    /// <param name="offset">Where the part begins.</param>
+    /// <param name="file">The file's name.</param>
+    /// <param name="offset">The range's first byte.</param>
     /// <param name="length">The bytes needed. The stream may have more, or fewer if the file ends.</param>
-    /// <exception cref="IOException">It cannot be read.</exception>
+    /// <exception cref="IOException">The file cannot be read.</exception>
     public abstract Stream OpenRead(string folder, string file, long offset, long length);
 
     /// <summary>Deletes the given files, ignoring missing ones, and then deletes the folder if it is empty.</summary>
@@ -43,11 +43,11 @@ public abstract class CheckpointStorage
     public abstract IDisposable? TryLock();
 
     /// <summary>Reads a byte range of a file.</summary>
-    /// <param name="folder">Its folder.</param>
-    /// <param name="file">Its name.</param>
-    /// <param name="offset">Where they begin.</param>
-    /// <param name="to">Filled.</param>
-    /// <exception cref="IOException">It cannot be read, or is shorter.</exception>
+    /// <param name="folder">The file's folder.</param>
+    /// <param name="file">The file's name.</param>
+    /// <param name="offset">The range's first byte.</param>
+    /// <param name="to">The buffer to fill, whose length is that of the range.</param>
+    /// <exception cref="IOException">The file cannot be read, or ends before the range does.</exception>
     public void Read(string folder, string file, long offset, Span<byte> to)
     {
         using Stream part = OpenRead(folder, file, offset, to.Length);
@@ -63,7 +63,7 @@ public abstract class CheckpointStorage
     /// <summary>Removes a folder that is a link, but not its target. Does nothing to a real folder.</summary>
     internal virtual void Unlink(string folder) { }
 
-    /// <summary>All of a file.</summary>
+    /// <summary>Reads the first <c>length</c> bytes of a file.</summary>
     internal byte[] ReadAll(string folder, string file, long length)
     {
         var content = new byte[length];
@@ -71,8 +71,8 @@ public abstract class CheckpointStorage
         return content;
     }
 
-    /// <summary>Reads on in a part that was opened.</summary>
-    /// <exception cref="EndOfStreamException">The file ends; names it.</exception>
+    /// <summary>Fills a buffer from a stream that <see cref="OpenRead"/> has returned.</summary>
+    /// <exception cref="EndOfStreamException">The file ends too early; the message names it.</exception>
     internal void Fill(Span<byte> to, Stream part, string folder, string file)
     {
         if (part.ReadAtLeast(to, to.Length, throwOnEndOfStream: false) == to.Length) return;

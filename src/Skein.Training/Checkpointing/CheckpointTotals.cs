@@ -1,9 +1,9 @@
 namespace Skein.Training.Checkpointing;
 
-/// <summary>The totals of a run's checkpoints.</summary>
-/// <param name="Written">The number that were completed.</param>
-/// <param name="Pause">The time that training was blocked by them.</param>
-/// <param name="ResumedFrom">The step of the last one that the run resumed from; null for none.</param>
+/// <summary>The totals of a run's checkpoints, which carry over from one fit to the next. Ranks exchange them as JSON.</summary>
+/// <param name="Written">The number of completed checkpoints.</param>
+/// <param name="Pause">The time that checkpoints have blocked training.</param>
+/// <param name="ResumedFrom">The step of the last checkpoint that the run resumed from; null for none.</param>
 internal sealed record CheckpointTotals(int Written, TimeSpan Pause, long? ResumedFrom)
 {
     /// <inheritdoc cref="TrainingCheckpoints.IntervalStart"/>

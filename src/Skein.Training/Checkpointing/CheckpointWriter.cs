@@ -8,28 +8,40 @@ using Skein.Collectives.Recording;
 namespace Skein.Training.Checkpointing;
 
 /// <summary>
-/// Writes checkpoints with all ranks, each its part, while training goes on. A second one waits until the first is done. Calls are
-/// collective, on the thread that trains.
+/// Writes a distributed checkpoint in the background, like PyTorch's <c>torch.distributed.checkpoint.async_save</c>. A save first waits for
+/// the previous one. Calls are collective, and are made on the training thread.
 /// </summary>
-/// <param name="folder">Where.</param>
-/// <param name="groups">Whose ranks train together; none for a process alone.</param>
-/// <param name="warn">Told, on one rank, what could not be written and why. The checkpoints before are as they were.</param>
+/// <remarks>
+/// 1. Plan: the ranks decide which of them writes each part (a shard or copy of a state tensor).
+/// 2. Stage: each rank copies its parts to host memory. Training continues after this step.
+/// 3. Write: each rank writes one file, and reports its length and checksums to rank 0.
+/// 4. Commit: rank 0 writes <c>index.json</c>, which completes the checkpoint, and sends the outcome to the other ranks.
+/// </remarks>
+/// <param name="folder">The run's checkpoints.</param>
+/// <param name="groups">The process groups of the ranks that train together; empty for a single process.</param>
+/// <param name="warn">Receives, on one rank, the reason why a checkpoint was not written. Earlier checkpoints stay intact.</param>
 internal sealed class CheckpointWriter(CheckpointFolder folder, IEnumerable<ProcessGroup> groups, Action<string> warn) : IDisposable
 {
-    // The first byte of a rank's report on its part, and of rank 0's answer on the whole checkpoint.
-    private const byte Failed = 0, Done = 1, DoneNonFinite = 2;
-
     private readonly ProcessGroup[] groups = [.. groups.Where(static group => group.WorldSize > 1)];
-    private CheckpointPlan? plan;
-    private StagedFile? image;
-    private Task pending = Task.CompletedTask;
-    private ReportTree? reports;
-    private bool pendingHasRivals;
 
-    /// <summary>Carries all files to the first rank, which then writes them; null if the ranks share the folder.</summary>
+    // Both are reused as long as every rank has the same parts.
+    private CheckpointPlan? plan;
+    private StagedFile? stagedFile;
+    private ReportTree? reportTree;
+    private Task pendingWrite = Task.CompletedTask;
+
+    /// <summary>The outcome of writing one rank's file, or the full checkpoint. It is sent between ranks as one byte.</summary>
+    private enum Status : byte
+    {
+        Failed = 0,
+        Written = 1,
+        WrittenNonFinite = 2,
+    }
+
+    /// <summary>Sends all files to rank 0, which then writes them; null if the ranks share the storage.</summary>
     public FileRelay? Relay { get; init; }
 
-    /// <summary>Keeps per-rank state out of the files; null if they hold it.</summary>
+    /// <summary>Stores per-rank state on each host's disk; null if the checkpoint's files hold that state.</summary>
     public HostCopies? HostCopies { get; init; }
 
     /// <summary>Called in the background before this rank writes. Its storage errors fail the checkpoint, and not the job.</summary>
@@ -38,77 +50,82 @@ internal sealed class CheckpointWriter(CheckpointFolder folder, IEnumerable<Proc
     /// <summary>The names of the tensors in which an infinity is damage, and not a mask.</summary>
     public IReadOnlySet<string>? MustBeFinite { get; set; }
 
-    /// <summary>Whether the weights of <see cref="LatestStep"/> are NaN or infinite; the same on all ranks after <see cref="Wait"/>.</summary>
+    /// <summary>Whether the last checkpoint's weights are NaN or infinite; the same on all ranks after <see cref="Wait"/>.</summary>
     public bool IsLatestNonFinite { get; private set; }
 
-    /// <summary>The step of the last checkpoint that is there.</summary>
+    /// <summary>The step of the last completed checkpoint.</summary>
     public long? LatestStep { get; private set; }
 
-    /// <summary>The number that are there.</summary>
+    /// <summary>The number of completed checkpoints.</summary>
     public int WrittenCount { get; private set; }
 
     /// <summary>The time that training has waited.</summary>
     public TimeSpan BlockedTime { get; private set; }
 
-    /// <summary>Takes a copy of this rank's parts and begins to write them.</summary>
-    /// <param name="parts">What the training has learned, after the same step on all ranks.</param>
-    /// <param name="index">What else the index is to say.</param>
+    /// <summary>Copies this rank's parts to host memory, and starts to write them.</summary>
+    /// <param name="parts">This rank's shards and copies of the state tensors, after the same step on all ranks.</param>
+    /// <param name="baseIndex">The index without files and tensors.</param>
     /// <param name="hasConcurrentWriters">Whether a rank may stop waiting, and write the same step alone.</param>
-    /// <param name="written">Called on rank 0 once the checkpoint is there.</param>
-    public void BeginWrite(IReadOnlyList<StateTensor> parts, CheckpointIndex index, bool hasConcurrentWriters, Action<CheckpointIndex> written)
+    /// <param name="onCommitted">Called on rank 0 once the checkpoint is complete.</param>
+    public void BeginWrite(
+        IReadOnlyList<StateTensor> parts, CheckpointIndex baseIndex, bool hasConcurrentWriters, Action<CheckpointIndex> onCommitted)
     {
         Wait();
-        pendingHasRivals = hasConcurrentWriters;
         long start = Stopwatch.GetTimestamp();
-        HostCopies.SplitState? division = HostCopies?.SplitOffRankState(parts, index);
-        parts = division?.Parts ?? parts;
-        index = division?.Index ?? index;
-        PartMetadata[] held = [.. parts.Select(static part => PartMetadata.Of(part.Name, part.Type, part.Placement))];
-        bool isKnown = plan is not null && held.SequenceEqual(plan.Parts);
-        foreach (ProcessGroup group in groups) isKnown = Agreement.All(group, isKnown);
-        if (!isKnown)
-        {
-            plan = CheckpointPlan.Create(groups, held, balancesLoad: Relay is null);
-            image?.Dispose();
-            image = new StagedFile(plan.ListSlices(plan.Rank));
-        }
+        HostCopies.SplitState? split = HostCopies?.SplitOffRankState(parts, baseIndex);
+        parts = split?.Parts ?? parts;
 
-        image!.CopyValues(part => parts[part].Value);
-        StateMemory.Release(division?.Reduced ?? [], kept: []);
-        (CheckpointPlan now, StagedFile copy) = (plan!, image);
-        string? failure = WriteRelayed(now, copy, index.Step);
-        pending = Task.Run(() =>
+        UpdatePlan(parts);
+        stagedFile!.CopyValues(part => parts[part].Value);
+        StateMemory.Release(split?.Reduced ?? [], kept: []);
+
+        var save = new PendingSave(plan!, stagedFile, split?.Index ?? baseIndex, hasConcurrentWriters, onCommitted);
+        string? relayFailure = WriteRelayedFiles(save);
+        pendingWrite = Task.Run(async () =>
         {
-            division?.WriteLocal();
-            return WriteAsync(now, copy, index, failure, written);
+            split?.WriteLocal();
+            FileReport report = await WriteLocalFileAsync(save, relayFailure).ConfigureAwait(false);
+            await CommitWithAllRanksAsync(save, report).ConfigureAwait(false);
         });
         BlockedTime += Stopwatch.GetElapsedTime(start);
     }
 
-    /// <summary>Waits until the checkpoint that is under way is there, or it is known why not.</summary>
+    /// <summary>Waits until the pending checkpoint is complete, or its failure has been reported.</summary>
     public void Wait()
     {
         long start = Stopwatch.GetTimestamp();
-        pending.Block();
+        pendingWrite.Block();
         BlockedTime += Stopwatch.GetElapsedTime(start);
     }
 
-    /// <summary>Frees the memory once nothing is written from it any more.</summary>
+    /// <summary>Frees the staging memory once the pending write has ended.</summary>
     public void Dispose()
     {
-        if (image is { } copy) _ = pending.ContinueWith(_ => copy.Dispose(), TaskScheduler.Default);
-        image = null;
+        if (stagedFile is { } file) _ = pendingWrite.ContinueWith(_ => file.Dispose(), TaskScheduler.Default);
+        stagedFile = null;
     }
 
-    /// <summary>Writes the other ranks' files, which hold their per-rank state. Returns the first failure, or null.</summary>
-    private string? WriteRelayed(CheckpointPlan plan, StagedFile image, long step)
+    /// <summary>Creates a new plan and staging memory, unless every rank has the same parts as in the last save. Collective.</summary>
+    private void UpdatePlan(IReadOnlyList<StateTensor> parts)
+    {
+        PartMetadata[] metadata = [.. parts.Select(PartMetadata.Of)];
+        bool isUnchanged = plan is not null && metadata.SequenceEqual(plan.Parts);
+        foreach (ProcessGroup group in groups) isUnchanged = Agreement.All(group, isUnchanged);
+        if (isUnchanged) return;
+        plan = CheckpointPlan.Create(groups, metadata, balancesLoad: Relay is null);
+        stagedFile?.Dispose();
+        stagedFile = new StagedFile(plan.ListSlices(plan.Rank));
+    }
+
+    /// <summary>Without shared storage, lets rank 0 write the other ranks' files. Returns the first failure, or null. Collective.</summary>
+    private string? WriteRelayedFiles(PendingSave save)
     {
         string? failure = null;
-        Relay?.GatherFiles(image, (rank, content) =>
+        Relay?.GatherFiles(save.File, (rank, content) =>
         {
             try
             {
-                folder.WritePart(step, plan.FileOf(rank), content);
+                folder.WritePart(save.Index.Step, save.Plan.FileOf(rank), content);
             }
             catch (Exception error) when (error is IOException or UnauthorizedAccessException)
             {
@@ -118,92 +135,118 @@ internal sealed class CheckpointWriter(CheckpointFolder folder, IEnumerable<Proc
         return failure;
     }
 
-    private async Task WriteAsync(
-        CheckpointPlan plan, StagedFile image, CheckpointIndex index, string? relayFailure, Action<CheckpointIndex> written)
+    /// <summary>Writes this rank's file, and computes its checksums while the disk is busy.</summary>
+    private async Task<FileReport> WriteLocalFileAsync(PendingSave save, string? relayFailure)
     {
-        byte[] own;
+        if (relayFailure is not null) return FileReport.OfFailure(relayFailure);
         Task<uint[]>? checksums = null;
         try
         {
-            if (relayFailure is not null) throw new IOException(relayFailure);
             BeforeWriting?.Invoke();
-            byte status = image.HasNonFiniteWeights(MustBeFinite) ? DoneNonFinite : Done;
-            // While the disk writes.
-            checksums = Task.Run(image.ComputeChecksums);
-            long began = Stopwatch.GetTimestamp();
-            if (Relay is null || plan.Rank == 0) folder.WritePart(index.Step, plan.FileOf(plan.Rank), image.Open());
-            TraceLog.OfThisProcess.Add(TraceKind.Checkpoint, "write checkpoint", began);
-            own = [status, .. BitConverter.GetBytes(image.Length), .. MemoryMarshal.AsBytes<uint>(await checksums.ConfigureAwait(false))];
+            Status status = save.File.HasNonFiniteWeights(MustBeFinite) ? Status.WrittenNonFinite : Status.Written;
+            checksums = Task.Run(save.File.ComputeChecksums);
+            long start = Stopwatch.GetTimestamp();
+            if (Relay is null || save.Plan.Rank == 0) folder.WritePart(save.Index.Step, save.Plan.FileOf(save.Plan.Rank), save.File.Open());
+            TraceLog.OfThisProcess.Add(TraceKind.Checkpoint, "write checkpoint", start);
+            return FileReport.OfFile(status, save.File.Length, await checksums.ConfigureAwait(false));
         }
         catch (Exception error) when (error is IOException or UnauthorizedAccessException)
         {
-            own = [Failed, .. Encoding.UTF8.GetBytes(error.Message)];
-            // The image may be freed once this method has ended.
+            // The checksums read the staging memory, which may be freed once the save has ended.
             if (checksums is not null) await checksums.ConfigureAwait(false);
+            return FileReport.OfFailure(error.Message);
         }
+    }
 
-        string key = string.Create(CultureInfo.InvariantCulture, $"checkpoint/{plan.Tag}/{index.Step}");
+    /// <summary>Gathers the ranks' reports on rank 0, which commits the checkpoint and sends the outcome back.</summary>
+    private async Task CommitWithAllRanksAsync(PendingSave save, FileReport localReport)
+    {
+        long step = save.Index.Step;
+        string round = string.Create(CultureInfo.InvariantCulture, $"checkpoint/{save.Plan.Tag}/{step}");
         try
         {
-            if (groups.Length == 0) Finish(plan, index, [own], written);
-            else await AgreeAsync(key, plan, index, own, written).ConfigureAwait(false);
+            if (groups.Length == 0)
+            {
+                Commit(save, [localReport]);
+                return;
+            }
+
+            // The reports travel through the job's store, because training is using the process group again.
+            reportTree ??= new ReportTree(groups[0], save.Plan.Rank, save.Plan.Ranks);
+            byte[][]? reportsOnRankZero = await reportTree.GatherAsync(round, localReport.Bytes).ConfigureAwait(false);
+            if (reportsOnRankZero is not null)
+            {
+                Commit(save, Array.ConvertAll(reportsOnRankZero, static bytes => new FileReport(bytes)));
+                Status success = IsLatestNonFinite ? Status.WrittenNonFinite : Status.Written;
+                await reportTree.AnswerAsync(round, (byte)(LatestStep == step ? success : Status.Failed)).ConfigureAwait(false);
+                return;
+            }
+
+            var outcome = (Status)await reportTree.ReadAnswerAsync(round).ConfigureAwait(false);
+            if (outcome != Status.Failed) RecordCompleted(step, isNonFinite: outcome == Status.WrittenNonFinite);
         }
         catch (SkeinException error)
         {
-            if (plan.Rank == 0) warn($"the checkpoint after step {index.Step} was not written: {error.Message}");
+            if (save.Plan.Rank == 0) warn($"the checkpoint after step {step} was not written: {error.Message}");
         }
     }
 
-    private async Task AgreeAsync(string name, CheckpointPlan plan, CheckpointIndex index, byte[] own, Action<CheckpointIndex> written)
+    /// <summary>On rank 0, writes the index if every rank has written its file, and otherwise abandons the checkpoint.</summary>
+    private void Commit(PendingSave save, FileReport[] reports)
     {
-        reports ??= new ReportTree(groups[0], plan.Rank, plan.Ranks);
-        if (await reports.GatherAsync(name, own).ConfigureAwait(false) is { } ranks)
+        int failedRank = Array.FindIndex(reports, static report => report.Status == Status.Failed);
+        if (failedRank >= 0)
         {
-            Finish(plan, index, ranks, written);
-            byte status = IsLatestNonFinite ? DoneNonFinite : Done;
-            await reports.AnswerAsync(name, LatestStep == index.Step ? status : Failed).ConfigureAwait(false);
-            return;
-        }
-
-        byte answer = await reports.ReadAnswerAsync(name).ConfigureAwait(false);
-        if (answer == Failed) return;
-        IsLatestNonFinite = answer == DoneNonFinite;
-        LatestStep = index.Step;
-        WrittenCount++;
-    }
-
-    private void Finish(CheckpointPlan plan, CheckpointIndex index, byte[][] ranks, Action<CheckpointIndex> written)
-    {
-        string name = $"{folder.Storage.Name}/{CheckpointFolder.NameOf(index.Step)}";
-        int failed = Array.FindIndex(ranks, static rank => rank[0] == Failed);
-        if (failed >= 0)
-        {
-            warn($"the checkpoint {name} was not written: rank {failed}: {Encoding.UTF8.GetString(ranks[failed].AsSpan(1))}");
-            Discard(plan, index.Step);
+            Abandon(save, $"rank {failedRank}: {reports[failedRank].ReadError()}");
             return;
         }
 
         try
         {
-            if (ranks.Any(static rank => rank[0] == DoneNonFinite)) index = index with { IsNonFinite = true };
-            CheckpointIndex whole = plan.BuildIndex(index, [.. ranks.Select(static rank => new WrittenFile(
-                BitConverter.ToInt64(rank, 1), MemoryMarshal.Cast<byte, uint>(rank.AsSpan(1 + sizeof(long))).ToArray()))]);
-            folder.Commit(whole, pendingHasRivals);
-            LatestStep = index.Step;
-            WrittenCount++;
-            IsLatestNonFinite = whole.IsNonFinite;
-            written(whole);
+            CheckpointIndex index = save.Plan.BuildIndex(save.Index, Array.ConvertAll(reports, static report => report.ReadFile()));
+            if (reports.Any(static report => report.Status == Status.WrittenNonFinite)) index = index with { IsNonFinite = true };
+            folder.Commit(index, save.HasConcurrentWriters);
+            RecordCompleted(index.Step, index.IsNonFinite);
+            save.OnCommitted(index);
         }
         catch (Exception error) when (error is IOException or UnauthorizedAccessException)
         {
-            warn($"the checkpoint {name} was not written: {error.Message}");
-            Discard(plan, index.Step);
+            Abandon(save, error.Message);
         }
     }
 
-    private void Discard(CheckpointPlan plan, long step)
+    private void RecordCompleted(long step, bool isNonFinite)
     {
-        // A bucket does not fill up, and during its outage every further request would hold up the other ranks.
-        if (folder.Storage.AsBucket is null) folder.Discard(step, Enumerable.Range(0, plan.Ranks).Select(plan.FileOf));
+        IsLatestNonFinite = isNonFinite;
+        LatestStep = step;
+        WrittenCount++;
+    }
+
+    /// <summary>Warns of a failed checkpoint, and deletes its files.</summary>
+    private void Abandon(PendingSave save, string reason)
+    {
+        warn($"the checkpoint {folder.Storage.Name}/{CheckpointFolder.NameOf(save.Index.Step)} was not written: {reason}");
+        // An object store does not fill up, and during its outage every further request would hold up the other ranks.
+        if (folder.Storage.AsBucket is null) folder.Discard(save.Index.Step, Enumerable.Range(0, save.Plan.Ranks).Select(save.Plan.FileOf));
+    }
+
+    /// <summary>Everything that the background task needs for one checkpoint. The index still lacks the files and tensors.</summary>
+    private sealed record PendingSave(
+        CheckpointPlan Plan, StagedFile File, CheckpointIndex Index, bool HasConcurrentWriters, Action<CheckpointIndex> OnCommitted);
+
+    /// <summary>A rank's message to rank 0: a status byte, and then either its file's length and checksums, or an error in UTF-8.</summary>
+    private readonly record struct FileReport(byte[] Bytes)
+    {
+        public Status Status => (Status)Bytes[0];
+
+        public static FileReport OfFile(Status status, long length, uint[] checksums) =>
+            new([(byte)status, .. BitConverter.GetBytes(length), .. MemoryMarshal.AsBytes<uint>(checksums)]);
+
+        public static FileReport OfFailure(string error) => new([(byte)Status.Failed, .. Encoding.UTF8.GetBytes(error)]);
+
+        public WrittenFile ReadFile() =>
+            new(BitConverter.ToInt64(Bytes, 1), MemoryMarshal.Cast<byte, uint>(Bytes.AsSpan(1 + sizeof(long))).ToArray());
+
+        public string ReadError() => Encoding.UTF8.GetString(Bytes.AsSpan(1));
     }
 }

@@ -6,27 +6,30 @@ using static TorchSharp.torch;
 namespace Skein.Training.Checkpointing;
 
 /// <summary>The facts that only a custom loop's checkpoints record.</summary>
-/// <param name="GivenSteps">The total steps of the position that the loop gave; null if they are the checkpoint's step.</param>
-/// <param name="LearningRates">The evidence that the loop has a learning-rate schedule; null if there is none.</param>
+/// <param name="GivenSteps">The <c>TotalSteps</c> that the loop passed to <c>Save</c>; null if they equal the checkpoint's step.</param>
+/// <param name="LearningRates">The initial and current learning rates if they differ, which shows a schedule; otherwise null.</param>
 internal sealed record CustomLoopNote(
     [property: JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)] long? GivenSteps,
     [property: JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)] RateChange? LearningRates);
 
-/// <summary>Numbers the checkpoints of a custom loop, and warns if it resumes without its learning-rate schedule.</summary>
+/// <summary>
+/// Chooses the step numbers of a custom training loop's checkpoints, and warns if the loop resumes without its learning-rate schedule.
+/// </summary>
 /// <remarks>
-/// A resume takes the checkpoint with the highest step, and a step is written only once. A loop may give only its epoch, or count steps
-/// within the epoch. Its checkpoints are then numbered by the strategy's steps, and loading returns the position as it was given.
+/// A resume loads the checkpoint with the highest step, and a step is written only once. But the position that a loop passes to <c>Save</c>
+/// (the given position) may have only an epoch, or count steps within the epoch. Such checkpoints are numbered by the strategy's count of
+/// optimizer steps instead, and <c>Load</c> returns the position as it was given.
 /// </remarks>
 internal sealed class CustomLoopSaves(Strategy strategy, IReadOnlyList<ProcessGroup> groups, Action<string> warn)
 {
     private SavePoint? last;
 
-    // The step of the loaded checkpoint, less the strategy's steps at that time.
+    // Added to the strategy's count of steps, which restarts in each process, to continue the loaded checkpoint's numbering.
     private long stepOffset;
 
     private long CompletedSteps => strategy.StepCheck.CompletedSteps;
 
-    /// <summary>Notes a checkpoint that was loaded, and returns the position that the loop gave for it.</summary>
+    /// <summary>Records a loaded checkpoint, and returns the position that the loop gave when it saved it.</summary>
     /// <param name="index">The checkpoint's index.</param>
     /// <param name="optimizer">The loop's optimizer.</param>
     /// <param name="isInRunStorage">Whether the checkpoint is in the storage that the loop saves to.</param>
@@ -39,7 +42,7 @@ internal sealed class CustomLoopSaves(Strategy strategy, IReadOnlyList<ProcessGr
         return given;
     }
 
-    /// <summary>Returns the step under which to save a position; that of the last checkpoint if nothing is new. Collective.</summary>
+    /// <summary>Returns the step under which to save; that of the last checkpoint if nothing has changed since. Collective.</summary>
     public long ChooseStep(TrainingPosition given)
     {
         long step = last is null || given.TotalSteps > last.Step ? given.TotalSteps : ChooseStepAfter(last, given);
@@ -65,7 +68,8 @@ internal sealed class CustomLoopSaves(Strategy strategy, IReadOnlyList<ProcessGr
         bool hasTrained = CompletedSteps > previous.CompletedSteps || isNewPosition;
         long step = hasTrained ? Math.Max(previous.Step + 1, stepOffset + CompletedSteps) : ChooseStepWithoutTraining(previous, given);
         // Ranks that step independently may have counted differently.
-        return strategy.Traits.StepsInLockstep ? step : Agreement.Gather(groups, step).All.Max();
+        if (strategy.Traits.StepsInLockstep) return step;
+        return Agreement.Gather(groups, step).All.Max();
     }
 
     private static long ChooseStepWithoutTraining(SavePoint previous, TrainingPosition given)

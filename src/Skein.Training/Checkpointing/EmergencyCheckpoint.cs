@@ -4,22 +4,20 @@ using static TorchSharp.torch;
 
 namespace Skein.Training.Checkpointing;
 
-/// <summary>
-/// Writes a checkpoint from one process's memory, for a job that is told to stop when its ranks can no longer save together.
-/// </summary>
+/// <summary>Writes a checkpoint from one process's memory, for a job that must stop when its ranks can no longer save together.</summary>
 /// <remarks>
-/// The survivors of an elastic job combine their state and rebuild lost shards from the in-memory mirrors, and one of them writes. Saving
-/// needs no data: a worker of <c>skein train</c> that is still reading a second after the signal saves alone.
-/// After a signal, a worker with the whole model saves alone if a rank dies or freezes. A checkpoint that one rank writes lacks the other
-/// ranks' random generators and compression residuals. After a crash, a lossy strategy repeats the work that it had not shared, such as a
-/// round of local SGD. With streams, in an elastic job or after an earlier SIGTERM, it may skip the lost worker's part instead.
+/// The survivors of an elastic job combine their state and rebuild lost shards from the in-memory backups, and one of them writes. They
+/// also save during a recovery, unless shards are missing or the network has diverged.
+/// After a signal, a worker with the full model saves alone if a rank dies or freezes. Saving needs no data: a worker of <c>skein train</c>
+/// that is still reading a second after the signal saves alone too. A SIGTERM before training has started exits with 130.
+/// A checkpoint that one rank writes lacks the other ranks' random generators and compression residuals. After a crash, a lossy strategy
+/// repeats the work that it had not shared, such as a round of local SGD. With streams, in an elastic job or after an earlier SIGTERM, it
+/// may skip the lost worker's part instead.
 /// A failed job that is not elastic reports its lost steps instead of saving in three cases: a sharded model has lost a part;
 /// <c>--checkpoint-every</c> has already saved a checkpoint, which resumes bit for bit; or <c>--verify-replicas</c> has not yet checked the
 /// last step. With ZeRO stage 1 or 2 and no checkpoint yet, a survivor saves the weights without the optimizer's state and the best epoch,
 /// unless it was gathering an update.
-/// An elastic job's survivors also save during a recovery, unless shards are missing or the network has diverged. After a failure during
-/// scoring, the survivors save the finished fit, or in an elastic job store the model themselves. A SIGTERM before training has started
-/// exits with 130.
+/// After a failure during scoring, the survivors save the finished fit, or in an elastic job store the model themselves.
 /// </remarks>
 /// <param name="Options">The job's checkpoint settings.</param>
 /// <param name="CreateIndex">Returns the index, without tensors, for a position.</param>
@@ -30,8 +28,8 @@ internal sealed record EmergencyCheckpoint(
     /// <summary>The names of the tensors that ranks exchange, but that a checkpoint does not store.</summary>
     public IReadOnlyCollection<string> Unstored { get; init; } = [];
 
-    /// <summary>Tells new ranks how to save the job's state, which they could otherwise do only once they have read the data.</summary>
-    /// <param name="group">The ranks, which all call it.</param>
+    /// <summary>Sends the index's metadata to new ranks, so that they can save before they have read the data. Collective.</summary>
+    /// <param name="group">The process group.</param>
     /// <param name="local">This rank's instance, or null.</param>
     /// <param name="options">The checkpoint options of a rank without an instance; null if they are not known yet.</param>
     public static EmergencyCheckpoint? Broadcast(ProcessGroup group, EmergencyCheckpoint? local, CheckpointOptions? options)
@@ -48,7 +46,7 @@ internal sealed record EmergencyCheckpoint(
         };
     }
 
-    /// <summary>Returns the position that a state in memory has.</summary>
+    /// <summary>Returns the training position that is recorded in a state.</summary>
     public static TrainingPosition PositionOf(TrainingState state) => TrainingPosition.OfNumbers(state.Numbers("position"));
 
     /// <summary>Writes the state for all survivors.</summary>
@@ -69,8 +67,8 @@ internal sealed record EmergencyCheckpoint(
             return null;
         }
 
-        // A history may be one entry longer on some survivors; the first one's counts, as in a restore from memory.
-        // Likewise, a reduction goes before the few per-rank copies that this rank has.
+        // A growing tensor, such as the loss history, may be one entry longer on some survivors. The first survivor's part counts, as in a
+        // restore from memory. Likewise, the mean of per-rank copies is preferred to the few copies that this rank has.
         StateTensor[] parts =
         [
             .. state.InMemory.Where(part => !Unstored.Contains(part.Name))
@@ -83,7 +81,8 @@ internal sealed record EmergencyCheckpoint(
             CheckpointIndex? existing = folder.IsUsable(baseIndex.Step) ? folder.TryRead(baseIndex.Step) : null;
             if (existing is not null && !ShouldReplace(state, existing)) return baseIndex.Step;
             if (existing is { IsAutomatic: false }) baseIndex = baseIndex with { IsAutomatic = false };
-            if (acceptsLaterStep && folder.FindLatestIntact(static _ => { }) is { } latest && latest.Step > baseIndex.Step) return latest.Step;
+            CheckpointIndex? latest = acceptsLaterStep ? folder.FindLatestIntact(static _ => { }) : null;
+            if (latest?.Step > baseIndex.Step) return latest.Step;
             folder.RotateAndReport(WriteFiles(folder, baseIndex, parts, copies), Options);
             return baseIndex.Step;
         }
@@ -99,14 +98,18 @@ internal sealed record EmergencyCheckpoint(
         PartMetadata[][] files = copies is { Parts.Length: > 0 } ? [.. copies.Parts] : [[]];
         HashSet<string> fetched = [.. files.SelectMany(static file => file).Select(static part => part.Name)];
         StateTensor[] local = Array.FindAll(parts, part => !fetched.Contains(part.Name));
-        files[0] = [.. local.Select(static part => PartMetadata.Of(part.Name, part.Type, part.Placement)), .. files[0]];
+        files[0] = [.. local.Select(PartMetadata.Of), .. files[0]];
         // Even beside a chosen writer, a survivor that tires of waiting saves the same step alone.
         return folder.WriteAll(baseIndex, files, ValueOf, hasConcurrentWriters: true);
 
+        // The first file starts with this rank's parts. All other values are fetched from the ranks that hold them.
         Tensor ValueOf(int file, int part) => file == 0 && part < local.Length ? local[part].Value : copies!.Fetch(file, files[file][part]);
     }
 
-    // One slow worker holds the position back, however far the others have trained.
+    /// <summary>
+    /// Returns whether the state has trained on more samples than a checkpoint of the same step. That happens with asynchronous workers,
+    /// where one slow worker holds the step back however far the others have trained.
+    /// </summary>
     private bool ShouldReplace(TrainingState state, CheckpointIndex existing)
     {
         long samples = TrainedRanges.CountSamples(state);
@@ -128,11 +131,12 @@ internal sealed record EmergencyCheckpoint(
     private static bool HasOptimizerState(TrainingState state) =>
         state.Names.Any(static name => name.StartsWith("optimizer.", StringComparison.Ordinal));
 
-    // Rotation would replace a good checkpoint by an incomplete one.
+    /// <summary>Returns a tensor with a missing shard, or null. Saving it would let rotation delete a good checkpoint.</summary>
     private string? FindIncompleteTensor(TrainingState state) =>
         Parameters.Select(static name => StateTensor.NameOf("model", name)).FirstOrDefault(name => state[name].Count == 0)
         ?? state.Names.FirstOrDefault(name => !IsComplete(state[name]));
 
+    /// <summary>Removes the incomplete tensors that a resume can do without.</summary>
     private static TrainingState DropLostExpendables(TrainingState state)
     {
         StateTensor[] retained = [.. state.InMemory.Where(part => !part.IsExpendable || IsComplete(state[part.Name]))];
@@ -145,5 +149,6 @@ internal sealed record EmergencyCheckpoint(
     /// <summary>The per-rank state of all ranks: the parts of each file, and a function that fetches one part of a file.</summary>
     internal sealed record RankFiles(PartMetadata[][] Parts, Func<int, PartMetadata, Tensor> Fetch);
 
+    /// <summary>The message of <see cref="Broadcast"/>.</summary>
     private sealed record Template(CheckpointIndex Index, string[] Parameters, string[] Unstored);
 }

@@ -7,7 +7,7 @@ namespace Skein.Training.Checkpointing;
 /// <summary>
 /// Stores checkpoints in a directory that all ranks share. Symbolic links are followed for reading, but their targets are never modified.
 /// </summary>
-/// <param name="path">Created on the first write.</param>
+/// <param name="path">The directory, which is created on the first write.</param>
 /// <exception cref="ArgumentException">The path is a URL. For an object store, use <c>S3Storage</c> or <c>AzureStorage</c>.</exception>
 public sealed class FolderStorage(string path) : CheckpointStorage
 {
@@ -40,7 +40,7 @@ public sealed class FolderStorage(string path) : CheckpointStorage
             }
             catch (FileNotFoundException)
             {
-                // Another rank is writing, and has just given the file its name.
+                // Another rank has just renamed its temporary file.
             }
         }
 
@@ -52,16 +52,12 @@ public sealed class FolderStorage(string path) : CheckpointStorage
         DurableFile.Write(Path.Combine(root, folder, file), content);
 
     /// <inheritdoc/>
-    public override Stream OpenRead(string folder, string file, long offset, long length) => new FileStream(
-        Path.Combine(root, folder, file), new FileStreamOptions
-        {
-            Share = FileShare.Read | FileShare.Delete,
-            Options = FileOptions.SequentialScan,
-            BufferSize = 0,
-        })
+    public override Stream OpenRead(string folder, string file, long offset, long length)
     {
-        Position = offset,
-    };
+        FileShare sharing = FileShare.Read | FileShare.Delete;
+        var options = new FileStreamOptions { Share = sharing, Options = FileOptions.SequentialScan, BufferSize = 0 };
+        return new FileStream(Path.Combine(root, folder, file), options) { Position = offset };
+    }
 
     /// <inheritdoc/>
     public override void Delete(string folder, IReadOnlyCollection<string> files)

@@ -1,6 +1,8 @@
 namespace Skein.Training.Checkpointing;
 
-/// <summary>The options of a job, which its checkpoints record, and what a change of them means for a resume.</summary>
+/// <summary>
+/// The view that checkpoints have of a <c>skein train</c> job: the options to record, and the checks of those options on a resume.
+/// </summary>
 internal interface ICheckpointedJob
 {
     /// <summary>The values of the options that shape the model, by flag.</summary>
@@ -21,7 +23,7 @@ internal interface ICheckpointedJob
     /// <summary>Returns whether this job raises a limit of the run that wrote a checkpoint.</summary>
     bool Extends(CheckpointIndex index);
 
-    /// <summary>Throws if the model could not get this job's options. Every rank calls it.</summary>
+    /// <summary>Throws if a changed option cannot apply to the checkpoint's model. Every rank calls it.</summary>
     /// <returns>A warning about options that apply only from now on; null if none has changed.</returns>
     string? CheckResume(ResumePoint point);
 }

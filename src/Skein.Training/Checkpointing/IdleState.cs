@@ -5,17 +5,17 @@ using static TorchSharp.torch;
 namespace Skein.Training.Checkpointing;
 
 /// <summary>
-/// The whole training state while no step changes it: between the generations of an elastic job, and after a fit. Any thread can save it
-/// at once, without the data and without other ranks, whatever the training thread waits for. Thread-safe.
+/// Holds the full training state while no step changes it: during an elastic job's rendezvous, and after a fit. Any thread can then save it
+/// as a checkpoint at once, without the data and without other ranks, even if the training thread is blocked. Thread-safe.
 /// </summary>
 internal sealed class IdleState
 {
-    private const int MaxTurns = 4;
+    private const int MaxDelayedRank = 4;
 
-    // All survivors try to save. Later ranks wait a little, and then mostly find the work done.
+    // All surviving ranks try to save. Higher ranks wait a little, and then mostly find the checkpoint written.
     private static readonly TimeSpan DelayPerRank = TimeSpan.FromMilliseconds(200);
 
-    // Longer than a worker takes to restart. Preemptions come in waves, so a job that waits longer may soon lose the rest.
+    // Longer than a worker takes to restart. Preemptions come in waves, so a job that waits longer may soon lose its other workers.
     private static readonly TimeSpan MaxUnsavedWait = TimeSpan.FromSeconds(30);
 
     private readonly Lock gate = new();
@@ -28,8 +28,8 @@ internal sealed class IdleState
     public bool IsHeld => Volatile.Read(ref held) is not null;
 
     /// <summary>Replaces the state. Its memory must stay valid until the next call, or <see cref="Release"/>, has returned.</summary>
-    /// <param name="checkpoint">Saves it; null if this rank cannot, or nothing is trained.</param>
-    /// <param name="position">Where the training is.</param>
+    /// <param name="checkpoint">The writer of the state; null if this rank cannot save, or nothing has been trained.</param>
+    /// <param name="position">The training progress.</param>
     /// <param name="read">Returns the state.</param>
     public void Hold(EmergencyCheckpoint? checkpoint, TrainingPosition position, Func<TrainingState> read)
     {
@@ -46,7 +46,7 @@ internal sealed class IdleState
     public long? Save()
     {
         if (!IsHeld) return null;
-        Task.Delay(DelayPerRank * Math.Min(Rank, MaxTurns)).Block();
+        Task.Delay(DelayPerRank * Math.Min(Rank, MaxDelayedRank)).Block();
         lock (gate)
         {
             using var scope = NewDisposeScope();
@@ -57,7 +57,7 @@ internal sealed class IdleState
     /// <summary>Returns the state, on the thread that holds and releases it; null if there is none.</summary>
     public TrainingState? Read() => held?.Read();
 
-    /// <summary>Waits for the next generation. A job that saves by time saves once if that takes long.</summary>
+    /// <summary>Waits for a rendezvous. If that takes long, a job with a checkpoint interval saves the state once.</summary>
     public async Task<ProcessGroup> SaveWhileWaitingAsync(Task<ProcessGroup> joining)
     {
         if (Volatile.Read(ref held)?.Checkpoint.Options is { Interval: { } interval } options)

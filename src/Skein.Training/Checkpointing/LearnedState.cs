@@ -5,17 +5,20 @@ using static TorchSharp.torch;
 namespace Skein.Training.Checkpointing;
 
 /// <summary>
-/// The state that a rank has learned, as named parts: how it is told and taken, for a trainer and for a loop of one's own.
+/// Lists and restores a rank's state of the model, strategy and optimizer, like PyTorch's <c>get_state_dict</c> and <c>set_state_dict</c>.
+/// The state is a list of parts: this rank's shards or copies of named tensors. Trainers and custom loops both use it.
 /// </summary>
 internal static class LearnedState
 {
     private const int MaxDifferences = 5;
 
-    /// <summary>This rank's parts of the model, the strategy's state and the optimizer's, as they are.</summary>
-    /// <param name="strategy">Has the model attached.</param>
+    /// <summary>Lists this rank's parts of the model, the strategy's state and the optimizer's state, without copying them.</summary>
+    /// <param name="strategy">The strategy, with the model attached.</param>
     /// <param name="model">The model.</param>
-    /// <param name="optimizer">Over what the strategy gave.</param>
-    /// <param name="saved">What they are to take: also what it has for the optimizer, and this has not yet.</param>
+    /// <param name="optimizer">The optimizer of the strategy's parameters.</param>
+    /// <param name="saved">
+    /// The state that is about to be restored, so that optimizer state which does not exist yet is listed too; null when saving.
+    /// </param>
     public static IReadOnlyList<StateTensor> ListParts(
         Strategy strategy, nn.Module model, optim.Optimizer optimizer, TrainingState? saved = null)
     {
@@ -24,24 +27,29 @@ internal static class LearnedState
         IReadOnlyList<ParameterHolder> holders = strategy.LearnedHolders(model);
         return
         [
-            .. holders.SelectMany(static holder => holder.Parts("model", holder.Parameter)).Select(part => WithTrainedValue(part, strategy)),
+            .. holders.SelectMany(static holder => holder.Parts("model", holder.Parameter)).Select(part => AsTrained(part, strategy)),
             .. strategy.State(model),
             .. strategy.GlobalBatch.State(strategy),
             .. strategy.AddedState.SelectMany(static list => list()),
             .. strategy.FrozenBase is { } frozen ? [frozen.State()] : (StateTensor[])[],
-            .. strategy is not IServedModel served ? OptimizerState.Of(optimizer, holders, saved?.OptimizerFields)
-                // Its names are known once it is read.
-                : saved is not null ? [] : served.PullState(),
+            .. ListOptimizerParts(),
         ];
+
+        IEnumerable<StateTensor> ListOptimizerParts()
+        {
+            if (strategy is not IServedModel servers) return OptimizerState.Of(optimizer, holders, saved?.OptimizerFields);
+            // Parameter servers hold the optimizer's state. Restore pushes the saved tensors to them, so no parts are needed then.
+            return saved is null ? servers.PullState() : [];
+        }
     }
 
-    /// <summary>Gives parts the values that were saved. Collective.</summary>
-    /// <param name="saved">Of whichever ranks.</param>
-    /// <param name="parts">This rank's; all of the model has to be there, the rest begins anew where it is not.</param>
-    /// <param name="strategy">Is told, to make anew what follows from them.</param>
+    /// <summary>Copies saved values into this rank's parts, resharding them as needed. Collective.</summary>
+    /// <param name="saved">The saved state, from any world size.</param>
+    /// <param name="parts">This rank's parts. The model's must all have been saved; any other missing part starts anew.</param>
+    /// <param name="strategy">The strategy, which then rebuilds the state that it derives from the parts.</param>
     /// <param name="model">The model.</param>
-    /// <returns>The names of those that have got values.</returns>
-    /// <exception cref="InvalidDataException">It is of another model; says what differs.</exception>
+    /// <returns>The names of the restored tensors.</returns>
+    /// <exception cref="InvalidDataException">The state belongs to another model; the message says what differs.</exception>
     public static IReadOnlySet<string> Restore(TrainingState saved, IReadOnlyList<StateTensor> parts, Strategy strategy, nn.Module model)
     {
         saved = saved.WithTiedNames(model);
@@ -72,10 +80,10 @@ internal static class LearnedState
     }
 
     /// <summary>
-    /// Fails on every rank if an elastic job's surviving state lacks a part of the model. A rank that still has its own shard would
-    /// otherwise wait for one replacement after another. Collective.
+    /// Throws on every rank if an elastic job's surviving state lacks a part of the model. Otherwise, a rank that still has its shard would
+    /// wait for one replacement after another. Collective.
     /// </summary>
-    /// <exception cref="InvalidDataException">A parameter is lost; names it.</exception>
+    /// <exception cref="InvalidDataException">A parameter is lost; the message names it.</exception>
     public static void RequireFullModel(TrainingState state, IReadOnlyList<StateTensor> parts, Strategy strategy)
     {
         StateTensor? missing = parts.FirstOrDefault(part => part.Kind == "model" && !state.Covers(part));
@@ -86,23 +94,24 @@ internal static class LearnedState
             + "to keep trained work, raise the redundancy or save checkpoints more often");
     }
 
-    /// <summary>Redirects a parameter's part to its trained value, so that saves and restores bypass an applied average.</summary>
-    private static StateTensor WithTrainedValue(StateTensor part, Strategy strategy)
+    /// <summary>While the model holds averaged weights, points a parameter's part at the trained value that was set aside.</summary>
+    private static StateTensor AsTrained(StateTensor part, Strategy strategy)
     {
         if (strategy.SetAsideValues?.GetValueOrDefault(part.Parameter) is not { } trained) return part;
         part.Value.Dispose();
         return part with { Value = trained.alias().DetachFromDisposeScope() };
     }
 
-    /// <summary>The names of parameters and buffers that were saved and that no rank has. Collective.</summary>
-    private static IEnumerable<string> ListUnexpectedNames(TrainingState saved, IReadOnlyList<StateTensor> parts, Strategy strategy, nn.Module model)
+    /// <summary>Lists the saved parameters and buffers that no rank has, like PyTorch's <c>unexpected_keys</c>. Collective.</summary>
+    private static IEnumerable<string> ListUnexpectedNames(
+        TrainingState saved, IReadOnlyList<StateTensor> parts, Strategy strategy, nn.Module model)
     {
         string prefix = StateTensor.NameOf("model");
         string[] names = [.. saved.Names.Where(name => name.StartsWith(prefix, StringComparison.Ordinal)).Order(StringComparer.Ordinal)];
-        // Files of others have a tied parameter under each of its names.
+        // Files from other programs have a tied parameter under each of its names.
         HashSet<string> localNames = [.. parts.Select(static part => part.Name), .. model.state_dict().Keys.Select(name => prefix + name)];
-        bool[] isHeld = strategy.Others.Groups.Aggregate(
-            Array.ConvertAll(names, localNames.Contains), static (any, group) => Agreement.Any(group, any));
+        bool[] isHeld = Array.ConvertAll(names, localNames.Contains);
+        foreach (var group in strategy.Others.Groups) isHeld = Agreement.Any(group, isHeld);
         return names.Where((_, i) => !isHeld[i]).Select(name => name[prefix.Length..]);
     }
 }

@@ -19,7 +19,7 @@ public static class ModelFiles
     private static readonly JsonSerializerOptions Indented = new() { WriteIndented = true };
 
     /// <summary>
-    /// Writes the folder beside its final place and renames it, so that a reader never sees a partial model. An earlier model is replaced;
+    /// Writes the model to a temporary folder and renames that, so that a reader never sees a partial model. An earlier model is replaced;
     /// other files in its folder are kept.
     /// </summary>
     /// <param name="folder">The model folder.</param>
@@ -118,7 +118,8 @@ public static class ModelFiles
 
         // Servers store only the rows that were trained, so a table may be larger than any disk.
         long bytes = tensors.Sum(static tensor => tensor.End - tensor.Begin);
-        if (tables.Length > 0 && SystemFiles.Current.FreeBytes(Path.GetDirectoryName(path)!) is > 0 and var free && free < bytes)
+        long free = tables.Length > 0 ? SystemFiles.Current.FreeBytes(Path.GetDirectoryName(path)!) : 0;
+        if (free > 0 && free < bytes)
         {
             throw new IOException(
                 $"the model with its embedding tables takes {Quantity.FormatBytes(bytes)}, but its disk has {Quantity.FormatBytes(free)} "
@@ -128,6 +129,7 @@ public static class ModelFiles
         writer.WriteFile(path, tensors);
     }
 
+    /// <summary>Swaps the staged folder in, and moves over the earlier folder's files that are not part of the old model.</summary>
     private static void Replace(string folder, string staged, string[] obsolete)
     {
         if (!Directory.Exists(folder))

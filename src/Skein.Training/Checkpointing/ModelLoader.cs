@@ -3,7 +3,10 @@ using static TorchSharp.torch;
 
 namespace Skein.Training.Checkpointing;
 
-/// <summary>Matches stored tensors to a model's parameters and buffers, and copies them once every check has passed.</summary>
+/// <summary>
+/// Loads stored tensors into a model's parameters and buffers, like PyTorch's <c>load_state_dict</c>. The model is changed only after every
+/// check has passed.
+/// </summary>
 internal static class ModelLoader
 {
     private const int MaxListed = 5;
@@ -19,13 +22,14 @@ internal static class ModelLoader
         StoredTensor[] known = [.. stored.Where(tensor => targets.ContainsKey(tensor.Name))];
         StoredTensor[] mismatched = [.. known.Where(tensor => !targets[tensor.Name].shape.SequenceEqual(tensor.Shape))];
         var matched = new HashSet<Tensor>(known.Select(tensor => targets[tensor.Name]), ModelParameters.Identity);
-        string[] missing = [.. model.state_dict().Keys.Where(name => targets.TryGetValue(name, out Tensor? target) && !matched.Contains(target))];
+        string[] missing = [.. model.state_dict().Keys.Where(name => targets.ContainsKey(name) && !matched.Contains(targets[name]))];
 
         // A tied parameter is one group, under however many names it is stored.
         IGrouping<Tensor, StoredTensor>[] groups =
             [.. known.Except(mismatched).GroupBy(tensor => targets[tensor.Name], ModelParameters.Identity)];
         if (strict || groups.Length == 0)
         {
+            // A file without any buffers holds only parameters, so its missing buffers are no error.
             bool hasBuffers = known.Any(tensor => buffers.ContainsKey(tensor.Name));
             ThrowIfAny(
                 path,
@@ -38,8 +42,7 @@ internal static class ModelLoader
                 ]);
         }
 
-        ThrowIfAny(path, [.. groups.SelectMany(static group => group.Skip(1).Where(alias => !AreEqual(group.First(), alias)).Select(alias =>
-            $"the model ties {alias.Name} to {group.First().Name}, but their stored values differ"))]);
+        ThrowIfAny(path, [.. groups.SelectMany(DescribeTieConflicts)]);
 
         foreach (IGrouping<Tensor, StoredTensor> group in groups) MissingWeights.Check(group.First().Name, group.Key);
         HashSet<Tensor> loaded = groups.Select(static group => group.Key).ToHashSet(ModelParameters.Identity);
@@ -54,10 +57,16 @@ internal static class ModelLoader
         return new LoadResult(missing, unexpected, [.. mismatched.Select(static tensor => tensor.Name)]);
     }
 
-    private static string DescribeUnexpected(string name, nn.Module model) => RemoteEmbedding.FindAll(model).Any(table => table.Name == name)
-        ? $"it holds {name}, but a file cannot be loaded into a table on parameter servers (build the model with LocalEmbedding, or "
-            + "continue training from a checkpoint)"
-        : $"it holds {name}, which the model does not have";
+    private static IEnumerable<string> DescribeTieConflicts(IGrouping<Tensor, StoredTensor> tied) => tied.Skip(1)
+        .Where(alias => !AreEqual(tied.First(), alias))
+        .Select(alias => $"the model ties {alias.Name} to {tied.First().Name}, but their stored values differ");
+
+    private static string DescribeUnexpected(string name, nn.Module model)
+    {
+        if (!RemoteEmbedding.FindAll(model).Any(table => table.Name == name)) return $"it holds {name}, which the model does not have";
+        return $"it holds {name}, but a file cannot be loaded into a table on parameter servers (build the model with LocalEmbedding, or "
+            + "continue training from a checkpoint)";
+    }
 
     private static bool AreEqual(StoredTensor first, StoredTensor second)
     {

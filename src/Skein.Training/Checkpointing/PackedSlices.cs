@@ -13,11 +13,11 @@ namespace Skein.Training.Checkpointing;
 /// number K, where the key is <c>NAME</c> for 1 and otherwise <c>NAME#K</c>; the copy; the offset; the shape; and the checksums. A record
 /// that starts with 0 has only one checksum. Its slice is like the one before it, but in the next file and of the next copy.
 /// </remarks>
-/// <param name="tensor">Has the <see cref="SavedTensor.Packed"/> bytes.</param>
+/// <param name="tensor">The tensor with the <see cref="SavedTensor.Packed"/> bytes.</param>
 /// <param name="files">The index's files, in order.</param>
 internal sealed class PackedSlices(SavedTensor tensor, string[] files) : IReadOnlyList<SavedSlice>
 {
-    // In the place of the number of checksums: the slice before it, but in the next file and of the next copy.
+    // A record that starts with this value repeats the previous slice, but in the next file and for the next copy.
     private const int NextCopy = 0;
 
     public int Count => Decoded.Length;
@@ -78,16 +78,17 @@ internal sealed class PackedSlices(SavedTensor tensor, string[] files) : IReadOn
         int file = 0;
         while (packed.Position < packed.Length)
         {
-            int sums = reader.Read7BitEncodedInt();
-            file = sums == NextCopy ? file + 1 : reader.Read7BitEncodedInt();
-            if (sums is < 0 or > BlockChecksums.MaxBlocks || file < 0 || file >= files.Length || (sums == NextCopy && slice is null))
+            int checksumCount = reader.Read7BitEncodedInt();
+            bool isNextCopy = checksumCount == NextCopy;
+            file = isNextCopy ? file + 1 : reader.Read7BitEncodedInt();
+            if (checksumCount is < 0 or > BlockChecksums.MaxBlocks || file < 0 || file >= files.Length || (isNextCopy && slice is null))
             {
                 throw new InvalidDataException($"the 'packed_slices' of {tensor.Name} are invalid at byte {packed.Position}");
             }
 
-            slice = sums == NextCopy
+            slice = isNextCopy
                 ? new(files[file], slice!.Key, slice.Offset, slice.Shape, reader.ReadUInt32(), slice.Copy + 1)
-                : ReadSlice(reader, files[file], sums);
+                : ReadSlice(reader, files[file], checksumCount);
             yield return slice;
         }
     }

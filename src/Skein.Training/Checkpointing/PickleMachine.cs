@@ -10,7 +10,7 @@ namespace Skein.Training.Checkpointing;
 /// <see cref="PickledTensor"/>s; every other object becomes an <see cref="Opaque"/> placeholder. It never recurses, so nesting is bounded
 /// only by the opcode limit.
 /// </summary>
-internal sealed class PickleMachine
+internal sealed class PickleMachine(byte[] pickle)
 {
     // About 100,000 tensors. An opcode of one byte can allocate an object, so the file's size alone does not bound memory.
     private const int MaxOpcodes = 4_000_000;
@@ -18,12 +18,9 @@ internal sealed class PickleMachine
 
     private static readonly object Mark = new();
 
-    private readonly byte[] pickle;
     private readonly Stack<object?> stack = new();
     private readonly Dictionary<int, object?> memo = [];
     private int position;
-
-    private PickleMachine(byte[] pickle) => this.pickle = pickle;
 
     /// <summary>Returns the pickled object.</summary>
     /// <exception cref="InvalidDataException">The pickle is damaged or exceeds a limit.</exception>
@@ -50,42 +47,42 @@ internal sealed class PickleMachine
             {
                 case 0x80: ReadBytes(1); break; // PROTO
                 case 0x95: ReadBytes(sizeof(long)); break; // FRAME
-                case (byte)'.': return stack.Pop();
-                case (byte)'(': stack.Push(Mark); break;
-                case (byte)'}': stack.Push(new PickledDictionary()); break;
+                case (byte)'.': return stack.Pop(); // STOP
+                case (byte)'(': stack.Push(Mark); break; // MARK
+                case (byte)'}': stack.Push(new PickledDictionary()); break; // EMPTY_DICT
                 case (byte)']' or 0x8f: stack.Push(new List<object?>()); break; // EMPTY_LIST, EMPTY_SET
-                case (byte)')': stack.Push(Array.Empty<object?>()); break;
-                case (byte)'N': stack.Push(null); break;
-                case 0x88 or 0x89: stack.Push(code == 0x88); break;
-                case (byte)'K': stack.Push((long)pickle[position++]); break;
-                case (byte)'M': stack.Push((long)BinaryPrimitives.ReadUInt16LittleEndian(ReadBytes(2))); break;
-                case (byte)'J': stack.Push((long)ReadInt32()); break;
-                case 0x8a: stack.Push(DecodeInteger(ReadBytes(pickle[position++]))); break;
-                case 0x8b: stack.Push(DecodeInteger(ReadBytes(ReadInt32()))); break;
-                case (byte)'G': stack.Push(BinaryPrimitives.ReadDoubleBigEndian(ReadBytes(8))); break;
-                case (byte)'X' or (byte)'T': stack.Push(Encoding.UTF8.GetString(ReadBytes(ReadInt32()))); break;
-                case 0x8c or (byte)'U': stack.Push(Encoding.UTF8.GetString(ReadBytes(pickle[position++]))); break;
-                case (byte)'C': SkipBytes(pickle[position++]); break;
-                case (byte)'B': SkipBytes(ReadInt32()); break;
-                case 0x8e or 0x96: SkipBytes(checked((int)BinaryPrimitives.ReadInt64LittleEndian(ReadBytes(8)))); break;
-                case (byte)'c': stack.Push(ResolveGlobal(ReadLine(), ReadLine())); break;
-                case 0x93: PopAndPush(2, static names => ResolveGlobal((string)names[0]!, (string)names[1]!)); break;
-                case (byte)'q': memo[pickle[position++]] = stack.Peek(); break;
-                case (byte)'r': memo[ReadInt32()] = stack.Peek(); break;
-                case 0x94: memo[memo.Count] = stack.Peek(); break;
-                case (byte)'h': stack.Push(memo[pickle[position++]]); break;
-                case (byte)'j': stack.Push(memo[ReadInt32()]); break;
+                case (byte)')': stack.Push(Array.Empty<object?>()); break; // EMPTY_TUPLE
+                case (byte)'N': stack.Push(null); break; // NONE
+                case 0x88 or 0x89: stack.Push(code == 0x88); break; // NEWTRUE, NEWFALSE
+                case (byte)'K': stack.Push((long)pickle[position++]); break; // BININT1
+                case (byte)'M': stack.Push((long)BinaryPrimitives.ReadUInt16LittleEndian(ReadBytes(2))); break; // BININT2
+                case (byte)'J': stack.Push((long)ReadInt32()); break; // BININT
+                case 0x8a: stack.Push(DecodeInteger(ReadBytes(pickle[position++]))); break; // LONG1
+                case 0x8b: stack.Push(DecodeInteger(ReadBytes(ReadInt32()))); break; // LONG4
+                case (byte)'G': stack.Push(BinaryPrimitives.ReadDoubleBigEndian(ReadBytes(8))); break; // BINFLOAT
+                case (byte)'X' or (byte)'T': stack.Push(Encoding.UTF8.GetString(ReadBytes(ReadInt32()))); break; // BINUNICODE, BINSTRING
+                case 0x8c or (byte)'U': stack.Push(Encoding.UTF8.GetString(ReadBytes(pickle[position++]))); break; // Their SHORT_ forms
+                case (byte)'C': SkipBytes(pickle[position++]); break; // SHORT_BINBYTES
+                case (byte)'B': SkipBytes(ReadInt32()); break; // BINBYTES
+                case 0x8e or 0x96: SkipBytes(checked((int)BinaryPrimitives.ReadInt64LittleEndian(ReadBytes(8)))); break; // BINBYTES8
+                case (byte)'c': stack.Push(ResolveGlobal(ReadLine(), ReadLine())); break; // GLOBAL
+                case 0x93: PopAndPush(2, static names => ResolveGlobal((string)names[0]!, (string)names[1]!)); break; // STACK_GLOBAL
+                case (byte)'q': memo[pickle[position++]] = stack.Peek(); break; // BINPUT
+                case (byte)'r': memo[ReadInt32()] = stack.Peek(); break; // LONG_BINPUT
+                case 0x94: memo[memo.Count] = stack.Peek(); break; // MEMOIZE
+                case (byte)'h': stack.Push(memo[pickle[position++]]); break; // BINGET
+                case (byte)'j': stack.Push(memo[ReadInt32()]); break; // LONG_BINGET
                 case (byte)'t' or 0x91: stack.Push(PopToMark()); break; // TUPLE, FROZENSET
-                case 0x85 or 0x86 or 0x87: PopAndPush(code - 0x84, static items => items); break;
-                case (byte)'R': PopAndPush(2, static call => Call((Opaque)call[0]!, (object?[])call[1]!)); break;
+                case 0x85 or 0x86 or 0x87: PopAndPush(code - 0x84, static items => items); break; // TUPLE1, TUPLE2, TUPLE3
+                case (byte)'R': PopAndPush(2, static call => Call((Opaque)call[0]!, (object?[])call[1]!)); break; // REDUCE
                 case 0x81 or 0x92: PopAndPush(code == 0x81 ? 2 : 3, static call => (Opaque)call[0]!); break; // NEWOBJ, NEWOBJ_EX
-                case (byte)'Q': PopAndPush(1, static id => ResolveStorage((object?[])id[0]!)); break;
-                case (byte)'s': SetItems(Pop(2)); break;
-                case (byte)'u': SetItems(PopToMark()); break;
-                case (byte)'a': AppendItems(Pop(1)); break;
+                case (byte)'Q': PopAndPush(1, static id => ResolveStorage((object?[])id[0]!)); break; // BINPERSID
+                case (byte)'s': SetItems(Pop(2)); break; // SETITEM
+                case (byte)'u': SetItems(PopToMark()); break; // SETITEMS
+                case (byte)'a': AppendItems(Pop(1)); break; // APPEND
                 case (byte)'e' or 0x90: AppendItems(PopToMark()); break; // APPENDS, ADDITEMS
                 case (byte)'b' or (byte)'0': stack.Pop(); break; // BUILD (attributes are not needed), POP
-                case (byte)'1': PopToMark(); break;
+                case (byte)'1': PopToMark(); break; // POP_MARK
                 default: throw new InvalidDataException($"its data.pkl has the unsupported opcode {code} at byte {position - 1}");
             }
         }
@@ -157,7 +154,7 @@ internal sealed class PickleMachine
     private object?[] PopToMark()
     {
         var items = new List<object?>();
-        while (stack.Pop() is var item && !ReferenceEquals(item, Mark)) items.Add(item);
+        for (object? item = stack.Pop(); !ReferenceEquals(item, Mark); item = stack.Pop()) items.Add(item);
         items.Reverse();
         return [.. items];
     }

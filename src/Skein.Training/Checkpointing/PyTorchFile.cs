@@ -93,12 +93,13 @@ public static class PyTorchFile
         private readonly long fileLength;
         private readonly string root;
 
-        // A stride of 0 (expand) lets a few stored bytes describe terabytes; this is what all such tensors may add together.
+        // A stride of 0 (expand) lets a few stored bytes describe terabytes. All such tensors together may add only this many bytes.
         private long expansionLeft = 1L << 30;
 
         public Archive(ZipArchive zip, long fileLength)
         {
-            (this.zip, this.fileLength) = (zip, fileLength);
+            this.zip = zip;
+            this.fileLength = fileLength;
             pickle = zip.Entries.FirstOrDefault(static entry => entry.Name == "data.pkl")
                 ?? throw new InvalidDataException("it has no data.pkl");
             root = pickle.FullName[..^pickle.Name.Length];
@@ -128,13 +129,15 @@ public static class PyTorchFile
 
             long size = type.ElementSize();
             if (zip.GetEntry($"{root}data/{tensor.Key}") is not { } entry || entry.Length / MaxCompression > fileLength
-                || tensor.MeasureExtent(entry.Length / size) is not { } extent || SafeTensorsHeader.Bytes(tensor.Shape, type) is not { } bytes)
+                || tensor.MeasureExtent(entry.Length / size) is not { } extent
+                || SafeTensorsHeader.Bytes(tensor.Shape, type) is not { } bytes)
             {
                 throw new InvalidDataException($"the storage of '{name}' is missing, or too small for its shape and strides");
             }
 
             if (bytes == 0) return empty(tensor.Shape, type, device: CPU);
-            if ((expansionLeft -= Math.Max(0, bytes - (extent * size))) < 0)
+            expansionLeft -= Math.Max(0, bytes - (extent * size));
+            if (expansionLeft < 0)
             {
                 throw new InvalidDataException(
                     $"'{name}' expands {extent * size} stored bytes to {bytes}, and the limit for a file is 1 GiB more than it stores");

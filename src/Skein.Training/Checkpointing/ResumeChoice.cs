@@ -2,12 +2,15 @@ using Skein.Collectives.Rendezvous;
 
 namespace Skein.Training.Checkpointing;
 
-/// <summary>Decides between a run's latest checkpoint and a named one, from this host's view of the storage. Changes nothing.</summary>
+/// <summary>
+/// Decides whether a job resumes from its run's latest checkpoint, or from the one that <see cref="CheckpointOptions.ResumeFrom"/> names.
+/// Naming an earlier checkpoint of the same run is a rollback. This class only reads the storage, and does not communicate.
+/// </summary>
 internal sealed class ResumeChoice(CheckpointOptions options)
 {
     private readonly CheckpointFolder folder = new(options.Storage);
 
-    /// <summary>The step of <see cref="CheckpointOptions.ResumeFrom"/>, if that names one of the run's own checkpoints.</summary>
+    /// <summary>The step of <see cref="CheckpointOptions.ResumeFrom"/>, if that names a checkpoint of this run; otherwise null.</summary>
     public long? RollbackStep => NamesThisRun ? options.ResumeFrom!.NamedStep : null;
 
     private bool NamesThisRun => options.ResumeFrom?.IsIn(options.Storage) == true;
@@ -15,7 +18,7 @@ internal sealed class ResumeChoice(CheckpointOptions options)
     // Kubernetes and Slurm restart a job with --resume. A launcher repeats the command unchanged.
     private bool MayBeRestart => options.Resume || (LauncherEnvironment.HasRank() && LauncherEnvironment.Read().Restarts > 0);
 
-    /// <summary>Returns whether the run's latest checkpoint, if it has one, goes before a named one.</summary>
+    /// <summary>Returns whether the run's latest checkpoint, if it has one, takes precedence over a named one.</summary>
     public bool PrefersLatest()
     {
         if (options.ResumeFrom is null) return true;
@@ -30,7 +33,9 @@ internal sealed class ResumeChoice(CheckpointOptions options)
         return Array.FindLast(rollbacks, rollback => rollback.Step == step && rollback.Settings == options.RollbackSettings);
     }
 
-    /// <summary>Finds the run's latest checkpoint. Those that Skein has kept of a finished run are hidden from other jobs.</summary>
+    /// <summary>
+    /// Finds the run's latest checkpoint. A finished run's automatic checkpoints count only for a job that continues that run.
+    /// </summary>
     /// <inheritdoc cref="CheckpointFolder.FindLatestIntact"/>
     public CheckpointIndex? FindLatest(Action<string> onSkipped, long below = long.MaxValue)
     {
@@ -51,12 +56,12 @@ internal sealed class ResumeChoice(CheckpointOptions options)
     /// <summary>Returns the steps that a resumed checkpoint has skipped, and the later ones that its run was going to skip.</summary>
     public StepRanges FindSkippedSteps(CheckpointIndex resumed)
     {
-        var ofCheckpoint = StepRanges.Parse(resumed.SkipSteps);
+        var checkpointSkips = StepRanges.Parse(resumed.SkipSteps);
         bool continuesRun = options.Resume || NamesThisRun;
-        if (!continuesRun) return ofCheckpoint;
+        if (!continuesRun) return checkpointSkips;
         CheckpointIndex? latest = options.ResumeFrom is null ? resumed : FindLatest(static _ => { });
-        if (latest is null) return ofCheckpoint;
-        var ofRun = StepRanges.Parse(new RollbackLog(options.Storage).FindSkippedSteps(latest));
-        return ofCheckpoint.UpTo(resumed.Step).Union(ofRun.After(resumed.Step));
+        if (latest is null) return checkpointSkips;
+        var runSkips = StepRanges.Parse(new RollbackLog(options.Storage).FindSkippedSteps(latest));
+        return checkpointSkips.UpTo(resumed.Step).Union(runSkips.After(resumed.Step));
     }
 }

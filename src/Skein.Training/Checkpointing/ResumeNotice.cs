@@ -1,6 +1,8 @@
 namespace Skein.Training.Checkpointing;
 
-/// <summary>The line by which a training says what it takes of a checkpoint that other ranks, or another strategy, have written.</summary>
+/// <summary>
+/// Describes which state a resume restores and which it drops, if the checkpoint comes from another world size or strategy.
+/// </summary>
 /// <remarks>
 /// With another world size, weights, optimizer state and the trained rows of the servers' embedding tables are resharded. Per-rank
 /// parameters and compression residuals are averaged, and new ranks copy rank 0's batch norm statistics. Random generators and the public
@@ -14,22 +16,21 @@ namespace Skein.Training.Checkpointing;
 /// </remarks>
 internal static class ResumeNotice
 {
-    /// <summary>Returns the line; null where all is as it was.</summary>
-    /// <param name="index">The checkpoint's.</param>
-    /// <param name="strategyName">The present strategy's, as an index would have it.</param>
-    /// <param name="strategy">The present one.</param>
-    /// <param name="restored">The names of the tensors that have got their values.</param>
+    /// <summary>Returns the message; null if the strategy and world size are unchanged, and nothing is dropped.</summary>
+    /// <param name="index">The checkpoint's index.</param>
+    /// <param name="strategyName">The current strategy's name, as an index would record it.</param>
+    /// <param name="strategy">The current strategy.</param>
+    /// <param name="restored">The names of the restored tensors.</param>
     public static string? Describe(CheckpointIndex index, string strategyName, Strategy strategy, IReadOnlySet<string> restored)
     {
         string[] carried = [.. restored.Select(KindOf).OfType<string>().Distinct().Order(StringComparer.Ordinal)];
         string[] dropped = [.. index.Tensors.Select(tensor => KindOf(tensor.Name)).OfType<string>().Except(carried)];
-        int writers = strategy.Others.Groups.Aggregate(1, static (all, group) => all * group.WorldSize);
-        return (index.World.Strategy, index.World.Size, dropped.Length) == (strategyName, writers, 0)
-            ? null
-            : $"resuming step {index.Step} of {index.World.Strategy} on {Plural.Count(index.World.Size, "rank")}; "
-                + $"carried: {string.Join(", ", carried)}; dropped: {(dropped.Length == 0 ? "nothing" : string.Join(", ", dropped))}";
+        int worldSize = strategy.Others.Groups.Aggregate(1, static (product, group) => product * group.WorldSize);
+        if (index.World.Strategy == strategyName && index.World.Size == worldSize && dropped.Length == 0) return null;
+        return $"resuming step {index.Step} of {index.World.Strategy} on {Plural.Count(index.World.Size, "rank")}; "
+            + $"carried: {string.Join(", ", carried)}; dropped: {(dropped.Length == 0 ? "nothing" : string.Join(", ", dropped))}";
 
-        // Trainers and servers take theirs by themselves.
+        // Returns a tensor's category for the message; null for state that a trainer or the parameter servers restore themselves.
         string? KindOf(string tensor) => tensor.Split('.') switch
         {
             ["strategy", var kind, ..] when StateKinds.IsOfTrainer(kind) => null,

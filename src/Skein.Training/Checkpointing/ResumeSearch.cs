@@ -3,49 +3,60 @@ using static TorchSharp.torch;
 
 namespace Skein.Training.Checkpointing;
 
-/// <summary>The checkpoint that the ranks have agreed to resume from.</summary>
+/// <summary>The checkpoint that all ranks resume from.</summary>
 /// <param name="Checkpoint">The checkpoint.</param>
-/// <param name="IsNamed">Whether it is <see cref="CheckpointOptions.ResumeFrom"/>, instead of the run's latest.</param>
+/// <param name="IsNamed">Whether the checkpoint is <see cref="CheckpointOptions.ResumeFrom"/>, instead of the run's latest.</param>
 /// <param name="IsFinished">Whether the run that wrote it has stored its model.</param>
 internal sealed record ResumePoint(Checkpoint Checkpoint, bool IsNamed, bool IsFinished);
 
-/// <summary>Finds the checkpoint to resume from. One rank chooses, because another may see a shared folder a little later.</summary>
+/// <summary>
+/// Finds the checkpoint to resume from. One rank chooses it and tells the others, because they may see a shared folder a little later. The
+/// ranks then verify it together. If the hosts share no storage, the rank that has the checkpoint sends it to the others.
+/// </summary>
 /// <remarks>
 /// The search falls back to an older checkpoint if the latest is damaged or has non-finite weights, or if two jobs have crashed after
-/// resuming from it. With both <c>--resume</c> and <c>--resume-from</c>, the run's own latest checkpoint goes before one from elsewhere.
+/// resuming from it. With both <c>--resume</c> and <c>--resume-from</c>, the run's latest checkpoint is preferred to one from elsewhere.
 /// </remarks>
 /// <param name="options">The run's options.</param>
-/// <param name="strategy">The ranks.</param>
+/// <param name="strategy">The strategy that trains the model.</param>
 /// <param name="groups">The strategy's groups of more than one rank.</param>
-/// <param name="relay">Null if all ranks see the same storage.</param>
+/// <param name="relay">The relay between the hosts' disks; null if all ranks see the same storage.</param>
 internal sealed class ResumeSearch(CheckpointOptions options, Strategy strategy, ProcessGroup[] groups, FileRelay? relay)
 {
-    // A choice travels as one number: the step above these flags, or None.
+    // A choice travels as one number: the step, shifted left by FlagBits, and these flags. None means that there is no checkpoint.
     private const long None = -1, Named = 1, Finished = 2, HasEarlier = 4;
     private const int FlagBits = 3;
 
     private readonly CheckpointFolder folder = new(options.Storage);
     private readonly ResumeChoice resumeChoice = new(options);
 
-    /// <summary>Returns null if there is no checkpoint. Collective.</summary>
-    /// <param name="isSuccessor">Whether other ranks of this job have trained, and so have already used a named checkpoint.</param>
+    /// <summary>Returns the checkpoint; null if there is none. Collective.</summary>
+    /// <param name="isSuccessor">
+    /// Whether an elastic job continues after a membership change, and so has already used any named checkpoint.
+    /// </param>
     /// <param name="order">The job's data; null if it is not known.</param>
     public ResumePoint? Find(bool isSuccessor, SampleOrder? order)
     {
         bool prefersLatest = isSuccessor || PrefersLatest();
-        for (long below = long.MaxValue; ;)
+        // Each damaged checkpoint lowers this bound on the steps, and the search repeats.
+        long below = long.MaxValue;
+        while (true)
         {
-            (int chooser, bool chooses) = relay is null ? (0, strategy.IsMain) : FindHolder(prefersLatest, below);
-            (Checkpoint? local, long choice) = chooses ? Choose(prefersLatest, below, order) : (null, None);
-            choice = relay is null ? strategy.Others.BroadcastFromFirst(choice) : Agreement.Gather(groups, choice).All[chooser];
+            (int chooser, bool isChooser) = relay is null ? (0, strategy.IsMain) : FindHolder(prefersLatest, below);
+            (Checkpoint? local, long choice) = isChooser ? Choose(prefersLatest, below, order) : (null, None);
+            if (relay is null) choice = strategy.Others.BroadcastFromFirst(choice);
+            else choice = Agreement.Gather(groups, choice).All[chooser];
             if (choice == None) return null;
 
             long step = choice >> FlagBits;
             bool isNamed = (choice & Named) != 0;
             bool hasEarlier = (choice & HasEarlier) != 0;
-            Checkpoint? prepared = relay is null ? PrepareFromSharedStorage(local ?? Open(step, isNamed), hasEarlier) : ReceiveFromHolder(chooser, local, hasEarlier);
-            if (prepared is not null) return new(prepared, isNamed, (choice & Finished) != 0);
-            if (chooses) folder.Supersede(step);
+            Checkpoint? prepared = relay is null
+                ? PrepareFromSharedStorage(local ?? Open(step, isNamed), hasEarlier)
+                : ReceiveFromHolder(chooser, local, hasEarlier);
+            if (prepared is not null) return new(prepared, isNamed, IsFinished: (choice & Finished) != 0);
+
+            if (isChooser) folder.Supersede(step);
             below = step;
         }
     }
@@ -75,11 +86,14 @@ internal sealed class ResumeSearch(CheckpointOptions options, Strategy strategy,
     private Checkpoint Open(long step, bool isNamed) =>
         isNamed ? options.ResumeFrom!.Open(step) : new Checkpoint(options.Storage, folder.Read(step));
 
-    // A scheduled command meets its own finished run, whose checkpoints would otherwise refuse every later day's data.
+    /// <summary>
+    /// Returns whether changed data starts a new run, instead of resuming a finished one. A command that runs daily finds its own finished
+    /// run, whose checkpoints would otherwise refuse every later day's data.
+    /// </summary>
     private bool TryStartNewRun(CheckpointIndex finished, SampleOrder? order)
     {
         bool isOnlyAutomatic = options.ResumeFrom is null && options.Job?.Extends(finished) == false && folder.AreAllAutomatic();
-        // The new run supersedes these when it starts.
+        // The new run supersedes these automatic checkpoints when it starts.
         if (isOnlyAutomatic) return finished.Order is { } earlier && order?.DescribeChangeSince(earlier) is not null;
 
         if (options.Job?.Repeats(finished) != true || order?.DescribeChangedRows(finished) is not { } change) return false;
@@ -106,7 +120,9 @@ internal sealed class ResumeSearch(CheckpointOptions options, Strategy strategy,
         return null;
     }
 
-    /// <summary>Averages the copies of another world size together, so that each is read by one rank instead of all.</summary>
+    /// <summary>
+    /// Averages the per-rank copies of another world size collectively, so that each copy is read by one rank instead of all.
+    /// </summary>
     private static Checkpoint AverageCopies(Checkpoint checkpoint, ProcessGroup group)
     {
         SavedTensor[] tensors = [.. checkpoint.Index.Tensors.Where(NeedsMean)];
@@ -132,10 +148,10 @@ internal sealed class ResumeSearch(CheckpointOptions options, Strategy strategy,
         if (strategy.IsMain) options.Warn($"{damage}; falling back to the checkpoint before it");
     }
 
-    /// <summary>Returns whether every byte is intact, before any of them changes the model. The ranks divide the reading.</summary>
+    /// <summary>Returns whether every byte is intact, before any of them changes the model. Each rank reads a fraction.</summary>
     private bool Verify(Checkpoint checkpoint)
     {
-        // Ranks without a group leave it to the first one.
+        // Without a process group, the first rank verifies everything.
         bool reads = strategy.IsMain || groups.Length > 0;
         (int rank, IReadOnlyList<bool> readers) = Agreement.Gather(groups, reads);
         string local = reads ? checkpoint.FindDamage(rank, readers.Count) ?? "" : "";

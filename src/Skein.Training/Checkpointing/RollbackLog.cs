@@ -2,15 +2,18 @@ using System.Text.Json;
 
 namespace Skein.Training.Checkpointing;
 
-/// <summary>A run's return to one of its own checkpoints, or a change of the steps that it skips after its latest one.</summary>
+/// <summary>A run's return to one of its earlier checkpoints, or a change of the steps that it skips after its latest one.</summary>
 /// <param name="Step">The checkpoint's step.</param>
 /// <param name="FromStep">The step of the run's latest checkpoint until then.</param>
-/// <param name="Time">When it happened.</param>
+/// <param name="Time">The time of the rollback.</param>
 /// <param name="Settings">The job's <see cref="CheckpointOptions.RollbackSettings"/>.</param>
 /// <param name="SkipSteps">All steps that the run skips from then on; null for none.</param>
 internal sealed record Rollback(long Step, long FromStep, DateTimeOffset Time, string Settings, string? SkipSteps);
 
-/// <summary>A run's rollbacks. They are stored beside its checkpoints, because nothing else is sure to outlive a host.</summary>
+/// <summary>
+/// Reads and writes <c>rollbacks.json</c>, which lists the times that a run went back to an earlier checkpoint, so that a restarted job
+/// does not go back again. The file is stored beside the checkpoints, because nothing else is sure to outlive a host.
+/// </summary>
 /// <remarks>
 /// A repeated command rolls back again only if it changes the step, <c>--skip-steps</c>, or a setting of the optimizer, schedule, batch
 /// size or precision. A program with <c>CheckpointOptions.Resume</c> returns to each step only once. <c>--resume-from</c> can name a
@@ -61,7 +64,9 @@ internal sealed class RollbackLog(CheckpointStorage storage)
         if (storage.Files("").ContainsKey(FileName)) storage.Delete("", [FileName]);
     }
 
-    /// <summary>Returns the steps that the run skips. Its latest checkpoint does not know those of a rollback to itself.</summary>
+    /// <summary>
+    /// Returns the steps that the run skips. A rollback that is newer than the latest checkpoint overrides the checkpoint's list.
+    /// </summary>
     public string? FindSkippedSteps(CheckpointIndex latest) =>
         Read() is [.., var last] && last.Step >= latest.Step ? last.SkipSteps : latest.SkipSteps;
 

@@ -1,6 +1,9 @@
 namespace Skein.Training.Checkpointing;
 
-/// <summary>Records in a run's storage that a job does not simply continue from the latest checkpoint. One rank uses it.</summary>
+/// <summary>
+/// Records in a run's storage how a job starts: by rolling back to an earlier checkpoint, by continuing from the latest one, or by starting
+/// a new run. Only one rank uses it.
+/// </summary>
 /// <remarks>
 /// With <c>--resume</c>, a repeated rollback command continues from its latest checkpoint. It may count as a new rollback if
 /// <c>--skip-steps</c>, an optimizer setting, the schedule, the batch size or the precision has changed.

@@ -9,11 +9,13 @@ namespace Skein.Training.Checkpointing;
 public sealed class SafeTensorsEntry
 {
     private readonly long offset;
+    private readonly SafeTensor header;
 
     internal SafeTensorsEntry(string file, long valuesOffset, SafeTensor tensor)
     {
-        (File, offset) = (file, valuesOffset + tensor.Begin);
-        (Name, Type, Shape) = (tensor.Name, tensor.Type, tensor.Shape);
+        File = file;
+        offset = valuesOffset + tensor.Begin;
+        header = tensor;
         Count = (tensor.End - tensor.Begin) / SafeTensorsHeader.SizeOf(Type);
     }
 
@@ -21,13 +23,13 @@ public sealed class SafeTensorsEntry
     public string File { get; }
 
     /// <summary>The tensor's name.</summary>
-    public string Name { get; }
+    public string Name => header.Name;
 
     /// <summary>The stored dtype.</summary>
-    public ScalarType Type { get; }
+    public ScalarType Type => header.Type;
 
     /// <summary>The tensor's shape.</summary>
-    public IReadOnlyList<long> Shape { get; }
+    public IReadOnlyList<long> Shape => header.Shape;
 
     /// <summary>The number of elements.</summary>
     public long Count { get; }
@@ -65,10 +67,16 @@ public sealed class SafeTensorsEntry
 
         using FileStream file = System.IO.File.OpenRead(File);
         file.Position = offset + (start * SafeTensorsHeader.SizeOf(Type));
+        if (Type == ScalarType.Float32)
+        {
+            file.ReadExactly(MemoryMarshal.AsBytes(values));
+            return;
+        }
+
+        // The 16-bit values are read into the buffer's first half. Widening from the end overwrites only those that are already converted.
         Span<ushort> narrow = MemoryMarshal.Cast<float, ushort>(values)[..values.Length];
-        file.ReadExactly(Type == ScalarType.Float32 ? MemoryMarshal.AsBytes(values) : MemoryMarshal.AsBytes(narrow));
-        // Widening from the end overwrites only what has been read.
-        for (int index = Type == ScalarType.Float32 ? -1 : values.Length - 1; index >= 0; index--)
+        file.ReadExactly(MemoryMarshal.AsBytes(narrow));
+        for (int index = values.Length - 1; index >= 0; index--)
         {
             values[index] = Type == ScalarType.Float16
                 ? (float)BitConverter.UInt16BitsToHalf(narrow[index])

@@ -6,15 +6,16 @@ using static TorchSharp.torch;
 namespace Skein.Training.Checkpointing;
 
 /// <summary>
-/// A tensor of a file: its values are the bytes from <paramref name="Begin"/> to before <paramref name="End"/> after the header.
+/// One entry of a safetensors header. Its values are the bytes from <paramref name="Begin"/> up to <paramref name="End"/>, counted from the
+/// header's end.
 /// </summary>
 internal sealed record SafeTensor(string Name, ScalarType Type, long[] Shape, long Begin, long End);
 
-/// <summary>The header of <see cref="SafeTensors"/>: a JSON object with each tensor's element type, shape and place.</summary>
+/// <summary>Reads and writes the header of a safetensors file: a JSON object with each tensor's dtype, shape and byte range.</summary>
 /// <remarks>A header may have at most 100 MB, and a tensor 64 dimensions.</remarks>
 internal static class SafeTensorsHeader
 {
-    /// <summary>As the format's own reader limits it.</summary>
+    /// <summary>The largest header, as in the format's reference implementation.</summary>
     internal const int MaxBytes = 100_000_000;
 
     private const string Metadata = "__metadata__";
@@ -33,12 +34,12 @@ internal static class SafeTensorsHeader
         [ScalarType.Bool] = "BOOL",
     };
 
-    /// <summary>Returns the format's name for elements of a type.</summary>
-    /// <exception cref="ArgumentException">It has no name for them.</exception>
+    /// <summary>Returns the safetensors name of a dtype.</summary>
+    /// <exception cref="ArgumentException">The format does not support the dtype.</exception>
     internal static string NameOf(ScalarType type) =>
         Types.GetValueOrDefault(type) ?? throw new ArgumentException($"tensors of dtype {type} cannot be written as safetensors");
 
-    /// <summary>The type of elements of that name; null where none is known.</summary>
+    /// <summary>Returns the dtype of a safetensors name; null if the name is unknown.</summary>
     internal static ScalarType? TypeOf(string? name)
     {
         foreach ((ScalarType type, string known) in Types)
@@ -49,6 +50,7 @@ internal static class SafeTensorsHeader
         return null;
     }
 
+    /// <summary>Serializes a header, padded to a multiple of eight bytes.</summary>
     /// <exception cref="ArgumentException">Two tensors have the same name.</exception>
     internal static byte[] Write(IEnumerable<SafeTensor> tensors, bool withMetadata = false)
     {
@@ -97,9 +99,11 @@ internal static class SafeTensorsHeader
         ? new byte[length]
         : throw new InvalidDataException($"it declares a header of {length} bytes, but {available} follow and the limit is {MaxBytes}");
 
-    /// <summary>The tensors in the order of their values, which fill <paramref name="available"/> bytes without gaps.</summary>
-    /// <exception cref="InvalidDataException">Something does not fit.</exception>
-    /// <exception cref="JsonException">It is no JSON.</exception>
+    /// <summary>
+    /// Parses a header. Returns the tensors in storage order; they must fill <paramref name="available"/> bytes without gaps.
+    /// </summary>
+    /// <exception cref="InvalidDataException">An entry is invalid, or the byte ranges do not match the file.</exception>
+    /// <exception cref="JsonException">The header is not valid JSON.</exception>
     internal static IReadOnlyList<SafeTensor> Read(ReadOnlyMemory<byte> header, long available)
     {
         using JsonDocument document = JsonDocument.Parse(header, new JsonDocumentOptions { AllowDuplicateProperties = false });
@@ -147,7 +151,7 @@ internal static class SafeTensorsHeader
 
     private static int ElementSizeOf(ScalarType type) => (int)type.ElementSize();
 
-    // Null when no file is as long.
+    /// <summary>Returns a tensor's size in bytes; null if that overflows a <c>long</c>.</summary>
     internal static long? Bytes(IReadOnlyList<long> shape, ScalarType type)
     {
         Int128 bytes = SizeOf(type);

@@ -6,10 +6,10 @@ using static TorchSharp.torch;
 namespace Skein.Training.Checkpointing;
 
 /// <summary>A tensor in a file whose values have not been read yet.</summary>
-/// <param name="Name">Its name.</param>
-/// <param name="Shape">Its shape.</param>
-/// <param name="Entry">Its place in its file.</param>
-/// <param name="Read">Reads it into CPU memory; the caller owns the result.</param>
+/// <param name="Name">The tensor's name.</param>
+/// <param name="Shape">The tensor's shape.</param>
+/// <param name="Entry">The tensor's location in its file.</param>
+/// <param name="Read">Reads the tensor into CPU memory; the caller must dispose the result.</param>
 internal sealed record StoredTensor(string Name, long[] Shape, SafeTensorsEntry Entry, Func<Tensor> Read);
 
 /// <summary>Opens a safetensors file, or all shards of an index, and validates every header before any value is read.</summary>
@@ -71,7 +71,7 @@ internal sealed class SafeTensorsReader : IDisposable
         return tensors;
     }
 
-    /// <returns>The tensor names by shard.</returns>
+    /// <returns>The names of the tensors, grouped by the shard file that holds them.</returns>
     private static IGrouping<string, string>[] ReadWeightMap(string index)
     {
         byte[] json = BoundedFile.ReadAllBytes(index, SafeTensorsHeader.MaxBytes);
@@ -98,7 +98,9 @@ internal sealed class SafeTensorsReader : IDisposable
         files.Add(file);
         IReadOnlyList<SafeTensor> tensors = WithPathInErrors(path, () => ReadHeader(file));
         long valuesOffset = file.Position;
-        return [.. tensors.Select(tensor => new StoredTensor(tensor.Name, tensor.Shape, new(path, valuesOffset, tensor), () => Read(tensor)))];
+        return [.. tensors.Select(Describe)];
+
+        StoredTensor Describe(SafeTensor tensor) => new(tensor.Name, tensor.Shape, new(path, valuesOffset, tensor), () => Read(tensor));
 
         Tensor Read(SafeTensor tensor) => WithPathInErrors(path, () =>
         {

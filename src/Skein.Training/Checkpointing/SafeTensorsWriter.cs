@@ -27,7 +27,7 @@ internal sealed class SafeTensorsWriter : IDisposable
             FileOptions.DeleteOnClose);
     }
 
-    /// <summary>Copies the tensors to the temporary file, and returns their places in it.</summary>
+    /// <summary>Copies the tensors to the temporary file, and returns their byte ranges in it.</summary>
     public List<SafeTensor> Stage(IEnumerable<(string Name, Tensor Value)> tensors)
     {
         var entries = new List<SafeTensor>();
@@ -57,8 +57,14 @@ internal sealed class SafeTensorsWriter : IDisposable
         // The format allows no gaps, so only descending element sizes keep every tensor aligned.
         SafeTensor[] ordered = [.. tensors.OrderByDescending(static tensor => tensor.Type.ElementSize())];
         long end = 0;
-        byte[] header = SafeTensorsHeader.Write(
-            [.. ordered.Select(tensor => tensor with { Begin = end, End = end += tensor.End - tensor.Begin })], withMetadata: true);
+        List<SafeTensor> entries = [];
+        foreach (SafeTensor tensor in ordered)
+        {
+            entries.Add(tensor with { Begin = end, End = end + (tensor.End - tensor.Begin) });
+            end = entries[^1].End;
+        }
+
+        byte[] header = SafeTensorsHeader.Write(entries, withMetadata: true);
         DurableFile.Write(path, file =>
         {
             var buffer = new byte[CopyBytes];

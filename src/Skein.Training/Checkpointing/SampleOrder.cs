@@ -18,7 +18,9 @@ namespace Skein.Training.Checkpointing;
 /// <param name="Fingerprint">A checksum of the data; null for a dataset that has none.</param>
 internal sealed record SampleOrder(long Seed, bool Shuffle, int Samples, uint? Fingerprint)
 {
-    /// <summary>The <see cref="Dataset{TBatch}.PreprocessingDigest"/>.</summary>
+    /// <summary>
+    /// A hash of how the features were preprocessed (<see cref="Dataset{TBatch}.PreprocessingDigest"/>); null if unknown.
+    /// </summary>
     [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
     public string? Preprocessing { get; init; }
 
@@ -26,12 +28,12 @@ internal sealed record SampleOrder(long Seed, bool Shuffle, int Samples, uint? F
     public static SampleOrder Of<TBatch>(Dataset<TBatch> data, int samples, long seed, bool shuffle) =>
         new(seed, shuffle, samples, data.Fingerprint()) { Preprocessing = data.PreprocessingDigest };
 
-    /// <summary>Throws unless a checkpoint's weights were trained on features like these.</summary>
+    /// <summary>Throws unless a checkpoint's weights were trained on features with the same preprocessing.</summary>
     /// <exception cref="InvalidDataException">The preprocessing has changed, or may have.</exception>
     public void CheckPreprocessing(Checkpoint checkpoint)
     {
         if (Preprocessing is null || checkpoint.Index.Order is not { } saved || saved.Preprocessing == Preprocessing) return;
-        // Equal features are proof enough. A checkpoint with neither a digest nor a checksum has only its seed and count to go by.
+        // Equal data checksums prove equal preprocessing. A checkpoint with neither a digest nor a checksum is compared by seed and count.
         bool isSame = saved.Fingerprint is null ? saved.Preprocessing is null && Seed == saved.Seed : Fingerprint == saved.Fingerprint;
         if (isSame && Samples == saved.Samples) return;
         throw RefusedResume.CreateError(
@@ -49,10 +51,13 @@ internal sealed record SampleOrder(long Seed, bool Shuffle, int Samples, uint? F
             + "with --init-from RUN_DIR to build on this model");
     }
 
-    /// <summary>Says how the rows of a user's files differ from a checkpoint's; null if they are the same, or it does not say.</summary>
-    public string? DescribeChangedRows(CheckpointIndex index) => Preprocessing is not null && index.Order is { } saved ? DescribeChangeSince(saved) : null;
+    /// <summary>Describes how the rows of a user's files differ from a checkpoint's; null if they are the same, or not recorded.</summary>
+    public string? DescribeChangedRows(CheckpointIndex index) =>
+        Preprocessing is not null && index.Order is { } saved ? DescribeChangeSince(saved) : null;
 
-    /// <summary>Returns the warning for resuming in this order from a checkpoint; null if nothing changed, or it does not say.</summary>
+    /// <summary>
+    /// Returns a warning if the order of samples has changed since a checkpoint; null if it is the same, or not recorded.
+    /// </summary>
     public string? CreateWarning(CheckpointIndex index)
     {
         if (index.Order is not { } saved)

@@ -7,13 +7,13 @@ using static TorchSharp.torch;
 namespace Skein.Training.Checkpointing;
 
 /// <summary>
-/// A rank's file of a checkpoint in memory, byte for byte: training waits only until its tensors are copied here. The memory is used again
-/// for the next checkpoint of the same plan. Not thread-safe.
+/// The staging buffer of an asynchronous save: one rank's safetensors file, byte for byte, in host memory. Training waits only until its
+/// tensors are copied here. The next checkpoint with the same plan reuses the memory. Not thread-safe.
 /// </summary>
 internal sealed unsafe class StagedFile : IDisposable
 {
     private readonly IReadOnlyList<PlannedSlice> slices;
-    private readonly IReadOnlyList<SafeTensor> entries;
+    private readonly List<SafeTensor> entries = [];
     private readonly long valuesOffset;
     private byte* memory;
 
@@ -21,15 +21,14 @@ internal sealed unsafe class StagedFile : IDisposable
     {
         this.slices = slices;
         long end = 0;
-        entries =
-        [
-            .. slices.Select(slice =>
-            {
-                long begin = end;
-                end += slice.Box.Count * slice.Part.Type.ElementSize();
-                return new SafeTensor(slice.Key, slice.Part.Type, [.. slice.Box.Lengths], begin, end);
-            }),
-        ];
+        foreach (PlannedSlice slice in slices)
+        {
+            long begin = end;
+            end += slice.Box.Count * slice.Part.Type.ElementSize();
+            entries.Add(new SafeTensor(slice.Key, slice.Part.Type, [.. slice.Box.Lengths], begin, end));
+        }
+
+        // A safetensors file is the header's length, the header, and then the values.
         byte[] header = SafeTensorsHeader.Write(entries);
         valuesOffset = sizeof(ulong) + header.Length;
         Length = valuesOffset + end;
@@ -38,11 +37,11 @@ internal sealed unsafe class StagedFile : IDisposable
         header.CopyTo(new Span<byte>(memory + sizeof(ulong), header.Length));
     }
 
-    /// <summary>The length of the file.</summary>
+    /// <summary>The file's size in bytes.</summary>
     public long Length { get; }
 
-    /// <summary>Copies the values of this rank's parts.</summary>
-    /// <param name="valueOf">Returns a part's by its place among those of which the plan was made.</param>
+    /// <summary>Copies the values of this rank's parts (its shards and copies of state tensors) into the buffer.</summary>
+    /// <param name="valueOf">Returns a part's values, given its position in the list from which the plan was made.</param>
     public void CopyValues(Func<int, Tensor> valueOf)
     {
         using var noGradient = no_grad();
@@ -51,13 +50,13 @@ internal sealed unsafe class StagedFile : IDisposable
             if (entry.End == entry.Begin) continue;
             using var scope = NewDisposeScope();
             Tensor source = HostStaging.ToHost(valueOf(slice.Index));
-            Buffer.MemoryCopy(
-                (byte*)HostStaging.Address(source) + (slice.From * source.ElementSize), memory + valuesOffset + entry.Begin,
-                entry.End - entry.Begin, entry.End - entry.Begin);
+            byte* sourceStart = (byte*)HostStaging.Address(source) + (slice.From * source.ElementSize);
+            long bytes = entry.End - entry.Begin;
+            Buffer.MemoryCopy(sourceStart, memory + valuesOffset + entry.Begin, bytes, bytes);
         }
     }
 
-    /// <summary>The checksums of each slice, in order.</summary>
+    /// <summary>Computes the checksums of all slices, in the file's order.</summary>
     public uint[] ComputeChecksums()
     {
         List<uint> checksums = [];
@@ -78,16 +77,17 @@ internal sealed unsafe class StagedFile : IDisposable
         {
             PartMetadata part = slice.Part;
             bool isWeight = part.Name.Split('.') is ["model", ..] or ["strategy", "table", ..];
-            // The model ends with the buffers of the first rank.
+            // The final model gets the first rank's buffers, so the other ranks' copies do not matter.
             if (!isWeight || slice is { Part.Rule: StateRule.PerRank, Copy: > 0 }) continue;
             bool mayBeMask = mustBeFinite?.Contains(part.Name) != true;
-            if (NonFiniteScan.ContainsNonFinite(memory + valuesOffset + entry.Begin, entry.End - entry.Begin, part.Type, mayBeMask)) return true;
+            byte* values = memory + valuesOffset + entry.Begin;
+            if (NonFiniteScan.ContainsNonFinite(values, entry.End - entry.Begin, part.Type, allowsInfinity: mayBeMask)) return true;
         }
 
         return false;
     }
 
-    /// <summary>The file's content.</summary>
+    /// <summary>Opens the file's content for reading.</summary>
     public Stream Open() => new UnmanagedMemoryStream(memory, Length);
 
     public void Dispose()

@@ -8,7 +8,7 @@ internal static class StorageProbe
 {
     /// <summary>Returns whether every rank can read a file that the first has written. Collective; it leaves no file behind.</summary>
     /// <param name="storage">The checkpoints' storage.</param>
-    /// <param name="groups">The ranks that train together.</param>
+    /// <param name="groups">The process groups of the ranks that train together.</param>
     public static bool IsShared(CheckpointStorage storage, ProcessGroup[] groups)
     {
         if (storage.AsBucket is not null || !groups.Any(static group => group.JobSpansHosts)) return true;
@@ -24,7 +24,7 @@ internal static class StorageProbe
         bool isShared = !Agreement.Gather(groups, seesFirstFile).All.Contains(false);
 
         Succeeds(() => storage.Delete(folder, [localFile]));
-        // A job that is refused next must find its new folders empty.
+        // This gather is a barrier: if the job is refused next, every rank must already have deleted its probe.
         Agreement.Gather(groups, true);
         return isShared;
     }
@@ -43,7 +43,7 @@ internal static class StorageProbe
     }
 }
 
-/// <summary>A divided model cannot be saved or resumed, because the hosts do not share the checkpoint folder.</summary>
+/// <summary>A sharded model cannot be saved or resumed, because the hosts do not share the checkpoint folder.</summary>
 /// <param name="folder">The folder.</param>
 internal sealed class UnsharedStorageException(string folder) : IOException(
     $"the hosts do not share the checkpoint folder {folder}, and no host holds the whole of a divided model: use a folder that all hosts "

@@ -3,18 +3,21 @@ using Skein.Training.Compatibility;
 
 namespace Skein.Training.Checkpointing;
 
-/// <summary>Finds what a checkpoint folder holds besides checkpoints, so that no run restarts from step 0 beside saved work.</summary>
+/// <summary>
+/// Finds the files in a checkpoint folder that belong to no checkpoint, such as a <c>.pt</c> file, so that a run does not silently restart
+/// from step 0 beside saved weights.
+/// </summary>
 internal static partial class UnrecognizedFiles
 {
     private const int MaxNamed = 5;
 
-    /// <summary>Warns about such files, or refuses to resume if they may be the only saved state.</summary>
+    /// <summary>Warns about unrecognized files, or refuses to resume if they may be the only saved state.</summary>
     /// <exception cref="InvalidDataException">There is no checkpoint to resume from, but files that look like one.</exception>
     public static void Check(CheckpointOptions options)
     {
         bool restarts = options is { Resume: true, ResumeFrom: null } && !new CheckpointFolder(options.Storage).CompletedSteps().Any();
         string[] names = Find(options.Storage, insideSteps: restarts);
-        bool mayBeState = names.Any(static name => SavedState().IsMatch(name));
+        bool mayBeState = names.Any(static name => WeightFileName().IsMatch(name));
         // A new run reads nothing from the folder.
         if (names.Length == 0 || !(options.Resume || mayBeState)) return;
         string description = Describe(options.Storage, names);
@@ -28,7 +31,7 @@ internal static partial class UnrecognizedFiles
         options.Warn(description);
     }
 
-    /// <summary>Returns a sentence that names such files; null if there are none.</summary>
+    /// <summary>Returns a sentence that names the unrecognized files; null if there are none.</summary>
     public static string? Describe(CheckpointStorage storage) =>
         Find(storage, insideSteps: false) is [_, ..] names ? Describe(storage, names) : null;
 
@@ -36,11 +39,11 @@ internal static partial class UnrecognizedFiles
     {
         ILookup<bool, string> folders = storage.Folders().ToLookup(static folder => CheckpointFolder.StepOf(folder) is not null);
         IEnumerable<string> names = storage.Files("").Keys.Concat(folders[false].Select(static folder => $"{folder}/"))
-            .Where(static name => !BesideSteps().IsMatch(name));
+            .Where(static name => !KnownTopLevelName().IsMatch(name));
         IEnumerable<string> inside =
             from folder in insideSteps ? folders[true] : []
             from file in storage.Files(folder).Keys
-            where !InStep().IsMatch(file)
+            where !KnownFileInStep().IsMatch(file)
             select $"{folder}/{file}";
         return [.. names.Concat(inside).Order(StringComparer.Ordinal)];
     }
@@ -58,11 +61,11 @@ internal static partial class UnrecognizedFiles
     [GeneratedRegex(
         @"^(latest|(data-files|rollbacks)\.json|trainer-\d+/|(fold|rank-state)-\d+-.*|probe-\w+/"
         + @"|checkpoints\.lock.*|\..*|lost\+found/|.*\.tmp)$")]
-    private static partial Regex BesideSteps();
+    private static partial Regex KnownTopLevelName();
 
     [GeneratedRegex(@"^(part-.*\.safetensors|attempts|superseded|finished|\..*|.*\.tmp)$")]
-    private static partial Regex InStep();
+    private static partial Regex KnownFileInStep();
 
     [GeneratedRegex(@"\.(ckpt|bin|pt|pth|dat|safetensors)$", RegexOptions.IgnoreCase)]
-    private static partial Regex SavedState();
+    private static partial Regex WeightFileName();
 }

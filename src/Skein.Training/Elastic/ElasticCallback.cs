@@ -2,7 +2,10 @@ using Skein.Training.Checkpointing;
 
 namespace Skein.Training.Elastic;
 
-/// <summary>Records the progress of one generation's trainer, and keeps the state that the ranks return to after a failure.</summary>
+/// <summary>
+/// Connects a trainer to an elastic job for one generation (a period with one set of ranks). It records the trainer's progress, and
+/// snapshots the state that the ranks return to after a failure, like Horovod's <c>State.commit</c>.
+/// </summary>
 internal sealed class ElasticCallback(TrainerState state, GenerationLog log, StateMirror? mirror, IdleState idleState)
     : IMembershipCallback
 {
@@ -12,7 +15,10 @@ internal sealed class ElasticCallback(TrainerState state, GenerationLog log, Sta
 
     public StateMirror? Mirror => mirror;
 
-    /// <summary>This rank's state when the replicas were last found equal; null with a mirror, or if they are not compared.</summary>
+    /// <summary>
+    /// This rank's state when the replicas were last verified to be equal; null if the state is backed up in other ranks' memory instead,
+    /// or if the replicas are not compared.
+    /// </summary>
     public LiveState? Verified { get; private set; }
 
     public void OnFitStart(FitContext fit)
@@ -30,6 +36,7 @@ internal sealed class ElasticCallback(TrainerState state, GenerationLog log, Sta
         Verified = LiveState.CopyFrom(state.Snapshot(), fit.Position.TotalSteps);
     }
 
+    // The optimizer may change the parameters only once the backup is complete on all ranks.
     public void BeforeUpdate() => mirror?.Wait();
 
     public void OnStepEnd(FitContext fit, StepInfo info) => log.EndStep(fit.Position);

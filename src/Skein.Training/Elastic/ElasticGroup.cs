@@ -10,7 +10,7 @@ namespace Skein.Training.Elastic;
 /// <c>optimizer.step()</c>; after a membership change, it re-forms the process group and synchronizes models and optimizers.
 /// </summary>
 /// <remarks>
-/// For strategies that leave the whole model on each rank, such as <see cref="DataParallel"/>; for the others there is
+/// For strategies that leave the full model on each rank, such as <see cref="DataParallel"/>; for the others there is
 /// <see cref="ElasticTrainer{TBatch}"/>. The training thread makes all calls. Once ranks have changed, every step uses the optimizer
 /// hyperparameters of the rank that has missed the fewest steps, so a late rank's scheduler cannot make the replicas diverge.
 /// <para>
@@ -30,14 +30,20 @@ public sealed class ElasticGroup : IAsyncDisposable
     private OptimizerSettings? settings;
     private Schedules? schedules;
 
-    // The steps of the job that this process's loop has run.
+    // The job's steps that this process's loop has run. A rank that joined late has missed the others.
     private long localSteps;
+
+    // Whether this rank's learning rate had to be corrected, which shows that its loop has a scheduler that is behind.
     private bool hadDifferentRates;
 
     private ElasticGroup(
         Func<ProcessGroup, Strategy> create, nn.Module model, optim.Optimizer optimizer, ProcessGroupOptions? options, ProcessGroup group)
     {
-        (this.create, this.model, this.optimizer, this.options, this.group) = (create, model, optimizer, options, group);
+        this.create = create;
+        this.model = model;
+        this.optimizer = optimizer;
+        this.options = options;
+        this.group = group;
         initialRates = [.. optimizer.ParamGroups.Select(static paramGroup => paramGroup.LearningRate)];
         Strategy = StartGeneration([], stepsBefore: long.MaxValue);
     }
@@ -51,11 +57,11 @@ public sealed class ElasticGroup : IAsyncDisposable
     public long Steps { get; private set; }
 
     /// <summary>Joins the elastic job. If training is already under way, this rank starts at the other ranks' current step.</summary>
-    /// <param name="create">Makes the strategy of each generation, as in <c>group => new DataParallel(group)</c>.</param>
-    /// <param name="model">What is trained.</param>
-    /// <param name="optimizer">Over the model's parameters.</param>
-    /// <param name="options">How to join; null: as the environment says.</param>
-    /// <param name="cancellationToken">Ends the wait for the other ranks.</param>
+    /// <param name="create">Creates the strategy for each set of ranks, as in <c>group => new DataParallel(group)</c>.</param>
+    /// <param name="model">The model to train.</param>
+    /// <param name="optimizer">The optimizer of the model's parameters.</param>
+    /// <param name="options">How to join the job; null reads the launcher's environment variables.</param>
+    /// <param name="cancellationToken">Cancels the wait for the other ranks.</param>
     /// <exception cref="NotSupportedException">The strategy shards the model.</exception>
     public static async Task<ElasticGroup> JoinAsync(
         Func<ProcessGroup, Strategy> create, nn.Module model, optim.Optimizer optimizer, ProcessGroupOptions? options = null,
@@ -81,13 +87,13 @@ public sealed class ElasticGroup : IAsyncDisposable
     /// fast-forwarded to <see cref="Steps"/>. A scheduler that the loop advances itself stays correct only while at least one rank has been
     /// running since the first step.
     /// </summary>
-    /// <param name="createScheduler">Makes the scheduler over the optimizer; called again after each change of ranks.</param>
+    /// <param name="createScheduler">Creates the optimizer's scheduler; called again after each membership change.</param>
     /// <exception cref="InvalidOperationException">The group already has a scheduler.</exception>
     public void UseScheduler(Func<optim.Optimizer, optim.lr_scheduler.LRScheduler> createScheduler)
     {
         ArgumentNullException.ThrowIfNull(createScheduler);
         if (schedules is not null) throw new InvalidOperationException("the group already has a scheduler: chain several with ChainedLR");
-        foreach ((optim.ILearningRateController paramGroup, double rate) in optimizer.ParamGroups.Zip(initialRates)) paramGroup.LearningRate = rate;
+        foreach ((var paramGroup, double rate) in optimizer.ParamGroups.Zip(initialRates)) paramGroup.LearningRate = rate;
         schedules = new Schedules(createScheduler, null);
         schedules.AdvanceTo(optimizer, new TrainingPosition { TotalSteps = Steps });
     }
@@ -103,40 +109,21 @@ public sealed class ElasticGroup : IAsyncDisposable
     {
         InjectedFaults.OfThisProcess.BeforeStep(Steps + 1, draw => BitFlip.In(Strategy.Layout.Holders(model), draw));
         long stepsBefore = Steps;
-        bool hasNewcomers;
+        bool mustRegroup;
         try
         {
-            hasNewcomers = !TrySynchronizeSettings() | Strategy.Step(optimizer, weight, stop: group.HasNewcomers);
+            bool areSettingsEqual = TrySynchronizeSettings();
+            bool hasNewcomers = Strategy.Step(optimizer, weight, stop: group.HasNewcomers);
+            mustRegroup = hasNewcomers || !areSettingsEqual;
             Steps++;
             progress.EndStep(group);
         }
         catch (PeerLostException) when (Strategy.IsConsistent)
         {
-            hasNewcomers = true;
+            mustRegroup = true;
         }
 
-        // Once: a meeting that is broken off may have changed the model.
-        StateTensor[] learned = hasNewcomers ? [.. ListLearnedParts().Select(static part => part.Copy())] : [];
-        while (hasNewcomers)
-        {
-            try
-            {
-                group.Communicator.ReleasePortAsync().Block();
-                ProcessGroup next = ProcessGroup.InitializeAsync(options).Block();
-                Strategy.Dispose();
-                // The old group may still wait for failed ranks; the survivors need not.
-                _ = DisposeGenerationAsync(settings, group);
-                (settings, group) = (null, next);
-                Strategy = StartGeneration(learned, stepsBefore);
-                schedules?.Invalidate();
-                hasNewcomers = false;
-            }
-            catch (PeerLostException)
-            {
-                // Another rank failed: the rest rendezvous again, with the state they had.
-            }
-        }
-
+        if (mustRegroup) Regroup(stepsBefore);
         if (Steps > stepsBefore) localSteps++;
         schedules?.AdvanceTo(optimizer, new TrainingPosition { TotalSteps = Steps });
     }
@@ -147,6 +134,33 @@ public sealed class ElasticGroup : IAsyncDisposable
         await progress.PendingWrite.ConfigureAwait(false);
         await Strategy.DisposeAsync().ConfigureAwait(false);
         await DisposeGenerationAsync(settings, group).ConfigureAwait(false);
+    }
+
+    /// <summary>Forms a new process group with the surviving and new ranks, and synchronizes the state. Retries after failures.</summary>
+    private void Regroup(long stepsBefore)
+    {
+        // The state is copied only once, because an interrupted synchronization may have changed the model.
+        StateTensor[] learned = [.. ListLearnedParts().Select(static part => part.Copy())];
+        while (true)
+        {
+            try
+            {
+                group.Communicator.ReleasePortAsync().Block();
+                ProcessGroup newGroup = ProcessGroup.InitializeAsync(options).Block();
+                Strategy.Dispose();
+                // The old group may still wait for failed ranks; the survivors need not.
+                _ = DisposeGenerationAsync(settings, group);
+                settings = null;
+                group = newGroup;
+                Strategy = StartGeneration(learned, stepsBefore);
+                schedules?.Invalidate();
+                return;
+            }
+            catch (PeerLostException)
+            {
+                // Another rank failed: the rest rendezvous again, with the state they had.
+            }
+        }
     }
 
     private static async Task DisposeGenerationAsync(OptimizerSettings? settings, ProcessGroup group)
@@ -164,7 +178,7 @@ public sealed class ElasticGroup : IAsyncDisposable
         }
         catch (PeerLostException)
         {
-            // The strategy's step meets the same failure, and cleans up the all-reduces that the backward pass has started.
+            // The strategy's step hits the same failure, and cleans up the all-reduces that the backward pass has started.
             return false;
         }
     }
@@ -175,9 +189,11 @@ public sealed class ElasticGroup : IAsyncDisposable
         StateTensor.OfNumber("steps", "", Steps, Placement.Whole(), steps => Steps = steps),
     ];
 
-    /// <summary>Makes the strategy of a new generation, and brings all its ranks to where the furthest are.</summary>
+    /// <summary>Creates the strategy for a new set of ranks, and gives all of them the state of the most advanced one.</summary>
     /// <param name="learned">This rank's state; empty if it is new.</param>
-    /// <param name="stepsBefore">The steps at the start of the running <see cref="Step"/>, of which the loop will see one more.</param>
+    /// <param name="stepsBefore">
+    /// The job's steps at the start of the running <see cref="Step"/>. If they have grown, the loop counts one more.
+    /// </param>
     private Strategy StartGeneration(IReadOnlyList<StateTensor> learned, long stepsBefore)
     {
         TrainingState? state = SurvivingState.Exchange(group, learned, Steps);

@@ -1,7 +1,7 @@
 namespace Skein.Training.Elastic;
 
 /// <summary>Statistics of an elastic run: the ranks that failed or joined, the steps repeated, recovery times and goodput.</summary>
-/// <param name="Generations">The generations in order.</param>
+/// <param name="Generations">The generations (periods with one set of ranks), in order.</param>
 public sealed record ElasticReport(IReadOnlyList<TrainingGeneration> Generations)
 {
     /// <summary>The number of ranks that failed.</summary>
@@ -29,7 +29,8 @@ public sealed record ElasticReport(IReadOnlyList<TrainingGeneration> Generations
                 hasLostRank |= generation.Lost > 0;
                 if (generation is not { First: { } first, Last: { } last }) continue;
                 if (hasLostRank) recoveries.Add(first.Time - previousStepTime);
-                (previousStepTime, hasLostRank) = (last.Time, false);
+                previousStepTime = last.Time;
+                hasLostRank = false;
             }
 
             return recoveries;
@@ -46,9 +47,9 @@ public sealed record ElasticReport(IReadOnlyList<TrainingGeneration> Generations
         {
             TrainingGeneration[] stepped = [.. Generations.Where(static generation => generation.First is not null)];
             if (stepped.Length == 0) return double.NaN;
-            int max = stepped.Max(static generation => generation.WorldSize);
-            var fullSizeSpans = stepped.Where(generation => generation.WorldSize == max).Select(static generation =>
-                MeasureSpan(generation.First!, generation.Last!)).ToArray();
+            int maxWorldSize = stepped.Max(static generation => generation.WorldSize);
+            var fullSizeSpans = stepped.Where(generation => generation.WorldSize == maxWorldSize)
+                .Select(static generation => MeasureSpan(generation.First!, generation.Last!)).ToArray();
             double fullThroughput = fullSizeSpans.Sum(static span => span.Samples) / fullSizeSpans.Sum(static span => span.Seconds);
             (double samples, double seconds) = MeasureSpan(stepped[0].First!, stepped[^1].Last!);
             return samples / seconds / fullThroughput;

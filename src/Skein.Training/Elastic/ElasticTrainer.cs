@@ -53,7 +53,7 @@ public sealed class ElasticTrainer<TBatch> : IAsyncDisposable
 
     /// <summary>
     /// Settings for backing up each rank's state in other ranks' memory, for strategies that shard the state. After a failure, training
-    /// resumes from the last backed-up step. Null (the default) means <c>new Redundancy(1)</c> if the strategy divides the model or its
+    /// resumes from the last backed-up step. Null (the default) means <c>new Redundancy(1)</c> if the strategy shards the model or its
     /// optimizer state, and otherwise <see cref="Redundancy.None"/>.
     /// </summary>
     public Redundancy? Redundancy { get; init; }
@@ -82,7 +82,7 @@ public sealed class ElasticTrainer<TBatch> : IAsyncDisposable
     /// Final work, such as an evaluation or writing results. It is repeated if a rank fails before all have finished it, and must take
     /// less than the job's timeout. May be null.
     /// </param>
-    /// <param name="cancellationToken">Ends the fit on all ranks.</param>
+    /// <param name="cancellationToken">Cancels the fit on all ranks.</param>
     /// <returns>The report of the whole fit.</returns>
     /// <exception cref="TrainingCanceledException">
     /// A rank's token was cancelled. After <see cref="RequestCheckpoint"/> the survivors have saved, even if they were too few to train.
@@ -107,7 +107,7 @@ public sealed class ElasticTrainer<TBatch> : IAsyncDisposable
 
         async Task<TrainingReport> TrainAsync(CancellationToken token)
         {
-            supervisor ??= new(options ?? LauncherEnvironment.Read(), control, new(GenerationBegan), Redundancy);
+            supervisor ??= new Supervisor(options ?? LauncherEnvironment.Read(), control, new GenerationLog(GenerationBegan), Redundancy);
             TrainingReport? report = null;
             await supervisor.RunAsync(RunAsync, token).ConfigureAwait(false);
             return report!;

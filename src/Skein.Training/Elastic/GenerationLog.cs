@@ -5,19 +5,26 @@ using Skein.Training.Telemetry;
 namespace Skein.Training.Elastic;
 
 /// <summary>
-/// The history of an elastic job's generations. Survivors send it to new ranks, so that any rank can report all of it as the final rank 0.
+/// The history of an elastic job's generations, each of which is a period with one set of ranks. Survivors send the history to new ranks,
+/// so that whichever rank ends up as rank 0 can report all of it.
 /// </summary>
 /// <param name="onBegin">Called on rank 0 when a generation's first step is known.</param>
 internal sealed class GenerationLog(Action<TrainingGeneration>? onBegin)
 {
     private readonly List<TrainingGeneration> generations = [];
     private ProcessGroup? group;
+
+    // The number of the last generation in which this rank trained; -1 for none.
     private long trainedGeneration = -1;
+
+    // The last completed step of the current generation, and the furthest one of all generations before it.
     private long reachedStep;
     private long furthestEarlierStep;
     private bool hasFinished;
     private TrainingReport? finalReport;
     private volatile TrainingGeneration? running;
+
+    // The membership change that has led to the current generation.
     private (int Lost, int Joined, string Reason) change;
 
     /// <summary>The report on all generations.</summary>
@@ -38,34 +45,37 @@ internal sealed class GenerationLog(Action<TrainingGeneration>? onBegin)
     /// <summary>The last step that any generation has completed, even if the job has gone back since. Thread-safe.</summary>
     public long FurthestStep => Math.Max(Volatile.Read(ref furthestEarlierStep), Volatile.Read(ref reachedStep));
 
-    /// <summary>Gives all ranks of a new generation the same history. Collective.</summary>
-    /// <param name="newGroup">The ranks.</param>
-    /// <param name="failure">The error that ended this rank's last generation; null if the rank is new, or has paused for new ranks.</param>
+    /// <summary>Gives all ranks of a new generation the same history, and counts the ranks that failed or joined. Collective.</summary>
+    /// <param name="newGroup">The new generation's process group.</param>
+    /// <param name="failure">The error that ended this rank's last generation; null if the rank is new, or paused for new ranks.</param>
     public void Synchronize(ProcessGroup newGroup, string? failure)
     {
-        RankHistory[] histories = newGroup.GatherObjects(
-            new RankHistory(IsFirst ? -1 : generations[^1].Generation, trainedGeneration, reachedStep, failure, Saved, hasFinished));
+        var local = new RankHistory(Current?.Generation ?? -1, trainedGeneration, reachedStep, failure, Saved, hasFinished);
+        RankHistory[] histories = newGroup.GatherObjects(local);
         long latest = histories.Max(static history => history.Last);
         // Some ranks may know the last generation only from an exchange after which they did not train.
-        RankHistory[] informed = [.. histories.Where(history => history.Last == latest)];
-        int survivors = histories.Count(history => history.Trained == latest);
+        RankHistory[] upToDate = [.. histories.Where(history => history.Last == latest)];
         group = newGroup;
         running = null;
         hasFinished = histories.Any(static history => history.HasFinished);
+
         // Only the missing generations are sent, so that the exchange does not grow with the history.
-        long oldestKnown = histories.Min(static history => history.Last);
-        int sender = Array.IndexOf(histories, informed[0]);
-        TrainingGeneration[] missing = newGroup.GatherObjects<TrainingGeneration[]>(
-            newGroup.Rank == sender ? [.. generations.Where(generation => generation.Generation >= oldestKnown)] : [])[sender];
-        generations.RemoveAll(generation => generation.Generation >= oldestKnown);
-        generations.AddRange(missing);
-        Saved = informed[0].Saved;
-        reachedStep = informed.Max(static history => history.Reached);
+        long first = histories.Min(static history => history.Last);
+        int sender = Array.IndexOf(histories, upToDate[0]);
+        TrainingGeneration[] sent = newGroup.Rank == sender ? [.. generations.Where(generation => generation.Generation >= first)] : [];
+        TrainingGeneration[] received = newGroup.GatherObjects(sent)[sender];
+        generations.RemoveAll(generation => generation.Generation >= first);
+        generations.AddRange(received);
+        Saved = upToDate[0].Saved;
+        reachedStep = upToDate.Max(static history => history.Reached);
         furthestEarlierStep = generations.Select(static generation => generation.Step + generation.StepsLost).Append(reachedStep).Max();
-        (int lost, int joined) =
-            latest < 0 ? (0, 0) : (generations[^1].WorldSize - survivors, newGroup.WorldSize - survivors);
-        string? reason = informed.Select(static history => history.Loss).OfType<string>().FirstOrDefault();
-        change = (lost, joined, reason ?? (latest < 0 ? "all have come" : joined == 1 ? "a rank has come" : $"{joined} ranks have come"));
+
+        int survivors = histories.Count(history => history.Trained == latest);
+        int lost = latest < 0 ? 0 : generations[^1].WorldSize - survivors;
+        int joined = latest < 0 ? 0 : newGroup.WorldSize - survivors;
+        string? firstFailure = upToDate.Select(static history => history.Loss).OfType<string>().FirstOrDefault();
+        string arrival = joined == 1 ? "a rank has come" : $"{joined} ranks have come";
+        change = (lost, joined, firstFailure ?? (latest < 0 ? "all have come" : arrival));
     }
 
     /// <summary>Records the last step of a job that has lost all ranks that knew it, so that the lost steps are still counted.</summary>
@@ -113,13 +123,16 @@ internal sealed class GenerationLog(Action<TrainingGeneration>? onBegin)
         reachedStep = step;
     }
 
-    /// <summary>Gives a report the throughput of the whole fit, if its generation only repeated the end after a failure.</summary>
+    /// <summary>
+    /// Corrects a report's throughput to that of the whole fit, if the last generation only repeated the fit's end after a failure.
+    /// </summary>
     /// <param name="report">The last generation's report, which has the losses and evaluations of the whole fit.</param>
     public TrainingReport CompleteReport(TrainingReport report)
     {
         bool isRepeated = hasFinished || generations is [_, .., { Last: null }];
         hasFinished = true;
-        if (!isRepeated || generations.FindLast(static generation => generation.Last is not null) is not { } last) return finalReport = report;
+        TrainingGeneration? last = generations.FindLast(static generation => generation.Last is not null);
+        if (!isRepeated || last is null) return finalReport = report;
 
         TrainingGeneration first = generations[0];
         TimeSpan wall = last.Last!.Time - first.Time;
@@ -133,11 +146,12 @@ internal sealed class GenerationLog(Action<TrainingGeneration>? onBegin)
         };
     }
 
+    /// <summary>What one rank knows of the job's history, as it sends it to the others.</summary>
     /// <param name="Last">The number of the last generation that the rank knows of; -1 for none.</param>
-    /// <param name="Trained">The number of the last generation that it trained in; -1 for none.</param>
-    /// <param name="Reached">The last step that it has seen completed.</param>
-    /// <param name="Loss">The error that ended its last generation.</param>
-    /// <param name="Saved">The checkpoints that it knows of.</param>
+    /// <param name="Trained">The number of the last generation that the rank trained in; -1 for none.</param>
+    /// <param name="Reached">The last step that the rank has seen completed.</param>
+    /// <param name="Loss">The error that ended the rank's last generation.</param>
+    /// <param name="Saved">The totals of the checkpoints that the rank knows of.</param>
     /// <param name="HasFinished">Whether any rank has already finished the fit.</param>
     private sealed record RankHistory(long Last, long Trained, long Reached, string? Loss, CheckpointTotals Saved, bool HasFinished);
 }

@@ -2,16 +2,21 @@ using Skein.Training.Checkpointing;
 
 namespace Skein.Training.Elastic;
 
-/// <summary>One rank's part in a fit for one generation: a network, a learner, or a rank that waits for others.</summary>
+/// <summary>
+/// One rank's training run during one generation (a period with one set of ranks), as the <see cref="Supervisor"/> sees it. The rank may
+/// train a neural network or another kind of model, or only wait for other ranks.
+/// </summary>
 internal interface IFit : IAsyncDisposable
 {
     /// <summary>The last step in this rank's model, from the start of the run. A snapshot's position may be earlier.</summary>
     long Steps { get; }
 
-    /// <summary>Whether the fit has taken over the state. Until then, the state from which it is to continue still counts.</summary>
+    /// <summary>
+    /// Whether the fit has loaded the training state. Until then, the state that it is to continue from is still the valid one.
+    /// </summary>
     bool HasState { get; }
 
-    /// <summary>Whether ranks hold parts of the state that no other rank has.</summary>
+    /// <summary>Whether the state is sharded, so that ranks hold parts of it that no other rank has.</summary>
     bool ShardsState { get; }
 
     /// <summary>The fit's checkpoints; null before it has opened them.</summary>
@@ -25,15 +30,15 @@ internal interface IFit : IAsyncDisposable
     /// <exception cref="OperationCanceledException">Any rank was cancelled.</exception>
     Task<bool> RunAsync(Supervision supervision, CancellationToken cancellationToken);
 
-    /// <summary>Returns this rank's state after its last whole step; null if it is partly updated, or wrong.</summary>
-    /// <remarks>It copies nothing, so any thread may call it to learn whether the state is whole.</remarks>
+    /// <summary>Returns this rank's state after its last completed step; null if the state is partly updated, or corrupt.</summary>
+    /// <remarks>It copies nothing, so any thread may call it to learn whether the state can be saved.</remarks>
     /// <param name="cause">The error that has ended the fit, or null.</param>
     FitSnapshot? Capture(Exception? cause);
 }
 
-/// <summary>The parts of a supervised job that a fit works with.</summary>
+/// <summary>The objects that a <see cref="Supervisor"/> passes to a fit.</summary>
 /// <param name="Control">The requests to cancel, save and pause.</param>
-/// <param name="IdleState">Holds the earlier state, and must be released before the first step.</param>
+/// <param name="IdleState">Holds the previous generation's state for a last save, and must be released before the first step.</param>
 internal sealed record Supervision(FitControl Control, IdleState IdleState)
 {
     /// <summary>The generations of an elastic job; null in any other.</summary>
@@ -52,12 +57,12 @@ internal sealed record Supervision(FitControl Control, IdleState IdleState)
     public required Action HoldFinishedFit { get; init; }
 }
 
-/// <summary>A rank's state after a whole step, which stays valid until the fit is disposed.</summary>
-/// <param name="Position">The step.</param>
-/// <param name="IsFull">Whether it is the state of the whole job, so that this rank can save it alone.</param>
-/// <param name="Read">Returns the parts, which the caller disposes.</param>
+/// <summary>A rank's state after a completed step, which stays valid until the fit is disposed.</summary>
+/// <param name="Position">The training progress.</param>
+/// <param name="IsFull">Whether this is the job's full state instead of a shard, so that this rank can save it alone.</param>
+/// <param name="Read">Returns the state tensors, which the caller disposes.</param>
 internal sealed record FitSnapshot(TrainingPosition Position, bool IsFull, Func<IReadOnlyList<StateTensor>> Read)
 {
-    /// <summary>Returns the <see cref="SurvivingWeights"/>, if they are all that a failure would leave of the job; or null.</summary>
+    /// <summary>Returns the weights without the sharded optimizer state, if nothing else would survive a failure; or null.</summary>
     public Func<IReadOnlyList<StateTensor>>? ReadWeights { get; init; }
 }

@@ -4,12 +4,12 @@ using Skein.Collectives;
 namespace Skein.Training.Elastic;
 
 /// <summary>
-/// Notes in the job's store that an elastic custom loop has trained. The store outlives the workers, so their successors can tell a job
-/// that has lost its model from a new one.
+/// Records in the job's key-value store that an <see cref="ElasticGroup"/> has trained. The store outlives the workers, so restarted
+/// workers can tell a job that has lost its model from a new one.
 /// </summary>
 internal sealed class LoopProgress
 {
-    // A process that trains several models, one after another, rightly starts each from step 0.
+    // The processes that have started a loop. One that trains several models in turn rightly starts each from step 0.
     private static readonly ConcurrentDictionary<(string Job, int Process, int Restarts), bool> Joined = new();
 
     private long recordedGeneration = -1;
@@ -17,7 +17,7 @@ internal sealed class LoopProgress
     /// <summary>The write to the store that may still be under way.</summary>
     public Task PendingWrite { get; private set; } = Task.CompletedTask;
 
-    /// <summary>Warns if the job had trained, but no rank of a process's first generation has its state.</summary>
+    /// <summary>Warns if the job had trained before, but none of the ranks that this process first joins has its state.</summary>
     public static void CheckStart(ProcessGroup group, Strategy strategy, bool hasState)
     {
         if (group.Communicator is not { Options.Elastic: not null, Store: { } store } job) return;
@@ -30,7 +30,7 @@ internal sealed class LoopProgress
             + "from a failure during Step, not during another collective such as Gather; use DistributedLoop, with checkpoints");
     }
 
-    /// <summary>Notes a generation's first step, without waiting for the store.</summary>
+    /// <summary>Records the first step after each membership change, without waiting for the store.</summary>
     public void EndStep(ProcessGroup group)
     {
         if (recordedGeneration == group.Generation || group.Rank != 0) return;

@@ -6,17 +6,22 @@ using static TorchSharp.torch;
 namespace Skein.Training.Elastic;
 
 /// <summary>
-/// The state that each rank of a generation has to remember, and its place in the memory that others have parity of. What so many ranks
-/// have that it outlives the losses lies behind that. The same on all ranks; immutable.
+/// Lays out each rank's state tensors in one flat buffer, for the in-memory backups of <see cref="StateMirror"/>. The same on all ranks;
+/// immutable.
 /// </summary>
+/// <remarks>
+/// A buffer starts with the mirrored tensors, which other ranks back up as copies or parity, in equal blocks. After them come the tensors
+/// that are replicated on enough ranks to survive the failures anyway.
+/// </remarks>
 internal sealed class MirrorLayout
 {
-    // Any element type may begin there.
+    // An offset that suits every dtype.
     private const int Alignment = 64;
 
+    // For each rank, the slot of each of its tensors.
     private readonly Slot[][] ranks;
 
-    // Each rank's copy of per-rank state. Its places describe copy 0, so that ranks can share them.
+    // The number of each rank's copy of per-rank state. Slots describe copy 0, so that ranks can share one array.
     private readonly int[] copies;
 
     private MirrorLayout(Slot[][] ranks, int[] copies, int blocks)
@@ -33,32 +38,32 @@ internal sealed class MirrorLayout
     /// <summary>The number of ranks.</summary>
     public int Ranks => ranks.Length;
 
-    /// <summary>The length of each of the blocks that a rank's mirrored memory is cut into.</summary>
+    /// <summary>The size of each of the blocks that a rank's mirrored tensors are split into.</summary>
     public long BlockBytes { get; }
 
-    /// <summary>The bytes that a rank needs for its own state, the blocks' padding included.</summary>
+    /// <summary>The size of a rank's buffer, including the blocks' padding.</summary>
     public long LocalBytes { get; }
 
-    /// <summary>Makes the layout for what the ranks have. Collective.</summary>
+    /// <summary>All-gathers the descriptions of the ranks' tensors, and creates the layout. Collective.</summary>
     public static MirrorLayout Create(ProcessGroup group, IReadOnlyList<StateTensor> localParts, Stripes stripes)
     {
         int copy = localParts.FirstOrDefault(static part => part.Placement.IsRankCopy)?.Placement.Index ?? 0;
         int[] copies = group.GatherObjects(copy);
-        PartDescription[][] partsByRank = RankLists.AllGather([group], localParts.Select(part => PartDescription.Of(part).ShiftCopy(-copy)));
-        Dictionary<string, int> holders = partsByRank.SelectMany(static parts => parts).CountBy(static part => part.Held.Identity).ToDictionary();
+        IEnumerable<PartDescription> descriptions = localParts.Select(part => PartDescription.Of(part).ShiftCopy(-copy));
+        PartDescription[][] partsByRank = RankLists.AllGather([group], descriptions);
+        Dictionary<string, int> holders =
+            partsByRank.SelectMany(static parts => parts).CountBy(static part => part.Metadata.Identity).ToDictionary();
         var slots = partsByRank.Distinct().ToDictionary(static parts => parts, parts => Arrange(parts, IsMirrored));
         return new MirrorLayout(Array.ConvertAll(partsByRank, parts => slots[parts]), copies, stripes.Blocks);
 
-        bool IsMirrored(PartDescription part) => part.Held.IsRankCopy || holders[part.Held.Identity] <= stripes.Losses;
+        bool IsMirrored(PartDescription part) => part.Metadata.IsRankCopy || holders[part.Metadata.Identity] <= stripes.Losses;
     }
 
     /// <summary>Tells whether the rank's state still has the same parts.</summary>
     public bool Fits(int rank, IReadOnlyList<StateTensor> localParts) =>
-        localParts.Count == ranks[rank].Length && localParts.Zip(ranks[rank]).All(static pair =>
-            pair.First.Kind == pair.Second.Part.Kind && pair.First.Parameter == pair.Second.Part.Parameter
-            && pair.First.Type == pair.Second.Part.Held.Type && pair.First.Placement.Slice.Count == pair.Second.Part.Held.Count);
+        localParts.Count == ranks[rank].Length && localParts.Zip(ranks[rank]).All(static pair => pair.Second.Fits(pair.First));
 
-    /// <summary>Copies a rank's state to memory of <see cref="LocalBytes"/>.</summary>
+    /// <summary>Copies a rank's state into a buffer of <see cref="LocalBytes"/>.</summary>
     public void Write(int rank, IReadOnlyList<StateTensor> localParts, nint memory)
     {
         using var noGradient = no_grad();
@@ -70,14 +75,20 @@ internal sealed class MirrorLayout
         }
     }
 
-    /// <summary>Reads a rank's state from such memory: all of it, or what others have parity of.</summary>
-    public IEnumerable<StateTensor> Read(int rank, nint memory, bool includesUnmirrored) => ranks[rank].Where(slot => includesUnmirrored || slot.IsMirrored)
-        .Select(slot =>
+    /// <summary>Copies a rank's state out of a buffer: all tensors, or only the mirrored ones.</summary>
+    public List<StateTensor> Read(int rank, nint memory, bool includesUnmirrored)
     {
-        using Tensor view = slot.ViewIn(memory);
-        return slot.Part.ShiftCopy(copies[rank]).With(StateMemory.Copy(view)) with { Owner = rank };
-    });
+        List<StateTensor> parts = [];
+        foreach (Slot slot in ranks[rank].Where(slot => includesUnmirrored || slot.IsMirrored))
+        {
+            using Tensor view = slot.ViewIn(memory);
+            parts.Add(slot.Part.ShiftCopy(copies[rank]).With(StateMemory.Copy(view)) with { Owner = rank });
+        }
 
+        return parts;
+    }
+
+    /// <summary>Assigns aligned offsets to a rank's tensors, the mirrored ones first.</summary>
     private static Slot[] Arrange(PartDescription[] parts, Func<PartDescription, bool> isMirrored)
     {
         var slots = new Slot[parts.Length];
@@ -93,10 +104,14 @@ internal sealed class MirrorLayout
 
     private static long RoundUp(long bytes) => (bytes + Alignment - 1) / Alignment * Alignment;
 
+    /// <summary>A tensor's byte offset in the buffer, and whether other ranks back it up.</summary>
     private sealed record Slot(PartDescription Part, long Start, bool IsMirrored)
     {
-        public long End => Start + Part.Held.Bytes;
+        public long End => Start + Part.Metadata.Bytes;
 
-        public Tensor ViewIn(nint memory) => BorrowedTensor.Create(memory + (nint)Start, Part.Held.Count, Part.Held.Type);
+        public bool Fits(StateTensor part) => part.Kind == Part.Kind && part.Parameter == Part.Parameter
+            && part.Type == Part.Metadata.Type && part.Placement.Slice.Count == Part.Metadata.Count;
+
+        public Tensor ViewIn(nint memory) => BorrowedTensor.Create(memory + (nint)Start, Part.Metadata.Count, Part.Metadata.Type);
     }
 }

@@ -5,7 +5,10 @@ using Skein.Training.Checkpointing;
 
 namespace Skein.Training.Elastic;
 
-/// <summary>The state of a rank after one step, and the parity of others' state after the same step. Its memory is used again.</summary>
+/// <summary>
+/// One in-memory backup of an elastic job, as one rank stores it: the rank's state after a step, followed by parity blocks (or full copies)
+/// of other ranks' state after the same step. Later backups reuse the memory.
+/// </summary>
 internal sealed unsafe class MirroredStep : IDisposable
 {
     private nint memory;
@@ -13,19 +16,20 @@ internal sealed unsafe class MirroredStep : IDisposable
     private int rank;
     private MirrorLayout? layout;
 
-    /// <summary>The step; -1 while there is none with all its parity.</summary>
+    /// <summary>The step of the backup; -1 while there is none, or its parity is incomplete.</summary>
     public long Step { get; private set; } = -1;
 
-    /// <summary>The description that others get of it; null while it is not whole.</summary>
+    /// <summary>The summary that other ranks get during a recovery; null while the backup is incomplete.</summary>
     public Summary? Description => Step < 0 ? null : new Summary(Step, rank, layout!.Ranks);
 
     private nint Parity => memory + (nint)layout!.LocalBytes;
 
-    /// <summary>Takes this rank's state, in the place of what it was.</summary>
+    /// <summary>Replaces the backup by a copy of this rank's state. It is complete only after <see cref="ExchangeParity"/>.</summary>
     public void CopyState(MirrorLayout layout, int rank, Stripes stripes, IReadOnlyList<StateTensor> localParts)
     {
         Invalidate();
-        (this.layout, this.rank) = (layout, rank);
+        this.layout = layout;
+        this.rank = rank;
         long bytes = layout.LocalBytes + (stripes.Losses * layout.BlockBytes);
         if (bytes > capacity)
         {
@@ -37,7 +41,7 @@ internal sealed unsafe class MirroredStep : IDisposable
         layout.Write(rank, localParts, memory);
     }
 
-    /// <summary>Gives parity of it to others, and gets theirs. Collective.</summary>
+    /// <summary>Sends this rank's blocks to other ranks, and computes the parity of the blocks that it receives. Collective.</summary>
     public void ExchangeParity(ProcessGroup group, Stripes stripes, long step)
     {
         stripes.ExchangeParity(group, memory, Parity, layout!.BlockBytes);
@@ -45,15 +49,15 @@ internal sealed unsafe class MirroredStep : IDisposable
     }
 
     /// <summary>
-    /// Returns copies of what this rank had, and of what lost ranks had that this one makes anew, unless too many are lost. Collective over
-    /// those that are left.
+    /// Returns copies of this rank's state, and of the lost ranks' state that this rank rebuilds. Nothing is rebuilt if too many ranks are
+    /// lost. Collective over the survivors.
     /// </summary>
-    /// <param name="group">The ranks of today.</param>
-    /// <param name="stripes">Those of the former ranks.</param>
-    /// <param name="newRanks">Where in <paramref name="group"/> the former ranks are, in order of rank; -1 if lost.</param>
+    /// <param name="group">The new process group.</param>
+    /// <param name="stripes">The parity layout of the former ranks.</param>
+    /// <param name="newRanks">Each former rank's number in <paramref name="group"/>; -1 if it is lost.</param>
     public IReadOnlyList<StateTensor> Recover(ProcessGroup group, Stripes stripes, int[] newRanks)
     {
-        var parts = new List<StateTensor>(layout!.Read(rank, memory, includesUnmirrored: true));
+        List<StateTensor> parts = layout!.Read(rank, memory, includesUnmirrored: true);
         if (!stripes.CanRebuild(newRanks)) return parts;
         foreach (int lost in Enumerable.Range(0, newRanks.Length).Where(formerRank => newRanks[formerRank] < 0))
         {
@@ -73,18 +77,20 @@ internal sealed unsafe class MirroredStep : IDisposable
         return parts;
     }
 
-    /// <summary>Frees no memory, for the next step to use.</summary>
+    /// <summary>Discards the backup, but retains its memory for the next one.</summary>
     public void Invalidate() => Step = -1;
 
     public void Dispose()
     {
         NativeMemory.AlignedFree((void*)memory);
-        (memory, capacity, Step) = (0, 0, -1);
+        memory = 0;
+        capacity = 0;
+        Step = -1;
     }
 
-    /// <summary>A step that a rank can go back to.</summary>
-    /// <param name="Step">After which it was so.</param>
-    /// <param name="Rank">The rank's number then.</param>
-    /// <param name="Ranks">How many there were.</param>
+    /// <summary>Describes a backup that a rank can go back to.</summary>
+    /// <param name="Step">The step after which the backup was made.</param>
+    /// <param name="Rank">The rank's number at that time.</param>
+    /// <param name="Ranks">The world size at that time.</param>
     public sealed record Summary(long Step, int Rank, int Ranks);
 }

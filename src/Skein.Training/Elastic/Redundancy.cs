@@ -8,20 +8,21 @@ namespace Skein.Training.Elastic;
 /// </summary>
 /// <remarks>
 /// A rank snapshots its state at the start of a step and sends it while computing; the optimizer update waits for the transfer. With copies
-/// or parity, a mirror that survives R failures sends R times the rank's state. State that is already replicated on more than R ranks is
-/// not sent. The previous mirror is kept while the next is built, which doubles the memory.
+/// or parity, a backup that survives R failures sends R times the rank's state. State that is already replicated on more than R ranks is
+/// not sent. The previous backup is kept while the next is built, which doubles the memory.
 /// </remarks>
 public sealed record Redundancy
 {
     private const string ParityName = "parity";
 
     /// <summary>Creates settings that survive a number of simultaneous rank failures.</summary>
-    /// <param name="losses">1 or more; capped at the world size minus one.</param>
+    /// <param name="losses">The number of failures, 1 or more; capped at the world size minus one.</param>
     /// <param name="useParity">See <see cref="UseParity"/>.</param>
     public Redundancy(int losses, bool useParity = false)
     {
         ArgumentOutOfRangeException.ThrowIfLessThan(losses, 1);
-        (Losses, UseParity) = (losses, useParity);
+        Losses = losses;
+        UseParity = useParity;
     }
 
     private Redundancy() { }
@@ -53,7 +54,7 @@ public sealed record Redundancy
     }
 
     /// <summary>Parses the value of <c>--redundancy</c>: a number of failures, optionally followed by <c>:parity</c>.</summary>
-    /// <exception cref="FormatException">It is something else.</exception>
+    /// <exception cref="FormatException">The text has another form.</exception>
     public static Redundancy Parse(string text)
     {
         ArgumentNullException.ThrowIfNull(text);

@@ -3,17 +3,21 @@ using Skein.Training.Checkpointing;
 
 namespace Skein.Training.Elastic;
 
-/// <summary>The training state that one rank carries from one generation of an elastic job to the next.</summary>
-/// <param name="redundancy">The backups in other ranks' memory; null for one backup if the state is divided, and otherwise none.</param>
-/// <param name="idleState">Is given the state whenever this rank has all of it.</param>
+/// <summary>
+/// The training state that one rank of an elastic job retains in host memory across a membership change, like Horovod's elastic
+/// <c>State</c>. <see cref="Retain"/> saves it when a generation (a period with one set of ranks) ends, and <see cref="Exchange"/>
+/// synchronizes it with the new ranks. Sharded state is recovered from a mirror: a backup in other ranks' memory.
+/// </summary>
+/// <param name="redundancy">The settings of the mirror; null for one backup if the state is sharded, and otherwise none.</param>
+/// <param name="idleState">Receives the state whenever this rank has all of it, so that it can be saved at any moment.</param>
 internal sealed class RetainedState(Redundancy? redundancy, IdleState idleState) : IAsyncDisposable
 {
     private LiveState? live;
 
-    /// <summary>Backs up divided state; null without redundancy.</summary>
+    /// <summary>Backs up sharded state in other ranks' memory; null without redundancy.</summary>
     public StateMirror? Mirror { get; private set; } = redundancy is { Losses: > 0 } ? new(redundancy) : null;
 
-    /// <summary>Saves the state; null until this rank knows the job's checkpoints.</summary>
+    /// <summary>Writes the state as a checkpoint from this rank alone; null until this rank knows the job's checkpoint settings.</summary>
     public EmergencyCheckpoint? Emergency { get; set; }
 
     /// <summary>The job's state at the start of the generation; null if there is none.</summary>
@@ -24,7 +28,7 @@ internal sealed class RetainedState(Redundancy? redundancy, IdleState idleState)
 
     /// <summary>Copies a fit's state, so that the fit can be disposed.</summary>
     /// <param name="snapshot">The state; null to rely on the mirror.</param>
-    /// <param name="ranks">The number of ranks that together hold all of it; null if some are lost.</param>
+    /// <param name="ranks">The number of ranks that together hold the full state; null if some are lost.</param>
     public void Retain(FitSnapshot? snapshot, int? ranks)
     {
         idleState.Release();
@@ -37,21 +41,25 @@ internal sealed class RetainedState(Redundancy? redundancy, IdleState idleState)
     }
 
     /// <summary>Gives every rank of a new generation the survivors' latest state. Collective.</summary>
-    /// <param name="group">The new generation.</param>
+    /// <param name="group">The new generation's process group.</param>
     /// <param name="checkpointOptions">The checkpoint options with which a rank that has not trained yet would save; or null.</param>
     public void Exchange(ProcessGroup group, CheckpointOptions? checkpointOptions)
     {
         Emergency = EmergencyCheckpoint.Broadcast(group, Emergency, checkpointOptions);
         // A new rank has no strategy yet that would tell it to mirror by default.
-        bool othersMirror = redundancy is null && !Agreement.All(group, Mirror is null);
-        if (othersMirror) Mirror ??= new StateMirror(new Redundancy(1));
+        if (redundancy is null)
+        {
+            bool noRankMirrors = Agreement.All(group, Mirror is null);
+            if (!noRankMirrors) Mirror ??= new StateMirror(new Redundancy(1));
+        }
+
         if (Mirror is null) ExchangeReplicas(group);
         else RecoverFromMirror(group, Mirror);
         ExchangedStep = Exchanged is null ? null : EmergencyCheckpoint.PositionOf(Exchanged).TotalSteps;
         Mirror?.ConfirmRecovery(group);
     }
 
-    /// <summary>Starts the default backup of a divided state, if there is no mirror yet. Collective.</summary>
+    /// <summary>Starts the default backup of a sharded state, if there is no mirror yet. Collective.</summary>
     public Task MirrorByDefaultAsync(ProcessGroup group)
     {
         if (redundancy is not null || Mirror is not null) return Task.CompletedTask;
@@ -79,7 +87,7 @@ internal sealed class RetainedState(Redundancy? redundancy, IdleState idleState)
 
     private void RecoverFromMirror(ProcessGroup group, StateMirror mirror)
     {
-        // The mirror frees the state that it held before, and takes over the tensors of the live one.
+        // The mirror frees the state that it held before, and becomes the owner of the copied tensors.
         idleState.Release();
         Exchanged = mirror.Recover(group, live);
         live = null;

@@ -5,19 +5,24 @@ using Skein.Training.Checkpointing;
 namespace Skein.Training.Elastic;
 
 /// <summary>
-/// Keeps the state of some steps ago in the ranks' memory, in such a way that it outlives the loss of ranks (Wang et al. 2023, "Gemini"): a
-/// copy at the boundary of a step, and while the next one is computed, messages on a group of their own. One is whole while the other is
-/// made.
+/// Backs up each rank's training state in other ranks' memory, so that sharded state survives the loss of ranks without a checkpoint (Wang
+/// et al. 2023, "Gemini"). Such a backup is called a mirror. The training thread makes all calls.
 /// </summary>
 /// <remarks>
-/// A step changes parameters only when the last mirror is whole on all ranks. So of the mirrors that any survivor has, all have the latest
-/// that any has seen through, and no more than <see cref="Redundancy.EverySteps"/> steps come after it. The training thread makes all
-/// calls.
+/// 1. Before a step, each rank copies its state into a buffer (<see cref="Snapshot"/>).
+/// 2. During the forward and backward pass, the ranks exchange copies or parity of these buffers, on a separate process group.
+/// 3. The optimizer update waits until the mirror is complete on all ranks (<see cref="Wait"/>).
+/// 4. After a failure, the survivors rebuild the lost ranks' buffers, and all ranks go back to that step (<see cref="Recover"/>).
+/// Two buffers alternate, so one mirror is complete while the next is built. Because of 3, all survivors have the latest mirror that any of
+/// them has trained past, and at most <see cref="Redundancy.EverySteps"/> steps come after it.
 /// </remarks>
 internal sealed class StateMirror(Redundancy redundancy) : IAsyncDisposable
 {
-    // Of the steps' time, where nobody says how often.
-    private const double MaxTime = 0.02;
+    // The fraction of the training time that mirrors may take, unless the user sets their interval.
+    private const double MaxTimeFraction = 0.02;
+
+    // The first snapshots touch their memory for the first time, so their duration does not set the interval.
+    private const int WarmupSnapshots = 4;
 
     private readonly MirroredStep[] mirrors = [new(), new()];
     private ProcessGroup? group;
@@ -29,44 +34,48 @@ internal sealed class StateMirror(Redundancy redundancy) : IAsyncDisposable
     private long lastStart;
     private TimeSpan snapshotTime;
 
-    // The state of all ranks that this generation has begun from, until a mirror of its own is whole.
+    // The full state that the current ranks started from, retained until their first mirror is complete.
     private IReadOnlyList<StateTensor> initialState = [];
     private long initialStep;
 
-    // The per-rank state that this rank has brought to a recovery, until its new holders are known to have it.
+    // The per-rank state that this rank has contributed to a recovery, retained until its new holders are known to have it.
     private IReadOnlyList<StateTensor> contributed = [];
     private long contributedStep;
 
-    /// <summary>The step after which the latest mirror was begun.</summary>
+    /// <summary>The step of the latest snapshot.</summary>
     public long LastStep { get; private set; }
 
-    /// <summary>Begins to mirror the state of a generation's ranks. Collective.</summary>
+    /// <summary>Prepares to mirror the state of a new generation (a period with one set of ranks). Collective.</summary>
     public async Task StartGenerationAsync(ProcessGroup newGroup)
     {
         group = await newGroup.SplitAsync(0, newGroup.Rank).ConfigureAwait(false);
         stripes = new Stripes(newGroup.WorldSize, redundancy);
-        (layout, snapshotCount, dueStep, snapshotTime) = (null, 0, 0, default);
+        layout = null;
+        snapshotCount = 0;
+        dueStep = 0;
+        snapshotTime = default;
     }
 
-    /// <summary>Before a step: if it is time, copies what the steps before have led to, and begins to give it to other ranks.</summary>
-    /// <param name="step">How many steps have been made.</param>
-    /// <param name="state">Tells this rank's state.</param>
+    /// <summary>Calls <see cref="Snapshot"/> if a mirror is due. Call it before a step.</summary>
+    /// <param name="step">The number of completed steps.</param>
+    /// <param name="state">Returns this rank's state tensors.</param>
     public void SnapshotIfDue(long step, Func<IReadOnlyList<StateTensor>> state)
     {
         if (IsDue(step)) Snapshot(step, state);
     }
 
-    /// <summary>Returns whether it is time for a mirror, which all ranks know alike.</summary>
+    /// <summary>Returns whether a mirror is due; the same on all ranks.</summary>
     public bool IsDue(long step) => step >= dueStep;
 
-    /// <summary>Like <see cref="SnapshotIfDue"/>, but whether it is time or not. Collective.</summary>
+    /// <summary>Copies this rank's state, and starts to send it to other ranks in the background. Collective.</summary>
     public void Snapshot(long step, Func<IReadOnlyList<StateTensor>> state)
     {
         Wait();
         long start = Stopwatch.GetTimestamp();
         IReadOnlyList<StateTensor> localParts = state();
         SynchronizeSchedule(step, localParts, Stopwatch.GetElapsedTime(lastStart, start) / Math.Max(1, step - LastStep));
-        (LastStep, lastStart) = (step, start);
+        LastStep = step;
+        lastStart = start;
         MirroredStep mirror = mirrors[snapshotCount++ % 2];
         mirror.CopyState(layout!, group!.Rank, stripes!, localParts);
         foreach (StateTensor part in localParts) part.Value.Dispose();
@@ -74,14 +83,14 @@ internal sealed class StateMirror(Redundancy redundancy) : IAsyncDisposable
             () =>
             {
                 mirror.ExchangeParity(group, stripes!, step);
-                // Whoever goes on takes the memory of the mirror before this one.
+                // A rank that continues will overwrite the previous mirror, so this one must be complete on all ranks.
                 group.Barrier();
                 snapshotTime = Stopwatch.GetElapsedTime(start);
             },
             CancellationToken.None, TaskCreationOptions.LongRunning, TaskScheduler.Default);
     }
 
-    /// <summary>Before the state changes: returns when the mirror that is under way is whole.</summary>
+    /// <summary>Waits until the pending mirror is complete. Call it before the optimizer changes the state.</summary>
     public void Wait()
     {
         if (parityExchange is null) return;
@@ -90,10 +99,12 @@ internal sealed class StateMirror(Redundancy redundancy) : IAsyncDisposable
         ReplaceInitialState([], -1);
     }
 
-    /// <summary>Leaves the present generation, before its group is disposed, and keeps what the next one may need.</summary>
+    /// <summary>
+    /// Disposes the mirror's process group, but retains the backups for the next generation. Call it before disposing the main group.
+    /// </summary>
     public async Task EndGenerationAsync()
     {
-        // What has ended it is known from the training.
+        // Training has already reported any failure that has ended the exchange.
         if (parityExchange is not null) await parityExchange.ConfigureAwait(ConfigureAwaitOptions.SuppressThrowing);
         parityExchange = null;
         if (group is not null) await group.DisposeAsync().ConfigureAwait(false);
@@ -107,63 +118,34 @@ internal sealed class StateMirror(Redundancy redundancy) : IAsyncDisposable
         ReplaceInitialState([], -1);
     }
 
-    /// <summary>Lets all ranks know the same: the layout, and when the next mirror is due.</summary>
-    private void SynchronizeSchedule(long step, IReadOnlyList<StateTensor> localParts, TimeSpan stepTime)
-    {
-        double[] slowest = [layout is not null && layout.Fits(group!.Rank, localParts) ? 0 : 1, snapshotTime.TotalSeconds / stepTime.TotalSeconds];
-        group!.AllReduce<double>(slowest, ReduceOperation.Max);
-        if (slowest[0] > 0) (layout, snapshotCount) = (MirrorLayout.Create(group, localParts, stripes!), snapshotCount % 2);
-        // The first ones touch their memory for the first time.
-        dueStep = step + (redundancy.EverySteps ?? (snapshotCount < 4 ? 1 : (int)Math.Clamp(Math.Ceiling(slowest[1] / MaxTime), 1, int.MaxValue)));
-    }
-
-    /// <summary>Brings what can be had back to all ranks of a new generation. Collective.</summary>
-    /// <param name="newGroup">The ranks.</param>
+    /// <summary>Gives all ranks of a new generation the latest state that can be recovered. Collective.</summary>
+    /// <param name="newGroup">The new generation's process group.</param>
     /// <param name="live">
-    /// What this rank has if the last generation made way for others; it counts if all of its ranks are there. Not to be used afterwards.
+    /// This rank's latest state, if the last generation only paused for new ranks. The caller must not use it afterwards.
     /// </param>
-    /// <returns>The state to go on from, which is valid until the first step has been made; null if all begin.</returns>
+    /// <returns>The state to continue from, which is valid until the first step is complete; null if no rank has any.</returns>
     public TrainingState? Recover(ProcessGroup newGroup, LiveState? live)
     {
-        RankInventory[] inventories = newGroup.GatherObjects(new RankInventory(
-            initialState.Count == 0 ? -1 : initialStep,
-            [.. mirrors.Select(static mirror => mirror.Description).OfType<MirroredStep.Summary>()],
-            live?.Step ?? -1, live?.Ranks ?? 0));
-        RankInventory latest = inventories.MaxBy(static inventory => inventory.Live)!;
-        bool isLiveComplete = latest.Live >= 0 && inventories.Count(inventory => inventory.Live == latest.Live) == latest.LiveRanks;
-        long step = isLiveComplete ? latest.Live : inventories.Max(static inventory => inventory.Beginning);
-        IReadOnlyList<StateTensor> parts = !isLiveComplete ? initialState : live?.Step == step ? live.Parts : [];
-        if (step < 0)
-        {
-            // Where too many are lost for any step, the latest tells by what is missing.
-            var held = inventories.Index()
-                .SelectMany(static rank => rank.Item.Mirrors, static (rank, held) => (Place: rank.Index, Held: held))
-                .GroupBy(static entry => entry.Held.Step, static (step, ranks) => (Step: step, Places: Places(ranks)))
-                .Select(step => (step.Step, step.Places, Stripes: new Stripes(step.Places.Length, redundancy)))
-                .OrderBy(static step => step.Stripes.CanRebuild(step.Places)).ThenBy(static step => step.Step)
-                .LastOrDefault((-1, [], null!));
-            MirroredStep? mirror = mirrors.FirstOrDefault(mirror => mirror.Description?.Step == held.Step);
-            (step, parts) = (held.Step, mirror?.Recover(newGroup, held.Stripes, held.Places) ?? []);
-        }
+        var localInventory = new RankInventory(
+            Beginning: initialState.Count == 0 ? -1 : initialStep,
+            Mirrors: [.. mirrors.Select(static mirror => mirror.Description).OfType<MirroredStep.Summary>()],
+            Live: live?.Step ?? -1, LiveRanks: live?.Ranks ?? 0);
+        RankInventory[] inventories = newGroup.GatherObjects(localInventory);
+        (long step, IReadOnlyList<StateTensor> parts) = RecoverParts(newGroup, inventories, live);
 
+        // An interrupted recovery of the same step may not have delivered this rank's per-rank state.
         if (contributedStep == step) parts = [.. parts, .. contributed];
         contributed = [.. parts.Where(static part => part.Placement.IsRankCopy)];
         contributedStep = step;
         TrainingState? state = SurvivingState.Exchange(newGroup, parts, step, backups: redundancy.Losses);
-        // After the exchange this rank has the whole state, so it no longer needs the older mirrors.
+
+        // After the exchange this rank has the full state, so it no longer needs the older mirrors.
         ReplaceInitialState([.. state?.InMemory ?? []], step);
         foreach (MirroredStep mirror in mirrors) mirror.Invalidate();
         return state;
-
-        static int[] Places(IEnumerable<(int Place, MirroredStep.Summary Held)> ranks)
-        {
-            int[] places = [.. Enumerable.Repeat(-1, ranks.First().Held.Ranks)];
-            foreach ((int place, MirroredStep.Summary held) in ranks) places[held.Rank] = place;
-            return places;
-        }
     }
 
-    /// <summary>Waits until all ranks have recovered, and frees the state that has moved to others. Collective.</summary>
+    /// <summary>Waits until all ranks have recovered, and frees the state that has moved to other ranks. Collective.</summary>
     public void ConfirmRecovery(ProcessGroup newGroup)
     {
         newGroup.Barrier();
@@ -171,15 +153,67 @@ internal sealed class StateMirror(Redundancy redundancy) : IAsyncDisposable
         contributed = [];
     }
 
+    /// <summary>Returns each former rank's number in the new group, or -1 if it is lost, given the survivors of one mirror.</summary>
+    private static int[] MapToNewRanks(IEnumerable<(int NewRank, MirroredStep.Summary Mirror)> survivors)
+    {
+        int[] newRanks = [.. Enumerable.Repeat(-1, survivors.First().Mirror.Ranks)];
+        foreach ((int newRank, MirroredStep.Summary mirror) in survivors) newRanks[mirror.Rank] = newRank;
+        return newRanks;
+    }
+
+    /// <summary>Chooses the step to continue from, and returns this rank's tensors of that step. Collective.</summary>
+    private (long Step, IReadOnlyList<StateTensor> Parts) RecoverParts(ProcessGroup newGroup, RankInventory[] inventories, LiveState? live)
+    {
+        // First choice: all ranks of the last generation are here with their latest state, so no step is lost.
+        RankInventory latest = inventories.MaxBy(static inventory => inventory.Live)!;
+        bool isLiveComplete = latest.Live >= 0 && inventories.Count(inventory => inventory.Live == latest.Live) == latest.LiveRanks;
+        if (isLiveComplete) return (latest.Live, live?.Step == latest.Live ? live.Parts : []);
+
+        // Second choice: the last generation ended before its first mirror, so a rank still has the full state that it started from.
+        long latestInitialStep = inventories.Max(static inventory => inventory.Beginning);
+        if (latestInitialStep >= 0) return (latestInitialStep, initialState);
+
+        // Third choice: the latest mirror that can be rebuilt. If none can, the latest one is used, and restoring it names what is missing.
+        var chosen = inventories.Index()
+            .SelectMany(static rank => rank.Item.Mirrors, static (rank, mirror) => (NewRank: rank.Index, Mirror: mirror))
+            .GroupBy(static survivor => survivor.Mirror.Step, static (step, survivors) => (Step: step, NewRanks: MapToNewRanks(survivors)))
+            .Select(backup => (backup.Step, backup.NewRanks, Stripes: new Stripes(backup.NewRanks.Length, redundancy)))
+            .OrderBy(static backup => backup.Stripes.CanRebuild(backup.NewRanks)).ThenBy(static backup => backup.Step)
+            .LastOrDefault((-1, [], null!));
+        MirroredStep? localMirror = mirrors.FirstOrDefault(mirror => mirror.Description?.Step == chosen.Step);
+        return (chosen.Step, localMirror?.Recover(newGroup, chosen.Stripes, chosen.NewRanks) ?? []);
+    }
+
+    /// <summary>Updates the layout if any rank's tensors have changed, and schedules the next mirror by the slowest rank.</summary>
+    private void SynchronizeSchedule(long step, IReadOnlyList<StateTensor> localParts, TimeSpan stepTime)
+    {
+        bool layoutFits = layout is not null && layout.Fits(group!.Rank, localParts);
+        double[] maxima = [layoutFits ? 0 : 1, snapshotTime.TotalSeconds / stepTime.TotalSeconds];
+        group!.AllReduce<double>(maxima, ReduceOperation.Max);
+        bool needsNewLayout = maxima[0] > 0;
+        double costInSteps = maxima[1];
+        if (needsNewLayout)
+        {
+            layout = MirrorLayout.Create(group, localParts, stripes!);
+            // The warm-up restarts, and the two buffers keep alternating.
+            snapshotCount %= 2;
+        }
+
+        int interval = snapshotCount < WarmupSnapshots ? 1 : (int)Math.Clamp(Math.Ceiling(costInSteps / MaxTimeFraction), 1, int.MaxValue);
+        dueStep = step + (redundancy.EverySteps ?? interval);
+    }
+
     private void ReplaceInitialState(IReadOnlyList<StateTensor> state, long step)
     {
         StateMemory.Release(initialState, [.. state, .. contributed]);
-        (initialState, initialStep) = (state, step);
+        initialState = state;
+        initialStep = step;
     }
 
-    /// <param name="Beginning">The step from which the rank was to go on with all ranks' state; -1 if it has none.</param>
-    /// <param name="Mirrors">What it has of former steps.</param>
-    /// <param name="Live">The step after which the rank's generation made way for others; -1 if a loss has ended it.</param>
-    /// <param name="LiveRanks">How many ranks it had.</param>
+    /// <summary>The states that one rank can offer for a recovery, as it sends them to the others.</summary>
+    /// <param name="Beginning">The step of the full state that the rank's generation started from; -1 if it no longer has that.</param>
+    /// <param name="Mirrors">The rank's complete mirrors.</param>
+    /// <param name="Live">The step after which the rank's generation paused for new ranks; -1 if a failure ended it.</param>
+    /// <param name="LiveRanks">The world size of that generation.</param>
     private sealed record RankInventory(long Beginning, MirroredStep.Summary[] Mirrors, long Live, int LiveRanks);
 }

@@ -5,25 +5,28 @@ using Skein.Training.Checkpointing;
 
 namespace Skein.Training.Elastic;
 
-/// <content>The decision on a last save, when a signal or an error ends the job.</content>
+/// <content>
+/// Decides whether to write a last checkpoint when a signal (a stop) or an error (a failure) ends the job. A rank that has the full state
+/// saves it alone. Sharded state is first combined by the survivors. If nothing can be saved, the user is told how many steps are lost.
+/// </content>
 internal sealed partial class Supervisor
 {
-    // A loop that runs, or is about to, saves with all ranks, which is better.
+    // A training loop that is running, or about to, gets this long to save with all ranks, which gives an exact checkpoint.
     private static readonly TimeSpan BlockedJobWait = TimeSpan.FromSeconds(1);
 
     private UnsavedSteps progress = new(0, 0, 0);
     private volatile bool isModelStored;
 
     /// <summary>
-    /// Ends the fits that precede the main one, such as folds. It gets the error, and whether the running fits must save, and returns
-    /// whether their work is stored.
+    /// Ends the fits that precede the main one, such as cross-validation folds. It gets the error, and whether the running fits must save,
+    /// and returns whether their work is stored.
     /// </summary>
     public Func<Exception, bool, bool>? EndEarlierFits { get; set; }
 
     /// <summary>Called when this rank has saved a stopping job without the others.</summary>
     public Action? SavedAlone { get; set; }
 
-    /// <summary>Whether the outcome of a last save is left unsaid, because an enclosing job continues from it.</summary>
+    /// <summary>Whether the outcome of a last save is not reported, because an enclosing job continues from it.</summary>
     public bool IsQuiet { get; init; }
 
     private EmergencyCheckpoint? Emergency => fit?.Emergency ?? retained.Emergency;
@@ -46,8 +49,10 @@ internal sealed partial class Supervisor
     {
         await job.WaitAsync(cancellationToken).ConfigureAwait(ConfigureAwaitOptions.SuppressThrowing);
         // The process ends after the grace period, and this loop with it.
-        while (Control.IsTerminated() && await Task.WhenAny(job, Task.Delay(BlockedJobWait, CancellationToken.None)).ConfigureAwait(false) != job)
+        while (Control.IsTerminated())
         {
+            Task first = await Task.WhenAny(job, Task.Delay(BlockedJobWait, CancellationToken.None)).ConfigureAwait(false);
+            if (first == job) return;
             if (idleState.IsHeld) WorkerEvents.Report(WorkerEventKind.Saving);
             if (idleState.Save() is not { } step || isModelStored) continue;
             ReportRollback(step);
@@ -55,7 +60,7 @@ internal sealed partial class Supervisor
         }
     }
 
-    /// <summary>Says how many steps are lost because the job ends without a save; nothing if there are none. Thread-safe.</summary>
+    /// <summary>Warns of the steps that are lost because the job ends without a save, if there are any. Thread-safe.</summary>
     public void ReportUnsavedSteps()
     {
         if (Control.HasLeftJob) return;
@@ -75,22 +80,24 @@ internal sealed partial class Supervisor
         return snapshot is { IsFull: true } or { ReadWeights: not null } ? new(group.Communicator, snapshot.IsFull) : null;
     }
 
-    /// <summary>Says so if the saved step is behind the furthest one, because a failure has sent the job back to a mirror.</summary>
+    /// <summary>
+    /// Warns if the saved step is behind the furthest one, because a failure has sent the job back to an in-memory backup.
+    /// </summary>
     private void ReportRollback(long savedStep)
     {
-        if (Log is not null && idleState.Rank == 0 && Emergency is { } emergency)
+        if (IsElastic && idleState.Rank == 0 && Emergency is { } emergency)
         {
             UnsavedSteps.ReportRollback(emergency.Options, Log.FurthestStep, savedStep);
         }
     }
 
-    /// <summary>Saves whatever the error leaves to save, or says what is lost.</summary>
+    /// <summary>Saves the state that has survived an error or a stop, or reports the lost steps.</summary>
     /// <returns>The exception to throw instead, if the job was told to stop and has saved; otherwise null.</returns>
     private async Task<OperationCanceledException?> SaveLastAsync(Exception error, CancellationToken cancellationToken)
     {
         // If a peer has diverged, this rank's weights are suspect too, unless the job would have continued with them.
         bool hasDiverged = error is DivergenceException or ReplicaMismatchException or ParameterServerException { IsDivergence: true }
-            || (Log is null && Group?.HasDivergedRank == true);
+            || (!IsElastic && Group?.HasDivergedRank == true);
         if (isModelStored || hasDiverged || Control.HasLeftJob) return null;
 
         // The peers were signalled too, so losing them is a part of the stop.
@@ -101,7 +108,7 @@ internal sealed partial class Supervisor
         RecordProgress();
         bool hasSavedEarlierFits = progress.Reached == 0 && EndEarlierFits?.Invoke(error, saves) == true;
         if (IsSaved(error)) return null;
-        if (!isStop) await SaveAfterFailureAsync(error, saves).ConfigureAwait(false);
+        if (!isStop) await SaveAfterFailureAsync(error, isSound: saves).ConfigureAwait(false);
         if (!isStop || !saves) return null;
 
         if (SaveAlone(error) is { } step)
@@ -115,8 +122,11 @@ internal sealed partial class Supervisor
         return hasSavedEarlierFits ? new StateSavedException(0) : null;
     }
 
-    // An elastic job's save is behind only if it has gone back to an earlier model.
-    private bool IsRewound(long? savedStep) => Log is null && savedStep < progress.Reached;
+    /// <summary>
+    /// Returns whether a job saved an earlier step so that a resume skips no batch. An elastic job's save is behind only after a rollback,
+    /// which is reported separately.
+    /// </summary>
+    private bool IsRewound(long? savedStep) => !IsElastic && savedStep < progress.Reached;
 
     private void ReportFailedStop(Exception error)
     {
@@ -128,15 +138,15 @@ internal sealed partial class Supervisor
     private async Task SaveAfterFailureAsync(Exception error, bool isSound)
     {
         if (Emergency is not { Options: var options } || !progress.HasTrained) return;
-        // The other ranks of an elastic job continue after this rank's own failure, and may have turned it away.
+        // The other ranks of an elastic job continue after a local failure, and may have excluded this rank, so it must not save.
         bool isLocalFailure = !isSound || error is PeerLostException || (progress.IsInherited && error is not SkeinException);
-        if (Log is not null && isLocalFailure && !(idleState.IsHeld && Group!.WorldSize == 1)) return;
+        if (IsElastic && isLocalFailure && !(idleState.IsHeld && Group!.WorldSize == 1)) return;
 
         WorkerEvents.Report(WorkerEventKind.Saving);
         fit?.Checkpoints?.Wait();
         long? stored = UnsavedSteps.FindStoredStep(options);
-        // One rank lacks the others' generators and residuals, so only the checkpoints that the user has asked for resume bit for bit.
-        bool prefersScheduledCheckpoint = Log is null && options.EverySteps is not null && stored is not null;
+        // One rank lacks the others' generators and residuals, so only the scheduled checkpoints resume bit for bit.
+        bool prefersScheduledCheckpoint = !IsElastic && options.EverySteps is not null && stored is not null;
         long? saved = null;
         if (isSound && !prefersScheduledCheckpoint) saved = SaveAlone(error) ?? await SaveWithSurvivorsAsync(error).ConfigureAwait(false);
         stored = saved ?? stored;
@@ -144,7 +154,7 @@ internal sealed partial class Supervisor
         if (stored >= progress.Reached) ReportRollback(stored.Value);
     }
 
-    /// <summary>Saves the state if this rank has all of it. Every survivor tries, and most find the work done.</summary>
+    /// <summary>Saves the state if this rank has all of it. Every survivor tries, and most find the checkpoint written.</summary>
     private long? SaveAlone(Exception cause)
     {
         if (!idleState.IsHeld && !HoldFitState(cause)) return null;
@@ -153,6 +163,7 @@ internal sealed partial class Supervisor
         return idleState.Save();
     }
 
+    /// <summary>Makes the fit's state available for a save by this rank alone. Returns false if this rank lacks shards of it.</summary>
     private bool HoldFitState(Exception? cause)
     {
         if (isCaptured || fit is not { HasState: true, Steps: > 0 } || fit.Capture(cause) is not { } snapshot) return false;
@@ -170,10 +181,12 @@ internal sealed partial class Supervisor
             + "the best epoch again; --elastic keeps both");
     }
 
-    /// <summary>Combines divided state after a vain wait for replacements, which all survivors give up at the same time.</summary>
+    /// <summary>
+    /// Combines and saves sharded state after the wait for replacements has timed out, which happens on all survivors at the same time.
+    /// </summary>
     private async Task<long?> SaveWithSurvivorsAsync(Exception error)
     {
-        if (Log is null || idleState.IsHeld || error is not RendezvousException { InnerException: CollectiveTimeoutException }) return null;
+        if (!IsElastic || idleState.IsHeld || error is not RendezvousException { InnerException: CollectiveTimeoutException }) return null;
         Control.IsSavingToStop = true;
         try
         {

@@ -1,12 +1,18 @@
+using System.Diagnostics.CodeAnalysis;
 using Skein.Collectives;
 using Skein.Training.Checkpointing;
 
 namespace Skein.Training.Elastic;
 
-/// <summary>
-/// Runs one rank's fits through failures and joins. Each generation joins the other ranks, exchanges the surviving state, runs a fit and
-/// captures its state. A job that is not elastic has one generation. Whatever ends the job, the supervisor decides on a last save.
-/// </summary>
+/// <summary>Runs one rank's training through rank failures and joins, like Horovod's <c>elastic.run</c>.</summary>
+/// <remarks>
+/// A generation is a period with one set of ranks. In each, the supervisor takes these steps:
+/// 1. Rendezvous with the other ranks in a new process group.
+/// 2. Exchange the surviving state, so that all ranks continue from the same step.
+/// 3. Run a fit until it completes, a rank fails, or new ranks wait to join.
+/// 4. Copy the fit's state to host memory for the next generation.
+/// A job that is not elastic has one generation. Whatever ends the job, the supervisor decides on a last checkpoint.
+/// </remarks>
 internal sealed partial class Supervisor : IAsyncDisposable
 {
     private readonly ProcessGroupOptions? groupOptions;
@@ -15,6 +21,8 @@ internal sealed partial class Supervisor : IAsyncDisposable
     private readonly Stack<IAsyncDisposable> resources = [];
     private Task groupDisposals = Task.CompletedTask;
     private IFit? fit;
+
+    // Whether the current fit's state has already been copied for the next generation.
     private bool isCaptured;
 
     /// <param name="groupOptions">How to join the other ranks; null if there is no group, or <see cref="Group"/> is given.</param>
@@ -43,6 +51,9 @@ internal sealed partial class Supervisor : IAsyncDisposable
 
     /// <summary>The step of the state from which this generation continues; null if there is none.</summary>
     public long? SurvivingStep => retained.ExchangedStep;
+
+    [MemberNotNullWhen(true, nameof(Log))]
+    private bool IsElastic => Log is not null;
 
     /// <inheritdoc cref="ProcessGroup.KeepRings"/>
     public void KeepRings() => Group?.KeepRings();
@@ -77,7 +88,7 @@ internal sealed partial class Supervisor : IAsyncDisposable
         fit = DisposeWithGeneration(created);
         isCaptured = false;
         isModelStored = false;
-        if (Log is not null && fit.ShardsState) await retained.MirrorByDefaultAsync(Group!).ConfigureAwait(false);
+        if (IsElastic && fit.ShardsState) await retained.MirrorByDefaultAsync(Group!).ConfigureAwait(false);
         var supervision = new Supervision(Control, idleState)
         {
             Log = Log,
@@ -122,10 +133,10 @@ internal sealed partial class Supervisor : IAsyncDisposable
                 failure = null;
                 TryCaptureState(null);
             }
-            catch (Exception error) when (Log is not null && RegroupsAfter(error, cancellationToken))
+            catch (Exception error) when (IsElastic && RegroupsAfter(error, cancellationToken))
             {
                 failure = error as SkeinException;
-                // Once restarted, this process receives the other ranks' state.
+                // Without a usable state, this process fails. Once restarted, it receives the other ranks' state.
                 if (!TryCaptureState(error)) throw;
             }
         }
@@ -139,12 +150,12 @@ internal sealed partial class Supervisor : IAsyncDisposable
         return error is OperationCanceledException && hasUnsavedState && Control.SavesOnStop(cancellationToken);
     }
 
-    /// <summary>Keeps this rank's state for the next generation. Returns false if it is unsound.</summary>
+    /// <summary>Copies this rank's state for the next generation. Returns false if the state is partly updated, or corrupt.</summary>
     private bool TryCaptureState(Exception? cause)
     {
         if (isCaptured || fit is not { HasState: true }) return true;
         FitSnapshot? snapshot = fit.Capture(cause);
-        // After a loss, the ranks go back to the mirror, so it does not matter whether the last update was complete.
+        // After a failure, the ranks go back to the in-memory backup, so it does not matter whether the last update was complete.
         bool usesMirror = cause is not null && retained.Mirror is not null;
         if (snapshot is null && (!usesMirror || cause is ReplicaMismatchException)) return false;
         retained.Emergency = fit.Emergency ?? retained.Emergency;
@@ -154,9 +165,10 @@ internal sealed partial class Supervisor : IAsyncDisposable
         return true;
     }
 
+    /// <summary>Forms the next generation's process group, and exchanges the surviving state.</summary>
     private async Task JoinAsync(SkeinException? failure, CancellationToken cancellationToken)
     {
-        if (Log is null)
+        if (!IsElastic)
         {
             if (groupOptions is not null) Group = await ProcessGroup.InitializeAsync(groupOptions, cancellationToken).ConfigureAwait(false);
             idleState.Rank = Group?.Rank ?? 0;
@@ -165,7 +177,7 @@ internal sealed partial class Supervisor : IAsyncDisposable
 
         if (Group is not null) await Group.Communicator.ReleasePortAsync().ConfigureAwait(false);
         ProcessGroup newGroup = await RendezvousAsync(failure, cancellationToken).ConfigureAwait(false);
-        // The failed group ends only now, so that no rank takes this one for lost as well.
+        // The failed group is disposed only now, so that no rank considers this one lost as well.
         await ReleaseGenerationAsync().ConfigureAwait(false);
         // Its disposal may still wait for ranks that are gone.
         if (Group is not null) groupDisposals = Task.WhenAll(groupDisposals, Group.DisposeAsync().AsTask());
@@ -174,16 +186,18 @@ internal sealed partial class Supervisor : IAsyncDisposable
         idleState.Rank = newGroup.Rank;
 
         if (isNew && newGroup.Generation > 0) await newGroup.ReportStateAsync(isHeld: false).ConfigureAwait(false);
-        bool stops = await TrainingThread.Run($"skein-meet-{newGroup.Rank}", Exchange).ConfigureAwait(false);
-        if (stops) throw SaveAndStop(cancellationToken);
+        bool anyRankStops = await TrainingThread.Run($"skein-meet-{newGroup.Rank}", ExchangeState).ConfigureAwait(false);
+        if (anyRankStops) throw SaveAndStop(cancellationToken);
         await newGroup.ReportStateAsync(isHeld: true).ConfigureAwait(false);
         if (retained.Mirror is { } mirror) await mirror.StartGenerationAsync(newGroup).ConfigureAwait(false);
 
-        bool Exchange()
+        // Returns whether any rank has been told to save and stop.
+        bool ExchangeState()
         {
             Log.Synchronize(newGroup, failure?.Message);
             retained.Exchange(newGroup, CheckpointOptions);
-            return !Agreement.All(newGroup, !Control.SavesOnStop(cancellationToken));
+            bool allContinue = Agreement.All(newGroup, !Control.SavesOnStop(cancellationToken));
+            return !allContinue;
         }
     }
 
@@ -195,7 +209,8 @@ internal sealed partial class Supervisor : IAsyncDisposable
         using CancellationTokenRegistration cancelled = cancellationToken.Register(() => (MustSave() ? stopping : givingUp).Cancel());
         try
         {
-            Task<ProcessGroup> joining = ProcessGroup.InitializeAsync(groupOptions! with { AcceptFewerRanks = stopping.Token }, givingUp.Token);
+            ProcessGroupOptions joinOptions = groupOptions! with { AcceptFewerRanks = stopping.Token };
+            Task<ProcessGroup> joining = ProcessGroup.InitializeAsync(joinOptions, givingUp.Token);
             return await idleState.SaveWhileWaitingAsync(joining).ConfigureAwait(false);
         }
         catch (SkeinException error) when (failure is not null)

@@ -5,7 +5,7 @@ namespace Skein.Training.Elastic;
 /// <summary>The state that one rank can save alone if it has all parameters, but only a shard of the optimizer's state.</summary>
 internal static class SurvivingWeights
 {
-    /// <summary>Returns a snapshot with the whole parameters, and without the sharded state.</summary>
+    /// <summary>Returns a snapshot with the full parameters, and without the sharded state.</summary>
     public static IReadOnlyList<StateTensor> Read(TrainerState state)
     {
         List<StateTensor> parts = [];
@@ -24,7 +24,7 @@ internal static class SurvivingWeights
         return parts;
     }
 
-    // The evaluations would name a best step whose weights are gone.
+    // The evaluations are dropped too, because they would name a best step whose weights are gone.
     private static bool NeedsOtherShards(string kind) =>
         kind is "model" or StateKinds.Best or StateKinds.Evaluations || kind.StartsWith(StateTensor.Optimizer, StringComparison.Ordinal);
 }

@@ -3,7 +3,10 @@ using Skein.Training.Data;
 
 namespace Skein.Training.Elastic;
 
-/// <summary>Runs a trainer's fit for a <see cref="Supervisor"/>.</summary>
+/// <summary>
+/// Adapts a <see cref="Trainer{TBatch}"/> to the <see cref="Supervisor"/>, which runs it with one set of ranks, and captures its state when
+/// ranks fail or join.
+/// </summary>
 /// <param name="trainer">A new trainer.</param>
 /// <param name="data">The training samples.</param>
 /// <param name="epochs">The number of epochs from the start of the run.</param>
@@ -45,10 +48,11 @@ internal sealed class TrainerFit<TBatch>(Trainer<TBatch> trainer, Dataset<TBatch
 
     public FitSnapshot? Capture(Exception? cause)
     {
+        // The state is corrupt if this rank differs from the majority of the replicas, or if there is no majority.
         if (cause is ReplicaMismatchException { OddRanks: var odd } && (odd.Count == 0 || odd.Contains(trainer.Strategy.Rank))) return null;
         if (cause is not null) core.Salvage(cause);
         bool isConsistent = trainer.Strategy.IsConsistent || core.HasReplica;
-        // A wrong value may have spread to all ranks since the replicas were last compared.
+        // A corrupt value may have spread to all ranks since the replicas were last compared, so the last verified state is preferred.
         bool isSuspect = cause is not null && !(isConsistent && core.Replicas.IsVerified);
         if (isSuspect && core.Membership is ElasticCallback { Verified: { } verified })
         {
@@ -56,7 +60,7 @@ internal sealed class TrainerFit<TBatch>(Trainer<TBatch> trainer, Dataset<TBatch
         }
 
         if (!isConsistent) return null;
-        // A mirror or an earlier checkpoint continues the run exactly, which the weights alone do not.
+        // The weights alone are a last resort: an in-memory backup or an earlier checkpoint continues the run exactly.
         bool hasNoFallback = log is null && Checkpoints is { StoredStep: null, ResumedFrom: null };
         bool offersWeights = hasNoFallback && trainer.Strategy.Traits.KeepsParametersGathered && core.Replicas.IsVerified;
         return new(core.Position, core.HasReplica, core.Snapshot) { ReadWeights = offersWeights ? ReadWeights : null };

@@ -14,7 +14,7 @@ internal sealed record UnsavedSteps(long Reached, long Resumed, long Stored)
     /// <summary>Whether this rank has only received the state, and has run no fit with it.</summary>
     public bool IsInherited { get; private init; } = true;
 
-    /// <summary>Whether the job has taken a step since it began.</summary>
+    /// <summary>Whether the job has completed a step since it started or resumed.</summary>
     public bool HasTrained => Reached > Resumed;
 
     /// <summary>Returns the latest step in the storage; null if there is none, or it cannot be read.</summary>
@@ -31,7 +31,7 @@ internal sealed record UnsavedSteps(long Reached, long Resumed, long Stored)
         }
     }
 
-    /// <summary>Says how many steps are lost, if any, because a job has stopped before it had repeated them after a failure.</summary>
+    /// <summary>Warns of any steps that are lost because a job has stopped before it had repeated them after a failure.</summary>
     public static void ReportRollback(CheckpointOptions options, long furthest, long saved)
     {
         if (saved >= furthest) return;
@@ -47,8 +47,8 @@ internal sealed record UnsavedSteps(long Reached, long Resumed, long Stored)
         ? this
         : new(fit.Steps, fit.Checkpoints?.ResumedFrom ?? Resumed, fit.Checkpoints?.StoredStep ?? Stored) { IsInherited = false };
 
-    /// <summary>Says that a job which cannot continue is saved, or how many steps are lost.</summary>
-    /// <param name="options">The job's checkpoints.</param>
+    /// <summary>Reports that a job which cannot continue is saved, or how many steps are lost.</summary>
+    /// <param name="options">The job's checkpoint settings.</param>
     /// <param name="stored">The step that can be resumed; null or 0 if there is none.</param>
     /// <param name="isRewound">Whether the save has succeeded, at an earlier step so that a resume skips no batch.</param>
     public void ReportFailure(CheckpointOptions options, long? stored, bool isRewound = false)
@@ -59,7 +59,7 @@ internal sealed record UnsavedSteps(long Reached, long Resumed, long Stored)
         {
             message += $"; {DescribeRewind()}";
         }
-        else if (!(stored >= Reached))
+        else if (stored is null || stored < Reached)
         {
             string lost = DescribeLoss(stored ?? 0);
             string remedy = stored > 0
@@ -72,8 +72,8 @@ internal sealed record UnsavedSteps(long Reached, long Resumed, long Stored)
         WorkerEvents.Report(WorkerEventKind.LastSave, message);
     }
 
-    /// <summary>Says how many steps a cancellation without a save has lost, if any.</summary>
-    /// <param name="options">The job's checkpoints.</param>
+    /// <summary>Warns of any steps that a cancellation without a save has lost.</summary>
+    /// <param name="options">The job's checkpoint settings.</param>
     /// <param name="isTerminated">Whether the job has had a signal, and so has tried to save.</param>
     public void ReportCancellation(CheckpointOptions options, bool isTerminated)
     {

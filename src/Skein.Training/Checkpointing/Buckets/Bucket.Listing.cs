@@ -3,7 +3,9 @@ using Skein.Collectives;
 
 namespace Skein.Training.Checkpointing;
 
-/// <content>Listings. S3's directory buckets accept only prefixes that end with a slash.</content>
+/// <content>
+/// Lists the objects in an object store, page by page. S3's directory buckets accept only prefixes that end with a slash.
+/// </content>
 internal abstract partial class Bucket
 {
     /// <summary>Whether the service's API has <see cref="BucketQuery.After"/>.</summary>
@@ -52,7 +54,7 @@ internal abstract partial class Bucket
     public IEnumerable<BucketFile> ListBelow(string folder, string? delimiter, BucketTimeouts limits) =>
         ListPages(folder, delimiter, limits).SelectMany(static page => page.Files);
 
-    // Returns null if the service refuses a prefix that ends within a name.
+    /// <summary>Returns the first page for a key prefix; null if the service refuses a prefix that ends within a name.</summary>
     private BucketListing? TryListFirstPage(string start)
     {
         try
@@ -65,6 +67,7 @@ internal abstract partial class Bucket
         }
     }
 
+    /// <summary>Emulates a listing by key prefix: lists the parent folder, and filters its entries here.</summary>
     private IEnumerable<BucketFile> FilterFolder(string start)
     {
         BucketListing parent = ListFolder(start[..(start.LastIndexOf('/') + 1)]);
@@ -86,6 +89,7 @@ internal abstract partial class Bucket
         }
     }
 
+    /// <summary>Requests one page. If the bucket holds input data, a missing bucket is reported as a missing file.</summary>
     private BucketListing ListPage(BucketQuery query, BucketTimeouts limits, bool isInput)
     {
         try
@@ -100,11 +104,11 @@ internal abstract partial class Bucket
 }
 
 /// <summary>The request for one page of a listing.</summary>
-/// <param name="Start">The text with which the keys start.</param>
+/// <param name="Start">The prefix of the keys.</param>
 /// <param name="Delimiter">A slash for one level, or null for any depth.</param>
 /// <param name="Next">The previous page's token, or null.</param>
-/// <param name="After">The text after which the first page's keys sort, or null.</param>
+/// <param name="After">The key after which the listing starts, or null.</param>
 internal sealed record BucketQuery(string Start, string? Delimiter, string? Next = null, string? After = null);
 
-/// <summary>Objects, the prefixes below them (each with a final slash), and the token of the next page if there is one.</summary>
+/// <summary>A listing: the objects, the subfolders (each with a final slash), and the token of the next page if there is one.</summary>
 internal sealed record BucketListing(IReadOnlyList<BucketFile> Files, IReadOnlyList<string> Folders, string? Next = null);

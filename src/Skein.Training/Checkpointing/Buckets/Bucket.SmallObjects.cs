@@ -4,11 +4,15 @@ using Skein.Collectives;
 
 namespace Skein.Training.Checkpointing;
 
-/// <content>Small objects at the top level, such as locks. These calls take their own time limits, and do not check the lock.</content>
+/// <content>
+/// Reads and writes small objects at the top level of the prefix, such as lock files. These calls have separate time limits, and do not
+/// check the lock.
+/// </content>
 internal abstract partial class Bucket
 {
     private const int MaxSmallObjectBytes = 16 << 20;
 
+    // Set once the service has refused a conditional write as unsupported.
     private volatile bool lacksConditions;
 
     /// <summary>Returns an object's current version; null if it does not exist.</summary>
@@ -35,11 +39,11 @@ internal abstract partial class Bucket
     public void Put(string file, byte[] content, BucketTimeouts limits) => PutAsync(file, content, null, limits).Block();
 
     /// <summary>Writes an object unless it has changed since it was listed. A service without conditional writes always writes.</summary>
-    /// <param name="file">The object.</param>
-    /// <param name="content">Its new content.</param>
-    /// <param name="version">Its ETag in the listing; null if it did not exist.</param>
+    /// <param name="file">The object's key.</param>
+    /// <param name="content">The object's new content.</param>
+    /// <param name="version">The object's ETag in the listing; null if it did not exist.</param>
     /// <param name="limits">The time limits of each request.</param>
-    /// <returns>False if it has changed, perhaps by an attempt of this call whose response was lost.</returns>
+    /// <returns>False if the object has changed, perhaps by an attempt of this call whose response was lost.</returns>
     public bool TryReplace(string file, byte[] content, string? version, BucketTimeouts limits)
     {
         try

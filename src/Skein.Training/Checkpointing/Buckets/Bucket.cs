@@ -6,8 +6,8 @@ using Skein.Collectives;
 namespace Skein.Training.Checkpointing;
 
 /// <summary>
-/// A prefix in an object store. A subclass sends the requests of one service; this class adds retries, resumed downloads and the lock. Keys
-/// are relative to the prefix. Thread-safe.
+/// Checkpoint storage under a key prefix in an object store, such as S3 or Azure Blob Storage. A subclass sends the requests of one
+/// service; this class adds retries, resumed downloads and the lock. Keys are relative to the prefix. Thread-safe.
 /// </summary>
 /// <param name="url">The URL of the whole bucket.</param>
 /// <param name="prefix">The key prefix, like the path of a folder.</param>
@@ -15,14 +15,14 @@ namespace Skein.Training.Checkpointing;
 /// <param name="logger">Receives a warning when an operation has to wait for the server.</param>
 internal abstract partial class Bucket(string url, string prefix, BucketTimeouts timeouts, ILogger logger) : CheckpointStorage
 {
-    /// <summary>Larger objects are written in parts.</summary>
+    /// <summary>The smallest part of a multipart upload. Objects up to this size are written in one request.</summary>
     protected const long SmallestPart = 32 << 20;
 
     private const int DeletesAtOnce = 16, PartsAtOnce = 4, MaxParts = 10_000;
 
     // Small tensors are read one after another, so one request prefetches many.
     private const int PrefetchBytes = 1 << 20;
-    private const int MaxAhead = 64;
+    private const int MaxPrefetchedObjects = 64;
     private readonly ConcurrentDictionary<string, (long Offset, byte[] Bytes)> prefetched = new();
     private BucketLock? heldLock;
 
@@ -76,7 +76,7 @@ internal abstract partial class Bucket(string url, string prefix, BucketTimeouts
     public override IReadOnlyDictionary<string, long> Files(string folder)
     {
         string start = PathOf(folder, "");
-        // Some programs make an object for the folder itself.
+        // Some programs create an empty object for the folder itself, which is not a file.
         return ListBelow(start, "/", timeouts).Where(listed => listed.Key.Length > start.Length)
             .ToDictionary(listed => listed.Key[start.Length..], static listed => listed.Length);
     }
@@ -124,7 +124,7 @@ internal abstract partial class Bucket(string url, string prefix, BucketTimeouts
         {
             var bytes = new MemoryStream(PrefetchBytes);
             content.CopyTo(bytes);
-            if (prefetched.Count >= MaxAhead) prefetched.Clear();
+            if (prefetched.Count >= MaxPrefetchedObjects) prefetched.Clear();
             prefetched[key] = (offset, bytes.ToArray());
             bytes.Position = 0;
             return bytes;
@@ -142,11 +142,15 @@ internal abstract partial class Bucket(string url, string prefix, BucketTimeouts
         }
     }
 
-    public override IDisposable? TryLock() => BucketLock.TryAcquire(this, LockBeat, null) is { } acquired ? heldLock = acquired : null;
+    public override IDisposable? TryLock() => TryShareLock(job: null);
 
-    /// <summary>Takes the lock together with the other processes of a job. It is held as long as any of them lives.</summary>
+    /// <summary>
+    /// Acquires the lock together with the other processes of a job, or alone if the job is null. The lock is held as long as any of them
+    /// lives.
+    /// </summary>
     /// <returns>Null if another job holds the lock.</returns>
-    public IDisposable? TryShareLock(string job) => BucketLock.TryAcquire(this, LockBeat, job) is { } acquired ? heldLock = acquired : null;
+    public IDisposable? TryShareLock(string? job) =>
+        BucketLock.TryAcquire(this, LockBeat, job) is { } acquired ? heldLock = acquired : null;
 
     // One request per file, since not every service supports bulk deletion.
     public void Delete(string folder, IReadOnlyCollection<string> files, BucketTimeouts limits) => Parallel.ForEachAsync(
@@ -162,7 +166,7 @@ internal abstract partial class Bucket(string url, string prefix, BucketTimeouts
             }
         }).Block();
 
-    /// <summary>Sends a request as an operation of its own, with retries.</summary>
+    /// <summary>Sends one request with retries, under a separate time limit.</summary>
     /// <exception cref="IOException">The request failed.</exception>
     public Task<T> SendAsync<T>(Func<BucketRetry.Attempt, Task<T>> request, BucketTimeouts? limits = null) =>
         new BucketRetry(this, limits ?? timeouts).SendAsync(request);
@@ -198,7 +202,7 @@ internal abstract partial class Bucket(string url, string prefix, BucketTimeouts
 
     private static string PathOf(string folder, string file) => folder.Length == 0 ? file : $"{folder}/{file}";
 
-    // A copy, because an abandoned attempt may still read it after the caller has freed the content.
+    // The bytes are copied, because an abandoned attempt may still read them after the caller has freed the content.
     private static byte[] ReadBytes(Stream content, long length)
     {
         byte[] bytes = GC.AllocateUninitializedArray<byte>((int)length);

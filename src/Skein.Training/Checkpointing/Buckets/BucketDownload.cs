@@ -26,8 +26,12 @@ internal sealed class BucketDownload : ReadOnlyStream
     /// <exception cref="IOException">The object cannot be read.</exception>
     public BucketDownload(Bucket bucket, string key, long offset, long length, string? version = null)
     {
-        (this.bucket, this.key, retry) = (bucket, key, new BucketRetry(bucket, bucket.Timeouts));
-        (position, end, this.version) = (offset, offset + length, version);
+        this.bucket = bucket;
+        this.key = key;
+        this.version = version;
+        retry = new BucketRetry(bucket, bucket.Timeouts);
+        position = offset;
+        end = offset + length;
         connection = retry.SendAsync(attempt => ConnectAsync(attempt.Token)).Block();
         this.version ??= connection.Version;
         // A chunked response states its length only in Content-Range: "bytes FIRST-LAST/SIZE".
@@ -64,7 +68,7 @@ internal sealed class BucketDownload : ReadOnlyStream
 
     private Task<Connection> ConnectAsync(CancellationToken token) => bucket.GetAsync(key, position, end, version, token);
 
-    // The attempt owns the connection and hands it back only with data, so an abandoned attempt cannot disturb its successor.
+    // The attempt owns the connection and returns it only with data, so an abandoned attempt cannot disturb the next one.
     private async Task<(Connection, Memory<byte>)> ReceiveAsync(CancellationToken token)
     {
         token.ThrowIfCancellationRequested();

@@ -5,42 +5,31 @@ using System.Text;
 namespace Skein.Training.Checkpointing;
 
 /// <summary>
-/// Keeps other jobs from writing under the same prefix while this process sends heartbeats, by rewriting one object. It relies only on the
-/// server's clock and on requests that every object store supports. Two jobs that start at the same moment may both be refused.
-/// Thread-safe.
+/// A lease on a prefix in an object store, which keeps other jobs from writing there. Each holder has one lock object, and rewrites it as
+/// its heartbeat. The lock relies only on the server's clock and on requests that every object store supports. Two jobs that start at the
+/// same moment may both be refused. Thread-safe.
 /// </summary>
 /// <remarks>
 /// Heartbeats are conditional writes where the service has them, so a late one cannot revive a lock that another job has taken over. The
-/// processes of a job can share the lock: each writes its own object, whose name includes the job's.
+/// processes of a job can share the lock: each writes a separate object, whose name includes the job's.
 /// </remarks>
-internal sealed class BucketLock : IDisposable
+/// <param name="storage">The prefix to lock.</param>
+/// <param name="heartbeatInterval">The time between heartbeats.</param>
+/// <param name="job">The job whose other processes may hold the lock too; null for none.</param>
+internal sealed class BucketLock(Bucket storage, TimeSpan heartbeatInterval, string? job) : IDisposable
 {
     private const string KeyPrefix = "checkpoints.lock.";
     // A job that misses this many heartbeats counts as dead.
     private const int MaxMissedHeartbeats = 4;
 
-    private readonly Bucket storage;
-    private readonly TimeSpan heartbeatInterval;
-    private readonly string? job;
-    private readonly string file;
+    private readonly string file = job is null ? $"{KeyPrefix}{Guid.NewGuid():N}" : $"{KeyPrefix}{job}.{Guid.NewGuid():N}";
     private readonly byte[] holderName = Encoding.UTF8.GetBytes($"{Environment.MachineName} {Environment.ProcessId}");
     private readonly Lock gate = new();
     private Timer? timer;
     private long lastHeartbeat;
     private bool isDisposed;
 
-    private BucketLock(Bucket storage, TimeSpan heartbeatInterval, string? job)
-    {
-        this.storage = storage;
-        this.heartbeatInterval = heartbeatInterval;
-        this.job = job;
-        file = job is null ? $"{KeyPrefix}{Guid.NewGuid():N}" : $"{KeyPrefix}{job}.{Guid.NewGuid():N}";
-    }
-
-    /// <summary>Takes the lock. If another job holds it, first waits to see whether that job still sends heartbeats.</summary>
-    /// <param name="storage">The prefix.</param>
-    /// <param name="heartbeatInterval">The interval between heartbeats.</param>
-    /// <param name="job">The job whose other processes may hold the lock too; null for none.</param>
+    /// <summary>Acquires the lock. If another job holds it, first waits to see whether that job still sends heartbeats.</summary>
     /// <returns>Null if a live job holds the lock.</returns>
     public static BucketLock? TryAcquire(Bucket storage, TimeSpan heartbeatInterval, string? job)
     {
@@ -52,8 +41,8 @@ internal sealed class BucketLock : IDisposable
             // Random, so that two waiting jobs do not act in lockstep.
             Thread.Sleep(heartbeatInterval * (0.5 + Random.Shared.NextDouble()));
             Dictionary<string, DateTime> now = candidate.ListLiveRivals();
-            bool isHeld = now.Any(rival => !rivals.TryGetValue(rival.Key, out DateTime before) || rival.Value > before);
-            if (isHeld || !candidate.TryRenew(storage.Timeouts))
+            bool isRivalAlive = now.Any(rival => !rivals.TryGetValue(rival.Key, out DateTime before) || rival.Value > before);
+            if (isRivalAlive || !candidate.TryRenew(storage.Timeouts))
             {
                 candidate.Dispose();
                 return null;
@@ -62,7 +51,8 @@ internal sealed class BucketLock : IDisposable
             rivals = now;
         }
 
-        candidate.timer = new Timer(static state => ((BucketLock)state!).SendHeartbeat(), candidate, heartbeatInterval, Timeout.InfiniteTimeSpan);
+        candidate.timer = new Timer(
+            static state => ((BucketLock)state!).SendHeartbeat(), candidate, heartbeatInterval, Timeout.InfiniteTimeSpan);
         return candidate;
     }
 
@@ -101,17 +91,17 @@ internal sealed class BucketLock : IDisposable
             if (isDisposed) return;
             // The next write reports a failure.
             IgnoreErrors(() => TryRenew(storage.Timeouts.Brief));
-            // One at a time: beats that waited for a slow one would take the threads by which its answer comes.
+            // The timer is restarted only now: heartbeats that queued behind a slow one would use up the threads that its response needs.
             timer!.Change(heartbeatInterval, Timeout.InfiniteTimeSpan);
         }
     }
 
-    /// <summary>Sends a heartbeat. Returns false if another job has taken this one for dead, and deleted its object.</summary>
+    /// <summary>Sends a heartbeat. Returns false if another job has declared this one dead, and deleted its object.</summary>
     private bool TryRenew(BucketTimeouts limits)
     {
         if (storage.Find(file, limits) is not { } listed) return false;
         long now = Stopwatch.GetTimestamp();
-        // Briefly: without conditional writes, a heartbeat that arrives much later could revive a lock that has been taken over.
+        // The time limit is short: without conditional writes, a very late heartbeat could revive a lock that has been taken over.
         bool isRenewed = storage.TryReplace(file, holderName, listed.Version, limits.Brief) || storage.Find(file, limits) is not null;
         if (isRenewed) lastHeartbeat = now;
         return isRenewed;
@@ -123,8 +113,10 @@ internal sealed class BucketLock : IDisposable
         Dictionary<string, DateTime> all = storage.ListBelow("", "/", storage.Timeouts)
             .Where(listed => listed.Key == file || IsOfOtherJob(listed.Key))
             .ToDictionary(static listed => listed.Key, static listed => listed.Modified);
+        // This lock's object has just been written, so its time serves as the server's current time.
         all.Remove(file, out DateTime now);
-        string[] dead = [.. all.Where(rival => now - rival.Value > heartbeatInterval * MaxMissedHeartbeats).Select(static rival => rival.Key)];
+        TimeSpan maxSilence = heartbeatInterval * MaxMissedHeartbeats;
+        string[] dead = [.. all.Where(rival => now - rival.Value > maxSilence).Select(static rival => rival.Key)];
         if (dead.Length > 0) storage.Delete("", dead);
         foreach (string rival in dead) all.Remove(rival);
         return all;

@@ -6,9 +6,9 @@ using Skein.Core;
 namespace Skein.Training.Checkpointing;
 
 /// <summary>
-/// Runs the requests of one operation. Retries transient failures with exponential backoff and jitter, abandons stalled attempts, and turns
-/// every final failure into an <see cref="IOException"/>. An SDK's own retries last only seconds and may not cover response bodies.
-/// Not thread-safe.
+/// Runs the requests of one operation on an object store. Retries transient failures with exponential backoff and jitter, abandons stalled
+/// attempts, and turns every final failure into an <see cref="IOException"/>. An SDK's built-in retries last only seconds and may not cover
+/// response bodies. Not thread-safe.
 /// </summary>
 /// <remarks>
 /// Status 5xx, status 429 and broken connections are transient, and a warning is logged after 5 seconds of retries. An attempt without data
@@ -22,6 +22,7 @@ internal sealed class BucketRetry(Bucket bucket, BucketTimeouts timeouts)
     // Shorter outages are not worth a warning, and an endpoint that has been unreachable from the start for this long is probably mistyped.
     private static readonly TimeSpan ShortOutage = TimeSpan.FromSeconds(5);
 
+    // The time spent on failed attempts and pauses, over all requests of the operation.
     private TimeSpan failedTime;
     private bool hasWarned;
 
@@ -68,6 +69,7 @@ internal sealed class BucketRetry(Bucket bucket, BucketTimeouts timeouts)
             or HttpRequestError.SecureConnectionError,
     } || (error is not null && IsUnreachable(error.InnerException));
 
+    /// <summary>Throws if a failure is permanent or the time is used up. Otherwise, warns once of a long outage.</summary>
     private void ThrowIfFinal(Exception error, bool hasStalled)
     {
         (HttpStatusCode Status, string? Code)? answer = bucket.AnswerOf(error);
@@ -82,11 +84,11 @@ internal sealed class BucketRetry(Bucket bucket, BucketTimeouts timeouts)
         }
 
         string message = error.Message.Split('\n')[0].TrimEnd('.', '\r');
-        string reason = hasStalled ? $"no data for {timeouts.Stall.TotalSeconds:0.#} s"
-            : answer is var (status, _) ? $"HTTP {(int)status}, {message}"
-            : message;
+        string reason = answer is (HttpStatusCode status, _) ? $"HTTP {(int)status}, {message}" : message;
+        if (hasStalled) reason = $"no data for {timeouts.Stall.TotalSeconds:0.#} s";
         if (!hasStalled && !bucket.IsTransient(error)) throw new IOException($"a request to {bucket.Name} failed: {reason}", error);
-        if (failedTime >= timeouts.Total || (failedTime >= ShortOutage && !bucket.HasAnswered && IsUnreachable(error)))
+        bool seemsMistyped = failedTime >= ShortOutage && !bucket.HasAnswered && IsUnreachable(error);
+        if (failedTime >= timeouts.Total || seemsMistyped)
         {
             throw new IOException(
                 $"{bucket.Name} is still unavailable after {failedTime.TotalSeconds:0.#} s of retries ({reason}): "
@@ -108,7 +110,8 @@ internal sealed class BucketRetry(Bucket bucket, BucketTimeouts timeouts)
 
         public Attempt(TimeSpan limit)
         {
-            (this.limit, stalled) = (limit, new CancellationTokenSource(limit));
+            this.limit = limit;
+            stalled = new CancellationTokenSource(limit);
             Token = stalled.Token;
         }
 

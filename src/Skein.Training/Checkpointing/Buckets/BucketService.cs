@@ -4,11 +4,16 @@ using Skein.Collectives.Files;
 
 namespace Skein.Training.Checkpointing;
 
-/// <summary>An object store that URLs can name. Its package is optional and depends on this one, so it is loaded by name.</summary>
+/// <summary>
+/// A kind of object store, such as S3, and the URL schemes that select it. Its package is optional and depends on this one, so it is loaded
+/// by reflection.
+/// </summary>
 /// <param name="Schemes">The schemes of its URLs.</param>
 /// <param name="Package">The package and its assembly.</param>
 /// <param name="TypeName">The class with a static method <c>Open</c>.</param>
-/// <param name="AssemblyVariable">The variable in which a launcher lends its assembly to a program that does not reference it.</param>
+/// <param name="AssemblyVariable">
+/// The environment variable in which a launcher passes the assembly's path to a program that does not reference it.
+/// </param>
 /// <param name="HasEndpoint">Whether <c>--s3-endpoint</c> applies, which <c>Open</c> then takes between the URL and the timeout.</param>
 internal sealed partial record BucketService(
     string[] Schemes, string Package, string TypeName, string AssemblyVariable, bool HasEndpoint)
@@ -23,8 +28,11 @@ internal sealed partial record BucketService(
     ];
 
     /// <summary>Returns the service of a URL; null for a local path or another scheme.</summary>
-    public static BucketService? Of(string? location) =>
-        LocalPath.SchemeOf(Normalize(location ?? "")) is { } scheme ? All.FirstOrDefault(service => service.Schemes.Contains(scheme)) : null;
+    public static BucketService? Of(string? location)
+    {
+        string? scheme = LocalPath.SchemeOf(Normalize(location ?? ""));
+        return scheme is null ? null : All.FirstOrDefault(service => service.Schemes.Contains(scheme));
+    }
 
     /// <summary>Rewrites Azure's <c>https://HOST/CONTAINER/PATH</c> so that, as in all other URLs, its path is an unescaped key.</summary>
     public static string Normalize(string location) => AzureWebAddress().Match(location) is { Success: true, Groups: var parts }

@@ -7,7 +7,7 @@ internal sealed record BucketTimeouts(TimeSpan Total, TimeSpan Stall)
 {
     private static readonly TimeSpan BriefLimit = TimeSpan.FromSeconds(10);
 
-    /// <summary>Leaves time for three attempts at a silent server.</summary>
+    /// <summary>Creates limits that leave time for three attempts at a silent server.</summary>
     public BucketTimeouts(TimeSpan total) : this(total, total / 3) { }
 
     /// <summary>The pause after the first failed attempt. It doubles after each further one.</summary>

@@ -4,13 +4,14 @@ using static TorchSharp.torch;
 
 namespace Skein.Training.Checkpointing;
 
-/// <summary>
-/// Gives the ranks a checkpoint that only one of them can read. Each receives the common state, the reduction of the per-rank state (see
-/// <see cref="Reshard"/>) and its own copy.
-/// </summary>
-/// <param name="groups">The ranks that train together.</param>
+/// <summary>Sends a checkpoint from the one rank that can read it to all others, for hosts that share no storage.</summary>
+/// <remarks>
+/// Tensors that all ranks have in common are broadcast. For per-rank state, such as compression residuals, every rank receives the
+/// reduction (such as the mean, see <see cref="Reshard"/>), and also its local copy if it may continue with that.
+/// </remarks>
+/// <param name="groups">The process groups of the ranks that train together.</param>
 /// <param name="holder">The rank that has the checkpoint.</param>
-/// <param name="strategy">Tells which copy is this rank's.</param>
+/// <param name="strategy">The strategy, whose rank selects the local copy of per-rank state.</param>
 internal sealed class CheckpointDelivery(ProcessGroup[] groups, int holder, Strategy strategy)
 {
     private readonly RankRoutes routes = new(groups);
@@ -21,14 +22,14 @@ internal sealed class CheckpointDelivery(ProcessGroup[] groups, int holder, Stra
 
     /// <summary>Returns the checkpoint on every rank, and the reason why it is unusable if it is damaged. Collective.</summary>
     /// <param name="local">The checkpoint on the holder, and null on the others.</param>
-    /// <param name="storage">Names the checkpoint on the others.</param>
+    /// <param name="storage">The storage, which the other ranks use only for the checkpoint's name.</param>
     public (Checkpoint Checkpoint, string? Damage) Run(Checkpoint? local, CheckpointStorage storage)
     {
         byte[] indexBytes = BroadcastIndex(local?.Index.Write() ?? []);
         Checkpoint checkpoint = local ?? new(storage, CheckpointIndex.Read(indexBytes, $"the checkpoint of rank {holder}"));
         IReadOnlyList<int> copies = Agreement.Gather(groups, strategy.Rank).All;
         ILookup<int, int> ranksByCopy = Enumerable.Range(0, copies.Count).ToLookup(rank => copies[rank]);
-        // Copies of little more than a generator are not worth a connection from the holder to every rank.
+        // Tiny per-rank state, such as a random generator, is forwarded. It is not worth a connection from the holder to every rank.
         bool isDirect = checkpoint.Index.Bytes > 2 * checkpoint.Index.Tensors.Sum(static tensor => (double)tensor.Bytes);
 
         List<(string, IEnumerable<SavedPart>)> received = [];
@@ -37,6 +38,7 @@ internal sealed class CheckpointDelivery(ProcessGroup[] groups, int holder, Stra
             IReadOnlyList<SavedPart> parts = checkpoint.State[tensor.Name];
             List<SavedPart> localParts = [];
             BroadcastCommonParts(checkpoint, tensor, parts, localParts);
+            // Averaged and dropped state continues from the local copy only if the world size is unchanged.
             bool mayContinue = tensor.StateRule == StateRule.PerRank || tensor.Copies == strategy.WorldSize;
             foreach (SavedPart part in parts.Where(part => mayContinue && part.Placement.IsRankCopy))
             {
@@ -100,7 +102,7 @@ internal sealed class CheckpointDelivery(ProcessGroup[] groups, int holder, Stra
         }
         catch (InvalidDataException error)
         {
-            // The others expect every message, and hear of the damage at the end.
+            // The other ranks expect every message, so they get zeros now and learn of the damage at the end.
             damage = error.Message;
         }
 

@@ -4,22 +4,30 @@ using static TorchSharp.torch;
 
 namespace Skein.Training.Checkpointing;
 
-/// <summary>The mean of a tensor's per-rank copies, computed where they are. A rank sends three copies' worth in float32.</summary>
+/// <summary>
+/// Averages the per-rank copies of a state tensor, such as compression residuals, without gathering them on one rank. An instance describes
+/// one tensor. Each rank sends about three times the size of a float32 copy.
+/// </summary>
 /// <remarks>
-/// The float64 sum passes from holder to holder in the order of the copies. An all-reduce would add in another order than
-/// <see cref="Reshard"/>, and a recovery would then have other bits than its replay from a checkpoint.
+/// A float64 running sum passes from holder to holder in the order of the copies. The last holder divides it, and broadcasts the mean. An
+/// all-reduce would add in another order than <see cref="Reshard"/>, and a recovery from memory would then have other bits than a resume
+/// from a checkpoint.
 /// The mean takes up to one round trip per rank for every 64 MiB of state. A worker that must save alone between a recovery and the next
 /// step saves the mean.
 /// </remarks>
 /// <param name="Count">The number of elements.</param>
-/// <param name="Type">Their type.</param>
+/// <param name="Type">The dtype.</param>
 /// <param name="Holders">The rank that has each copy.</param>
-/// <param name="Read">Returns one of this rank's copies as a row, by its position. The result is disposed.</param>
+/// <param name="Read">
+/// Returns a flattened copy that this rank holds, given its position in <paramref name="Holders"/>. The result is disposed.
+/// </param>
 internal sealed record CopyMean(long Count, ScalarType Type, IReadOnlyList<int> Holders, Func<int, Tensor> Read)
 {
     private const int PieceElements = StateMessages.PieceBytes / sizeof(double);
 
-    /// <summary>Returns the means as rows that the caller owns, with values on the ranks that want them. Collective.</summary>
+    /// <summary>
+    /// Returns the flattened means, which the caller owns. They have values only on the ranks that need them. Collective.
+    /// </summary>
     public static List<Tensor> Compute(ProcessGroup group, IEnumerable<CopyMean> tensors, Func<int, bool>? needsMean = null)
     {
         List<Tensor> means = [];
@@ -60,11 +68,11 @@ internal sealed record CopyMean(long Count, ScalarType Type, IReadOnlyList<int> 
 
         foreach (CollectiveHandle send in sends) send.Wait();
         foreach (Tensor sum in sums) sum.Dispose();
-        foreach ((CopyMean tensor, Tensor mean) in batch.Zip(means)) StateMessages.RingBroadcast(group, mean, tensor.Holders[^1], needsMean);
+        foreach ((CopyMean item, Tensor mean) in batch.Zip(means)) StateMessages.RingBroadcast(group, mean, item.Holders[^1], needsMean);
         return means;
     }
 
-    /// <summary>Lists the positions at which the sum comes to a rank.</summary>
+    /// <summary>Lists the positions at which the sum reaches a rank: the start of each run of consecutive copies that it holds.</summary>
     private IEnumerable<int> ListRunStarts(int rank) => Enumerable.Range(0, Holders.Count)
         .Where(position => Holders[position] == rank && (position == 0 || Holders[position - 1] != rank));
 

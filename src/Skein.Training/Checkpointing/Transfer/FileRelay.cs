@@ -3,8 +3,8 @@ using Skein.Collectives;
 
 namespace Skein.Training.Checkpointing;
 
-/// <summary>Moves the files of a checkpoint to the first rank, where the hosts share no folder. Collective.</summary>
-/// <param name="groups">The ranks that train together.</param>
+/// <summary>Sends the ranks' checkpoint files to the first rank, for hosts that share no storage. Collective.</summary>
+/// <param name="groups">The process groups of the ranks that train together.</param>
 internal sealed class FileRelay(ProcessGroup[] groups)
 {
     private const int PieceBytes = 8 << 20;
@@ -17,12 +17,12 @@ internal sealed class FileRelay(ProcessGroup[] groups)
         (int rank, IReadOnlyList<long> lengths) = Agreement.Gather(groups, stagedFile.Length);
         var routes = new RankRoutes(groups);
         var barrier = new PeriodicBarrier(groups);
-        // Files of little more than a generator are not worth a connection from every rank to the first.
+        // Tiny files, such as a random generator's state, are forwarded. They are not worth a connection from every rank to the first.
         bool areSmall = lengths.Skip(1).Sum() <= lengths[0];
         var buffer = new byte[Math.Min(lengths.Skip(1).Max(), PieceBytes)];
         for (int sender = 1; sender < lengths.Count; sender++)
         {
-            // The first rank would have to keep whatever arrives before its turn.
+            // An empty message tells the sender to start. Otherwise the first rank would have to buffer files that arrive early.
             if (!areSmall) routes.Relay([], 0, sender, isDirect: true);
             using Stream? source = rank == sender ? stagedFile.Open() : null;
             using FileMemory? received = rank == 0 ? new(lengths[sender]) : null;

@@ -4,19 +4,20 @@ using Skein.Collectives;
 namespace Skein.Training.Checkpointing;
 
 /// <summary>
-/// Keeps each rank's own state on its host's disk, where many hosts share none. The checkpoint on the first rank has only the reduction,
-/// so no rank's traffic grows with the hosts. It resumes by itself, and exactly if the hosts still have their copies.
+/// Stores per-rank state, such as compression residuals, on each host's disk, for large jobs without shared storage. The checkpoint on the
+/// first rank has only the reduction of that state (such as its mean), so no rank's traffic grows with the number of hosts. That checkpoint
+/// can be resumed alone, and resumes exactly if the hosts still have their copies.
 /// </summary>
 /// <remarks>
-/// Without a shared disk, rank 0 keeps whole checkpoints, and on a resume the host with the latest one sends it to the others. Above eight
-/// ranks, each host keeps its own state in a folder <c>rank-state-STEP-TAG-RANK</c>, in the format of a checkpoint. The same hosts resume
-/// exactly, in any order. If one host's disk is gone, all ranks continue from the mean, with a warning. Each save deletes the folders whose
-/// checkpoint is gone, so the last ones stay after a run. <c>skein checkpoint verify</c> also checks the copies on the checkpoint's host,
-/// and <c>reshard</c> writes only the mean.
+/// Without shared storage, rank 0 stores full checkpoints, and on a resume the host with the latest one sends it to the others. Above eight
+/// ranks, each host stores its ranks' state in folders <c>rank-state-STEP-TAG-RANK</c>, in the format of a checkpoint. The same hosts
+/// resume exactly, in any order. If one host's disk is gone, all ranks continue from the mean, with a warning.
+/// Each save deletes the folders whose checkpoint is gone, so the last ones stay after a run. <c>skein checkpoint verify</c> also checks
+/// the copies on the checkpoint's host, and <c>reshard</c> writes only the mean.
 /// </remarks>
-/// <param name="group">The ranks, each of which has a whole model.</param>
-/// <param name="storage">This host's.</param>
-/// <param name="warn">Is told why a resume is not exact.</param>
+/// <param name="group">The process group, in which each rank has the full model.</param>
+/// <param name="storage">This host's storage.</param>
+/// <param name="warn">Receives the reason why a resume is not exact.</param>
 internal sealed class HostCopies(ProcessGroup group, CheckpointStorage storage, Action<string> warn)
 {
     // Up to this many ranks, the first one stores all copies, and its disk alone resumes exactly.
@@ -24,7 +25,7 @@ internal sealed class HostCopies(ProcessGroup group, CheckpointStorage storage, 
 
     private const string Prefix = "rank-state-";
 
-    /// <summary>Returns null if the ranks are few, or divide the model.</summary>
+    /// <summary>Returns null if the ranks are few, or shard the model.</summary>
     public static HostCopies? Create(Strategy strategy, CheckpointStorage storage, Action<string> warn)
     {
         ProcessGroup[] groups = [.. strategy.Others.Groups.Where(static group => group.WorldSize > 1)];
@@ -51,7 +52,9 @@ internal sealed class HostCopies(ProcessGroup group, CheckpointStorage storage, 
             .Where(folder => storage.Files(folder).ContainsKey(CheckpointIndex.FileName));
     }
 
-    /// <summary>Replaces the ranks' own state by its reduction. Returns null if that state is small. Collective.</summary>
+    /// <summary>
+    /// Replaces the per-rank state in a checkpoint's parts by its reduction. Returns null if that state is small. Collective.
+    /// </summary>
     /// <param name="parts">All of this rank's parts.</param>
     /// <param name="baseIndex">The index without files and tensors.</param>
     public SplitState? SplitOffRankState(IReadOnlyList<StateTensor> parts, CheckpointIndex baseIndex)
@@ -61,17 +64,18 @@ internal sealed class HostCopies(ProcessGroup group, CheckpointStorage storage, 
 
         RankProposal[] proposals = group.GatherObjects(new RankProposal($"{Guid.NewGuid():N}"[..8], ListSteps()));
         baseIndex = baseIndex with { RankState = proposals[0].Tag };
-        // The first rank of an earlier attempt may have been on another host.
+        // Copies are retained for every step that any host has, because an earlier attempt's first rank may have been on another host.
         bool areStepsKnown = proposals.All(static proposal => proposal.Steps is not null);
-        long[]? steps = areStepsKnown ? [baseIndex.Step, .. proposals.SelectMany(static proposal => proposal.Steps!).Distinct()] : null;
+        long[]? steps = areStepsKnown ? [baseIndex.Step, .. proposals.SelectMany(static rank => rank.Steps!).Distinct()] : null;
         StateTensor[] local = [.. parts.Where(static part => part.Placement.IsRankCopy).Select(static part => part.Copy())];
         var copies = RankCopies.AllGather(group, local);
         List<StateTensor> reduced = copies.Reduce(except: [], needsValues: static rank => rank == 0);
         IEnumerable<StateTensor> common = parts.Where(static part => !part.Placement.IsRankCopy);
-        return new([.. common, .. group.Rank == 0 ? reduced : []], baseIndex, reduced, () => Write(local, baseIndex, steps));
+        StateTensor[] checkpointParts = [.. common, .. group.Rank == 0 ? reduced : []];
+        return new(checkpointParts, baseIndex, reduced, WriteLocal: () => Write(local, baseIndex, steps));
     }
 
-    /// <summary>Adds this rank's own state to a checkpoint, if the hosts have that of all ranks. Collective.</summary>
+    /// <summary>Adds this rank's per-rank state to a checkpoint, if the hosts still have that of all ranks. Collective.</summary>
     public Checkpoint AddRankState(Checkpoint checkpoint)
     {
         CheckpointIndex index = checkpoint.Index;
@@ -91,7 +95,8 @@ internal sealed class HostCopies(ProcessGroup group, CheckpointStorage storage, 
             warn($"{problem}; all ranks continue from the mean of their state, so the result differs slightly from an uninterrupted run");
         }
 
-        List<StateTensor> local = problem is null ? RankCopies.AllGather(group, read).Redistribute(backups: 0) : [];
+        List<StateTensor> local = [];
+        if (problem is null) local = RankCopies.AllGather(group, read).Redistribute(backups: 0);
         StateMemory.Release(read, local);
         return checkpoint.ReplaceParts(local.GroupBy(static part => part.Parameter, (name, parts) =>
             (name, checkpoint.State[name].Concat(parts.Select(static part => new PartInMemory(part))))));
@@ -122,6 +127,7 @@ internal sealed class HostCopies(ProcessGroup group, CheckpointStorage storage, 
         HashSet<string> folders = [.. storage.Folders()];
         int[] ranks = [.. Enumerable.Range(0, group.WorldSize)];
         int[][] visible = RankLists.AllGather([group], ranks.Where(owner => folders.Contains(FolderOf(index, owner))));
+        // A rank reads its former copy if that is on its host. Any other copy goes to the least busy rank that can see it.
         int[] readers = Array.ConvertAll(ranks, owner => visible[owner].Contains(owner) ? owner : -1);
         int[] loads = Array.ConvertAll(readers, static reader => reader < 0 ? 0 : 1);
         foreach (int owner in ranks.Where(owner => readers[owner] < 0))
@@ -154,7 +160,7 @@ internal sealed class HostCopies(ProcessGroup group, CheckpointStorage storage, 
 
     private void Write(StateTensor[] parts, CheckpointIndex baseIndex, long[]? retainedSteps)
     {
-        var plan = CheckpointPlan.Create([Array.ConvertAll(parts, static part => PartMetadata.Of(part.Name, part.Type, part.Placement))]);
+        var plan = CheckpointPlan.Create([Array.ConvertAll(parts, PartMetadata.Of)]);
         using var stagedFile = new StagedFile(plan.ListSlices(0));
         stagedFile.CopyValues(part => parts[part].Value);
         foreach (StateTensor part in parts) part.Value.Dispose();
@@ -169,14 +175,16 @@ internal sealed class HostCopies(ProcessGroup group, CheckpointStorage storage, 
         }
         catch (Exception error) when (error is IOException or UnauthorizedAccessException)
         {
-            warn($"rank {group.Rank} could not save its own state, so step {baseIndex.Step} will resume from the ranks' mean: {error.Message}");
+            warn($"rank {group.Rank} could not save its own state, so step {baseIndex.Step} will resume from the ranks' mean: "
+                + error.Message);
         }
     }
 
+    /// <summary>A rank's state, split into the parts for the checkpoint and the per-rank state for its host's disk.</summary>
     /// <param name="Parts">This rank's parts of the checkpoint.</param>
-    /// <param name="Index">Its index, which names the copies.</param>
+    /// <param name="Index">The checkpoint's index, with the tag of the copies.</param>
     /// <param name="Reduced">The tensors to dispose once the parts are copied.</param>
-    /// <param name="WriteLocal">Writes this rank's own state, on any thread.</param>
+    /// <param name="WriteLocal">Writes this rank's per-rank state, on any thread.</param>
     internal sealed record SplitState(StateTensor[] Parts, CheckpointIndex Index, List<StateTensor> Reduced, Action WriteLocal);
 
     /// <summary>A rank's proposal for the tag of the copies, and the steps of the checkpoints on its host; null if unknown.</summary>

@@ -4,31 +4,25 @@ using static TorchSharp.torch;
 namespace Skein.Training.Checkpointing;
 
 /// <summary>
-/// The state of which each rank had its own copy, such as residuals and local weights, and the ranks that hold it now.
+/// Tracks, reduces and redistributes per-rank state after the ranks have changed. Per-rank state is state of which each rank has a
+/// different copy, such as compression residuals and local SGD's weights. A bundle is one former rank's tensors with one resharding rule.
 /// </summary>
 /// <remarks>
-/// A new generation's strategy does not exist yet, so a rank gets whatever it may ask for: the reduction of all copies, and the copy that
-/// the former rank of its number had. No copy is dropped, because the former world size may return before the next step.
+/// The new ranks' strategy does not exist yet, so a rank gets whatever that may ask for: the reduction of all copies, and the copy of the
+/// former rank with its number. No copy is dropped, because the former world size may return before the next step.
 /// </remarks>
-internal sealed class RankCopies
+/// <param name="group">The current ranks.</param>
+/// <param name="local">The tensors of the bundles that this rank holds.</param>
+/// <param name="allBundles">The bundles of all ranks, from <see cref="AllGather"/>.</param>
+internal sealed class RankCopies(ProcessGroup group, Dictionary<RankCopies.Label, StateTensor[]> local, RankCopies.Bundle[] allBundles)
 {
-    private readonly ProcessGroup group;
-    private readonly Dictionary<Label, StateTensor[]> local;
-
-    private RankCopies(ProcessGroup group, Dictionary<Label, StateTensor[]> local, Bundle[] bundles)
-    {
-        this.group = group;
-        this.local = local;
-        Bundles = bundles;
-    }
-
     /// <summary>The bundles of all ranks, in the order of the copies.</summary>
-    public IReadOnlyList<Bundle> Bundles { get; }
+    public IReadOnlyList<Bundle> Bundles => allBundles;
 
     /// <summary>The copies that this rank had before any were moved.</summary>
     public IEnumerable<StateTensor> LocalParts => local.Values.SelectMany(static parts => parts);
 
-    /// <summary>Tells every rank which copies the others have among their parts. Collective.</summary>
+    /// <summary>All-gathers the descriptions of the per-rank state among the ranks' parts. No values move yet. Collective.</summary>
     public static RankCopies AllGather(ProcessGroup group, IEnumerable<StateTensor> parts)
     {
         Dictionary<Label, StateTensor[]> local = parts.Where(static part => part.Placement.IsRankCopy).GroupBy(Label.Of)
@@ -53,9 +47,11 @@ internal sealed class RankCopies
             Array.ConvertAll(bundle, static part => PartDescription.Of(part).ShiftCopy(-part.Placement.Index));
     }
 
-    /// <summary>Returns the reductions (see <see cref="Reshard"/>) of the tensors, which the caller owns. Collective.</summary>
+    /// <summary>
+    /// Returns each tensor's reduction, which the caller owns: the mean of the copies, or the first copy, as its rule says. Collective.
+    /// </summary>
     /// <param name="except">The names of the tensors to leave out.</param>
-    /// <param name="needsValues">Tells which ranks need their values; null for all.</param>
+    /// <param name="needsValues">Returns whether a rank needs the values; null for all ranks.</param>
     public List<StateTensor> Reduce(HashSet<string> except, Func<int, bool>? needsValues = null)
     {
         List<Source>[] averaged = ListSources(StateRule.Averaged, except);
@@ -72,7 +68,7 @@ internal sealed class RankCopies
     }
 
     /// <summary>Moves each copy to the ranks that may continue with it, and returns this rank's. Collective.</summary>
-    /// <param name="backups">The number of further ranks that keep each.</param>
+    /// <param name="backups">The number of further ranks that store each copy as a backup.</param>
     public List<StateTensor> Redistribute(int backups)
     {
         ILookup<int, int> owners = Bundles.ToLookup(static bundle => bundle.Label.Copy, static bundle => bundle.Label.Owner);
@@ -104,7 +100,7 @@ internal sealed class RankCopies
     private static StateTensor[] Allocate(Bundle bundle) =>
         Array.ConvertAll(bundle.Parts, part => part.ShiftCopy(bundle.Label.Copy).With(Allocate(part)) with { Owner = bundle.Label.Owner });
 
-    private static Tensor Allocate(PartDescription part) => StateMemory.Empty([part.Held.Count], part.Held.Type);
+    private static Tensor Allocate(PartDescription part) => StateMemory.Empty([part.Metadata.Count], part.Metadata.Type);
 
     private static StateTensor AsReduction(PartDescription part, Tensor value)
     {
@@ -112,15 +108,17 @@ internal sealed class RankCopies
         return copy with { Placement = copy.Placement with { Count = 1 } };
     }
 
+    /// <summary>Returns the ranks that get a bundle: those that may continue training with it, and the backups that follow them.</summary>
     private int[] ChooseHolders(Bundle bundle, IEnumerable<int> ownersOfCopy, int backups)
     {
         bool mayContinue = bundle.Label.Rule == StateRule.PerRank || group.WorldSize >= bundle.Label.Copies;
         int[] successors = mayContinue ? [.. ownersOfCopy.Where(owner => owner < group.WorldSize)] : [];
         int first = successors.FirstOrDefault(bundle.Sender);
-        return [.. Enumerable.Range(first, 1 + Math.Min(backups, group.WorldSize)).Select(rank => rank % group.WorldSize).Union(successors)];
+        IEnumerable<int> consecutive = Enumerable.Range(first, 1 + Math.Min(backups, group.WorldSize));
+        return [.. consecutive.Select(rank => rank % group.WorldSize).Union(successors)];
     }
 
-    /// <summary>Lists the copies of each slice that has a rule.</summary>
+    /// <summary>Lists, for each tensor slice with the given rule, where its copies are.</summary>
     private List<Source>[] ListSources(StateRule rule, HashSet<string> except)
     {
         Dictionary<string, List<Source>> slices = [];
@@ -128,8 +126,8 @@ internal sealed class RankCopies
         {
             foreach ((int position, PartDescription part) in bundle.Parts.Index())
             {
-                if (except.Contains(part.Held.Name)) continue;
-                if (!slices.TryGetValue(part.Held.Identity, out List<Source>? sources)) slices[part.Held.Identity] = sources = [];
+                if (except.Contains(part.Metadata.Name)) continue;
+                if (!slices.TryGetValue(part.Metadata.Identity, out List<Source>? sources)) slices[part.Metadata.Identity] = sources = [];
                 // The ranks of one replica may have a tensor in common.
                 if (sources.Count == 0 || sources[^1].Bundle.Label.Copy != bundle.Label.Copy) sources.Add(new(bundle, position));
             }
@@ -140,7 +138,7 @@ internal sealed class RankCopies
 
     private CopyMean DescribeMean(List<Source> sources)
     {
-        PartMetadata metadata = sources[0].Part.Held;
+        PartMetadata metadata = sources[0].Part.Metadata;
         List<int> holders = sources.ConvertAll(static source => source.Bundle.Sender);
         return new(metadata.Count, metadata.Type, holders, position => ValueOf(sources[position]).reshape(metadata.Count));
     }
@@ -160,6 +158,7 @@ internal sealed class RankCopies
         public int Sender => Holders[0];
     }
 
+    /// <summary>One copy of a tensor: its bundle, and its position in that bundle.</summary>
     private readonly record struct Source(Bundle Bundle, int Position)
     {
         public PartDescription Part => Bundle.Parts[Position];

@@ -4,7 +4,10 @@ using Skein.Collectives;
 
 namespace Skein.Training.Checkpointing;
 
-/// <summary>Gathers long lists that many ranks have in common, such as the descriptions of their tensors.</summary>
+/// <summary>
+/// An <c>all_gather_object</c> for long lists that are equal on many ranks, such as the descriptions of their tensors. The ranks first
+/// exchange hashes, and only the first rank with each hash sends its list, as compressed JSON.
+/// </summary>
 internal static class RankLists
 {
     /// <summary>Returns every rank's list. Equal lists travel once, and equal lists and items are the same objects. Collective.</summary>

@@ -3,20 +3,23 @@ using Skein.Collectives;
 namespace Skein.Training.Checkpointing;
 
 /// <summary>
-/// Carries every rank's report to rank 0 through the job's store, while training uses the group. The reports join along a binomial tree,
-/// so a rank's requests grow with the logarithm of the ranks. All ranks must have ended a round before any begins the next.
+/// Gathers one message from every rank on rank 0, and returns a one-byte answer. It uses the job's key-value store, so that a background
+/// checkpoint can commit while training uses the process group. The messages are joined along a binomial tree, so a rank's requests grow
+/// with the logarithm of the world size. All ranks must have ended a round before any begins the next.
 /// </summary>
 internal sealed class ReportTree(ProcessGroup group, int rank, int ranks)
 {
-    // The store's limit for a value. A shorter piece is the last.
+    // The store's limit for a value. A longer message is split, and its last piece is shorter than this, even if empty.
     private const int PieceBytes = 1 << 20;
 
+    // The keys that this rank has set in the last round, which the next round deletes.
     private readonly Queue<string> posted = [];
 
     /// <summary>Returns all ranks' reports on rank 0, and null on the others.</summary>
     public async Task<byte[][]?> GatherAsync(string round, byte[] report)
     {
         while (posted.TryDequeue(out string? earlier)) await group.WithdrawAsync(earlier).ConfigureAwait(false);
+        // This rank's report, prefixed with its length, and then those of its subtrees in rank order.
         List<byte> joined = [.. BitConverter.GetBytes(report.Length), .. report];
         for (int distance = 1; (rank & distance) == 0 && rank + distance < ranks; distance *= 2)
         {

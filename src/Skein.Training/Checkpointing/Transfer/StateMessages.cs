@@ -3,20 +3,23 @@ using static TorchSharp.torch;
 
 namespace Skein.Training.Checkpointing;
 
-/// <summary>Moves contiguous tensors in host memory between ranks, in pieces that a rank passes on while the next ones arrive.</summary>
+/// <summary>
+/// Sends and receives contiguous CPU tensors of training state between ranks. A tensor travels in pieces, so that a rank can forward one
+/// piece while the next ones arrive.
+/// </summary>
 internal static unsafe class StateMessages
 {
-    /// <summary>The length of a message.</summary>
+    /// <summary>The size of a piece.</summary>
     public const int PieceBytes = 1 << 20;
 
     // Far from the tags of strategies and programs.
     private const int FirstTag = 0x5354_0000;
 
     /// <summary>Receives a tensor, sends it, or both.</summary>
-    /// <param name="value">Filled if there is a source.</param>
-    /// <param name="source">The rank that sends it; null if this rank has it.</param>
-    /// <param name="target">The rank that gets it; null for none.</param>
-    /// <param name="channel">Tells apart transfers whose order differs between the ranks.</param>
+    /// <param name="value">The tensor, which is overwritten if there is a source.</param>
+    /// <param name="source">The rank to receive from; null if this rank has the values.</param>
+    /// <param name="target">The rank to send to; null for none.</param>
+    /// <param name="channel">An offset to the message tag, which separates transfers whose order differs between the ranks.</param>
     public static void Relay(Tensor value, Peer? source, Peer? target, int channel = 0)
     {
         foreach ((nint address, int length) in ListPieces(value)) Relay(new Span<byte>((void*)address, length), source, target, channel);
@@ -44,11 +47,11 @@ internal static unsafe class StateMessages
         return sends;
     }
 
-    /// <summary>Passes a tensor around the ring. Unlike in a broadcast's tree, no rank sends it more than once.</summary>
-    /// <param name="group">The ranks.</param>
-    /// <param name="value">Sent by the root, and filled on the ranks that lack it.</param>
-    /// <param name="root">The rank that has it.</param>
-    /// <param name="lacks">Tells which other ranks take part; null for all.</param>
+    /// <summary>Broadcasts a tensor along the ring of ranks. Unlike in a tree broadcast, no rank sends it more than once.</summary>
+    /// <param name="group">The process group.</param>
+    /// <param name="value">The tensor, which the root sends and the other participants overwrite.</param>
+    /// <param name="root">The rank that has the values.</param>
+    /// <param name="lacks">Returns whether a rank needs the values; null for all ranks.</param>
     public static void RingBroadcast(ProcessGroup group, Tensor value, int root, Func<int, bool>? lacks = null)
     {
         if (!Participates(group.Rank)) return;
@@ -79,15 +82,15 @@ internal static unsafe class StateMessages
     internal sealed record Peer(ProcessGroup Group, int Rank);
 }
 
-/// <summary>Synchronizes all ranks now and then during a long transfer, so that those who only wait do not time out.</summary>
+/// <summary>Runs a barrier at intervals during a long transfer, so that the ranks which only wait do not time out.</summary>
 internal sealed class PeriodicBarrier(params ProcessGroup[] groups)
 {
-    /// <summary>The bytes between two synchronizations.</summary>
+    /// <summary>The bytes that are transferred between two barriers.</summary>
     public const long IntervalBytes = 64 << 20;
 
     private long moved;
 
-    /// <summary>Counts bytes that any ranks have moved. Collective.</summary>
+    /// <summary>Counts transferred bytes, and runs a barrier if one is due. All ranks call it with the same count.</summary>
     public void Add(long bytes)
     {
         moved += bytes;

@@ -3,15 +3,15 @@ using static TorchSharp.torch;
 
 namespace Skein.Training.Checkpointing;
 
-/// <summary>Tensors that one rank sends to another, while the rest of the group may only wait.</summary>
-/// <param name="Sender">The rank that has them.</param>
+/// <summary>A list of state tensors that one rank sends to another, while the rest of the group may only wait.</summary>
+/// <param name="Sender">The rank that has the tensors.</param>
 /// <param name="Target">The rank that receives them.</param>
-/// <param name="Parts">Their descriptions, which every rank knows.</param>
+/// <param name="Parts">The tensors' descriptions, which every rank knows.</param>
 /// <param name="Tensors">The sender's values, or the target's buffers. Other ranks need none.</param>
 internal sealed record TensorTransfer(int Sender, int Target, PartDescription[] Parts, StateTensor[]? Tensors)
 {
     /// <summary>
-    /// Runs all shipments concurrently. The group synchronizes whenever a rank has sent or received
+    /// Runs all transfers concurrently. The group synchronizes whenever a rank has sent or received
     /// <see cref="PeriodicBarrier.IntervalBytes"/>, so that idle ranks do not time out. Collective.
     /// </summary>
     public static void RunAll(ProcessGroup group, List<TensorTransfer> transfers)
@@ -20,16 +20,17 @@ internal sealed record TensorTransfer(int Sender, int Target, PartDescription[] 
         var received = new long[group.WorldSize];
         List<CollectiveHandle> sends = [];
         List<(Tensor Buffer, int Sender)> receives = [];
-        foreach (((int sender, int target, PartDescription[] parts, StateTensor[]? tensors), int position) in Interleave(transfers))
+        foreach ((TensorTransfer transfer, int position) in Interleave(transfers))
         {
+            (int sender, int target, PartDescription[] parts, StateTensor[]? tensors) = transfer;
             if (Math.Max(sent[sender], received[target]) >= PeriodicBarrier.IntervalBytes)
             {
                 CompletePending();
                 group.Barrier();
             }
 
-            sent[sender] += parts[position].Held.Bytes;
-            received[target] += parts[position].Held.Bytes;
+            sent[sender] += parts[position].Metadata.Bytes;
+            received[target] += parts[position].Metadata.Bytes;
             if (sender == group.Rank) sends.AddRange(StateMessages.BeginSend(tensors![position].Value, new(group, target)));
             if (target == group.Rank) receives.Add((tensors![position].Value, sender));
         }
@@ -47,8 +48,10 @@ internal sealed record TensorTransfer(int Sender, int Target, PartDescription[] 
         }
     }
 
-    /// <summary>Lists the first tensor of every shipment, then the second, and so on, which keeps all links busy in a stretch.</summary>
-    private static IEnumerable<(TensorTransfer Shipment, int Position)> Interleave(List<TensorTransfer> transfers)
+    /// <summary>
+    /// Lists the first tensor of every transfer, then the second, and so on, which keeps all links busy between barriers.
+    /// </summary>
+    private static IEnumerable<(TensorTransfer Transfer, int Position)> Interleave(List<TensorTransfer> transfers)
     {
         int longest = transfers.Select(static transfer => transfer.Parts.Length).DefaultIfEmpty().Max();
         for (int position = 0; position < longest; position++)
