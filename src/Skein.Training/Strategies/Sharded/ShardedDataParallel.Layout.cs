@@ -1,4 +1,3 @@
-using Skein.Collectives;
 using Skein.Training.Checkpointing;
 using Skein.Training.Optimizers;
 using TorchSharp.Modules;
