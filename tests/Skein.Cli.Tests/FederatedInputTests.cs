@@ -1,5 +1,6 @@
 using System.Text.Json;
 using Skein.Federated;
+using Skein.TestKit;
 using Skein.Training.Data;
 using Skein.Workloads;
 
@@ -83,7 +84,7 @@ public sealed class FederatedInputTests : IDisposable
         var server = InProcess.RunAsync(
             "federated", "server", "--workload", "hospitals", "--rounds", "2", "--min-clients", "1", "--listen", "127.0.0.1:0", "--json",
             "--state", PathOf("state"), "--run-dir", PathOf("run"));
-        while (!File.Exists(PathOf("state/enrolment.token")) && !server.IsCompleted) await Task.Delay(20);
+        await Poll.UntilAsync(() => server.IsCompleted || File.Exists(PathOf("state/enrolment.token")));
         using JsonDocument access = JsonDocument.Parse(await File.ReadAllTextAsync(PathOf("state/operator.json")));
 
         // Identical features with one label in four different: any model that has learnt the majority scores 0.75.

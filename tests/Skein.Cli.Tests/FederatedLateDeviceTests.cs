@@ -4,6 +4,7 @@ using Skein.Data.Preprocessing;
 using Skein.Data.Schemas;
 using Skein.Federated.Devices;
 using Skein.Federated.Devices.Protocol;
+using Skein.TestKit;
 using Skein.Workloads;
 
 namespace Skein.Cli.Tests;
@@ -32,7 +33,7 @@ public sealed class FederatedLateDeviceTests : IDisposable
         await connection.JoinAsync(ModuleSignature.Of(model), hasOwnData: true, default, OptimizerSupport.Named);
 
         await federation.Device("prompt", file).RunAsync().WaitAsync(JobFederation.Timeout);
-        while (!server.IsCompleted && !File.Exists(federation.PathOf("run/summary.json"))) await Task.Delay(50);
+        await Poll.UntilAsync(() => server.IsCompleted || File.Exists(federation.PathOf("run/summary.json")));
 
         Assert.False(server.IsCompleted);
         Assert.Equal(JobFederation.ChecksumOf(federation.PathOf("prompt-run")), JobFederation.ChecksumOf(federation.PathOf("run")));

@@ -52,7 +52,8 @@ internal sealed class BareDevice : IDisposable
     public async Task<TrainingTask> NextTaskAsync()
     {
         TaskReply reply;
-        do reply = await calls.NextTaskAsync(new NextTaskRequest(), Options);
+        using var limit = new CancellationTokenSource(TimeSpan.FromMinutes(2));
+        do reply = await calls.NextTaskAsync(new NextTaskRequest(), Options.WithCancellationToken(limit.Token));
         while (reply.Nothing is not null);
         return reply.Training;
     }

@@ -1,6 +1,7 @@
 using System.Net;
 using System.Net.Sockets;
 using Skein.Collectives.Recording;
+using Skein.TestKit;
 
 namespace Skein.EndToEnd;
 
@@ -38,11 +39,7 @@ public sealed class TorchrunTests : IDisposable
     {
         await using (var killed = Rank(0, 2, "check"))
         {
-            while (Directory.GetFiles(home, "????????????????????????????????", SearchOption.AllDirectories).Length == 0)
-            {
-                await Task.Delay(20, TestContext.Current.CancellationToken);
-            }
-
+            await Poll.UntilAsync(() => Directory.GetFiles(home, new string('?', 32), SearchOption.AllDirectories).Length > 0);
             killed.Signal(SkeinProcess.Kill);
             await killed.ExitAsync();
         }

@@ -86,7 +86,7 @@ public sealed class LauncherTests : IDisposable
     {
         using var cancellation = new CancellationTokenSource();
         var job = Launcher.RunAsync(Job(2, $"touch {directory}/ready-$RANK; sleep 600"), cancellation.Token);
-        while (Directory.GetFiles(directory, "ready-*").Length < 2) await Task.Delay(10, TestContext.Current.CancellationToken);
+        await Poll.UntilAsync(() => Directory.GetFiles(directory, "ready-*").Length >= 2);
         await cancellation.CancelAsync();
         Assert.Equal(130, (await job.WaitAsync(TimeSpan.FromMinutes(1), TestContext.Current.CancellationToken)).ExitCode);
     }

@@ -56,7 +56,7 @@ public sealed class GenerationTests(RedisServer redis) : IClassFixture<RedisServ
             {
                 joins.Add(ProcessGroup.InitializeAsync(
                     options with { Rank = rank, WorldSize = size, LocalWorldSize = size, Store = store }));
-                while (!joins[^1].IsCompleted && await store.AddAsync(arrivals, 0) < joins.Count) await Task.Yield();
+                await Poll.UntilAsync(async () => joins[^1].IsCompleted || await store.AddAsync(arrivals, 0) >= joins.Count);
             }
 
             foreach (Task join in joins)

@@ -1,4 +1,5 @@
 using Skein.Federated.Server;
+using Skein.TestKit;
 using Skein.Training.Data;
 using static Skein.Federated.Tests.Devices.LocalFederation;
 
@@ -29,7 +30,7 @@ public sealed class DeviceLifecycleTests : IDisposable
         Task<float> kept = TrainAsync(federation.DeviceOptions(server, 0), 4, 1, isTraining ? null : Hold);
         Task<float> revoked = TrainAsync(federation.DeviceOptions(server, 1), 4, 1, isTraining ? Hold : null);
         await training.WaitAsync();
-        while ((await coordinator.ReadStatusAsync()).Arrived == 0) await Task.Delay(10);
+        await Poll.UntilAsync(async () => (await coordinator.ReadStatusAsync()).Arrived > 0);
         await coordinator.RevokeAsync(1);
         if (!isTraining) release.Set();
 

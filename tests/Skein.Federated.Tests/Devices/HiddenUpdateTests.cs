@@ -8,6 +8,7 @@ using Skein.Training;
 using Skein.Training.Data;
 using Skein.Workloads;
 using TorchSharp;
+using static Skein.Federated.Tests.Devices.LocalFederation;
 using static TorchSharp.torch;
 
 namespace Skein.Federated.Tests.Devices;
@@ -49,7 +50,8 @@ public sealed class HiddenUpdateTests : IDisposable
         {
             await coordinator.EnrolAsync(CancellationToken.None);
             TrainingTask? task = null;
-            while (task is null) task = (await coordinator.NextTaskAsync(new(), CancellationToken.None)).Training;
+            using var limit = new CancellationTokenSource(LocalFederation.Timeout);
+            while (task is null) task = (await coordinator.NextTaskAsync(new(), limit.Token)).Training;
             var member = new SumMember(coordinator, task, state.Identity, known: null);
             Assert.NotNull(await member.HideAsync(static _ => new long[Parameters + 1], CancellationToken.None));
         }
@@ -78,12 +80,12 @@ public sealed class HiddenUpdateTests : IDisposable
         Task<int>[] devices =
             [.. Enumerable.Range(0, 3).Select(client => TakePartAsync(options.Listen, client, client == 2 ? isStartedAgain : null))];
         // The first two have to wait for the third, whose training has begun.
-        while (!File.Exists(Path.Combine(folder, "device-2", "member"))) await Task.Delay(20);
+        await Poll.UntilAsync(() => File.Exists(Path.Combine(folder, "device-2", "member")));
         await server.DisposeAsync();
         server = await StartAsync(options);
         isStartedAgain.Set();
         // At whichever step it is then.
-        while (!Directory.Exists(Path.Combine(State, "sums"))) await Task.Delay(1);
+        await Poll.UntilAsync(() => Directory.Exists(Path.Combine(State, "sums")));
         await server.DisposeAsync();
         await using FederatedServer last = await StartAsync(options);
         RoundRecord[] rounds = await RoundsOfAsync(last);
@@ -225,20 +227,13 @@ public sealed class HiddenUpdateTests : IDisposable
             TestData = testSamples is null ? null : data.Test,
             TestSamples = testSamples,
         };
-        return await device.RunAsync();
+        return await device.RunAsync().WaitAsync(LocalFederation.Timeout);
 
         Tensor Loss(Tensor output, Tensor labels)
         {
-            gate?.Wait();
+            Assert.True(gate?.Wait(LocalFederation.Timeout) ?? true);
             return Digits.Loss(output, labels);
         }
-    }
-
-    private static async Task<RoundRecord[]> RoundsOfAsync(FederatedServer server)
-    {
-        var rounds = new List<RoundRecord>();
-        await foreach (RoundRecord round in server.RoundsAsync()) rounds.Add(round);
-        return [.. rounds];
     }
 
     private async Task<string> SimulateAsync(int rounds)

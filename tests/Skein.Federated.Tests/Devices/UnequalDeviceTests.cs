@@ -1,6 +1,7 @@
 using System.Collections.Concurrent;
 using System.Net;
 using Skein.Federated.Server;
+using Skein.TestKit;
 using Skein.Training.Data;
 using static TorchSharp.torch;
 
@@ -80,7 +81,7 @@ public sealed class UnequalDeviceTests : IDisposable
             if (isStillOpen) CopyFolder(lost.Folder, copy);
             late.Set();
             string updates = Path.Combine(lost.Folder, "updates");
-            while (Directory.EnumerateFiles(updates, "1-2-*").All(Path.HasExtension)) await Task.Delay(10);
+            await Poll.UntilAsync(() => !Directory.EnumerateFiles(updates, "1-2-*").All(Path.HasExtension));
             close.Set();
             await opening.WaitAsync();
             string changed = isStillOpen ? "devices" : "";
