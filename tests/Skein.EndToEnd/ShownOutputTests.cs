@@ -10,8 +10,9 @@ public sealed class ShownOutputTests
     [InlineData("memory about 245 MiB, 1,200 samples/s", "memory about 1.1 GiB, 87.5 samples/s")]
     [InlineData("The model is in .../model (best)", "The model is in /tmp/run/model (best)")]
     [InlineData("A17,0.0007,0.9981", "A17,7.6E-05,0.9999")]
+    [InlineData("training loss 0.0393", "training loss 0.0450")]
     public void Times_sizes_omitted_text_and_rounding_may_differ(string shown, string printed) =>
-        Assert.True(ShownOutput.Matches(shown, printed));
+        Assert.Empty(ShownOutput.FindMissing([shown], [printed]));
 
     [Theory]
     [InlineData("accuracy 0.9855", "accuracy 0.9420")]
@@ -21,5 +22,23 @@ public sealed class ShownOutputTests
     [InlineData("LibTorch 2.10.0", "LibTorch 2.11.0")]
     [InlineData("The model is in run/model", "The model is in run/model-2")]
     [InlineData("held out: random rows", "validation: random rows")]
-    public void Words_counts_and_scores_must_agree(string shown, string printed) => Assert.False(ShownOutput.Matches(shown, printed));
+    [InlineData("training loss 0.0393", "training loss 0.0100")]
+    [InlineData("training loss 0.0393", "training loss 0.0600")]
+    public void Words_counts_and_scores_must_agree(string shown, string printed) =>
+        Assert.Equal([shown], ShownOutput.FindMissing([shown], [printed]));
+
+    // 66 of 68 rows are 0.9706, 63 are 0.9265, and 62 are 0.9118.
+    [Theory]
+    [InlineData("68 held-out rows   model", "1.0000", true)]
+    [InlineData("68 held-out rows   model", "0.9265", true)]
+    [InlineData("68 held-out rows   model", "0.9118", false)]
+    [InlineData("68 held-out rows   model\n", "0.9265", false)]
+    [InlineData("6,800 held-out rows   model", "0.9265", false)]
+    [InlineData("6,800 held-out rows   model", "0.9500", true)]
+    public void A_score_in_the_table_of_a_small_test_set_may_differ_by_three_rows(string heading, string printed, bool matches)
+    {
+        string[] before = heading.Split('\n');
+        IEnumerable<string> missing = ShownOutput.FindMissing([.. before, "accuracy 0.9706"], [.. before, $"accuracy {printed}"]);
+        Assert.Equal(matches, !missing.Any());
+    }
 }
