@@ -39,9 +39,9 @@ public sealed class DiagnosisTests(TrainingRuns runs) : IDisposable
             Assert.True(await job.ExitAsync() == 0, string.Join('\n', job.Errors));
         }
 
-        // Where much else runs there is more to find, and other steps are slow too.
-        Finding found = Diagnosis.Of(run)[0];
-        Assert.Equal(("straggler", 1, "backward"), (found.Cause, found.Rank, found.Phase));
+        // On a busy machine, other steps are slow too, and a finding about the cores may cost more than the straggler.
+        Finding found = Assert.Single(Diagnosis.Of(run), static found => found.Cause == "straggler");
+        Assert.Equal((1, "backward"), (found.Rank, found.Phase));
         Assert.InRange(found.SinceStep!.Value, 1, 140);
         Assert.InRange(found.ExpectedGain!.Value, 0.5, 1);
     }

@@ -17,6 +17,9 @@ internal sealed class SkeinProcess : IAsyncDisposable
     private const string Mark = "SKEIN_TEST_MARK";
     private static readonly TimeSpan Patience = TimeSpan.FromSeconds(240);
 
+    // Read once, because Skein.Edge sets a variable in this process. A command with a variable that warm workers lack starts cold.
+    private static readonly KeyValuePair<string, string?>[] InitialVariables = [.. new ProcessStartInfo().Environment];
+
     private readonly Process process;
     private readonly string mark;
     private readonly ConcurrentQueue<string> output = new();
@@ -50,7 +53,10 @@ internal sealed class SkeinProcess : IAsyncDisposable
     public static string Program { get; } = Path.Combine(AppContext.BaseDirectory, "Skein.Cli.dll");
 
     /// <summary>The command line that starts <c>skein</c> in the current test.</summary>
-    public static string[] Command => WarmWorkers.AreAllowed && StandInServer.IsSupported ? [StandInServer.Script] : ["dotnet", Program];
+    public static string[] Command => WarmWorkers.AreAllowed ? WarmCommandLine : ["dotnet", Program];
+
+    /// <summary>The command line that starts <c>skein</c> on a warm worker, whatever the test's traits.</summary>
+    public static string[] WarmCommandLine => StandInServer.IsSupported ? [StandInServer.Script] : ["dotnet", Program];
 
     public int Id => process.Id;
 
@@ -71,8 +77,11 @@ internal sealed class SkeinProcess : IAsyncDisposable
         StartProgram(Command[0], environment, [.. Command[1..], .. arguments]);
 
     /// <summary>Starts the command, and the ranks that it launches, on warm workers, whatever the test's traits.</summary>
-    public static SkeinProcess StartWarm(params string[] arguments) =>
-        StandInServer.IsSupported ? StartProgram(StandInServer.Script, [], arguments) : Start(arguments);
+    public static SkeinProcess StartWarm(params string[] arguments) => StartWarmIn("", arguments);
+
+    /// <summary>Like <see cref="StartWarm"/>, in that working directory.</summary>
+    public static SkeinProcess StartWarmIn(string folder, params string[] arguments) =>
+        StartIn(folder, WarmCommandLine[0], [], [.. WarmCommandLine[1..], .. arguments]);
 
     public static SkeinProcess StartProgram(string program, (string Name, string? Value)[] environment, params string[] arguments) =>
         StartIn("", program, environment, arguments);
@@ -94,10 +103,13 @@ internal sealed class SkeinProcess : IAsyncDisposable
     /// <summary>Gives a program the environment that all of these tests have.</summary>
     public static void Prepare(ProcessStartInfo start)
     {
-        // The tests may themselves run under a launcher.
-        foreach (var name in start.Environment.Keys.Where(name => name.StartsWith("SKEIN_", StringComparison.Ordinal)).ToList())
+        start.Environment.Clear();
+        foreach ((string name, string? value) in InitialVariables)
         {
-            if (name is not ("SKEIN_DATA_DIR" or "SKEIN_LIBTORCH" or "SKEIN_PORTABLE" or Mark)) start.Environment.Remove(name);
+            // The tests may themselves run under a launcher.
+            bool isOfJob = name.StartsWith("SKEIN_", StringComparison.Ordinal)
+                && name is not ("SKEIN_DATA_DIR" or "SKEIN_LIBTORCH" or "SKEIN_PORTABLE" or Mark);
+            if (!isOfJob) start.Environment[name] = value;
         }
 
         start.Environment[StandInServer.Variable] = WarmWorkers.Shared.StandIns?.Address;

@@ -16,6 +16,9 @@ public sealed class WarmWorkerTests : IDisposable
     public async Task A_launched_rank_runs_on_a_warm_worker_which_dies_with_its_stand_in()
     {
         Assert.SkipUnless(StandInServer.IsSupported, "needs Perl");
+        // The libraries that other tests use in this process may set variables at any time.
+        Assert.DoesNotContain("SET_AFTER_THE_START", WarmCommand.DefaultVariables.Keys);
+        Environment.SetEnvironmentVariable("SET_AFTER_THE_START", "1");
         await using var job = SkeinProcess.Start("train", "digits", "--workers", "2", "--epochs", "1000000", "--run-dir", directory);
         await TrainingResult.FirstStepAsync(directory);
         int worker = FlightRecording.Read(Path.Combine(directory, "rank-0.recorder")).ProcessId;
