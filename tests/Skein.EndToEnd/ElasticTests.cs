@@ -5,7 +5,6 @@ namespace Skein.EndToEnd;
 
 /// <summary>Jobs that lose workers and win others, against the same memberships without a loss.</summary>
 [Trait("Part", "faults")]
-[Trait("Workers", "Cold")]
 public sealed class ElasticTests(TrainingRuns runs) : IDisposable
 {
     private readonly string directory = Directory.CreateTempSubdirectory("skein-elastic-").FullName;
@@ -45,6 +44,7 @@ public sealed class ElasticTests(TrainingRuns runs) : IDisposable
 
     [Fact]
     [Trait("Duration", "Long")]
+    [Trait("Workers", "Cold")]
     public async Task Workers_that_share_a_batch_unevenly_end_with_the_bits_of_their_replay_alone_too()
     {
         // The one that is left has a core more than before, and is not to use it. The tests' own setting would hide that.
@@ -64,6 +64,7 @@ public sealed class ElasticTests(TrainingRuns runs) : IDisposable
 
     [Fact]
     [Trait("Platform", "Linux")]
+    [Trait("Workers", "Cold")]
     public async Task A_job_that_is_terminated_between_two_generations_saves_and_goes_on_to_the_same_bits()
     {
         string[] training = ["digits", "--workers", "2", "--max-steps", "200"];
@@ -85,6 +86,7 @@ public sealed class ElasticTests(TrainingRuns runs) : IDisposable
     [InlineData("tensor")]
     [Trait("Platform", "Linux")]
     [Trait("Duration", "Long")]
+    [Trait("Workers", "Cold")]
     public async Task A_lost_part_of_a_model_comes_back_from_the_memory_of_the_other_worker(params string[] strategy)
     {
         string[] training = ["digits", "--strategy", .. strategy, "--workers", "2", "--max-steps", "200"];
@@ -104,6 +106,7 @@ public sealed class ElasticTests(TrainingRuns runs) : IDisposable
     [InlineData("gossip")]
     [Trait("Platform", "Linux")]
     [Trait("Duration", "Long")]
+    [Trait("Workers", "Cold")]
     public async Task Where_workers_train_by_themselves_the_rest_go_on_and_a_replay_is_refused(string strategy)
     {
         await using SkeinProcess job = SkeinProcess.Start(

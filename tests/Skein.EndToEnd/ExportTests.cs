@@ -6,7 +6,7 @@ namespace Skein.EndToEnd;
 /// <summary>From a user's table to predictions of the exported file, and which native libraries each command loads.</summary>
 [Trait("Part", "tasks")]
 [Trait("Platform", "Linux")]
-public sealed class ExportTests : IDisposable
+public sealed class ExportTests(TrainingRuns runs) : IDisposable
 {
     private const string LibTorch = "libtorch_cpu.so", OnnxRuntime = "libonnxruntime.so";
 
@@ -24,7 +24,7 @@ public sealed class ExportTests : IDisposable
             "train", Penguins, "--target", "species", "--epochs", "3", "--validation-split", "0.3", "--seed", "5", "--run-dir", run);
         Assert.Equal([LibTorch], libraries);
 
-        (JsonElement exported, _) = await RunAsync("export", run, "--output", file);
+        JsonElement exported = JsonElement.Parse((await runs.CommandAsync("export", run, "--output", file, "--json"))[^1]);
         Assert.Equal(new FileInfo(file).Length, exported.GetProperty("bytes").GetInt64());
         Assert.InRange(exported.GetProperty("max_difference").GetDouble(), 0, 1e-4);
         foreach (string side in (string[])["original", "export"])
@@ -34,7 +34,7 @@ public sealed class ExportTests : IDisposable
         }
 
         (string fromRun, string fromFile) = (Path.Combine(folder, "run.csv"), Path.Combine(folder, "file.csv"));
-        await RunAsync("predict", run, Penguins, "--output", fromRun);
+        await runs.CommandAsync("predict", run, Penguins, "--output", fromRun);
         (_, libraries) = await RunAsync("predict", file, Penguins, "--output", fromFile);
         Assert.Equal([OnnxRuntime], libraries);
         Assert.Equal(File.ReadLines(fromRun).Select(Label), File.ReadLines(fromFile).Select(Label));

@@ -34,8 +34,7 @@ public sealed class FirstMinuteTests : IDisposable
     [Trait("Platform", "Unix")]
     public async Task A_run_without_a_workload_and_a_folder_is_named_after_digits()
     {
-        await using var training = SkeinProcess.StartProgram(
-            "sh", [], "-c", "cd \"$1\" && exec dotnet \"$2\" train --max-steps 1", "sh", directory, SkeinProcess.Program);
+        await using var training = SkeinProcess.StartWarmIn(directory, "train", "--max-steps", "1");
         Assert.True(await training.ExitAsync() == 0, string.Join('\n', training.Errors));
         string run = Assert.Single(Directory.GetDirectories(Path.Combine(directory, "runs")));
         Assert.StartsWith("digits-", Path.GetFileName(run), StringComparison.Ordinal);
@@ -48,9 +47,7 @@ public sealed class FirstMinuteTests : IDisposable
         string weights = Path.Combine(Directory.CreateDirectory(Path.Combine(directory, "linear")).FullName, "model.safetensors");
         await File.WriteAllTextAsync(weights, "");
         await File.WriteAllLinesAsync(Path.Combine(directory, "a.csv"), ["x,y", .. Enumerable.Range(0, 60).Select(i => $"{i}.5,{i % 2}")]);
-        await using var training = SkeinProcess.StartProgram(
-            "sh", [], "-c", "cd \"$1\" && exec dotnet \"$2\" train a.csv --target y --model linear --max-steps 1", "sh", directory,
-            SkeinProcess.Program);
+        await using var training = SkeinProcess.StartWarmIn(directory, "train a.csv --target y --model linear --max-steps 1".Split(' '));
         Assert.True(await training.ExitAsync() == 0, string.Join('\n', training.Errors));
         Assert.Single(training.Errors, static line => line.EndsWith("pass ./linear", StringComparison.Ordinal));
     }

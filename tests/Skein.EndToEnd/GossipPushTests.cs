@@ -4,7 +4,6 @@ namespace Skein.EndToEnd;
 
 /// <summary>Stochastic gradient push over real processes, of which some are killed.</summary>
 [Trait("Part", "faults")]
-[Trait("Workers", "Cold")]
 public sealed class GossipPushTests(RedisServer redis, TrainingRuns runs) : IClassFixture<RedisServer>, IDisposable
 {
     private const int StepsPerEpoch = 30;
@@ -18,6 +17,7 @@ public sealed class GossipPushTests(RedisServer redis, TrainingRuns runs) : ICla
 
     [Fact]
     [Trait("Duration", "Long")]
+    [Trait("Workers", "Cold")]
     public async Task Four_workers_that_push_learn_digits()
     {
         var result = await runs.OnceAsync(FourWorkers);
@@ -48,6 +48,7 @@ public sealed class GossipPushTests(RedisServer redis, TrainingRuns runs) : ICla
     [Fact]
     [Trait("Platform", "Linux")]
     [Trait("Duration", "Long")]
+    [Trait("Workers", "Cold")]
     public async Task A_job_whose_worker_is_killed_and_comes_back_trains_as_well()
     {
         double undisturbed = (await runs.OnceAsync(FourWorkers)).GetProperty("test_loss").GetDouble();
@@ -74,6 +75,7 @@ public sealed class GossipPushTests(RedisServer redis, TrainingRuns runs) : ICla
     [InlineData(true)]
     [Trait("Platform", "Linux")]
     [Trait("Duration", "Long")]
+    [Trait("Workers", "Cold")]
     public async Task Who_is_killed_twice_is_taken_back_twice_on_the_launchers_store_and_on_redis(bool onRedis)
     {
         if (onRedis) redis.SkipIfMissing();
@@ -100,6 +102,7 @@ public sealed class GossipPushTests(RedisServer redis, TrainingRuns runs) : ICla
 
     [Fact]
     [Trait("Platform", "Linux")]
+    [Trait("Workers", "Cold")]
     public async Task A_killed_rank_0_ends_the_job()
     {
         await using var job = await StartAsync([.. Push, "--workers", "2", "--epochs", "1000000"]);

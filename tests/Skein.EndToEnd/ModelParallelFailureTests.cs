@@ -66,7 +66,7 @@ public sealed class ModelParallelFailureTests : IDisposable
     [Fact]
     public async Task A_model_that_cannot_be_divided_so_is_one_line()
     {
-        await using var job = SkeinProcess.Start("train", "digits", "--workers", "4", "--strategy", "pipeline", "--run-dir", Run);
+        await using var job = SkeinProcess.StartWarm("train", "digits", "--workers", "4", "--strategy", "pipeline", "--run-dir", Run);
         Assert.Equal(2, await job.ExitAsync());
         Assert.Empty(job.Output);
         Assert.Matches("^skein: --strategy pipeline .* 3 layers .* 4 stages: use --workers 2", Assert.Single(job.Errors));

@@ -11,7 +11,6 @@ public sealed class ParameterServerHostsTests(TrainingRuns runs) : IDisposable
     public void Dispose() => Directory.Delete(directory, recursive: true);
 
     [Fact]
-    [Trait("Workers", "Cold")]
     public async Task Parts_on_hosts_of_their_own_train_as_one_job_does()
     {
         await using var coordinator = SkeinProcess.Start(

@@ -63,7 +63,7 @@ public sealed class RecorderTests : IDisposable
         string description = Assert.Single(found.GetProperty("open").EnumerateArray()).GetProperty("description").GetString()!;
         Assert.Matches(
             @"; rank 1 skipped AllReduce #12 \(float32 × 10, sum, \S+\) at Skein.TestWorker/Scenarios.cs:\d+$", description);
-        await using var shown = SkeinProcess.Start(["recorder", directory]);
+        await using var shown = SkeinProcess.StartWarm("recorder", directory);
         Assert.Equal(0, await shown.ExitAsync());
         Assert.Contains(description, shown.Output);
         Assert.Single(shown.Output, static line => line.StartsWith("world ", StringComparison.Ordinal));
@@ -99,7 +99,7 @@ public sealed class RecorderTests : IDisposable
         }
 
         Assert.NotEqual(0, await job.ExitAsync());
-        await using var shown = SkeinProcess.Start(["recorder", directory, "--json"]);
+        await using var shown = SkeinProcess.StartWarm("recorder", directory, "--json");
         Assert.True(await shown.ExitAsync() == 0, string.Join('\n', shown.Errors));
         return TrainingResult.Parse(shown.Output[^1]);
     }

@@ -1,7 +1,7 @@
 namespace Skein.EndToEnd;
 
 /// <summary>A run directory is one job's at a time, and holds what that job has left.</summary>
-public sealed class RunDirectoryTests : IDisposable
+public sealed class RunDirectoryTests(TrainingRuns runs) : IDisposable
 {
     private static readonly string[] OneStep = ["train", "digits", "--batch-size", "48", "--max-steps", "1"];
 
@@ -41,7 +41,7 @@ public sealed class RunDirectoryTests : IDisposable
         await using SkeinProcess first = SkeinProcess.Start(
             "train", "digits", "--batch-size", "48", "--epochs", "1000000", "--workers", workers, "--run-dir", run);
         await TrainingResult.FirstStepAsync(run);
-        (int code, _, string[] errors) = await SkeinProcess.RunAsync([.. OneStep, "--run-dir", run]);
+        (int code, _, string[] errors) = await runs.RunAsync([.. OneStep, "--run-dir", run]);
         Assert.Equal(1, code);
         string expected = $"skein: the run directory {run} is in use by a running job: choose another --run-dir";
         Assert.StartsWith(expected, Assert.Single(errors), StringComparison.Ordinal);
@@ -49,7 +49,7 @@ public sealed class RunDirectoryTests : IDisposable
         first.Signal(SkeinProcess.Kill);
         await first.ExitAsync();
         await first.NothingLeftAsync(TimeSpan.FromSeconds(30));
-        (code, _, errors) = await SkeinProcess.RunAsync([.. OneStep, "--run-dir", run]);
+        (code, _, errors) = await runs.RunAsync([.. OneStep, "--run-dir", run]);
         Assert.True(code == 0, string.Join('\n', errors));
     }
 }

@@ -167,7 +167,7 @@ public sealed class TelemetryTests(TrainingRuns runs) : IDisposable
     [Fact]
     public async Task A_loss_that_overflows_is_traced_to_a_layer_and_its_samples()
     {
-        var (code, _, errors) = await SkeinProcess.RunAsync(
+        var (code, _, errors) = await runs.RunAsync(
             "train", "digits", "--optimizer", "adamw", "--learning-rate", "1000000", "--detect-anomaly", "--run-dir", directory);
         Assert.Equal(1, code);
         Assert.Matches(@"in step \d+ on rank 0 in the output of module '\d' \(Linear\).* for sample \d+", errors[^1]);

@@ -13,6 +13,8 @@ public sealed class PackageFeed : IDisposable
     // Differs from every version that the real package cache may have. Not a prerelease, for which packing has looser rules.
     public const string Version = "0.1.999";
 
+    private const string TemplateProgram = "Mine";
+
     // MSBuild, the compilers and the trimmer run long enough to need optimized code, but not profiles. Numbers are hexadecimal.
     private static readonly (string, string?)[] BuildSettings =
     [
@@ -20,17 +22,14 @@ public sealed class PackageFeed : IDisposable
         ("DOTNET_gcServer", "0"), ("DOTNET_gcConcurrent", "0"), ("DOTNET_GCgen0size", "8000000"),
     ];
 
-    // Only the long tests need the others.
-    private static readonly string[] BasicPrograms = ["Mine", "nowhere", "service", "sums"];
-
     private readonly string root = Directory.CreateTempSubdirectory("skein-packages-").FullName;
-    private readonly Lazy<Task<string>> basicPrograms;
+    private readonly Lazy<Task<string>> templateProgram;
     private readonly Lazy<Task<string>> otherPrograms;
     private readonly Lazy<Task> installed;
 
     public PackageFeed()
     {
-        basicPrograms = new(BuildBasicProgramsAsync);
+        templateProgram = new(BuildTemplateProgramAsync);
         otherPrograms = new(BuildOtherProgramsAsync);
         installed = new(InstallFirstAsync);
         Home = MakeFolder("home");
@@ -107,11 +106,11 @@ public sealed class PackageFeed : IDisposable
 
     /// <summary>
     /// Returns the program of a sample, built with packages in place of the checkout's sources, one of <see cref="SmallPrograms"/>, or
-    /// the template's, which is named Mine. They are built in two groups.
+    /// the template's, which is named Mine. That one is built alone, because only long tests need the others.
     /// </summary>
     public async Task<string> ProgramAsync(string name)
     {
-        string artifacts = await (BasicPrograms.Contains(name) ? basicPrograms : otherPrograms).Value;
+        string artifacts = await (name == TemplateProgram ? templateProgram : otherPrograms).Value;
         return Path.Combine(artifacts, "bin", name, "release", $"{name}.dll");
     }
 
@@ -189,25 +188,20 @@ public sealed class PackageFeed : IDisposable
 
     private static string FindProject(string folder) => Directory.GetFiles(folder, "*proj").Single();
 
-    private async Task<string> BuildBasicProgramsAsync()
+    private async Task<string> BuildTemplateProgramAsync()
     {
-        string[] small = await WriteSmallProgramsAsync(areBasic: true);
-        string template = MakeFolder("Mine");
+        string template = MakeFolder(TemplateProgram);
         await DotnetAsync(template, [], "new", "skein-train", "--no-update-check");
-        return await BuildAsync(WriteSolution("basic-programs", small.Append(template).Select(FindProject)));
+        return await BuildAsync(WriteSolution("template-program", [FindProject(template)]));
     }
 
     private async Task<string> BuildOtherProgramsAsync()
     {
-        string[] small = await WriteSmallProgramsAsync(areBasic: false);
+        string[] small = await Task.WhenAll(
+            SmallPrograms.All.Select(program => WriteProgramAsync(program.Name, program.Source, program.Properties, program.Packages)));
         string[] samples = Directory.GetFiles(Repository.PathOf("samples"), "*.csproj", SearchOption.AllDirectories);
         return await BuildAsync(WriteSolution("other-programs", samples.Concat(small.Select(FindProject))));
     }
-
-    private Task<string[]> WriteSmallProgramsAsync(bool areBasic) => Task.WhenAll(
-        from program in SmallPrograms.All
-        where BasicPrograms.Contains(program.Name) == areBasic
-        select WriteProgramAsync(program.Name, program.Source, program.Properties, program.Packages));
 
     /// <returns>The folder of the build's output.</returns>
     private async Task<string> BuildAsync(string solution)
