@@ -11,6 +11,9 @@ namespace Skein.EndToEnd;
 [Trait("Part", "tasks")]
 public sealed class DocumentedCodeTests : IDisposable
 {
+    // The guide to the README's main example. Plain CI runs its program, and only compiles those of the other pages.
+    private const string MainPage = "docs/own-model/distributed-loop.md";
+
     // What ImplicitUsings gives a console program.
     private const string ImplicitUsings =
         """
@@ -43,7 +46,9 @@ public sealed class DocumentedCodeTests : IDisposable
     [
         .. from program in ListPrograms()
            from output in program.Block.Outputs
-           select (output.Place, program.Text, CountRanks(output), output.Code.Split('\n')),
+           let shown = output.Code.Split('\n')
+           let row = new TheoryDataRow<string, string, int, string[]>(output.Place, program.Text, CountRanks(output), shown)
+           select output.Place.StartsWith(MainPage, StringComparison.Ordinal) ? row : row.WithTrait("Duration", "Long"),
     ];
 
     [Theory]
@@ -56,7 +61,6 @@ public sealed class DocumentedCodeTests : IDisposable
     }
 
     [Theory]
-    [Trait("Duration", "Long")]
     [Trait("Platform", "Linux")]
     [MemberData(nameof(ProgramsWithOutput))]
     public async Task A_program_prints_what_its_page_shows(string place, string program, int ranks, string[] shown)
@@ -64,9 +68,10 @@ public sealed class DocumentedCodeTests : IDisposable
         string assembly = Install(Compile(place, program), Path.Combine(directory, ".bin"));
         File.CreateSymbolicLink(Path.Combine(directory, "data"), Repository.PathOf("data"));
         File.CreateSymbolicLink(Path.Combine(directory, "README.md"), Repository.PathOf("README.md"));
-        string[] launcher = ranks == 1 ? [] : [SkeinProcess.Program, "launch", "-n", $"{ranks}", "--", "dotnet"];
 
-        await using var process = SkeinProcess.StartIn(directory, "dotnet", [], [.. launcher, assembly]);
+        await using SkeinProcess process = ranks == 1
+            ? SkeinProcess.StartIn(directory, "dotnet", [], assembly)
+            : SkeinProcess.StartWarmIn(directory, "launch", "-n", $"{ranks}", "--", "dotnet", assembly);
         int code = await process.ExitAsync(TimeSpan.FromMinutes(10));
 
         Assert.True(code == 0, $"{place} ended with {code}: {string.Join('\n', process.Errors)}");

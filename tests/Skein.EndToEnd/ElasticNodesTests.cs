@@ -7,7 +7,7 @@ using Skein.Training.Checkpointing;
 namespace Skein.EndToEnd;
 
 /// <summary>
-/// Elastic jobs over three launchers, whose nodes are lost and come back. That nothing was trained twice, or by two jobs, is shown
+/// Elastic jobs over several launchers, whose nodes are lost and come back. That nothing was trained twice, or by two jobs, is shown
 /// by the replay: without any fault it ends with the same bits.
 /// </summary>
 [Trait("Part", "faults")]
@@ -15,7 +15,6 @@ namespace Skein.EndToEnd;
 [Trait("Workers", "Cold")]
 public sealed class ElasticNodesTests(RedisServer redis) : IClassFixture<RedisServer>, IAsyncDisposable
 {
-    private const int Nodes = 3;
     private const int Stop = 19;
     private const int Continue = 18;
 
@@ -24,7 +23,9 @@ public sealed class ElasticNodesTests(RedisServer redis) : IClassFixture<RedisSe
     private readonly int port = LoopbackPorts.Free();
     private readonly List<SkeinProcess> started = [];
     private NetworkOfHosts? network;
+    private int nodeCount = 3;
     private string[] launchOptions = [];
+    private string[] trainOptions = [];
     // At a tenth of a second each, long enough for what is to happen; who is alone needs no network, and is done at once.
     private int steps = 300;
 
@@ -35,6 +36,22 @@ public sealed class ElasticNodesTests(RedisServer redis) : IClassFixture<RedisSe
         foreach (SkeinProcess process in started) await process.DisposeAsync();
         network?.Dispose();
         Directory.Delete(folder, recursive: true);
+    }
+
+    [Fact]
+    public async Task The_job_continues_without_a_killed_node_and_grows_when_the_node_returns()
+    {
+        nodeCount = 2;
+        steps = 1_000_000;
+        // The latency does not slow a node that is alone.
+        trainOptions = ["--straggler", "0:50"];
+        SkeinProcess[] nodes = await StartAsync();
+        nodes[1].Signal(SkeinProcess.Kill);
+        await SizesAsync(2, 1);
+        await nodes[1].NothingLeftAsync(SkeinProcess.Prompt);
+        nodes[1] = Node(1);
+        await SizesAsync(2, 1, 2);
+        await StopAndFinishAsync(nodes);
     }
 
     [Fact]
@@ -68,7 +85,7 @@ public sealed class ElasticNodesTests(RedisServer redis) : IClassFixture<RedisSe
 
         string saved = Directory.EnumerateDirectories(Path.Combine(Run, "checkpoints"), "step-*").Max()!;
         steps = int.Parse(saved[^8..], CultureInfo.InvariantCulture) + 20;
-        await EndAsync([.. Enumerable.Range(0, Nodes).Select(node => Node(node, options: ["--resume"]))], Run);
+        await EndAsync([.. Enumerable.Range(0, nodeCount).Select(node => Node(node, options: ["--resume"]))], Run);
     }
 
     [Fact]
@@ -132,7 +149,7 @@ public sealed class ElasticNodesTests(RedisServer redis) : IClassFixture<RedisSe
     [Trait("Duration", "Long")]
     public async Task Only_the_part_of_a_network_that_has_the_store_goes_on_be_it_the_smaller_one()
     {
-        network = NetworkOfHosts.Create(Nodes);
+        network = NetworkOfHosts.Create(nodeCount);
         Assert.SkipWhen(network is null, "needs root, ip and nft (Debian: iproute2, nftables), and a kernel that lets them");
         SkeinProcess[] nodes = await StartAsync();
         network.CutOff(2);
@@ -161,21 +178,24 @@ public sealed class ElasticNodesTests(RedisServer redis) : IClassFixture<RedisSe
 
     private async Task<SkeinProcess[]> StartAsync(bool onRedis = false)
     {
-        SkeinProcess[] nodes = [.. Enumerable.Range(0, Nodes).Select(node => Node(node, onRedis))];
+        SkeinProcess[] nodes = [.. Enumerable.Range(0, nodeCount).Select(node => Node(node, onRedis))];
         await TrainingResult.FirstStepAsync(RunOf(0));
         return nodes;
     }
 
     private SkeinProcess Node(int node, bool onRedis = false, params string[] options)
     {
+        // No test disturbs a resumed job, so it needs no new processes.
+        string[] skein = options.Contains("--resume") ? SkeinProcess.WarmCommandLine : SkeinProcess.Command;
         string[] command =
         [
-            "dotnet", SkeinProcess.Program, "launch", "-n", "1", "--nodes", $"{Nodes}", "--node-rank", $"{node}",
-            "--rendezvous", $"{(network is null ? "127.0.0.1" : NetworkOfHosts.AddressOf(0))}:{port}", "--elastic", $"1:{Nodes}",
+            .. skein, "launch", "-n", "1", "--nodes", $"{nodeCount}", "--node-rank", $"{node}",
+            "--rendezvous", $"{(network is null ? "127.0.0.1" : NetworkOfHosts.AddressOf(0))}:{port}", "--elastic", $"1:{nodeCount}",
             "--run-dir", RunOf(node), .. launchOptions,
             // So that it takes a while, and no processor.
             "--emulate-latency", "25ms",
-            "--", "dotnet", SkeinProcess.Program, "train", "digits", "--epochs", "1000000", "--max-steps", $"{steps}", "--json", .. options,
+            "--", .. skein, "train", "digits", "--epochs", "1000000", "--max-steps", $"{steps}", "--json",
+            .. trainOptions, .. options,
         ];
         if (network is not null) command = ["ip", "netns", "exec", network.NameOf(node), .. command];
         (string, string?)[] variables =
@@ -216,7 +236,7 @@ public sealed class ElasticNodesTests(RedisServer redis) : IClassFixture<RedisSe
         foreach (SkeinProcess node in nodes) Assert.Equal(75, await node.ExitAsync());
         steps = (int)Checkpoint.Open(new FolderStorage(Path.Combine(Run, "checkpoints"))).Index.Step + 5;
         Assert.True(steps > Members(Run)[^1].GetProperty("step").GetInt64());
-        await EndAsync([.. Enumerable.Range(0, Nodes).Select(node => Node(node, options: ["--resume"]))], Run);
+        await EndAsync([.. Enumerable.Range(0, nodeCount).Select(node => Node(node, options: ["--resume"]))], Run);
     }
 
     private async Task EndAsync(SkeinProcess[] nodes, string run)

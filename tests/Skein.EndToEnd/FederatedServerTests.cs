@@ -8,7 +8,6 @@ namespace Skein.EndToEnd;
 /// <summary><c>skein federated server</c> and its clients as processes, which come and go.</summary>
 [Trait("Part", "clusters")]
 [Trait("Platform", "Linux")]
-[Trait("Workers", "Cold")]
 public sealed class FederatedServerTests(RedisServer redis, TrainingRuns runs) : IClassFixture<RedisServer>, IDisposable
 {
     private const int Clients = 2, Continue = 18, Stop = 19;
@@ -70,10 +69,12 @@ public sealed class FederatedServerTests(RedisServer redis, TrainingRuns runs) :
         }
     }
 
+    // The victims are 0 for the server, and 1 or 2 for a client. After them, the server is always killed.
     // benchmarks -- federated chaos does the same a hundred times.
-    [Fact]
-    [Trait("Duration", "Long")]
-    public async Task Server_and_clients_may_be_killed_at_any_moment_and_the_last_bits_are_those_of_an_undisturbed_run()
+    [Theory]
+    [InlineData(1)]
+    [InlineData(0, 1, 2, Traits = ["Duration", "Long", "Workers", "Cold"])]
+    public async Task Server_and_clients_may_be_killed_at_any_moment_and_the_last_bits_are_those_of_an_undisturbed_run(params int[] victims)
     {
         // Endless until the last kill, so that none comes too late.
         int rounds = 1_000_000;
@@ -87,7 +88,7 @@ public sealed class FederatedServerTests(RedisServer redis, TrainingRuns runs) :
             await running[0].AddressAsync();
             for (int client = 1; client <= Clients; client++) running[client] = Start(client);
             await running[0].WaitForLinesAsync(1, static line => line.StartsWith("round 1/", StringComparison.Ordinal));
-            for (int killed = 0; killed <= Clients; killed++)
+            foreach (int killed in victims)
             {
                 await KillAsync(running[killed]);
                 running[killed] = Start(killed);
@@ -119,15 +120,17 @@ public sealed class FederatedServerTests(RedisServer redis, TrainingRuns runs) :
             return process;
         }
 
-        static Task KillAsync(SkeinProcess process)
+        // Disposing sends SIGKILL, and also waits for a warm worker to die.
+        ValueTask KillAsync(SkeinProcess process)
         {
-            process.Signal(SkeinProcess.Kill);
-            return process.ExitAsync();
+            processes.Remove(process);
+            return process.DisposeAsync();
         }
     }
 
     [Fact]
     [Trait("Duration", "Long")]
+    [Trait("Workers", "Cold")]
     public async Task A_round_goes_on_without_a_client_that_is_gone_and_a_revoked_one_is_not_let_in()
     {
         await using SkeinProcess server = StartServer("127.0.0.1:0", "fedavg", 3, minimum: 1, "--clients", "2");
@@ -161,6 +164,7 @@ public sealed class FederatedServerTests(RedisServer redis, TrainingRuns runs) :
 
     [Fact]
     [Trait("Duration", "Long")]
+    [Trait("Workers", "Cold")]
     public async Task Of_two_servers_on_a_Redis_one_may_be_lost_in_a_round()
     {
         redis.SkipIfMissing();
@@ -169,6 +173,7 @@ public sealed class FederatedServerTests(RedisServer redis, TrainingRuns runs) :
 
     [Fact]
     [Trait("Duration", "Long")]
+    [Trait("Workers", "Cold")]
     public async Task Of_two_servers_on_a_PostgreSQL_one_may_be_lost_in_a_round_with_all_updates_in_a_bucket()
     {
         await using PostgresServer? postgres = await PostgresServer.StartAsync();

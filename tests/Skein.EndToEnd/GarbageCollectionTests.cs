@@ -1,7 +1,6 @@
 namespace Skein.EndToEnd;
 
 /// <summary>Collections on other threads free nothing that LibTorch is using.</summary>
-[Trait("Duration", "Long")]
 [Trait("Workers", "Cold")]
 public sealed class GarbageCollectionTests
 {
@@ -16,12 +15,14 @@ public sealed class GarbageCollectionTests
     [Theory]
     [InlineData(Tiered)]
     [InlineData(Untiered)]
+    [Trait("Duration", "Long")]
     public async Task Operators_on_temporaries_are_right_while_another_thread_collects(string compilation) =>
         Assert.Equal(
             Enumerable.Repeat($"results {4096 * 5} {64 * 64 * 64} 4096 64 True", 3000),
             await RunAsync(1, compilation, "operators", "3000"));
 
     [Fact]
+    [Trait("Duration", "Long")]
     public async Task Two_hundred_fits_have_one_checksum_while_another_thread_collects()
     {
         string[] checksums = await RunAsync(1, Tiered, "fits", "200");
@@ -30,6 +31,7 @@ public sealed class GarbageCollectionTests
     }
 
     [Fact]
+    [Trait("Duration", "Long")]
     public async Task Two_ranks_train_from_png_files_for_900_steps()
     {
         DirectoryInfo folder = Directory.CreateTempSubdirectory("skein-images-");

@@ -40,9 +40,8 @@ public sealed class ShutdownTests(TrainingRuns runs) : IDisposable
 
     [Theory]
     [InlineData("", "")]
-    [InlineData("", "--workers 2")]
-    [InlineData("launch -n 2 --show rank-0 --", "")]
-    [Trait("Duration", "Long")]
+    [InlineData("", "--workers 2", Traits = ["Duration", "Long"])]
+    [InlineData("launch -n 2 --show rank-0 --", "", Traits = ["Duration", "Long"])]
     public async Task Ctrl_C_saves_and_prints_a_command_that_resumes_in_a_shell(string launcher, string options)
     {
         string skein = Path.Combine(run, "skein");

@@ -6,21 +6,26 @@ namespace Skein.EndToEnd;
 [Trait("Part", "clusters")]
 [Trait("Platform", "Linux")]
 [Trait("Workers", "Cold")]
-public sealed class SubmitSlurmTests
+public sealed class SubmitSlurmTests(TrainingRuns runs)
 {
-    /// <summary>Set <c>SLURM_TEST_REQUEUES=10</c> for the long form of the test.</summary>
-    private static readonly int Requeues = int.Parse(Environment.GetEnvironmentVariable("SLURM_TEST_REQUEUES") ?? "2");
+    /// <summary>Set <c>SLURM_TEST_REQUEUES=10</c> for the longest form of the test.</summary>
+    public static TheoryData<int> ManyRequeues => [int.Parse(Environment.GetEnvironmentVariable("SLURM_TEST_REQUEUES") ?? "2")];
 
-    [Fact]
-    [Trait("Duration", "Long")]
-    public async Task A_job_that_is_requeued_at_its_time_limit_computes_the_bits_of_an_uninterrupted_run()
+    [Theory]
+    [InlineData(1)]
+    [MemberData(nameof(ManyRequeues), Traits = ["Duration", "Long"])]
+    public async Task A_job_that_is_requeued_at_its_time_limit_computes_the_bits_of_an_uninterrupted_run(int requeues)
     {
         await using TestCluster cluster = await StartAsync();
         string[] train = ["train", "digits", "--strategy", "ddp", "--epochs", "100000"];
+        // The latency slows the steps without using the processor.
         await using SkeinProcess job = cluster.Skein(
-            ["submit", "slurm", "--nodes", "2", "--name", "long", "--grace", "200", "--", "skein", .. train, "--keep", "1000"]);
+        [
+            "submit", "slurm", "--nodes", "2", "--name", "long", "--grace", "200", "--env", "SKEIN_EMULATE_LATENCY=25ms", "--", "skein",
+            .. train, "--keep", "1000",
+        ]);
         string run = Path.Combine(cluster.Work, "runs/long");
-        for (int attempt = 0; attempt < Requeues; attempt++)
+        for (int attempt = 0; attempt < requeues; attempt++)
         {
             await TrainsOnAsync();
             await cluster.RunAsync("scancel", "--batch", "--signal=USR1", "1");
@@ -33,14 +38,14 @@ public sealed class SubmitSlurmTests
         Assert.Equal("CANCELLED", await StateAsync(cluster));
 
         // The cancellation saves too, if the ranks manage within Slurm's KillWait.
-        Assert.InRange(SavedSteps().Length, Requeues, Requeues + 1);
+        Assert.InRange(SavedSteps().Length, requeues, requeues + 1);
         long step = SavedSteps().Max();
-        await cluster.SkeinAsync(
-            0, [.. train, "--workers", "2", "--max-steps", $"{step}", "--checkpoint-every", $"{step}", "--run-dir", "whole"]);
-        (string[] diff, _) = await cluster.SkeinAsync(
-            0, "checkpoint", "diff", $"whole/checkpoints/step-{step:D8}", $"runs/long/checkpoints/step-{step:D8}");
+        string whole = cluster.PathOf("whole");
+        await runs.CommandAsync(2, [.. train, "--max-steps", $"{step}", "--checkpoint-every", $"{step}", "--run-dir", whole]);
+        string[] diff = await runs.CommandAsync(
+            "checkpoint", "diff", $"{whole}/checkpoints/step-{step:D8}", $"{run}/checkpoints/step-{step:D8}");
         Assert.EndsWith("are identical", diff[^1], StringComparison.Ordinal);
-        Assert.Equal(Requeues, job.Output.Count(static line => line.Contains("resumed from", StringComparison.Ordinal)));
+        Assert.Equal(requeues, job.Output.Count(static line => line.Contains("resumed from", StringComparison.Ordinal)));
 
         long[] SavedSteps() => !Directory.Exists(Path.Combine(run, "checkpoints")) ? [] :
         [

@@ -13,6 +13,15 @@ public sealed class SubmitSshTests
 
     private static readonly string[] Submit = ["submit", "ssh", "--hosts", "hosts", "--grace", "200", "--connection-timeout", "200"];
 
+    [Fact]
+    public async Task A_job_trains_on_two_hosts_that_do_not_have_the_tool()
+    {
+        await using TestCluster cluster = await StartClusterAsync();
+
+        await ListBothHostsAsync(cluster);
+        await TrainsAsync(cluster);
+    }
+
     // Few tests, because copying the tool to the hosts costs more than any of their steps.
     [Fact]
     [Trait("Duration", "Long")]
@@ -40,8 +49,13 @@ public sealed class SubmitSshTests
         await ASilentConnectionStopsTheJobAsync(cluster);
     }
 
-    private static Task<TestCluster> StartClusterAsync() => TestCluster.StartAsync(
-        "ssh-hosts.sh", ["/usr/sbin/sshd", "/usr/bin/ssh", "/usr/bin/ssh-keygen"], ("HOST_PACKAGES", PackageFeed.LibTorchCache));
+    private static async Task<TestCluster> StartClusterAsync()
+    {
+        TestCluster cluster = await TestCluster.StartAsync(
+            "ssh-hosts.sh", ["/usr/sbin/sshd", "/usr/bin/ssh", "/usr/bin/ssh-keygen"], ("HOST_PACKAGES", PackageFeed.LibTorchCache));
+        cluster.InstallTool();
+        return cluster;
+    }
 
     private static Task ListBothHostsAsync(TestCluster cluster) =>
         File.WriteAllTextAsync(Path.Combine(cluster.Work, "hosts"), "h1\nroot@10.98.0.2:2222\n");

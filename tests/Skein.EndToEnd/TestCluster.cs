@@ -15,12 +15,9 @@ internal sealed class TestCluster : IAsyncDisposable
 
     private readonly string[] environment;
     private SkeinProcess daemons = null!;
+    private string tool = SkeinProcess.Program;
 
     private TestCluster() => environment = [$"XDG_STATE_HOME={PathOf("state-home")}", $"SLURM_CONF={PathOf("slurm.conf")}"];
-
-    /// <summary>The tool's own build, without the tests' files, because SSH jobs copy its folder.</summary>
-    public static string Tool { get; } = Path.GetFullPath(
-        Path.Combine(AppContext.BaseDirectory, "../../Skein.Cli", new DirectoryInfo(AppContext.BaseDirectory).Name, "Skein.Cli.dll"));
 
     public string Folder { get; } = Directory.CreateTempSubdirectory("skein-cluster-").FullName;
 
@@ -57,13 +54,31 @@ internal sealed class TestCluster : IAsyncDisposable
 
     public string PathOf(string name) => Path.Combine(Folder, name);
 
-    public SkeinProcess Skein(params string[] arguments) => Start(["dotnet", Tool, .. arguments]);
+    /// <summary>Makes commands use a copy of the tool without the tests' files, because SSH jobs copy the tool's folder.</summary>
+    public void InstallTool()
+    {
+        var tests = new DirectoryInfo(AppContext.BaseDirectory);
+        string build = Path.Combine(tests.FullName, "../../Skein.Cli", tests.Name);
+        foreach (string file in Directory.GetFiles(build, "*", SearchOption.AllDirectories))
+        {
+            string name = Path.GetRelativePath(build, file);
+            // Only the tests' copies of the assemblies are precompiled, which halves the cost of a process.
+            string ofTests = Path.Combine(tests.FullName, name);
+            string copy = PathOf($"tool/{name}");
+            Directory.CreateDirectory(Path.GetDirectoryName(copy)!);
+            File.Copy(File.Exists(ofTests) ? ofTests : file, copy);
+        }
+
+        tool = PathOf("tool/Skein.Cli.dll");
+    }
+
+    public SkeinProcess Skein(params string[] arguments) => Start(["dotnet", tool, .. arguments]);
 
     /// <summary>Runs <c>skein</c>, checks its exit code, and returns its lines.</summary>
     public async Task<(string[] Output, string[] Errors)> SkeinAsync(int exitCode, params string[] arguments)
     {
         // Without the mark, or disposing would kill a detached Slurm job, which inherits it.
-        await using SkeinProcess command = Start(["env", "--unset=SKEIN_TEST_MARK", "dotnet", Tool, .. arguments]);
+        await using SkeinProcess command = Start(["env", "--unset=SKEIN_TEST_MARK", "dotnet", tool, .. arguments]);
         int code = await command.ExitAsync(Patience);
         Assert.True(code == exitCode, $"exit code {code}:\n{Transcript(command)}");
         return (command.Output, command.Errors);

@@ -10,13 +10,27 @@ namespace Skein.EndToEnd.Cloud;
 [Trait("Part", "clusters")]
 [Trait("Platform", "Unix")]
 [Trait("Workers", "Cold")]
-public sealed class RemoteRunTests : IDisposable
+public sealed class RemoteRunTests(TrainingRuns runs) : IDisposable
 {
     private const string Run = $"s3://{S3Server.Bucket}/runs/a";
 
     private readonly string folder = Directory.CreateTempSubdirectory("skein-remote-").FullName;
 
     public void Dispose() => Directory.Delete(folder, recursive: true);
+
+    [Fact]
+    public async Task A_run_in_a_bucket_resumes_from_its_checkpoint_on_another_machine_to_the_same_bits()
+    {
+        await using S3Server? server = await S3Server.StartAsync();
+        Assert.SkipWhen(server is null, S3Server.Missing);
+        string[] train = ["train", "digits", "--run-dir", Run, "--checkpoint-every", "4", "--json", $"--s3-endpoint={server.Endpoint}"];
+
+        await RunAsync(0, [.. train, "--max-steps", "4"]);
+        JsonElement resumed = TrainingResult.Parse((await RunAsync(0, [.. train, "--max-steps", "8", "--resume"])).Output[^1]);
+
+        Assert.Equal((Run, 4), (resumed.RunDirectory(), resumed.GetProperty("resumed_from_step").GetInt32()));
+        Assert.Equal((await runs.OnceAsync("digits", "--max-steps", "8")).Checksum(), resumed.Checksum());
+    }
 
     [Fact]
     [Trait("Duration", "Long")]

@@ -13,7 +13,7 @@ namespace Skein.EndToEnd;
 [Trait("Part", "clusters")]
 [Trait("Platform", "Linux")]
 [Trait("Workers", "Cold")]
-public sealed class KubernetesJobTests(KubernetesTestCluster cluster) : IAsyncLifetime
+public sealed class KubernetesJobTests(KubernetesTestCluster cluster, TrainingRuns runs) : IAsyncLifetime
 {
     private static readonly TimeSpan Patience = TimeSpan.FromMinutes(5);
 
@@ -22,6 +22,8 @@ public sealed class KubernetesJobTests(KubernetesTestCluster cluster) : IAsyncLi
     private readonly CancellationTokenSource stop = new();
     private Task<JobRecord>? run;
     private string space = "";
+
+    public static TheoryData<int> ManyEvictions => [int.Parse(Environment.GetEnvironmentVariable("KUBERNETES_TEST_EVICTIONS") ?? "3")];
 
     private StandInPod[] Pods => cluster.Kubelet.PodsOf(space);
 
@@ -39,11 +41,11 @@ public sealed class KubernetesJobTests(KubernetesTestCluster cluster) : IAsyncLi
         Directory.Delete(folder, recursive: true);
     }
 
-    [Fact]
-    [Trait("Duration", "Long")]
-    public async Task Evictions_use_no_retries_and_end_with_the_bits_of_an_undisturbed_run()
+    [Theory]
+    [InlineData(1)]
+    [MemberData(nameof(ManyEvictions), Traits = ["Duration", "Long"])]
+    public async Task Evictions_use_no_retries_and_end_with_the_bits_of_an_undisturbed_run(int planned)
     {
-        int planned = int.Parse(Environment.GetEnvironmentVariable("KUBERNETES_TEST_EVICTIONS") ?? "3");
         string[] train = ["train", "digits", "--strategy", "ddp", "--epochs", "1000", "--max-steps", $"{100 + (40 * planned)}", "--json"];
         string directory = Path.Combine(folder, "run");
         Start(
@@ -77,10 +79,10 @@ public sealed class KubernetesJobTests(KubernetesTestCluster cluster) : IAsyncLi
         Assert.InRange(Pods.Length - 2, evictions - 1, evictions);
         await AssertRemainingAsync();
 
-        var undisturbed = await SkeinProcess.RunAsync([.. train, "--workers", "2", "--run-dir", Path.Combine(folder, "undisturbed")]);
-        Assert.Equal(Checksum(undisturbed.Output[^1]), Checksum(await File.ReadAllTextAsync(Path.Combine(directory, "summary.json"))));
-
-        static string? Checksum(string json) => JsonElement.Parse(json).GetProperty("parameter_checksum").GetString();
+        JsonElement summary = JsonElement.Parse(await File.ReadAllTextAsync(Path.Combine(directory, "summary.json")));
+        Assert.InRange(summary.GetProperty("resumed_from_step").GetInt64(), 10, long.MaxValue);
+        string[] undisturbed = await runs.CommandAsync(2, [.. train, "--run-dir", Path.Combine(folder, "undisturbed")]);
+        Assert.Equal(TrainingResult.Parse(undisturbed[^1]).Checksum(), summary.Checksum());
     }
 
     [Fact]
