@@ -108,6 +108,6 @@ public sealed class EncryptedGroupTests
 
     private static Task DisposeAsync(ProcessGroup[] groups) => Task.WhenAll(groups.Select(static group => group.DisposeAsync().AsTask()));
 
-    [UnsafeAccessor(UnsafeAccessorKind.Field, Name = "job")]
+    [UnsafeAccessor(UnsafeAccessorKind.Field, Name = "communicator")]
     private static extern ref Communicator JobOf(ProcessGroup group);
 }
