@@ -8,7 +8,7 @@ namespace Skein.Training.Compression;
 /// a payload's length can depend on the values. It sums over the whole model, because headers can outweigh a tiny bucket.
 /// </summary>
 /// <param name="group">The ranks that average their gradients.</param>
-/// <param name="averages">The compressor of each gradient bucket; empty without compression.</param>
+/// <param name="averages">The compressor of each gradient bucket.</param>
 internal sealed class CompressionAudit(ProcessGroup group, CompressedAverage[] averages)
 {
     private bool isDone = group.Members[group.Rank] != 0;

@@ -1,6 +1,6 @@
 namespace Skein.Training.Compression.AllReduce;
 
-/// <summary>Validates the lengths of compressed payloads that other ranks announce, before a buffer is allocated for them.</summary>
+/// <summary>Validates the lengths of compressed payloads that other ranks announce, before they size or slice a buffer.</summary>
 internal static class PayloadLengths
 {
     /// <summary>Returns the sum of the lengths.</summary>
