@@ -5,23 +5,27 @@ using static TorchSharp.torch;
 
 namespace Skein.Training;
 
-/// <summary>Makes the running statistics of batch norm layers fit the weights that a fit is about to validate or return.</summary>
+/// <summary>
+/// Corrects the running statistics of batch norm layers before a validation and at the end of a fit, like
+/// <c>torch.optim.swa_utils.update_bn</c>.
+/// </summary>
 /// <remarks>
-/// Ranks that step independently have tracked the statistics of their own weights, not those of the common model. Those are therefore
-/// measured again, as after stochastic weight averaging (Izmailov et al., 2018). Ranks in lockstep keep rank 0's statistics, as in
-/// PyTorch, unless their data differs or rank 0 has run out of data.
+/// If the ranks step independently, as in local SGD, each has tracked the statistics of its local weights, not those of the averaged model.
+/// The statistics are then measured again, as after stochastic weight averaging (Izmailov et al., 2018). The measurement uses training
+/// samples, or a stream's last batches if their tensors are unchanged.
 /// <para>
-/// Rank 0's statistics are broadcast before each evaluation and at the end of a fit. They are measured again on training samples, or on a
-/// stream's last batches if these are unchanged tensors. If the ranks have their own data and their statistics disagree, these are pooled,
-/// with the warning <c>unlike-workers</c>. A micro-batch with one value per channel is normalized by the running statistics.
+/// Ranks that step in lockstep use rank 0's statistics, as in PyTorch; these are broadcast before each evaluation and at the end of a fit.
+/// The ranks pool their statistics instead if rank 0 has run out of data, or if the ranks have different data and their statistics
+/// disagree, which raises the warning <c>unlike-workers</c>. A micro-batch with one value per channel is normalized by the running
+/// statistics.
 /// </para>
 /// </remarks>
 internal sealed class BatchNormCalibration<TBatch>(TrainerState state, BatchSource<TBatch> source, Objective<TBatch> objective)
 {
-    // Two ranks reach this if their scales differ by half, or their means by 0.6 standard deviations.
+    // Two ranks reach this disagreement if their standard deviations differ by half, or their means by 0.6 standard deviations.
     private const double MaxDisagreement = 1.1;
 
-    // With the usual momentum, so many batches replace more than half of the statistics.
+    // With the default momentum, this many batches replace more than half of the running statistics.
     private const int MaxMissedBatches = 8;
 
     // A single sample may have no variance.
@@ -31,22 +35,23 @@ internal sealed class BatchNormCalibration<TBatch>(TrainerState state, BatchSour
 
     private Strategy Strategy => state.Strategy;
 
-    /// <summary>Updates the statistics where that is needed. Collective.</summary>
-    /// <param name="fitSteps">The steps of this fit so far. Every fit starts with equal weights.</param>
+    /// <summary>Measures or pools the statistics, if they may not match the model. Collective.</summary>
+    /// <param name="fitSteps">The number of steps of this fit so far. At the start of a fit, all ranks have equal weights.</param>
     public void Run(long fitSteps)
     {
         // A model that has taken no step keeps the statistics that it came with.
         if (state.Position.TotalSteps == 0) return;
-        // Each stage of a pipeline has other layers.
+        // A single worker needs no correction, and the stages of a pipeline have different layers.
         if (Strategy.Workers == 1 || Strategy.NestedStrategy is not null) return;
-        // Ranks that come and go, or stop separately, do not all reach this point.
+        // If ranks can join, leave or stop separately, not all of them reach this point.
         if (!source.EndsTogether) return;
+
         // A layer in evaluation mode is frozen.
         IEnumerable<nn.Module> training = ListModules().Where(static module => module.training);
         BatchNormView[] layers = [.. training.Select(SyncBatchNorm.FindStatistics).OfType<BatchNormView>()];
         BatchNormView[] unsynchronized = Array.FindAll(layers, static layer => !layer.IsSynchronized);
         bool isStale = Strategy.Traits.StepsIndependently;
-        // While all passes have had equal weights, a synchronized layer holds the statistics that one process would.
+        // As long as all ranks have run their passes with equal weights, a SyncBatchNorm layer has the statistics of a single process.
         bool hadEqualWeights = Strategy.Traits.AveragesEveryStep || fitSteps <= 1;
         bool measuresInLockstep = isStale && !hadEqualWeights && unsynchronized.Length < layers.Length;
         if (measuresInLockstep && TryMeasureInLockstep(layers, minBatchSize: unsynchronized is [] ? 1 : MinBatchSize)) return;
@@ -60,7 +65,9 @@ internal sealed class BatchNormCalibration<TBatch>(TrainerState state, BatchSour
     private IEnumerable<StepSamples<TBatch>> ListBatches(int worker, int minBatchSize) =>
         source.ListCalibrationBatches(worker).Where(samples => samples.Count >= minBatchSize);
 
-    /// <summary>Measures with as many passes on every rank, which synchronized layers need; false if a rank has no batch.</summary>
+    /// <summary>
+    /// Measures with the same number of passes on every rank, as SyncBatchNorm requires. Returns false if a rank has no batch.
+    /// </summary>
     private bool TryMeasureInLockstep(BatchNormView[] layers, int minBatchSize)
     {
         double[][] counts = Strategy.Gather([ListBatches(Strategy.Rank, minBatchSize).Count()]);
@@ -68,7 +75,7 @@ internal sealed class BatchNormCalibration<TBatch>(TrainerState state, BatchSour
         return TryMeasure(layers, worker => ListBatches(worker, minBatchSize).Take(passes));
     }
 
-    /// <summary>Measures the statistics again, and returns false if no rank has a batch for that.</summary>
+    /// <summary>Measures the statistics on each worker, and pools them. Returns false if no worker has a batch. Collective.</summary>
     private bool TryMeasure(BatchNormView[] layers, Func<int, IEnumerable<StepSamples<TBatch>>> listBatches)
     {
         using DisposeScope scope = NewDisposeScope();
@@ -79,10 +86,11 @@ internal sealed class BatchNormCalibration<TBatch>(TrainerState state, BatchSour
             if (!module.children().Any()) module.eval();
         }
 
+        // The passes must not change num_batches_tracked.
         Tensor[] counters = [.. layers.Select(static layer => layer.Batches).OfType<Tensor>()];
         Tensor[] counts = Array.ConvertAll(counters, static counter => counter.clone());
         var pooled = new BatchNormPool(layers);
-        // The driver of remote workers measures for each of them.
+        // Usually a rank is one worker. A driver of remote workers measures for each of them.
         for (int worker = Strategy.Rank; worker < Strategy.Workers; worker += Strategy.WorldSize)
         {
             double samples = RunPasses(layers, listBatches(worker));
@@ -105,23 +113,25 @@ internal sealed class BatchNormCalibration<TBatch>(TrainerState state, BatchSour
         {
             using DisposeScope scope = NewDisposeScope();
             average.BeginBatch(samples.Count);
-            // Counting no samples skips the loss where possible. Autograd stays on, because a gradient penalty would abort without it.
+            // With samples: 0, the objective skips the loss if it can. Autograd stays on, because a gradient penalty would abort without
+            // it.
             objective.Measure(Strategy, samples.Read(0), samples: 0, new EvaluationTotals());
         }
 
         return average.Weight;
     }
 
+    /// <summary>Pools the ranks' running statistics if they disagree, or if those of rank 0 are stale. Collective.</summary>
     private void PoolIfDifferent(BatchNormView[] layers)
     {
         // A rank whose stream has ended early has the statistics of earlier weights.
         double tracked = layers.Max(static layer => layer.Batches?.ReadNumber() ?? 0);
         double[][] trackedByRank = Strategy.Gather([tracked]);
-        double minCurrent = trackedByRank.Max(static row => row[0]) - MaxMissedBatches;
-        bool isMainStale = trackedByRank[0][0] < minCurrent;
+        double minTracked = trackedByRank.Max(static row => row[0]) - MaxMissedBatches;
+        bool isMainStale = trackedByRank[0][0] < minTracked;
 
         var pooled = new BatchNormPool(layers);
-        if (tracked >= minCurrent) pooled.Add(Strategy.RelativeBatchSize);
+        if (tracked >= minTracked) pooled.Add(Strategy.RelativeBatchSize);
         pooled.AllReduce(Strategy);
         if (pooled.IsEmpty) return;
         bool ranksDiffer = pooled.MeasureDisagreement() > MaxDisagreement;

@@ -3,7 +3,7 @@ using static TorchSharp.torch;
 
 namespace Skein.Training;
 
-/// <summary>Pools several workers' running statistics of batch norm layers into those of all their samples.</summary>
+/// <summary>Combines the batch norm running statistics of several workers into the mean and variance of all their samples.</summary>
 internal sealed class BatchNormPool(BatchNormView[] layers)
 {
     // For each channel, the weighted sums of the mean, of the second moment and of the variance's logarithm.
@@ -33,20 +33,21 @@ internal sealed class BatchNormPool(BatchNormView[] layers)
         sums[^1] += weight;
     }
 
-    /// <summary>Adds what the other ranks have added. Collective.</summary>
+    /// <summary>Sums the added statistics over all ranks. Collective.</summary>
     public void AllReduce(Strategy strategy) => strategy.Sum(sums);
 
     /// <summary>
-    /// Returns the pooled variance over the geometric mean of the workers' variances, for the median channel of the layer where that is
-    /// largest. It is 1 if the workers agree, and grows as their means or their variances differ.
+    /// Returns 1 if the workers' statistics are equal, and more as their means or variances differ. For a channel, the measure is the
+    /// pooled variance divided by the geometric mean of the workers' variances. The result is the maximum, over the layers, of the median
+    /// over the channels.
     /// </summary>
     public double MeasureDisagreement() => ListLayers().Max(static entry =>
     {
-        var ratios = entry.Channels.Select(channel => (channel.Variance + entry.Layer.Epsilon) / channel.TypicalVariance);
+        var ratios = entry.Channels.Select(channel => (channel.Variance + entry.Layer.Epsilon) / channel.GeometricMeanVariance);
         return ratios.Order().ElementAt(entry.Channels.Length / 2);
     });
 
-    /// <summary>Gives the layers the pooled statistics.</summary>
+    /// <summary>Copies the pooled statistics into the layers.</summary>
     public void Apply()
     {
         foreach ((BatchNormView layer, Channel[] channels) in ListLayers())
@@ -82,5 +83,5 @@ internal sealed class BatchNormPool(BatchNormView[] layers)
         }
     }
 
-    private readonly record struct Channel(double Mean, double Variance, double TypicalVariance);
+    private readonly record struct Channel(double Mean, double Variance, double GeometricMeanVariance);
 }

@@ -6,23 +6,25 @@ using static TorchSharp.torch;
 namespace Skein.Training;
 
 /// <summary>
-/// The model that the ranks have in common while they train: where each trains by itself, the mean of theirs. Can be kept, and be put back
-/// after the fit. Not thread-safe.
+/// The one model that represents all ranks during a fit. If the ranks have different weights, as in local SGD or gossip, it is the average
+/// of their models; otherwise it is the model itself. The class also holds a copy of the best validated model, to restore after the fit.
+/// Not thread-safe.
 /// </summary>
 internal sealed class ConsensusModel : IDisposable
 {
-    /// <summary>The kind of state that a kept model is.</summary>
+    /// <summary>The name prefix of the best model's tensors in a checkpoint.</summary>
     public const string Kind = StateKinds.Best;
 
     private readonly Strategy strategy;
     private readonly nn.Module model;
     private StateTensor[]? best;
 
-    /// <summary>The attached model's.</summary>
-    /// <exception cref="NotSupportedException">The ranks never meet while they train.</exception>
+    /// <summary>Creates the consensus of a model that is attached to the strategy.</summary>
+    /// <exception cref="NotSupportedException">The ranks never synchronize during a fit.</exception>
     public ConsensusModel(Strategy strategy, nn.Module model)
     {
-        (this.strategy, this.model) = (strategy, model);
+        this.strategy = strategy;
+        this.model = model;
         if (strategy.AssignsSamplesDynamically || (ReplicasDiffer && strategy.Others.Groups.Count == 0))
         {
             throw new NotSupportedException(
@@ -31,20 +33,22 @@ internal sealed class ConsensusModel : IDisposable
         }
     }
 
-    /// <summary>Whether a model has been kept, which <see cref="RestoreBest"/> would put back.</summary>
+    /// <summary>Whether a best model has been captured, which <see cref="RestoreBest"/> would restore.</summary>
     public bool HasBest => best is not null;
 
-    // Looked up each time, because a strategy may change its method during a fit. Ranks with a queue validate only after they have met.
+    // Not cached, because a strategy may change its method during a fit. Asynchronous workers (those with a queue) validate only after a
+    // barrier, where their models are equal.
     private bool ReplicasDiffer => strategy.Queue is null && strategy.Layout.Holders(model)
         .Any(static holder => holder.Pieces.Any(static piece => piece.Placement.Rule == StateRule.Averaged));
 
     /// <summary>
-    /// Runs <paramref name="body"/> while the model is the common one; afterwards it has this rank's values again. Collective.
+    /// Runs <paramref name="body"/> with the averaged weights in the model, and then restores this rank's local weights. Collective.
     /// </summary>
     public T Run<T>(Func<T> body)
     {
         if (!ReplicasDiffer) return body();
-        Tensor[] values = ListParameters(), own = CopyToHost(values);
+        Tensor[] parameters = ListParameters();
+        Tensor[] localValues = CopyToHost(parameters);
         try
         {
             AverageTrainableParameters();
@@ -52,11 +56,11 @@ internal sealed class ConsensusModel : IDisposable
         }
         finally
         {
-            CopyBackAndDispose(own, values);
+            CopyBackAndDispose(localValues, parameters);
         }
     }
 
-    /// <summary>Keeps parameters and buffers as they are, in place of what was kept before.</summary>
+    /// <summary>Copies the current parameters and buffers as the best model, and frees the previous copy.</summary>
     public void CaptureBest()
     {
         Dispose();
@@ -65,7 +69,7 @@ internal sealed class ConsensusModel : IDisposable
         Dispose(parts);
     }
 
-    /// <summary>Keeps this rank's part of what other ranks had kept, if they had.</summary>
+    /// <summary>Loads this rank's part of the best model from a saved state, if that state has a best model.</summary>
     public void LoadBest(TrainingState saved)
     {
         if (!saved.Names.Any(static name => name.StartsWith($"{StateTensor.NameOf(Kind)}.", StringComparison.Ordinal))) return;
@@ -73,11 +77,11 @@ internal sealed class ConsensusModel : IDisposable
         saved.Restore(best!);
     }
 
-    /// <summary>Returns what is kept, should the fit go on elsewhere.</summary>
+    /// <summary>Returns the best model's tensors, for a checkpoint or an elastic recovery.</summary>
     public IEnumerable<StateTensor> State() =>
         best?.Select(static part => part with { Value = part.Value.alias().DetachFromDisposeScope() }) ?? [];
 
-    /// <summary>Gives the model what was kept, if anything was. Collective; not within a fit.</summary>
+    /// <summary>Copies the best model, if there is one, back into the model. Collective; call it after the fit's last step.</summary>
     public void RestoreBest()
     {
         if (best is null) return;
@@ -106,11 +110,11 @@ internal sealed class ConsensusModel : IDisposable
         .. strategy.State(model).Where(static part => part.Kind == "buffer").Select(static part => part with { Kind = Kind }),
     ];
 
-    // Ranks with weights of their own keep their average, which therefore needs to be saved and recovered only once.
+    // The best model is an average that all ranks have alike, so it needs to be saved and recovered only once.
     private StateTensor AsReplicated(StateTensor part) =>
         strategy.Queue is null && part.Placement.Rule == StateRule.Averaged ? part with { Placement = new(part.Placement.Slice) } : part;
 
-    // Where ranks have whole models of their own, also what the optimizer's values are rounded to.
+    // The tensors that the optimizer updates, and the model's parameters. The two differ if there are float32 master weights.
     private Tensor[] ListParameters()
     {
         IEnumerable<Tensor> held = strategy.Layout.Holders(model).Select(static holder => holder.Parameter);
@@ -133,16 +137,16 @@ internal sealed class ConsensusModel : IDisposable
         }
     }
 
-    // The model has rounded what its optimizer has in single precision.
+    // Averages the tensors that the optimizer updates, which may be float32 master weights, and copies the result into the model.
     private void AverageTrainableParameters()
     {
         using var noGradient = no_grad();
         IEnumerable<Tensor> parameters = ModelParameters.Of(model).Select(static entry => entry.Parameter);
-        foreach ((ParameterHolder holder, Tensor own) in strategy.Layout.Holders(model).Zip(parameters))
+        foreach ((ParameterHolder holder, Tensor parameter) in strategy.Layout.Holders(model).Zip(parameters))
         {
             if (!holder.IsTrained) continue;
             Average(holder.Parameter);
-            own.copy_(holder.Parameter);
+            parameter.copy_(holder.Parameter);
         }
     }
 

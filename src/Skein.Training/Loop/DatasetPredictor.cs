@@ -6,7 +6,10 @@ using static TorchSharp.torch;
 
 namespace Skein.Training;
 
-/// <summary>Runs a trainer's model over a dataset, shared among the ranks, and gathers the outputs in dataset order.</summary>
+/// <summary>
+/// Runs a trainer's model over a dataset, and gives every rank all outputs in dataset order. Each rank predicts its part of the samples,
+/// and writes the rows into a tensor of zeros. An all-reduce then sums these tensors.
+/// </summary>
 internal sealed class DatasetPredictor(TrainerState state, InferenceBatches batches, int prefetch, double padding)
 {
     private const int MaxDimensions = 8;
@@ -14,6 +17,7 @@ internal sealed class DatasetPredictor(TrainerState state, InferenceBatches batc
 
     private Strategy Strategy => state.Strategy;
 
+    /// <summary>Checks that all ranks were given the same dataset.</summary>
     /// <exception cref="NotSupportedException">The ranks have different samples.</exception>
     public static void Check<TInput>(Dataset<TInput> data)
     {
@@ -24,7 +28,7 @@ internal sealed class DatasetPredictor(TrainerState state, InferenceBatches batc
     }
 
     /// <summary>Returns one row per sample on every rank. Collective.</summary>
-    /// <param name="data">The same on every rank.</param>
+    /// <param name="data">The dataset, which is the same on every rank.</param>
     /// <param name="begin">Called when the model is attached.</param>
     /// <param name="predict">Runs the model; returns null if another rank has the output.</param>
     /// <param name="cancellationToken">Cancels the prediction on all ranks.</param>
@@ -36,10 +40,11 @@ internal sealed class DatasetPredictor(TrainerState state, InferenceBatches batc
         using var noGradient = no_grad();
         using DisposeScope scope = NewDisposeScope();
         begin();
-        return Gather(PredictLocalSamples(data, predict, cancellationToken), data.Count, cancellationToken).DetachFromDisposeScope();
+        List<(int Start, Tensor Rows)> local = PredictLocalSamples(data, predict, cancellationToken);
+        return Gather(local, data.Count, cancellationToken).DetachFromDisposeScope();
     }
 
-    /// <summary>Returns this rank's part of the output, and its place.</summary>
+    /// <summary>Returns the output rows of each local batch, with the dataset index of its first row.</summary>
     private List<(int Start, Tensor Rows)> PredictLocalSamples<TInput>(
         Dataset<TInput> data, Func<TInput, Tensor?> predict, CancellationToken cancellationToken)
     {
@@ -51,7 +56,7 @@ internal sealed class DatasetPredictor(TrainerState state, InferenceBatches batc
         var local = new List<(int, Tensor)>();
         foreach ((SampleRange range, SharedSamples<TInput> step) in ranges.Zip(ReadAhead.Of(steps, data.IsInMemory ? 0 : prefetch)))
         {
-            // Where a forward pass needs other ranks, they would wait for this one.
+            // If the forward pass is collective, a cancelled rank must continue, or the other ranks would wait for it.
             if (cancellationToken.IsCancellationRequested && !Strategy.Layout.ForwardIsCollective) break;
             ScalarSweep.BeginPass();
             using DisposeScope scope = NewDisposeScope();
@@ -71,7 +76,7 @@ internal sealed class DatasetPredictor(TrainerState state, InferenceBatches batc
         return local;
     }
 
-    /// <summary>Puts the ranks' rows together, padded to the largest size of each dimension.</summary>
+    /// <summary>Returns the rows of all ranks as [count, …], padded to the largest size of each dimension. Collective.</summary>
     private Tensor Gather(List<(int Start, Tensor Rows)> local, int count, CancellationToken cancellationToken)
     {
         (long[] shape, ScalarType type) = AllGatherRowFormat([.. local.Select(static part => part.Rows)], cancellationToken);
@@ -90,9 +95,10 @@ internal sealed class DatasetPredictor(TrainerState state, InferenceBatches batc
         return rows;
     }
 
-    /// <summary>Returns the shape and type of a padded row, which ranks without rows need too. Collective.</summary>
+    /// <summary>Returns the shape and dtype of a padded row, also on ranks that have no rows. Collective.</summary>
     private (long[] Shape, ScalarType Type) AllGatherRowFormat(Tensor[] parts, CancellationToken cancellationToken)
     {
+        // The slots of a rank's message. Kinds counts its distinct pairs of dtype and number of dimensions.
         const int Cancelled = 0, Kinds = 1, Dimensions = 2, Type = 3, Sizes = 4;
         var local = new double[Sizes + MaxDimensions];
         local[Cancelled] = cancellationToken.IsCancellationRequested ? 1 : 0;
@@ -101,7 +107,8 @@ internal sealed class DatasetPredictor(TrainerState state, InferenceBatches batc
         {
             local[Dimensions] = part.dim() - 1;
             local[Type] = (int)part.dtype;
-            foreach ((int i, long size) in part.shape.Skip(1).Take(MaxDimensions).Index()) local[Sizes + i] = Math.Max(local[Sizes + i], size);
+            long[] sizes = [.. part.shape.Skip(1).Take(MaxDimensions)];
+            for (int i = 0; i < sizes.Length; i++) local[Sizes + i] = Math.Max(local[Sizes + i], sizes[i]);
         }
 
         double[][] all = Strategy.Gather(local);
@@ -119,7 +126,8 @@ internal sealed class DatasetPredictor(TrainerState state, InferenceBatches batc
         return (shape, (ScalarType)(int)distinct[0][Type]);
     }
 
-    // The sum is in float64, which would round an int64 and drop an imaginary part. It is exact for their 32-bit words.
+    // The all-reduce sums in float64, which would round an int64 and drop an imaginary part. So such dtypes are summed as 32-bit words,
+    // which is exact.
     private static Tensor ViewForSum(Tensor rows)
     {
         if (rows.ElementSize <= sizeof(int) || rows.dtype == ScalarType.Float64 || rows.numel() == 0) return rows.view(-1);
@@ -127,14 +135,15 @@ internal sealed class DatasetPredictor(TrainerState state, InferenceBatches batc
         return BorrowedTensor.Create(BorrowedTensor.Address(rows), words, ScalarType.Int32);
     }
 
-    // Each row is on one of the ranks that count, and zero on the others.
+    // Each row is nonzero on only one of the ranks that contribute, so the sum gathers the rows.
     private void AllReduceInChunks(Tensor flat)
     {
         if (Strategy.Others.Groups.All(static group => group.WorldSize == 1) && Strategy.WorldSize == 1) return;
         for (long start = 0; start < flat.numel(); start += ChunkElements)
         {
             using DisposeScope scope = NewDisposeScope();
-            Tensor chunk = flat.narrow(0, start, Math.Min(ChunkElements, flat.numel() - start)), wide = chunk.to(float64, copy: true);
+            Tensor chunk = flat.narrow(0, start, Math.Min(ChunkElements, flat.numel() - start));
+            Tensor wide = chunk.to(float64, copy: true);
             Strategy.Sum(MemoryMarshal.Cast<byte, double>(wide.bytes));
             chunk.copy_(wide);
         }

@@ -3,22 +3,25 @@ using Skein.Training.Data;
 
 namespace Skein.Training;
 
-/// <summary>Chooses the batch size of a trainer that was given none: that of the fit's TorchSharp loader, or otherwise 64.</summary>
+/// <summary>
+/// Chooses the global batch size if the user has set none: the batch size of the fit's TorchSharp loader, or otherwise 64.
+/// </summary>
 /// <remarks>
-/// Releases before 0.5.0 took 64 with a loader too. Their runs keep it, and mark their later checkpoints and the state of their elastic
-/// survivors, so that a second resume keeps it as well.
+/// Releases before 0.5.0 used 64 even with a loader. A <em>legacy run</em>, which such a release began, continues with 64. It adds a marker
+/// to its later checkpoints and elastic recovery state, so that a second resume also uses 64.
 /// </remarks>
 internal sealed class DefaultBatchSize(TrainerState state)
 {
     private const int Fallback = 64;
 
     private static readonly Version FirstWithLoaderSize = new(0, 5, 0);
-    private static readonly Func<IEnumerable<StateTensor>> LegacyMarker = static () => [StateTensor.OfNumbers(StateKinds.BatchSize, [Fallback])];
+    private static readonly Func<IEnumerable<StateTensor>> LegacyMarker =
+        static () => [StateTensor.OfNumbers(StateKinds.BatchSize, [Fallback])];
 
     private bool isLegacyRun;
     private bool hasWarned;
 
-    /// <summary>The size in the running fit, or in the last one.</summary>
+    /// <summary>The batch size of the running fit, or of the last fit.</summary>
     public int Value { get; private set; } = Fallback;
 
     /// <summary>Chooses the size for a fit, once any checkpoint to resume from has been found.</summary>
@@ -30,10 +33,16 @@ internal sealed class DefaultBatchSize(TrainerState state)
         if (data.LoaderBatchSize is not { } size) return;
         int loaders = data.IsOfThisRank ? state.Strategy.WorldSize : 1;
         if ((long)size * loaders == Fallback) return;
-        if (isLegacyRun) Warn($"a release before 0.5.0 began this run, so it keeps the batch size {Fallback} instead of the loader's {size}");
-        // The ranks' loaders may differ, and each may or may not state the global size.
-        else if (loaders > 1) Warn($"each rank has its own loader, so the global batch size is {Fallback}, not the loader's {size}");
-        else Value = size;
+        // With several loaders, the ranks' sizes may differ, and each size may be meant as either local or global.
+        if (!isLegacyRun && loaders <= 1)
+        {
+            Value = size;
+            return;
+        }
+
+        Warn(isLegacyRun
+            ? $"a release before 0.5.0 began this run, so it keeps the batch size {Fallback} instead of the loader's {size}"
+            : $"each rank has its own loader, so the global batch size is {Fallback}, not the loader's {size}");
     }
 
     private bool ResumesLegacyRun()

@@ -3,12 +3,15 @@ using static TorchSharp.torch;
 
 namespace Skein.Training;
 
-/// <summary>The sums of an evaluation, on this rank and then over all.</summary>
+/// <summary>
+/// Accumulates the loss, accuracy and metrics of an evaluation. Each rank adds its batches, <see cref="AllReduce"/> sums over the ranks,
+/// and <see cref="Report"/> computes the means.
+/// </summary>
 internal sealed class EvaluationTotals
 {
     private readonly SortedDictionary<string, (double Sum, double Weight)> metrics = new(StringComparer.Ordinal);
 
-    // Scaled is the sum times the term's factor.
+    // The terms of a loss with several terms. Scaled is the sum times the term's factor.
     private readonly SortedDictionary<string, (double Sum, double Scaled, double Weight)> terms = new(StringComparer.Ordinal);
     private double loss;
     private double weight;
@@ -16,24 +19,24 @@ internal sealed class EvaluationTotals
     private double labelled;
     private bool hasNonClassLabels;
 
-    /// <summary>The samples so far.</summary>
+    /// <summary>The number of samples so far.</summary>
     public double Samples { get; private set; }
 
-    /// <summary>Takes the outputs and the labels of the current batch, or null.</summary>
+    /// <summary>Receives the outputs and labels of the current batch; null if no metric needs them.</summary>
     public Action<Tensor, Tensor>? OutputsComputed { get; set; }
 
     /// <summary>True if the sum of the losses is finite.</summary>
     public bool IsFinite => double.IsFinite(loss);
 
     /// <summary>Adds a sum of losses, and its weight.</summary>
-    public void Add(double sum, double itsWeight, int samples)
+    public void Add(double sum, double sumWeight, int samples)
     {
         loss += sum;
-        weight += itsWeight;
+        weight += sumWeight;
         Samples += samples;
     }
 
-    /// <summary>Adds a loss and what is measured besides.</summary>
+    /// <summary>Adds a summed loss and its metrics.</summary>
     public void Add(LossSum sum, int samples)
     {
         LossTerm term = LossTerm.Of(sum);
@@ -57,12 +60,10 @@ internal sealed class EvaluationTotals
         }
     }
 
-    /// <summary>
-    /// Counts labels that are the class of the largest output. A label below 0 is no class: it marks what is not to count.
-    /// </summary>
+    /// <summary>Counts the samples whose argmax equals their label. Negative labels are ignored, like <c>ignore_index</c>.</summary>
     public void Classify(Tensor output, Tensor labels)
     {
-        // The largest of one output would always be class 0.
+        // With a single output, the argmax would always be class 0.
         if (labels.dtype != ScalarType.Int64 || labels.dim() != 1 || output.shape is not [_, > 1])
         {
             hasNonClassLabels = true;
@@ -73,38 +74,42 @@ internal sealed class EvaluationTotals
         labelled += (long)labels.ge(0).sum().ReadNumber();
     }
 
-    /// <summary>Counts labels of 0 or 1 that agree with whether the sample's single output exceeds a threshold.</summary>
+    /// <summary>Counts the correct binary predictions. A sample is predicted as 1 if its single output exceeds the threshold.</summary>
     public void Classify(Tensor output, Tensor labels, float threshold)
     {
         correct += (long)output.flatten().gt(threshold).eq(labels.flatten().ne(0)).sum().ReadNumber();
         labelled += labels.numel();
     }
 
-    /// <summary>Adds up over all ranks. Collective.</summary>
-    /// <param name="strategy">The ranks'.</param>
-    /// <param name="isCancelled">Whether this rank was; true afterwards if any was.</param>
+    /// <summary>Sums the totals over all ranks. Collective.</summary>
+    /// <param name="strategy">The strategy that connects the ranks.</param>
+    /// <param name="isCancelled">Whether this rank was cancelled; on return, whether any rank was cancelled.</param>
     public void AllReduce(Strategy strategy, ref bool isCancelled)
     {
         string names = string.Join('\0', metrics.Keys);
         Span<double> sums =
         [
-            loss, weight, correct, labelled, Samples, hasNonClassLabels ? 1 : 0, isCancelled ? 1 : 0, metrics.Count > 0 ? 1 : 0, names.Length,
-            terms.Count,
+            loss, weight, correct, labelled, Samples,
+            hasNonClassLabels ? 1 : 0, isCancelled ? 1 : 0, metrics.Count > 0 ? 1 : 0, names.Length, terms.Count,
         ];
         strategy.Sum(sums);
+
+        const int NonClassRanks = 5, CancelledRanks = 6, RanksWithMetrics = 7, NamesLength = 8, TermCount = 9;
         (loss, weight, correct, labelled, Samples) = (sums[0], sums[1], sums[2], sums[3], sums[4]);
-        (hasNonClassLabels, isCancelled) = (sums[5] > 0, sums[6] > 0);
-        if (sums[7] > 0 && !isCancelled) AllReduceMetrics(strategy, names, (int)sums[7], sums[8]);
-        if (sums[9] > 0 && !isCancelled) AllReduceTerms(strategy);
+        hasNonClassLabels = sums[NonClassRanks] > 0;
+        isCancelled = sums[CancelledRanks] > 0;
+        if (isCancelled) return;
+        if (sums[RanksWithMetrics] > 0) AllReduceMetrics(strategy, names, (int)sums[RanksWithMetrics], sums[NamesLength]);
+        if (sums[TermCount] > 0) AllReduceTerms(strategy);
     }
 
-    /// <summary>Returns the result, once all is added up.</summary>
+    /// <summary>Returns the means. Call it after <see cref="AllReduce"/>.</summary>
     public EvaluationReport Report()
     {
         double mean = terms.Count == 0 ? loss / weight : terms.Values.Sum(static term => term.Weight > 0 ? term.Scaled / term.Weight : 0);
         var report = new EvaluationReport(mean, hasNonClassLabels || labelled == 0 ? null : correct / labelled, (long)Samples);
-        Dictionary<string, double> means = metrics.ToDictionary(static metric => metric.Key, static metric => metric.Value.Sum / metric.Value.Weight);
-        foreach ((string name, (double sum, _, double itsWeight)) in terms) means[name] = sum / itsWeight;
+        var means = metrics.ToDictionary(static metric => metric.Key, static metric => metric.Value.Sum / metric.Value.Weight);
+        foreach ((string name, (double sum, _, double sumWeight)) in terms) means[name] = sum / sumWeight;
         return means.Count == 0 ? report : report with { Metrics = means };
     }
 
@@ -112,8 +117,8 @@ internal sealed class EvaluationTotals
     {
         foreach (string name in TermNames.AllGather(strategy, terms.Keys))
         {
-            (double sum, double scaled, double itsWeight) = terms.GetValueOrDefault(name);
-            double[] sums = [sum, scaled, itsWeight];
+            (double sum, double scaled, double sumWeight) = terms.GetValueOrDefault(name);
+            double[] sums = [sum, scaled, sumWeight];
             strategy.Sum(sums);
             terms[name] = (sums[0], sums[1], sums[2]);
         }
@@ -130,23 +135,24 @@ internal sealed class EvaluationTotals
         metrics[name] = (before + part.Sum, weightBefore + part.Weight);
     }
 
-    // Ranks that had no output do not know what is measured: those that do tell them the names, letter by letter.
-    private void AllReduceMetrics(Strategy strategy, string names, int owners, double length)
+    private void AllReduceMetrics(Strategy strategy, string localNames, int ranksWithMetrics, double totalNamesLength)
     {
-        double[] characters = new double[(int)(length / owners)];
-        if (metrics.Count > 0 && names.Length == characters.Length) names.Select(static character => (double)character).ToArray().CopyTo(characters, 0);
-        strategy.Sum(characters);
-        string common = string.Concat(characters.Select(character => (char)(character / owners)));
-        string[] all = common.Split('\0');
-        double[] values = new double[(2 * all.Length) + 1];
-        // Ranks that differ say so to all, or some would go on.
-        if (metrics.Count > 0 && names != common) values[^1] = 1;
+        // A rank without outputs does not know the metrics' names. It learns them as the mean of the other ranks' character codes.
+        double[] codes = new double[(int)(totalNamesLength / ranksWithMetrics)];
+        if (metrics.Count > 0 && localNames.Length == codes.Length) codes = [.. localNames.Select(static character => (double)character)];
+        strategy.Sum(codes);
+        string commonNames = string.Concat(codes.Select(code => (char)(code / ranksWithMetrics)));
+        string[] names = commonNames.Split('\0');
+
+        // The sum and the weight of each metric. The last slot counts the ranks with other names, so that all ranks throw together.
+        double[] values = new double[(2 * names.Length) + 1];
+        if (metrics.Count > 0 && localNames != commonNames)
+        {
+            values[^1] = 1;
+        }
         else
         {
-            foreach ((int i, (double sum, double itsWeight)) in metrics.Values.Index())
-            {
-                (values[2 * i], values[(2 * i) + 1]) = (sum, itsWeight);
-            }
+            foreach ((int i, (double Sum, double Weight) metric) in metrics.Values.Index()) (values[2 * i], values[(2 * i) + 1]) = metric;
         }
 
         strategy.Sum(values);
@@ -155,6 +161,6 @@ internal sealed class EvaluationTotals
             throw new InvalidOperationException("the ranks report different metrics: return the same metric names on every rank");
         }
 
-        foreach ((int i, string name) in all.Index()) metrics[name] = (values[2 * i], values[(2 * i) + 1]);
+        foreach ((int i, string name) in names.Index()) metrics[name] = (values[2 * i], values[(2 * i) + 1]);
     }
 }

@@ -7,7 +7,10 @@ using static TorchSharp.torch;
 
 namespace Skein.Training;
 
-/// <summary>Evaluates a trainer's model on a dataset, shared among the ranks.</summary>
+/// <summary>
+/// Evaluates a trainer's model on a dataset. Each rank runs its part of the samples, and the ranks then all-reduce their totals. If the
+/// forward pass or the loss calls collectives, a rank that has run out of samples runs dummy batches.
+/// </summary>
 internal sealed class Evaluator<TBatch>(TrainerState state, Objective<TBatch> objective, InferenceBatches batches, int prefetch)
 {
     private Strategy Strategy => state.Strategy;
@@ -28,36 +31,36 @@ internal sealed class Evaluator<TBatch>(TrainerState state, Objective<TBatch> ob
         Strategy.SynchronizeBuffers();
         using var modes = TrainingModes.Evaluate(state.Model);
         using var noGradient = no_grad();
+        // If the loss reads a parameter that is sharded at that moment, it gets NaN, which ExplainNonFinite diagnoses below.
         Strategy.Layout.ReadMissingAsNaN(true);
-        using var locking = new Core.OnDispose(() => Strategy.Layout.ReadMissingAsNaN(false));
+        using var resetMissingAsNaN = new Core.OnDispose(() => Strategy.Layout.ReadMissingAsNaN(false));
         objective.Begin(Strategy);
+
         Device device = state.Device;
         int[] counts = TrainingSetupCheck.AllGatherSampleCounts(Strategy, data);
-        bool isReplicated = data is { IsOfThisRank: false, Division: null };
-        (int First, int Count)? bySpeed = isReplicated ? state.SharedWork?.PartitionBySpeed(data.Count) : null;
-        IEnumerable<SampleRange> ranges = bySpeed is { } range ? batches.SplitLocalRange(Strategy, range, range.Count) : Shares(data, counts.Max());
-        int ranks = Strategy.WorldSize;
+        IEnumerable<SampleRange> ranges = ListLocalRanges(data, counts.Max());
+        int initialWorldSize = Strategy.WorldSize;
         var totals = new EvaluationTotals();
-        bool canJoin = Strategy.JointRanks > 1 && data.Division is null;
-        var collectives = new PassCollectives { AreCalled = canJoin ? state.CallsCollectives : false };
+        bool mayCallCollectives = Strategy.JointRanks > 1 && data.Division is null;
+        var collectives = new PassCollectives { AreCalled = mayCallCollectives ? state.CallsCollectives : false };
         bool mayNeedDummies = NeedsAllRanks();
         metric?.Begin();
-        foreach (SharedSamples<TBatch> step in ReadAhead.Of(Steps(), data.IsInMemory ? 0 : prefetch))
+        foreach (SharedSamples<TBatch> step in ReadAhead.Of(ListSteps(), data.IsInMemory ? 0 : prefetch))
         {
-            // Where a forward pass needs other ranks, they would wait for this one.
+            // If the forward pass is collective, a cancelled rank must continue, or the other ranks would wait for it.
             if (cancellationToken.IsCancellationRequested && !NeedsAllRanks()) break;
             if (step.Count == 0 && !NeedsAllRanks()) continue;
             if (metric is not null) totals.OutputsComputed = (outputs, labels) => metric.Add(step.Indices, outputs, labels);
-            Measure(step, totals);
+            MeasureStep(step, totals);
             Strategy.Others.ReportProgress();
         }
 
-        // A rank that was cancelled says so here, or the others would wait for it.
+        // A cancelled rank still joins the all-reduce, which tells the other ranks about the cancellation.
         bool isCancelled = cancellationToken.IsCancellationRequested;
         totals.AllReduce(Strategy, ref isCancelled);
         if (isCancelled) return null;
-        // The strategy has survived the loss of a rank, whose samples the others must now cover.
-        if (Strategy.WorldSize < ranks) return this.Measure(data, cancellationToken, metric);
+        // A rank was lost and the strategy has survived. Start again, so that the remaining ranks cover its samples.
+        if (Strategy.WorldSize < initialWorldSize) return Measure(data, cancellationToken, metric);
         if (totals.Samples < counts.Sum())
         {
             throw new InvalidOperationException(
@@ -65,18 +68,18 @@ internal sealed class Evaluator<TBatch>(TrainerState state, Objective<TBatch> ob
                 "during it: evaluate again");
         }
 
-        if (!totals.IsFinite) Strategy.Layout.ExplainNonFinite(IsFinite);
+        if (!totals.IsFinite) Strategy.Layout.ExplainNonFinite(IsFirstStepFinite);
         EvaluationReport report = totals.Report();
         TrainingInstruments.Record(report);
         return report;
 
         bool NeedsAllRanks() => Strategy.Layout.ForwardIsCollective || collectives.AreCalled != false;
 
-        IEnumerable<SharedSamples<TBatch>> Steps() => ranges
+        IEnumerable<SharedSamples<TBatch>> ListSteps() => ranges
             .Where(range => range.Count > 0 || mayNeedDummies)
             .Select(range => new SharedSamples<TBatch>(data, device, EpochOrders.Sequential, range, 1));
 
-        void Measure(SharedSamples<TBatch> step, EvaluationTotals sums)
+        void MeasureStep(SharedSamples<TBatch> step, EvaluationTotals sums)
         {
             ScalarSweep.BeginPass();
             using DisposeScope scope = NewDisposeScope();
@@ -85,14 +88,20 @@ internal sealed class Evaluator<TBatch>(TrainerState state, Objective<TBatch> ob
             collectives.AreCalled ??= false;
         }
 
-        bool IsFinite()
+        bool IsFirstStepFinite()
         {
             var first = new EvaluationTotals();
-            foreach (SharedSamples<TBatch> step in Steps().Take(1)) Measure(step, first);
+            foreach (SharedSamples<TBatch> step in ListSteps().Take(1)) MeasureStep(step, first);
             return first.IsFinite;
         }
     }
 
-    private IEnumerable<SampleRange> Shares(Dataset<TBatch> data, int max) =>
-        data is { IsOfThisRank: false, Division: null } ? batches.ListLocalRanges(Strategy, data.Count) : batches.SplitLocalRange(Strategy, data.Owned, max);
+    /// <summary>Returns this rank's samples for each forward pass. Collective if the ranks train asynchronously.</summary>
+    private IEnumerable<SampleRange> ListLocalRanges(Dataset<TBatch> data, int maxLocalSamples)
+    {
+        bool isReplicated = data is { IsOfThisRank: false, Division: null };
+        if (!isReplicated) return batches.SplitLocalRange(Strategy, data.Owned, maxLocalSamples);
+        (int First, int Count)? bySpeed = state.SharedWork?.PartitionBySpeed(data.Count);
+        return bySpeed is { } range ? batches.SplitLocalRange(Strategy, range, range.Count) : batches.ListLocalRanges(Strategy, data.Count);
+    }
 }

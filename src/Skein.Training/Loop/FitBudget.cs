@@ -1,25 +1,31 @@
 namespace Skein.Training;
 
 /// <summary>
-/// Measures a job's fit in samples, so that it ends at the same sample, and continues its schedule, after its batch size has changed.
+/// The length of a <c>skein train</c> fit, measured in samples. A job that resumes with another batch size therefore ends at the same
+/// sample, and continues its learning-rate schedule at the same point.
 /// </summary>
-/// <param name="samples">The number of samples after which training ends; null if the epochs decide.</param>
-/// <param name="lastStep">An earlier end, as one of the <see cref="ScheduledSteps"/>; or null.</param>
+/// <param name="samples">The number of samples after which training ends; null if the number of epochs decides.</param>
+/// <param name="lastStep">A scheduled step at which training ends earlier; or null.</param>
+/// <remarks>
+/// A <em>scheduled step</em> is a step number as if the entire fit had used the current batch size. Schedules use scheduled steps.
+/// </remarks>
 internal sealed class FitBudget(long? samples, long? lastStep = null)
 {
-    /// <summary>The number of steps of the whole fit, had all its batches been of the current size.</summary>
+    /// <summary>The number of scheduled steps in the entire fit.</summary>
     public long ScheduledSteps { get; private set; }
 
-    /// <summary>The difference between a step's place among the <see cref="ScheduledSteps"/> and its actual number.</summary>
+    /// <summary>The scheduled number of a step minus its actual number.</summary>
     public long StepShift { get; private set; }
 
-    /// <summary>The actual number of the last step. A limit on the steps only interrupts the fit, and does not change it.</summary>
+    /// <summary>
+    /// The actual number of the last step. The trainer's <c>MaxSteps</c> only interrupts the fit, and does not change this number.
+    /// </summary>
     public long LastStep => Math.Min(ScheduledSteps, lastStep ?? long.MaxValue) - StepShift;
 
-    /// <summary>The <see cref="LastStep"/>; null if the epochs decide.</summary>
+    /// <summary><see cref="LastStep"/>, or null if the number of epochs decides when training ends.</summary>
     public long? EndStep => samples is null && lastStep is null ? null : LastStep;
 
-    /// <summary>Counts the steps that are left after a position.</summary>
+    /// <summary>Computes <see cref="ScheduledSteps"/> and <see cref="StepShift"/> for a fit that continues from a position.</summary>
     public void Recalculate(TrainingPosition position, int epochs, int epochLength, int batchSize)
     {
         long end = Math.Min((long)epochs * epochLength, samples ?? long.MaxValue);

@@ -3,33 +3,44 @@ using Skein.Collectives;
 namespace Skein.Training;
 
 /// <summary>
-/// One rank's requests to cancel, save and pause a fit, and the agreement of all ranks on them. In an elastic job it outlives the fits, so
-/// that no request is lost between two of them. Requests may come from any thread.
+/// Collects this rank's requests to cancel a fit, save a checkpoint or pause for new ranks, and all-reduces them with those of the other
+/// ranks. Requests may come from any thread.
 /// </summary>
+/// <remarks>
+/// A <em>supervisor</em> runs the fits of an elastic or launched job. Its control outlives the fits, so that no request is lost between two
+/// fits.
+/// </remarks>
 internal sealed class FitControl
 {
     private volatile bool isCheckpointRequested;
     private volatile bool isSavingToStop;
 
-    /// <summary>The control of the enclosing job, whose request for a checkpoint this fit serves; null for the job's main fit.</summary>
+    /// <summary>
+    /// For a nested fit, the control of the enclosing job, which holds the checkpoint request; null for the job's main fit.
+    /// </summary>
     public FitControl? Parent { get; init; }
 
-    /// <summary>Returns whether a cancellation must save first, as after Ctrl-C or SIGTERM.</summary>
+    /// <summary>Returns whether the cancellation came from Ctrl-C or SIGTERM, and so must save a checkpoint first.</summary>
     public Func<bool> IsTerminated { get; init; } = static () => false;
 
-    /// <summary>The time that such a cancellation has for saving; null if only a launcher limits it.</summary>
+    /// <summary>The time that such a cancellation may take to save; null if only a launcher limits it.</summary>
     public TimeSpan? Grace { get; init; }
 
-    /// <summary>Returns what this rank requests so that the process group can change: nothing, a pause, or a save and a pause.</summary>
+    /// <summary>Returns this rank's request to pause so that new ranks can join, which may include a save; or no request.</summary>
     public Func<ControlRequests> ReadPause { get; set; } = static () => ControlRequests.None;
 
-    /// <summary>The <see cref="IOtherRanks.Abandon"/> of the latest fit that has checkpoints; null before that.</summary>
+    /// <summary>
+    /// Aborts this rank's waits for other ranks, with a reason. It is the <see cref="IOtherRanks.Abandon"/> of the latest fit that has
+    /// checkpoints; null before such a fit.
+    /// </summary>
     public Action<string>? Abandon { get; set; }
 
-    /// <summary>Does the same for waits for samples that other workers hold.</summary>
+    /// <summary>Aborts this rank's waits for samples that other workers hold, with a reason.</summary>
     public Action<string>? AbandonData { get; set; }
 
-    /// <summary>Whether that fit's ranks do not wait for each other, so that one may be stopped for a loss that it has not seen.</summary>
+    /// <summary>
+    /// Whether the ranks train asynchronously. The launcher may then stop a rank because of a failure that the rank has not noticed.
+    /// </summary>
     public bool IsAsynchronous { get; set; }
 
     /// <summary>Whether a rank was already lost when the request to stop came, as when a launcher ends a failed job.</summary>
@@ -38,7 +49,7 @@ internal sealed class FitControl
     /// <summary>Whether this rank has left a job that continues without it, so that it has nothing to save or lose.</summary>
     public bool HasLeftJob { get; set; }
 
-    /// <summary>Whether a supervisor makes the last save. Otherwise the trainer does.</summary>
+    /// <summary>Whether a supervisor saves the last checkpoint. Otherwise the trainer saves it.</summary>
     public bool IsSupervised { get; set; }
 
     /// <summary>Whether the supervisor holds the finished fit's state, which it can save without the other ranks.</summary>
@@ -51,7 +62,7 @@ internal sealed class FitControl
         set => (Parent ?? this).isCheckpointRequested = value;
     }
 
-    /// <summary>Whether the ranks have agreed to save and stop, whichever of them asked.</summary>
+    /// <summary>Whether all ranks are saving a checkpoint in order to stop, at the request of any rank.</summary>
     public bool IsSavingToStop { get => isSavingToStop; set => isSavingToStop = value; }
 
     public void RequestCheckpoint() => IsCheckpointRequested = true;
@@ -63,7 +74,7 @@ internal sealed class FitControl
     /// <summary>Returns this rank's requests to cancel and to save.</summary>
     public ControlRequests Read(CancellationToken cancellationToken)
     {
-        // A signal handler requests its checkpoint before it cancels, so they are read in the other order.
+        // A signal handler requests a checkpoint before it cancels. Reading in the opposite order cannot miss that request.
         bool isCancelled = cancellationToken.IsCancellationRequested;
         bool saves = IsCheckpointRequested || (isCancelled && IsTerminated());
         return (isCancelled ? ControlRequests.Cancel : ControlRequests.None) | (saves ? ControlRequests.Save : ControlRequests.None);

@@ -6,10 +6,12 @@ using static TorchSharp.torch;
 
 namespace Skein.Training;
 
-/// <summary>The evaluations of a fit, and whether they still get better. The same on all ranks, as the values are.</summary>
+/// <summary>
+/// The results of a fit's validations, with the best value and the counter for early stopping. All ranks have the same results.
+/// </summary>
 internal sealed class FitEvaluations(bool largerIsBetter, int? patience, double minimumChange, IValidationMetric? metric = null)
 {
-    /// <summary>The kind of state that they are.</summary>
+    /// <summary>The name of this state in a checkpoint.</summary>
     public const string Kind = StateKinds.Evaluations;
 
     private const uint MinStateBytes = 16 << 10;
@@ -21,37 +23,38 @@ internal sealed class FitEvaluations(bool largerIsBetter, int? patience, double 
     private double lastImprovement = double.NaN;
     private int evaluationsWithoutImprovement;
 
-    /// <summary>In order.</summary>
+    /// <summary>The results in chronological order.</summary>
     public IReadOnlyList<EvaluationInfo> All => all;
 
-    /// <summary>True if the fit is to end.</summary>
+    /// <summary>Whether early stopping ends the fit.</summary>
     public bool IsPatienceExhausted => evaluationsWithoutImprovement >= patience;
 
-    /// <summary>The steps of all fits at the last evaluation, or at the fit's beginning.</summary>
+    /// <summary>The trainer's total step count at the last validation, or at the start of the fit.</summary>
     public long TotalSteps { get; set; }
 
-    /// <summary>Takes one in.</summary>
+    /// <summary>Records a validation whose monitored metric is <paramref name="value"/>.</summary>
     public EvaluationInfo Add(long step, int epoch, EvaluationReport report, double value)
     {
         var info = new EvaluationInfo(step, epoch, report, value, IsBetter(value, best, 0));
         if (info.IsBest) best = value;
-        if (IsBetter(value, lastImprovement, minimumChange)) (lastImprovement, evaluationsWithoutImprovement) = (value, 0);
-        else evaluationsWithoutImprovement++;
+        bool hasImproved = IsBetter(value, lastImprovement, minimumChange);
+        if (hasImproved) lastImprovement = value;
+        evaluationsWithoutImprovement = hasImproved ? 0 : evaluationsWithoutImprovement + 1;
         all.Add(info);
         return info;
     }
 
-    /// <summary>Returns them as JSON, should the fit go on elsewhere.</summary>
+    /// <summary>Returns the results as a tensor of JSON bytes, for a checkpoint or an elastic recovery.</summary>
     public StateTensor State()
     {
         byte[] text = JsonSerializer.SerializeToUtf8Bytes(new SavedEvaluations(TotalSteps, all, metric?.State), Json);
-        // Checkpoints and mirrors are planned anew whenever a shape changes.
+        // Padding keeps the shape stable, because checkpoints and in-memory backups are planned again whenever a shape changes.
         var padded = new byte[Math.Max(MinStateBytes, BitOperations.RoundUpToPowerOf2((uint)text.Length))];
         text.CopyTo(padded, 0);
         return StateTensor.Whole(Kind, tensor(padded));
     }
 
-    /// <summary>Goes on with what <see cref="State"/> told, by the settings of today.</summary>
+    /// <summary>Replays the results that <see cref="State"/> has saved, under the current early-stopping settings.</summary>
     public void Restore(TrainingState saved)
     {
         if (saved[StateTensor.NameOf(Kind)] is not [var part, ..]) return;
@@ -62,10 +65,11 @@ internal sealed class FitEvaluations(bool largerIsBetter, int? patience, double 
         metric?.State = history.Judged;
     }
 
-    // What is no number is never better.
+    // NaN is never better, and any number is better than NaN.
     private bool IsBetter(double value, double reference, double margin) =>
         !double.IsNaN(value) && (double.IsNaN(reference) || (largerIsBetter ? value - reference : reference - value) > margin);
 
+    // The property names are stored in checkpoints. Judged is the state of the IValidationMetric.
     private sealed record SavedEvaluations(
         long TotalSteps, List<EvaluationInfo> All, [property: JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)] byte[]? Judged);
 }

@@ -4,55 +4,60 @@ using static TorchSharp.torch;
 namespace Skein.Training;
 
 /// <summary>
-/// The fits of a trainer that have ended. A resumed program calls them again, and the position alone does not tell where one that ended
-/// early, by its patience or its most steps, made way for the next.
+/// Records a trainer's completed fits, so that a resumed program, which calls <c>FitAsync</c> again for each of them, can skip them. The
+/// training position alone is not enough, because early stopping or a step limit may have ended a fit before its last epoch.
 /// </summary>
 internal sealed class FitHistory
 {
-    /// <summary>The kind of state that it is.</summary>
+    /// <summary>The name of this state in a checkpoint.</summary>
     public const string Kind = StateKinds.Fits;
 
+    // The epochs, the reason, and the end position.
     private const int NumbersPerFit = 2 + TrainingPosition.Numbers;
 
     private readonly List<EndedFit> fits = [];
 
-    // Those after them are of the run that this one resumes.
+    // The number of fits that this process has run or skipped. Any later entries of the list come from the resumed run.
     private int calledFits;
 
-    // A state saved between two fits resumes the first of them with no steps left, which rebuilds its report.
-    private bool isLastOpen;
+    // A state that is saved between two fits omits the fit that has just ended. A resume then runs that fit with no steps left, which
+    // rebuilds its report.
+    private bool isBetweenFits;
 
-    /// <summary>True if the resumed run had ended more fits than this one has called.</summary>
+    /// <summary>Whether the resumed run had completed more fits than this process has called.</summary>
     public bool HasFitsToSkip => calledFits < fits.Count;
 
-    /// <summary>Counts a fit that has ended.</summary>
+    /// <summary>Records a completed fit.</summary>
     public void Add(EndedFit fit)
     {
         fits.Add(fit);
         calledFits++;
-        isLastOpen = true;
+        isBetweenFits = true;
     }
 
-    /// <summary>Counts a fit that the resumed run had ended already, and returns it; null if it is to be made.</summary>
-    /// <param name="epochs">What it is called for. With another number it is another program, whose fits go by the position.</param>
+    /// <summary>Returns the next fit if the resumed run had already completed it; null if the fit must run.</summary>
+    /// <param name="epochs">
+    /// The fit's number of epochs. If it differs from the record, the program has changed: the remaining records are discarded, and only
+    /// the position decides where fits resume.
+    /// </param>
     public EndedFit? TrySkip(int epochs)
     {
-        isLastOpen = false;
+        isBetweenFits = false;
         if (HasFitsToSkip && fits[calledFits].Epochs == epochs) return fits[calledFits++];
         fits.RemoveRange(calledFits, fits.Count - calledFits);
         return null;
     }
 
-    /// <summary>Returns a row of numbers for each; nothing in the first fit.</summary>
+    /// <summary>Returns a tensor with one row for each completed fit; nothing during the first fit.</summary>
     public IEnumerable<StateTensor> State()
     {
-        int count = fits.Count - (isLastOpen ? 1 : 0);
+        int count = fits.Count - (isBetweenFits ? 1 : 0);
         if (count == 0) yield break;
         long[] rows = [.. fits.Take(count).SelectMany(static fit => (long[])[fit.Epochs, (long)fit.Reason, .. fit.End.ToNumbers()])];
         yield return StateTensor.Whole(Kind, tensor(rows, [count, NumbersPerFit]));
     }
 
-    /// <summary>Takes what <see cref="State"/> told, unless a fit has been called before.</summary>
+    /// <summary>Loads the records that <see cref="State"/> has saved, unless this process has already called a fit.</summary>
     public void Restore(TrainingState saved)
     {
         if (calledFits > 0) return;
@@ -61,8 +66,8 @@ internal sealed class FitHistory
     }
 }
 
-/// <summary>A fit that has ended as it was to.</summary>
-/// <param name="Epochs">What it was called for.</param>
-/// <param name="Reason">What ended it.</param>
-/// <param name="End">Where the next one begins.</param>
+/// <summary>A fit that has ended normally.</summary>
+/// <param name="Epochs">The number of epochs that was requested.</param>
+/// <param name="Reason">The reason that the fit ended.</param>
+/// <param name="End">The position at which the next fit starts.</param>
 internal readonly record struct EndedFit(int Epochs, FitEnd Reason, TrainingPosition End);

@@ -5,14 +5,18 @@ using Skein.Training.Telemetry;
 
 namespace Skein.Training;
 
-/// <summary>One call of <c>FitAsync</c>: prepares the model and the callbacks, runs the loop, and reports. Collective.</summary>
+/// <summary>
+/// Implements one call of <c>FitAsync</c>: attaches the model, restores any checkpoint, creates the callbacks, runs the
+/// <see cref="TrainingLoop{TBatch}"/>, and builds the report. Collective.
+/// </summary>
 internal sealed class FitRunner<TBatch>(Trainer<TBatch> trainer, BatchSource<TBatch> source, int epochs)
 {
     private readonly TrainerState state = trainer.Core;
     private readonly BatchNormCalibration<TBatch> calibration = new(trainer.Core, source, trainer.Objective);
 
+    /// <summary>Runs the fit.</summary>
     /// <param name="mayResize">Whether the caller re-forms the process group when new ranks are waiting.</param>
-    /// <param name="cancellationToken">This rank's.</param>
+    /// <param name="cancellationToken">This rank's cancellation token.</param>
     /// <returns>The report; null if all ranks paused after the same step so that new ranks can join.</returns>
     /// <exception cref="TrainingCanceledException">Some rank's token was cancelled.</exception>
     public TrainingReport? Run(bool mayResize, CancellationToken cancellationToken)
@@ -28,8 +32,9 @@ internal sealed class FitRunner<TBatch>(Trainer<TBatch> trainer, BatchSource<TBa
             ("the number of epochs", epochs), ("the validation", trainer.Validation is null ? null : "given"),
             ("the mixed precision", trainer.MixedPrecision), ("the balancing", state.Balancer.Mode),
             ("the steps to skip", state.SkippedSteps.Format()));
+
         using var modes = TrainingModes.Train(state.Model);
-        // Other ranks' shards lay between this rank's, so later allocations do not fit into the gaps.
+        // Sharding has freed the other ranks' parts of the parameters. The gaps are too small to reuse, so return them to the OS.
         if (state.Strategy.ShardsParameters) NativePages.TrimHeap();
         state.PrepareOptimizer();
         trainer.Objective.Begin(state.Strategy);
@@ -38,54 +43,52 @@ internal sealed class FitRunner<TBatch>(Trainer<TBatch> trainer, BatchSource<TBa
 
         using ModuleSpans? modules = ModuleSpans.Of(state.Model);
         var clock = new StepClock(state.Strategy, modules);
-        var batch = new StepBatch<TBatch>(trainer.Objective)
-        {
-            Trained = state.Optimizer.WithGradients,
-            JointRanks = state.Strategy.JointRanks,
-            KeepsSparseGradients = state.Strategy.KeepsSparseGradients,
-            Collectives = { AreCalled = state.CallsCollectives },
-            Clock = clock,
-            Precision = trainer.MixedPrecision is { } mixed ? (mixed.Type, state.Device.type) : null,
-            Scaler = state.Scaler,
-            LossRead = state.LossRead,
-        };
+        StepBatch<TBatch> batch = CreateBatch(clock);
         using AnomalyWatch? anomalies = trainer.DetectAnomaly ? new AnomalyWatch(state.Model, batch, state.Strategy.Rank) : null;
         batch.Anomalies = anomalies;
         ValidationCallback<TBatch>? validation =
             trainer.Validation is { } settings ? new(settings, trainer.Evaluator, state) { Calibration = calibration } : null;
+
         FitProgress progress = source.Start(epochs);
         state.Schedules.AdvanceTo(state.Optimizer.Current!, source.JobPosition);
         state.Strategy.ObstacleToLocalSteps = FindObstacleToLocalSteps();
         var fit = new FitState(state, epochs, progress, new FitTally(state.Strategy, trainer.Objective.IsSum), clock, cancellationToken)
         {
             Evaluations = validation?.Evaluations,
-            ConsensusModel = validation?.CommonModel,
+            ConsensusModel = validation?.ConsensusModel,
             PlannedStepTime = trainer.PlannedStep,
             MayResize = mayResize,
             BatchSize = trainer.BatchSize,
             Seed = trainer.Seed,
         };
+        fit.Callbacks = CreateCallbacks(fit, batch, modules, validation);
+        return Train(fit, CreateStep(batch), validation);
+    }
+
+    /// <summary>Returns the callbacks in calling order.</summary>
+    private ITrainerCallback[] CreateCallbacks(FitState fit, StepBatch batch, ModuleSpans? modules, ValidationCallback<TBatch>? validation)
+    {
+        bool hasRecorder = trainer.Callbacks.OfType<IRunRecorder>().Any();
         ITrainerCallback?[] callbacks =
         [
             new LastBatchCallback(batch, trainer.BatchSize), trainer.RandomPerRank ? new RankSeedCallback(trainer.Seed) : null,
             state.Membership, new FaultCallback(batch, trainer.Slowdown), state.Replicas, state.Balancer, new TelemetryCallback(modules),
             validation,
-            trainer.Logger is { } logger && state.Strategy.IsMain ? new LoggerCallback(logger) : null, .. trainer.Callbacks,
+            trainer.Logger is { } logger && state.Strategy.IsMain ? new LoggerCallback(logger) : null,
+            .. trainer.Callbacks,
             new DelegateCallback(trainer.StepCompleted, trainer.EvaluationCompleted, trainer.EpochCompleted),
-            trainer.Callbacks.OfType<IRunRecorder>().Any()
-                ? null
-                : ProgramRecorder.For(fit) ?? (ITrainerCallback?)ShardedModelGather.For(fit),
+            hasRecorder ? null : ProgramRecorder.For(fit) ?? (ITrainerCallback?)ShardedModelGather.For(fit),
             state.DivergenceRemedy is { } remedy ? new FiniteWeightsCallback(remedy) : null,
             state.Checkpoints,
         ];
-        fit.Callbacks = [.. callbacks.OfType<ITrainerCallback>()];
-        return Train(fit, CreateStep(batch), validation);
+        return [.. callbacks.OfType<ITrainerCallback>()];
     }
 
+    /// <summary>Returns why the strategy must not switch to local SGD in this fit; null if it may.</summary>
     private string? FindObstacleToLocalSteps()
     {
         if (!source.MixesSamples) return "local steps need ranks that draw from one shuffled dataset, or equal shards of shuffled images";
-        // During local steps each rank has its own loss, and would lower its learning rate at another time.
+        // During local steps the ranks have different losses, and would lower their learning rates at different times.
         bool followsLoss = state.Schedules.DependsOnTrainingLoss(validates: trainer.Validation is not null);
         return followsLoss ? "local steps need a learning rate that does not follow the training loss" : null;
     }
@@ -114,7 +117,7 @@ internal sealed class FitRunner<TBatch>(Trainer<TBatch> trainer, BatchSource<TBa
         {
             source.Rewind(fit, error);
             foreach (ITrainerCallback callback in fit.Callbacks) callback.OnFitInterrupted(fit, error);
-            if (error is Core.DivergenceException diverged && state.Checkpoints.AddRollbackAdvice(diverged) is { } explained) throw explained;
+            if (error is Core.DivergenceException diverged && state.Checkpoints.AddRollbackAdvice(diverged) is { } advised) throw advised;
             throw;
         }
 
@@ -136,7 +139,7 @@ internal sealed class FitRunner<TBatch>(Trainer<TBatch> trainer, BatchSource<TBa
 
     private TrainingReport? PrepareResize()
     {
-        // From here on, one rank's replica stands for all.
+        // The next generation copies one rank's replica to all ranks, so the replicas must be verified first.
         state.Replicas.Verify();
         state.Checkpoints.Current?.Wait();
         return null;
@@ -146,34 +149,48 @@ internal sealed class FitRunner<TBatch>(Trainer<TBatch> trainer, BatchSource<TBa
     {
         source.Finish(fit);
         state.NextFitStart = source.NextFitStart;
-        // Saved before the strategy completes the fit, because a resumed fit completes it again.
+        // Save before the strategy's CompleteFit, because a resumed fit calls CompleteFit again.
         state.Checkpoints.SaveFinal(fit);
-        // After the save, so that a fit that is resumed with more steps has the validations of an uninterrupted one.
+        // Validate after the save, so that a fit that is resumed with more steps has the same validations as an uninterrupted fit.
         if (validation?.TryValidateEnd() == false)
         {
             fit.End = FitEnd.Cancellation;
             state.Checkpoints.SaveFinal(fit);
         }
 
-        // A cancelled fit must end within its grace period, and the best model was calibrated for its validation.
+        // Batch norm is not recalibrated in a cancelled fit, which must end within its grace period, nor for the best model, which was
+        // calibrated for its validation.
         bool calibrates = fit.End != FitEnd.Cancellation && !HasBestModel(fit);
         state.Strategy.CompleteFit(calibrates ? () => calibration.Run(fit.Steps) : null);
         // After a failed save, the supervisor tries again, and needs the last step's weights instead of the best ones.
         bool savesAgain = state.Control is { IsSupervised: true, IsSavingToStop: true } && state.Checkpoints.SavedStep is null;
         if (!savesAgain) fit.ConsensusModel?.RestoreBest();
         if (fit.End != FitEnd.Cancellation && state.DivergenceRemedy is { } remedy) state.Strategy.CheckFinite(remedy);
+
         bool isAtLimit = fit.Steps == trainer.MaxSteps || fit.Position.TotalSteps >= state.Budget?.EndStep;
         FitEnd end = fit.End ?? (isAtLimit && fit.CompletedEpochs < epochs ? FitEnd.MaxSteps : FitEnd.Epochs);
         return fit.Report(fit.Steps, fit.CompletedEpochs, end);
     }
 
-    /// <summary>Returns whether the fit has kept a model, which a rank that has joined late may not know. Collective.</summary>
+    /// <summary>Returns whether any rank has captured a best model. A rank that has joined late may not have it. Collective.</summary>
     private bool HasBestModel(FitState fit)
     {
         if (fit.ConsensusModel is not { } model) return false;
         if (state.Strategy.Queue?.Elastic is null) return model.HasBest;
         return state.AllReduceMax(model.HasBest ? 1 : 0) > 0;
     }
+
+    private StepBatch<TBatch> CreateBatch(StepClock clock) => new(trainer.Objective)
+    {
+        Trained = state.Optimizer.WithGradients,
+        JointRanks = state.Strategy.JointRanks,
+        KeepsSparseGradients = state.Strategy.KeepsSparseGradients,
+        Collectives = { AreCalled = state.CallsCollectives },
+        Clock = clock,
+        Precision = trainer.MixedPrecision is { } mixed ? (mixed.Type, state.Device.type) : null,
+        Scaler = state.Scaler,
+        LossRead = state.LossRead,
+    };
 
     private OptimizerStep<TBatch> CreateStep(StepBatch<TBatch> batch)
     {

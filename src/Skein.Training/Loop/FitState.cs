@@ -6,7 +6,10 @@ using static TorchSharp.torch;
 
 namespace Skein.Training;
 
-/// <summary>The state of one fit, shared by the loop and its callbacks.</summary>
+/// <summary>
+/// The state of one fit, which the training loop and its callbacks share. It also synchronizes the ranks' requests to stop, save or resize,
+/// so that all ranks act on a request after the same step.
+/// </summary>
 internal sealed class FitState(
     TrainerState trainer, int epochs, FitProgress progress, FitTally tally, StepClock clock, CancellationToken cancellationToken)
     : FitContext
@@ -25,7 +28,10 @@ internal sealed class FitState(
 
     public CancellationToken CancellationToken => cancellationToken;
 
-    /// <summary>Cancels an evaluation on all ranks. A rank that the fit can do without leaves after its next step instead.</summary>
+    /// <summary>
+    /// The token that cancels an evaluation on all ranks. An asynchronous worker that the fit can continue without has no such token, and
+    /// leaves the job after its next step instead.
+    /// </summary>
     public CancellationToken EvaluationToken => Strategy.Queue?.Elastic is { IsDispensable: true } ? default : cancellationToken;
 
     /// <summary>The built-in and the user's callbacks, in calling order.</summary>
@@ -37,25 +43,29 @@ internal sealed class FitState(
     /// <summary>Holds the best model; null without validation.</summary>
     public ConsensusModel? ConsensusModel { get; init; }
 
+    /// <summary>The predicted time of a step; null without a prediction.</summary>
     public TimeSpan? PlannedStepTime { get; init; }
 
+    /// <summary>Whether the fit may pause so that new ranks can join.</summary>
     public bool MayResize { get; init; }
 
     public int CompletedEpochs { get; set; } = progress.CompletedEpochs;
 
-    /// <summary>Why the fit ends early; null while it does not. The same on all ranks.</summary>
+    /// <summary>The reason that the fit ends early; null while it continues. The same on all ranks.</summary>
     public FitEnd? End { get; set; }
 
-    /// <summary>The total steps that training had reached when a failure moved the position back; null without one.</summary>
+    /// <summary>
+    /// The total step count that training had reached when a failure moved the position back; null without such a failure.
+    /// </summary>
     public long? RewoundFrom { get; set; }
 
-    /// <summary>Whether the ranks have agreed to save at the next step boundary.</summary>
+    /// <summary>Whether all ranks save a checkpoint at the next step boundary.</summary>
     public bool IsSaveDue { get; set; }
 
     /// <summary>This rank's <see cref="Data.Dataset{TBatch}.DeferredError"/> as of the current step.</summary>
     public Exception? DeferredError { get; set; }
 
-    /// <summary>Whether the ranks have agreed to re-form their group with new ranks.</summary>
+    /// <summary>Whether the fit pauses so that the ranks can re-form their process group with new ranks.</summary>
     public bool IsResizing => hasNewcomers && End is null;
 
     public bool IsRunning => End is null && !hasNewcomers;
@@ -95,13 +105,17 @@ internal sealed class FitState(
 
     public override void Pause()
     {
-        if (End is null) (End, IsSaveDue) = (FitEnd.Paused, true);
+        if (End is not null) return;
+        End = FitEnd.Paused;
+        IsSaveDue = true;
     }
 
     /// <summary>Sets the fit's length, which a custom loop knows only at its first step.</summary>
     public void Plan(int allEpochs, long? steps) => plan = (allEpochs, steps);
 
-    /// <summary>Returns this rank's requests. A step carries only whether any rank has one.</summary>
+    /// <summary>
+    /// Returns this rank's requests. A step's all-reduce carries only one flag, which says whether any rank has a request.
+    /// </summary>
     public ControlRequests ReadLocalRequests()
     {
         ControlRequests requests = trainer.Control.Read(cancellationToken);
@@ -112,12 +126,13 @@ internal sealed class FitState(
         return checkpoints.IsDue ? requests | ControlRequests.Save : requests;
     }
 
-    /// <summary>Finds out which requests the ranks have, after a step that carried one. Collective.</summary>
+    /// <summary>All-reduces and applies the ranks' requests, after a step whose request flag was set. Collective.</summary>
     public void SynchronizeRequests()
     {
         ControlRequests local = ReadLocalRequests();
         ControlRequests combined = trainer.Control.AllReduceRequests(Strategy.Others, local);
         bool isElastic = Strategy.Queue?.Elastic is not null;
+        // An elastic asynchronous job does not relay the cancellation of a worker that it can continue without.
         if (isElastic && local.HasFlag(ControlRequests.Cancel) && !combined.HasFlag(ControlRequests.Cancel))
         {
             trainer.Control.HasLeftJob = true;
@@ -136,7 +151,10 @@ internal sealed class FitState(
         else Strategy.ClearStopRequest();
     }
 
-    /// <summary>Throws any rank's <see cref="DeferredError"/> on all of them, once the agreed checkpoint is stored. Collective.</summary>
+    /// <summary>
+    /// If any rank has a <see cref="DeferredError"/>, waits for the requested checkpoint and then throws the error on all ranks.
+    /// Collective.
+    /// </summary>
     public void ThrowDeferredError()
     {
         if (!mustFail) return;
@@ -157,7 +175,7 @@ internal sealed class FitState(
         .. End == FitEnd.Requested ? [StateTensor.OfNumbers(StateKinds.Stopped, [Epochs])] : (StateTensor[])[],
     ];
 
-    /// <summary>Continues the fit that <paramref name="saved"/> was taken from.</summary>
+    /// <summary>Restores the state that <see cref="State"/> has saved.</summary>
     public void Restore(TrainingState saved)
     {
         tally.Restore(saved);

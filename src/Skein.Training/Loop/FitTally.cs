@@ -4,7 +4,9 @@ using static TorchSharp.torch;
 
 namespace Skein.Training;
 
-/// <summary>Adds up what the steps of a fit have found.</summary>
+/// <summary>Accumulates the losses, sample count and times of a fit, for its <see cref="TrainingReport"/>.</summary>
+/// <param name="strategy">The strategy, which measures the communication time.</param>
+/// <param name="isSum">Whether the loss is a sum with a weight, rather than a mean.</param>
 internal sealed class FitTally(Strategy strategy, bool isSum)
 {
     private const string LossesKind = StateKinds.Losses;
@@ -19,19 +21,20 @@ internal sealed class FitTally(Strategy strategy, bool isSum)
     private long samples;
 
     /// <summary>
-    /// The mean loss of the epoch that goes on or has just ended; that of the one before where nothing in it had a weight.
+    /// The mean loss of the current epoch, or of the epoch that has just ended. If none of its steps had a weight, it is the previous
+    /// epoch's loss.
     /// </summary>
     public double EpochLoss => epochWeight > 0 ? epochLossSum / epochWeight : previousEpochLoss;
 
-    /// <summary>Leaves the work before the first step out of the report's times.</summary>
+    /// <summary>Excludes the work before the first step from the report's times.</summary>
     public void RestartClock()
     {
         started = Stopwatch.GetTimestamp();
         communicationAtStart = strategy.CommunicationTime;
     }
 
-    /// <summary>Begins an epoch, or goes on with one.</summary>
-    /// <param name="step">How many of its steps have been done.</param>
+    /// <summary>Resets the epoch's loss, unless the epoch is resumed partway.</summary>
+    /// <param name="step">The number of the epoch's steps that are complete.</param>
     public void BeginEpoch(int step)
     {
         if (step > 0) return;
@@ -39,10 +42,10 @@ internal sealed class FitTally(Strategy strategy, bool isSum)
         (epochLossSum, epochWeight) = (0, 0);
     }
 
-    /// <summary>Counts a step over so many samples.</summary>
+    /// <summary>Records a step whose global batch has <paramref name="globalSize"/> samples.</summary>
     public void Add(StepOutcome outcome, int globalSize)
     {
-        // Without a sample so far there is no loss to tell.
+        // A step without samples has no mean loss.
         if (outcome.Weight > 0 || isSum) history.Enqueue(outcome.Loss);
         if (history.Count > TrainingReport.LossHistoryLimit) history.Dequeue();
         epochLossSum += (double)outcome.Loss * outcome.Weight * globalSize;
@@ -51,7 +54,7 @@ internal sealed class FitTally(Strategy strategy, bool isSum)
     }
 
     /// <summary>
-    /// Returns what a report of the whole training needs, should it go on elsewhere. Of the same shapes after every step.
+    /// Returns the loss history and the epoch's sums, for a checkpoint or an elastic recovery. The shapes are the same after every step.
     /// </summary>
     public IEnumerable<StateTensor> State()
     {
@@ -61,20 +64,22 @@ internal sealed class FitTally(Strategy strategy, bool isSum)
         yield return StateTensor.Whole(SumsKind, tensor((double[])[losses.Length, epochLossSum, epochWeight, previousEpochLoss]));
     }
 
-    /// <summary>Goes on with what <see cref="State"/> told.</summary>
+    /// <summary>Restores the state that <see cref="State"/> has saved.</summary>
     public void Restore(TrainingState saved)
     {
         if (saved[StateTensor.NameOf(SumsKind)] is not [var sums] || saved[StateTensor.NameOf(LossesKind)] is not [var losses]) return;
         using Tensor numbers = sums.Read(), values = losses.Read();
-        double[] four = [.. numbers.data<double>()];
-        foreach (float loss in values.data<float>().Take((int)four[0])) history.Enqueue(loss);
-        (epochLossSum, epochWeight, previousEpochLoss) = (four[1], four[2], four[3]);
+        // In the order of State: the length of the history, and then the three fields.
+        double[] scalars = [.. numbers.data<double>()];
+        foreach (float loss in values.data<float>().Take((int)scalars[0])) history.Enqueue(loss);
+        (epochLossSum, epochWeight, previousEpochLoss) = (scalars[1], scalars[2], scalars[3]);
     }
 
-    /// <summary>Tells what was done.</summary>
+    /// <summary>Returns the report of the fit so far.</summary>
     public TrainingReport Report(long steps, int epochs)
     {
-        TimeSpan wall = Stopwatch.GetElapsedTime(started), communication = strategy.CommunicationTime - communicationAtStart;
+        TimeSpan wall = Stopwatch.GetElapsedTime(started);
+        TimeSpan communication = strategy.CommunicationTime - communicationAtStart;
         return new TrainingReport
         {
             Steps = steps,

@@ -2,16 +2,18 @@ using Skein.Training.Data;
 
 namespace Skein.Training;
 
-/// <summary>Cuts an evaluation or a prediction into forward passes that are no larger than the micro-batches of training.</summary>
+/// <summary>
+/// Splits an evaluation or a prediction into forward passes that are no larger than the micro-batches of training, and so fit into memory.
+/// </summary>
 /// <param name="BatchSize">The global batch size.</param>
-/// <param name="Accumulation">This rank's micro-batches in a step.</param>
+/// <param name="Accumulation">The number of micro-batches in this rank's local batch.</param>
 /// <remarks>
-/// A rank that runs out of samples gets empty ranges, because a forward pass may need all ranks.
-/// For a table that trains without gradient accumulation, a pass may have at least 256 rows.
+/// A rank that runs out of samples gets empty ranges, because a forward pass may be collective. For tabular data that trains without
+/// gradient accumulation, a pass may be larger, with at least 256 rows.
 /// </remarks>
 internal readonly record struct InferenceBatches(int BatchSize, int Accumulation)
 {
-    /// <summary>Lists this rank's passes over a dataset that every rank has.</summary>
+    /// <summary>Lists this rank's sample range for each forward pass over a dataset that every rank has in full.</summary>
     public IEnumerable<SampleRange> ListLocalRanges(Strategy strategy, int samples)
     {
         int ranks = strategy.WorldSize;
@@ -21,7 +23,9 @@ internal readonly record struct InferenceBatches(int BatchSize, int Accumulation
             .SelectMany(localBatch => Split(localBatch, CountLargestPart(localBatch.GlobalBatchSize, ranks), microBatch));
     }
 
-    /// <summary>Lists the passes over this rank's range of samples, given the longest range of any rank.</summary>
+    /// <summary>
+    /// Splits this rank's samples into forward passes. All ranks get as many passes as the rank with the <paramref name="longest"/> range.
+    /// </summary>
     public IEnumerable<SampleRange> SplitLocalRange(Strategy strategy, (int First, int Count) range, int longest)
     {
         int microBatch = CountLargestPart(Math.Max(1, BatchSize / strategy.Workers), Accumulation);
@@ -34,7 +38,8 @@ internal readonly record struct InferenceBatches(int BatchSize, int Accumulation
     {
         for (int offset = 0; offset < longest; offset += size)
         {
-            yield return range with { Start = range.Start + Math.Min(offset, range.Count), Count = Math.Clamp(range.Count - offset, 0, size) };
+            int count = Math.Clamp(range.Count - offset, 0, size);
+            yield return range with { Start = range.Start + Math.Min(offset, range.Count), Count = count };
         }
     }
 }

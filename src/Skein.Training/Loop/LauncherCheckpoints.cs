@@ -5,8 +5,9 @@ using Skein.Training.Checkpointing;
 namespace Skein.Training;
 
 /// <summary>
-/// Applies the checkpoint options of <c>skein launch</c> to trainers that have none. While it does, Ctrl-C and SIGTERM save and cancel
-/// their calls, and SIGUSR1 saves. If the program does not catch the cancellation, it unwinds normally and exits with 130 or 75.
+/// Applies the checkpoint options of <c>skein launch</c> to trainers that have none. For those trainers, Ctrl-C and SIGTERM save a
+/// checkpoint and cancel the running call, and SIGUSR1 only saves. If the program does not catch the cancellation, it unwinds normally and
+/// exits with 130 or 75.
 /// </summary>
 /// <remarks>A program with several fits can be restarted unchanged, because fits are identified by their order and epochs.</remarks>
 internal static class LauncherCheckpoints
@@ -20,7 +21,7 @@ internal static class LauncherCheckpoints
     /// <summary>Whether the launcher was given checkpoint options.</summary>
     public static bool AreRequested => Environment.GetEnvironmentVariable("SKEIN_CHECKPOINT_DIR") is { Length: > 0 };
 
-    /// <summary>Returns <see cref="ReadNext"/> for a trainer that is starting its first fit, and begins to handle the signals.</summary>
+    /// <summary>Returns the options for a trainer that is starting its first fit, and installs the signal handlers.</summary>
     public static CheckpointOptions? ForNextTrainer()
     {
         CheckpointOptions? options = ReadNext();
@@ -35,8 +36,8 @@ internal static class LauncherCheckpoints
     }
 
     /// <summary>
-    /// Returns the options for another trainer or loop; null if the launcher has none. The program's first one uses the checkpoint folder
-    /// itself, and the n-th its subfolder <c>trainer-n</c>.
+    /// Returns the options for the program's next trainer or loop; null if the launcher has no checkpoint options. The first trainer uses
+    /// the checkpoint folder itself, and the n-th trainer uses the subfolder <c>trainer-n</c>.
     /// </summary>
     public static CheckpointOptions? ReadNext()
     {
@@ -51,7 +52,9 @@ internal static class LauncherCheckpoints
         };
     }
 
-    /// <summary>Runs a trainer's call with a token that a signal cancels, after calling <paramref name="requestCheckpoint"/>.</summary>
+    /// <summary>
+    /// Runs a trainer's call. A stop signal first calls <paramref name="requestCheckpoint"/>, and then cancels the call's token.
+    /// </summary>
     public static async Task<T> RunAsync<T>(
         Func<CancellationToken, Task<T>> call, Action requestCheckpoint, Func<bool> isMain, CancellationToken cancellationToken)
     {
@@ -66,9 +69,7 @@ internal static class LauncherCheckpoints
         {
             return await call(linked.Token).ConfigureAwait(false);
         }
-        // On several nodes, the signal may have reached only other ranks.
-        catch (OperationCanceledException error) when (Stopping.IsCancellationRequested
-            || (trainerCount > 0 && error is TrainingCanceledException { SavedStep: not null } && !cancellationToken.IsCancellationRequested))
+        catch (OperationCanceledException error) when (Stopping.IsCancellationRequested || WasSignalledElsewhere(error))
         {
             StopExit.Report(error, isMain(), isInterrupt: signals?.IsInterrupted == true);
             throw;
@@ -77,6 +78,10 @@ internal static class LauncherCheckpoints
         {
             lock (Gate) CheckpointRequesters.Remove(requestCheckpoint);
         }
+
+        // In a job on several nodes, the signal may have reached only other ranks.
+        bool WasSignalledElsewhere(OperationCanceledException error) =>
+            trainerCount > 0 && error is TrainingCanceledException { SavedStep: not null } && !cancellationToken.IsCancellationRequested;
     }
 
     private static CheckpointStorage Open(string directory) =>

@@ -3,11 +3,15 @@ using Skein.Core.Platform;
 
 namespace Skein.Training;
 
-/// <summary>Makes Ctrl-C and SIGTERM save and stop a program's training, and SIGUSR1 save it, until it is disposed.</summary>
+/// <summary>
+/// The signal handlers of a training program, until they are disposed. Ctrl-C and SIGTERM request a checkpoint and cancel
+/// <see cref="Token"/>. SIGUSR1 only requests a checkpoint.
+/// </summary>
 internal sealed class LoopSignals : IDisposable
 {
-    // Never disposed, because a signal may arrive at any time.
     private readonly TaskCompletionSource<ProcessSignal> firstSignal = new();
+
+    // Never disposed, because a signal may arrive at any time.
     private readonly CancellationTokenSource stopping = new();
     private readonly Action requestCheckpoint;
     private readonly StopSignals stopHandlers;
@@ -34,7 +38,9 @@ internal sealed class LoopSignals : IDisposable
 
     private void Stop(ProcessSignal signal)
     {
-        if ((signal == ProcessSignal.Terminate && StopPermit.IsWithheld) || !firstSignal.TrySetResult(signal)) return;
+        // When a preemptible host shuts down, only its launcher knows whether the SIGTERM should stop the job.
+        if (signal == ProcessSignal.Terminate && StopPermit.IsWithheld) return;
+        if (!firstSignal.TrySetResult(signal)) return;
         requestCheckpoint();
         stopping.Cancel();
     }

@@ -3,38 +3,40 @@ using static TorchSharp.torch;
 
 namespace Skein.Training;
 
-/// <summary>The objective that a trainer minimizes: a function that runs the model on a batch and gives its loss.</summary>
+/// <summary>The objective that a trainer minimizes: runs the model on a batch and returns the loss.</summary>
 internal abstract class Objective<TBatch>
 {
-    /// <summary>True if losses come with a weight.</summary>
+    /// <summary>Whether the loss is a sum with a weight, such as a token count, rather than a mean over the samples.</summary>
     public abstract bool IsSum { get; }
 
-    /// <summary>True if whoever runs the model is to offer it the labels, through <see cref="ChunkedCrossEntropy"/>.</summary>
+    /// <summary>
+    /// Whether the model must get the labels before its forward pass, so that it can use <see cref="ChunkedCrossEntropy"/>.
+    /// </summary>
     public virtual bool OffersLabels => false;
 
-    /// <summary>Takes over how <paramref name="strategy"/> wants the loss computed. Before each fit or evaluation.</summary>
+    /// <summary>Adapts the loss to <paramref name="strategy"/>. Called before each fit or evaluation.</summary>
     public abstract void Begin(Strategy strategy);
 
     /// <summary>Called before the passes of each training step. Collective.</summary>
     public virtual void BeginStep(Strategy strategy, StepBatch<TBatch> step) { }
 
-    /// <summary>Runs the model, and gives its loss with a graph.</summary>
+    /// <summary>Runs the forward pass, and returns the loss with its autograd graph.</summary>
     public abstract LossTerm Run(TBatch batch);
 
     /// <summary>
-    /// Runs the model, and adds what the first <paramref name="samples"/> of the batch give to <paramref name="totals"/>. 0 where others
-    /// only need this rank in their pass.
+    /// Evaluates a batch, and adds the results of its <paramref name="samples"/> samples to <paramref name="totals"/>. With 0 samples, the
+    /// batch is a dummy that only lets this rank join the collectives of the other ranks.
     /// </summary>
     public abstract void Measure(Strategy strategy, TBatch batch, int samples, EvaluationTotals totals);
 
-    /// <summary>The two parts of a batch, for a strategy that runs the model itself.</summary>
+    /// <summary>Splits a batch into features and labels, for a strategy that runs the model itself, such as a pipeline.</summary>
     public abstract (Tensor Features, Tensor Labels) Split(TBatch batch);
 
-    /// <summary>The loss of outputs that such a strategy has computed.</summary>
+    /// <summary>Returns the loss of outputs that such a strategy has computed.</summary>
     public abstract LossTerm ComputeLoss(Tensor output, Tensor labels);
 }
 
-/// <summary>A loss that is computed of the whole batch, by a function that calls the model.</summary>
+/// <summary>An objective whose loss function receives the entire batch, and calls the model itself.</summary>
 internal abstract class BatchObjective<TBatch> : Objective<TBatch>
 {
     public override void Begin(Strategy strategy)
@@ -50,7 +52,7 @@ internal abstract class BatchObjective<TBatch> : Objective<TBatch>
     public override LossTerm ComputeLoss(Tensor output, Tensor labels) => throw new NotSupportedException();
 }
 
-/// <summary>Such a loss of one term: a mean, or a sum with its weight. One of the two functions is null.</summary>
+/// <summary>A batch objective with one term: a mean, or a sum with its weight. Exactly one of the two functions is null.</summary>
 internal sealed class OneTermObjective<TBatch>(Func<TBatch, Tensor>? mean, Func<TBatch, LossSum>? sum) : BatchObjective<TBatch>
 {
     public override bool IsSum => sum is not null;

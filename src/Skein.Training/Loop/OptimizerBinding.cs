@@ -4,12 +4,18 @@ using static TorchSharp.torch;
 
 namespace Skein.Training;
 
-/// <summary>Keeps a trainer's optimizer over the parameters or shards that this rank updates, which may change between fits.</summary>
+/// <summary>
+/// Points a trainer's optimizer at the tensors that this rank updates: the model's parameters, or their shards. Those tensors may change
+/// between fits. The user supplies either an optimizer or a factory that creates one.
+/// </summary>
 /// <param name="optimizer">The user's optimizer over the model's parameters; null with a factory.</param>
-/// <param name="factory">Creates the optimizer; null if it is given.</param>
+/// <param name="factory">Creates the optimizer over the tensors to update; null if the user has supplied an optimizer.</param>
 internal sealed class OptimizerBinding(optim.Optimizer? optimizer, Func<OptimizedParameters, optim.Optimizer>? factory)
 {
+    // The tensors that the optimizer may hold.
     private readonly HashSet<Parameter> known = new(ModelParameters.Identity);
+
+    // Moves the user's optimizer from the parameters to their shards. The next Bind uses it as the factory.
     private Func<OptimizedParameters, optim.Optimizer>? shardingFactory;
 
     /// <summary>The optimizer; with a factory, null until <see cref="Bind"/>.</summary>
@@ -21,7 +27,7 @@ internal sealed class OptimizerBinding(optim.Optimizer? optimizer, Func<Optimize
     /// <summary>The parameters that receive gradients: the model's trainable ones, and any shards or master weights.</summary>
     public IReadOnlyList<Parameter> WithGradients { get; private set; } = [];
 
-    /// <summary>Records a given optimizer's parameter groups, before a strategy replaces the parameters by shards.</summary>
+    /// <summary>Records the parameter groups of the user's optimizer, before a strategy replaces the parameters by shards.</summary>
     public void PrepareToShard(Strategy strategy, nn.Module model)
     {
         if (factory is not null || !strategy.ShardsParameters) return;
@@ -30,23 +36,33 @@ internal sealed class OptimizerBinding(optim.Optimizer? optimizer, Func<Optimize
         shardingFactory ??= ReferenceEquals(given, strategy.AttachedOptimizer) ? _ => given : OptimizerParameters.Move(given, model);
     }
 
-    /// <summary>Creates the optimizer or adds newly unfrozen parameters to it, and checks that it fits the attached model.</summary>
+    /// <summary>Creates the optimizer, or adds newly unfrozen parameters to it, and checks that it matches the attached model.</summary>
     public void Bind(Strategy strategy, nn.Module model)
     {
-        bool isRedirected = shardingFactory is not null;
-        if (isRedirected) (factory, Current, shardingFactory) = (shardingFactory, null, null);
+        bool movesToShards = shardingFactory is not null;
+        if (movesToShards)
+        {
+            factory = shardingFactory;
+            shardingFactory = null;
+            Current = null;
+        }
+
         Parameter[] trained = ModelParameters.Trainable(model);
         if (trained.Length == 0 && !ModuleTree.OfType<RemoteEmbedding>(model).Any())
         {
             throw new InvalidOperationException("the model has no parameter that requires a gradient, so there is nothing to train");
         }
 
-        OptimizedParameters? offered = factory is null ? null : strategy.OptimizedParameters(model);
+        OptimizedParameters? fromStrategy = factory is null ? null : strategy.OptimizedParameters(model);
         bool isNew = Current is null;
-        Current ??= factory!(offered!);
+        Current ??= factory!(fromStrategy!);
         strategy.RepeatedParameters.Run(Current, model);
-        IReadOnlyList<Parameter> optimized = offered is null ? trained : [.. offered];
-        if (offered is not null && !isNew) OptimizerParameters.Add(Current, [.. optimized.Where(parameter => !known.Contains(parameter))], offered);
+        IReadOnlyList<Parameter> optimized = fromStrategy is null ? trained : [.. fromStrategy];
+        if (fromStrategy is not null && !isNew)
+        {
+            OptimizerParameters.Add(Current, [.. optimized.Where(parameter => !known.Contains(parameter))], fromStrategy);
+        }
+
         if (factory is null && OptimizerParameters.HasDisposed(Current))
         {
             throw new InvalidOperationException(
@@ -64,7 +80,7 @@ internal sealed class OptimizerBinding(optim.Optimizer? optimizer, Func<Optimize
                 + "the optimizer from the model's parameters, and move any parameters of the loss into the model");
         }
 
-        strategy.OptimizerCheck.Run(Current, model, isRedirected);
+        strategy.OptimizerCheck.Run(Current, model, movesToShards);
         if (isNew) strategy.OptimizerCheck.InspectFactory(factory!);
 
         // Otherwise the stale gradient of a parameter frozen since the last fit would be applied in every step.

@@ -1,3 +1,4 @@
+using System.ComponentModel;
 using System.Diagnostics.CodeAnalysis;
 using Skein.Training.Data;
 using TorchSharp.Modules;
@@ -12,6 +13,7 @@ namespace Skein.Training;
 /// </summary>
 /// <typeparam name="TBatch">The batch type, which is passed to the loss function.</typeparam>
 [SuppressMessage("Design", "CA1001", Justification = "The given batch and a strategy without master weights hold no resources.")]
+[EditorBrowsable(EditorBrowsableState.Never)]
 public sealed class OptimizerStep<TBatch>
 {
     private readonly Strategy strategy;
@@ -30,7 +32,8 @@ public sealed class OptimizerStep<TBatch>
         ArgumentNullException.ThrowIfNull(loss);
         strategy = new SingleProcess();
         strategy.Attach(model);
-        (Optimizer, optimized) = (optimizer, strategy.Trained);
+        Optimizer = optimizer;
+        optimized = strategy.Trained;
         Batch = new StepBatch<TBatch>(new OneTermObjective<TBatch>(loss, null)) { Trained = optimized };
     }
 
@@ -57,10 +60,10 @@ public sealed class OptimizerStep<TBatch>
     /// <summary>The errors that hooks record during a backward pass, where they must not throw.</summary>
     internal BackwardFailure[] Failures { get; init; } = [];
 
-    /// <summary>Called once the ranks have agreed on a step, just before the parameters change.</summary>
+    /// <summary>Called after the ranks have reduced the step's gradients and loss, just before the parameters change.</summary>
     internal Action? BeforeUpdate { get; init; }
 
-    /// <summary>Turned on during each step; null to leave matrix products to MKL.</summary>
+    /// <summary>Routes matrix products to oneDNN during each step; null to leave them to MKL.</summary>
     internal OneDnnMatmul.Switch? OneDnn { get; init; }
 
     /// <summary>The passes in which each step enables <see cref="FusedOperator"/>.</summary>
@@ -79,11 +82,11 @@ public sealed class OptimizerStep<TBatch>
         return Run(default(TrainingPosition)).Loss;
     }
 
-    /// <summary>Trains on the samples that <see cref="Batch"/> was moved to. Collective.</summary>
+    /// <summary>Trains on the current samples of <see cref="Batch"/>. Collective.</summary>
     internal StepOutcome Run(TrainingPosition position)
     {
         Batch.Anomalies?.Begin(position.TotalSteps + 1);
-        // Dropped rather than zeroed: the backward pass then hands its fresh gradients over instead of adding to zeros.
+        // Like zero_grad(set_to_none=True): the backward pass then assigns its gradients instead of adding them to zeros.
         foreach (Parameter parameter in Batch.Trained) parameter.grad = null;
         var step = new TrainingStep(Batch, Optimizer, optimized)
         {
@@ -100,9 +103,11 @@ public sealed class OptimizerStep<TBatch>
         StepOutcome outcome = strategy.Run(step);
         foreach (BackwardFailure failure in Failures) failure.ThrowIfAny();
         GradientNorm = step.GradientNorm;
-        return Batch.IsSum
-            ? outcome with { Loss = outcome.Weight > 0 ? outcome.Loss / outcome.Weight : 0 }
-            : outcome with { Weight = outcome.Weight > 0 ? 1 : 0 };
+
+        // A summed loss becomes a mean. For a mean loss, the weight only says whether the step had samples.
+        bool hasWeight = outcome.Weight > 0;
+        if (Batch.IsSum) return outcome with { Loss = hasWeight ? outcome.Loss / outcome.Weight : 0 };
+        return outcome with { Weight = hasWeight ? 1 : 0 };
     }
 
     private void CheckBeforeUpdate(StepOutcome reduced)

@@ -3,9 +3,13 @@ using static TorchSharp.torch;
 
 namespace Skein.Training;
 
-/// <summary>A loss that compares the model's output with labels.</summary>
+/// <summary>
+/// The objective of the non-generic <see cref="Trainer"/>: <c>loss(model(features), labels)</c>. It also measures the accuracy of a
+/// classifier.
+/// </summary>
 internal sealed class OutputObjective(nn.Module<Tensor, Tensor> model, Objective loss) : Objective<(Tensor Features, Tensor Labels)>
 {
+    // The loss as this rank must compute it, which differs from the user's loss if the strategy shards the outputs.
     private Objective? localLoss;
     private BinaryThreshold? binaryThreshold;
     private ScalarType? halfType;
@@ -19,9 +23,10 @@ internal sealed class OutputObjective(nn.Module<Tensor, Tensor> model, Objective
     {
         localLoss = strategy.Layout.LossOf(loss);
         binaryThreshold = new BinaryThreshold(localLoss.Mean ?? ((output, labels) => localLoss.Sum!(output, labels).Sum));
-        // A model in half precision takes features of its own type. A model's parameters may all be elsewhere.
+        // A half-precision model needs features of the same dtype. The model has no local parameter if all of them are remote.
         Parameter? parameter = model.parameters().FirstOrDefault();
-        halfType = model is not IFullPrecisionInput && parameter?.dtype is ScalarType.BFloat16 or ScalarType.Float16 ? parameter.dtype : null;
+        bool isHalf = parameter?.dtype is ScalarType.BFloat16 or ScalarType.Float16;
+        halfType = isHalf && model is not IFullPrecisionInput ? parameter!.dtype : null;
         device = parameter?.device;
     }
 
@@ -49,7 +54,7 @@ internal sealed class OutputObjective(nn.Module<Tensor, Tensor> model, Objective
         Tensor wide = LossTerm.Wide(output);
         if (samples == 0)
         {
-            // Only for its collectives, because a loss may also count the samples that it sees.
+            // A dummy batch runs the loss only if that may call collectives, because a user's loss may also count the samples that it sees.
             if (PassCollectives.MayBeCalled) ComputeLoss(wide, labels);
             return;
         }
@@ -57,16 +62,17 @@ internal sealed class OutputObjective(nn.Module<Tensor, Tensor> model, Objective
         totals.OutputsComputed?.Invoke(wide, labels);
         if (localLoss!.Mean is { } mean) totals.Add(LossTerm.Of(mean(wide, labels), labels).Value * samples, samples, samples);
         else totals.Add(localLoss.Sum!(wide, labels), samples);
-        // Finding the threshold calls the loss, at a time that depends on this rank's labels.
+        // Finding the threshold calls the loss at a time that depends on this rank's labels, so that call must not communicate.
         using PassCollectives.Scope alone = PassCollectives.BeginAlone();
         if (binaryThreshold!.Of(wide, labels) is { } threshold) totals.Classify(wide, labels, threshold);
         else totals.Classify(output, labels);
     }
 
-    /// <summary>The model's output for a batch; null where another rank has it.</summary>
+    /// <summary>Returns the model's output for a batch; null if another rank has the output, as in a pipeline.</summary>
     public Tensor? Predict(Strategy strategy, Tensor features) => strategy.Layout.Predict(model, PrepareInput(features));
 
-    private Tensor PrepareInput(Tensor features) => MoveToDevice(halfType is { } type && features.is_floating_point() ? features.to(type) : features);
+    private Tensor PrepareInput(Tensor features) =>
+        MoveToDevice(halfType is { } type && features.is_floating_point() ? features.to(type) : features);
 
     // Datasets create their batches on the model's device, but streams do not know it.
     private Tensor MoveToDevice(Tensor tensor) =>

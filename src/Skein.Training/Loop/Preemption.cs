@@ -2,10 +2,15 @@ using Skein.Training.Checkpointing;
 
 namespace Skein.Training;
 
-/// <summary>Saves on cancellation when there is no next step to carry the request: after a fit, or after a rank has failed.</summary>
+/// <summary>
+/// Saves a checkpoint on cancellation in the two cases where the training loop cannot: after the fit has ended, and after a rank has
+/// failed.
+/// </summary>
 internal static class Preemption
 {
-    /// <summary>Saves the last fit if any rank asked for that, once all ranks know of a cancellation. Collective.</summary>
+    /// <summary>
+    /// Saves the last fit's state if any rank has requested a checkpoint. All ranks must already know of the cancellation. Collective.
+    /// </summary>
     /// <returns>The exception to throw.</returns>
     public static OperationCanceledException SaveTogether(TrainerState state, string operation, CancellationToken cancellationToken)
     {
@@ -13,38 +18,41 @@ internal static class Preemption
         CheckpointCallback checkpoints = state.Checkpoints;
         FitControl control = state.Control;
         bool isRequested = control.Read(cancellationToken).HasFlag(ControlRequests.Save);
-        if (checkpoints.Emergency is null || !state.HasState || state.AllReduceMax(isRequested ? 1 : 0) == 0)
-        {
-            return new(message, cancellationToken);
-        }
+        if (checkpoints.Emergency is null || !state.HasState) return new(message, cancellationToken);
+        bool isRequestedByAnyRank = state.AllReduceMax(isRequested ? 1 : 0) != 0;
+        if (!isRequestedByAnyRank) return new(message, cancellationToken);
 
         control.IsSavingToStop = true;
         control.IsCheckpointRequested = false;
-        // The supervisor may be saving that state already.
+        // The job's supervisor may be saving this state already.
         if (control.IsStateHeld) return new(message, cancellationToken);
         checkpoints.SaveBetweenFits();
-        // Without a process group only the first rank writes, and the others must not exit before it is done.
+        // Without a process group, only the first rank writes. The all-reduce keeps the other ranks from exiting before it has finished.
         long steps = state.Position.TotalSteps;
-        return state.AllReduceMax(state.Strategy.IsMain && checkpoints.SavedStep == steps ? steps : -1) is >= 0 and long saved
-            ? CreateSavedException(state, message, saved, cancellationToken)
-            : new OperationCanceledException(message, cancellationToken);
+        long savedStep = state.AllReduceMax(state.Strategy.IsMain && checkpoints.SavedStep == steps ? steps : -1);
+        if (savedStep < 0) return new(message, cancellationToken);
+        return CreateException(state, message, savedStep, cancellationToken);
     }
 
-    /// <summary>Saves the replica of a trainer without a supervisor, if it was about to save and stop when another rank failed.</summary>
+    /// <summary>
+    /// Saves this rank's replica without the other ranks, if it was about to save and stop when another rank failed. In a job with a
+    /// supervisor, the supervisor does this instead.
+    /// </summary>
     /// <returns>The exception to throw in place of the failure; null if nothing was saved.</returns>
     public static TrainingCanceledException? SaveAlone(TrainerState state, Exception cause, CancellationToken cancellationToken)
     {
         CheckpointCallback checkpoints = state.Checkpoints;
         if (state.Strategy.Queue is { LeavesLastSaveToOthers: true }) return null;
         bool isRequested = !state.Control.IsSupervised && state.Control.SavesOnStop(cancellationToken);
-        if (isRequested) state.Salvage(cause);
-        if (!isRequested || !state.HasReplica || checkpoints.Emergency is not { } emergency) return null;
+        if (!isRequested) return null;
+        state.Salvage(cause);
+        if (!state.HasReplica || checkpoints.Emergency is not { } emergency) return null;
         checkpoints.Current!.Wait();
-        // The lock chooses among several survivors.
+        // If several ranks have survived, only the rank that gets the lock writes.
         using IDisposable? storageLock = emergency.Options.Storage.TryLock();
-        return storageLock is not null && emergency.Write(new TrainingState([state.Snapshot()])) is { } step
-            ? CreateSavedException(state, "training was cancelled, and a rank failed", step, cancellationToken)
-            : null;
+        if (storageLock is null) return null;
+        long? savedStep = emergency.Write(new TrainingState([state.Snapshot()]));
+        return savedStep is { } step ? CreateException(state, "training was cancelled, and a rank failed", step, cancellationToken) : null;
     }
 
     /// <summary>Limits the wait for other ranks after a cancellation. Returns null if a supervisor does that.</summary>
@@ -58,7 +66,8 @@ internal static class Preemption
                 : null;
     }
 
-    private static TrainingCanceledException CreateSavedException(TrainerState state, string message, long step, CancellationToken cancellationToken)
+    private static TrainingCanceledException CreateException(
+        TrainerState state, string message, long step, CancellationToken cancellationToken)
     {
         TrainingReport report = state.Fit!.Report(state.Position.TotalSteps, state.Position.Epoch, FitEnd.Cancellation);
         return new($"{message}; step {step} is saved", report, step, cancellationToken);

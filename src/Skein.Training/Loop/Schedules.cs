@@ -5,23 +5,28 @@ using LRScheduler = TorchSharp.torch.optim.lr_scheduler.LRScheduler;
 namespace Skein.Training;
 
 /// <summary>
-/// Keeps TorchSharp's learning-rate schedulers at the training position. They cannot be serialized, so after a restore they are recreated
-/// and their steps replayed in the original order: two schedulers change the same rate, and their updates do not commute. Not thread-safe.
+/// Steps a trainer's learning-rate schedulers. TorchSharp's schedulers have no <c>state_dict</c>, so after a restore they are recreated and
+/// their steps are replayed. The replay keeps the original order, because the per-step and per-epoch schedulers change the same rate, and
+/// their updates do not commute. Not thread-safe.
 /// </summary>
-/// <param name="byStep">Makes one that advances after every step.</param>
-/// <param name="byEpoch">Makes one that advances after every epoch, or after what it waits for was measured.</param>
+/// <param name="byStep">Creates the scheduler that advances after every step; or null.</param>
+/// <param name="byEpoch">
+/// Creates the scheduler that advances after every epoch or, for <c>ReduceLROnPlateau</c>, after every reported metric; or null.
+/// </param>
 internal sealed class Schedules(Func<optim.Optimizer, LRScheduler>? byStep, Func<optim.Optimizer, LRScheduler>? byEpoch)
 {
     private const string MetricsKind = $"{StateKinds.Schedule}.measured";
     private const string EpochsKind = $"{StateKinds.Schedule}.epochs";
 
-    // What a schedule that waits for a plateau has seen, with the number of steps before.
+    // The metrics that ReduceLROnPlateau has received, each with the total step count at that time.
     private List<(long Steps, double Value)> plateauMetrics = [];
 
     // The total steps at the end of each epoch.
     private List<long> epochEnds = [];
     private double[]? initialRates;
     private bool isRestored;
+
+    // The position that the schedulers have been stepped to.
     private TrainingPosition current;
     private LRScheduler? stepScheduler;
     private LRScheduler? epochScheduler;
@@ -35,7 +40,9 @@ internal sealed class Schedules(Func<optim.Optimizer, LRScheduler>? byStep, Func
 
     private bool WaitsForPlateau => epochScheduler is optim.lr_scheduler.impl.ReduceLROnPlateau;
 
-    /// <summary>Brings them to where a fit begins.</summary>
+    /// <summary>
+    /// Steps the schedulers to the position at which a fit starts. After a restore, it recreates them and replays all steps.
+    /// </summary>
     public void AdvanceTo(optim.Optimizer optimizer, TrainingPosition position)
     {
         if (PerStep is null && PerEpoch is null) return;
@@ -43,11 +50,12 @@ internal sealed class Schedules(Func<optim.Optimizer, LRScheduler>? byStep, Func
         bool replays = initialRates is null || isRestored || movesBack;
         if (replays) CreateSchedulers(optimizer, position);
         CompleteEpochEnds(position);
-        IEnumerable<(long Steps, double Value)> events = WaitsForPlateau
+        // The pending calls of the epoch scheduler, each with the step count at which it happened.
+        IEnumerable<(long Steps, double Value)> epochEvents = WaitsForPlateau
             ? plateauMetrics.Where(_ => replays)
             : epochEnds.Skip(current.Epoch).Select(static steps => (steps, double.NaN));
         long done = current.TotalSteps;
-        foreach ((long steps, double value) in events)
+        foreach ((long steps, double value) in epochEvents)
         {
             for (; done < Math.Min(steps, position.TotalSteps); done++) stepScheduler?.step();
             if (WaitsForPlateau) epochScheduler!.step(value);
@@ -64,24 +72,25 @@ internal sealed class Schedules(Func<optim.Optimizer, LRScheduler>? byStep, Func
     /// <summary>Applies <see cref="Rate"/> for the step after <paramref name="position"/>.</summary>
     public void BeginStep(optim.Optimizer optimizer, TrainingPosition position)
     {
-        // Other workers may have taken steps since this one's last.
+        // In asynchronous training, other workers may have taken steps since this worker's last step.
         for (long done = current.TotalSteps; stepScheduler is not null && done < position.TotalSteps; done++) stepScheduler.step();
         current = position;
         if (Rate?.Invoke(position.TotalSteps) is not { } rate) return;
         foreach (optim.ILearningRateController group in optimizer.ParamGroups) group.LearningRate = rate;
     }
 
-    /// <summary>Returns whether a scheduler reacts to the training loss; after <see cref="AdvanceTo"/>.</summary>
-    public bool DependsOnTrainingLoss(bool validates) => stepScheduler is optim.lr_scheduler.impl.ReduceLROnPlateau || (WaitsForPlateau && !validates);
+    /// <summary>Returns whether a scheduler reacts to the training loss. Valid after <see cref="AdvanceTo"/>.</summary>
+    public bool DependsOnTrainingLoss(bool validates) =>
+        stepScheduler is optim.lr_scheduler.impl.ReduceLROnPlateau || (WaitsForPlateau && !validates);
 
-    /// <summary>A step is done.</summary>
+    /// <summary>Advances the per-step scheduler after a step.</summary>
     public void EndStep(TrainingPosition position, double loss)
     {
         if (position.TotalSteps > current.TotalSteps) stepScheduler?.step(loss);
         current = position;
     }
 
-    /// <summary>An epoch is over.</summary>
+    /// <summary>Advances the per-epoch scheduler after an epoch.</summary>
     public void EndEpoch(TrainingPosition position)
     {
         if (!WaitsForPlateau) epochScheduler?.step();
@@ -89,7 +98,7 @@ internal sealed class Schedules(Func<optim.Optimizer, LRScheduler>? byStep, Func
         current = position;
     }
 
-    /// <summary>Something was measured that may have reached a plateau.</summary>
+    /// <summary>Passes a validation metric or an epoch's loss to <c>ReduceLROnPlateau</c>, if that is the epoch scheduler.</summary>
     public void ReportMetric(double value)
     {
         if (!WaitsForPlateau) return;
@@ -97,16 +106,17 @@ internal sealed class Schedules(Func<optim.Optimizer, LRScheduler>? byStep, Func
         epochScheduler!.step(value);
     }
 
-    /// <summary>Returns what the position does not say.</summary>
+    /// <summary>Returns the history that a replay needs besides the position: the ends of the epochs, and the plateau metrics.</summary>
     public IEnumerable<StateTensor> State()
     {
-        if (stepScheduler is not null && !WaitsForPlateau && epochEnds.Count > 0) yield return StateTensor.OfNumbers(EpochsKind, [.. epochEnds]);
+        bool interleavesSchedulers = stepScheduler is not null && !WaitsForPlateau && epochEnds.Count > 0;
+        if (interleavesSchedulers) yield return StateTensor.OfNumbers(EpochsKind, [.. epochEnds]);
         if (plateauMetrics.Count == 0) yield break;
         double[] numbers = [.. plateauMetrics.SelectMany(static entry => (double[])[entry.Steps, entry.Value])];
         yield return StateTensor.Whole(MetricsKind, tensor(numbers, [plateauMetrics.Count, 2]));
     }
 
-    /// <summary>The next fit begins where <paramref name="saved"/> was.</summary>
+    /// <summary>Loads the history that <see cref="State"/> has saved, for the next <see cref="AdvanceTo"/> to replay.</summary>
     public void Restore(TrainingState saved)
     {
         isRestored = true;
@@ -115,7 +125,7 @@ internal sealed class Schedules(Func<optim.Optimizer, LRScheduler>? byStep, Func
         epochEnds = [.. saved.Numbers(EpochsKind)];
     }
 
-    // Epochs without a record, as after setting Position by hand, are taken to be equally long.
+    // Epochs without a recorded end, as after the program has set Position, are assumed to be equally long.
     private void CompleteEpochEnds(TrainingPosition position)
     {
         if (epochEnds.Count > position.Epoch) epochEnds.RemoveRange(position.Epoch, epochEnds.Count - position.Epoch);
@@ -128,7 +138,10 @@ internal sealed class Schedules(Func<optim.Optimizer, LRScheduler>? byStep, Func
     {
         initialRates ??= [.. optimizer.ParamGroups.Select(static group => group.LearningRate)];
         foreach ((optim.ILearningRateController group, double rate) in optimizer.ParamGroups.Zip(initialRates)) group.LearningRate = rate;
-        (stepScheduler, epochScheduler, current, isRestored) = (PerStep?.Invoke(optimizer), PerEpoch?.Invoke(optimizer), default, false);
+        stepScheduler = PerStep?.Invoke(optimizer);
+        epochScheduler = PerEpoch?.Invoke(optimizer);
+        current = default;
+        isRestored = false;
         if (stepScheduler is optim.lr_scheduler.impl.ReduceLROnPlateau)
         {
             throw new InvalidOperationException(

@@ -5,7 +5,10 @@ using static TorchSharp.torch;
 
 namespace Skein.Training;
 
-/// <summary>A step's samples, and the loss that is computed of them.</summary>
+/// <summary>
+/// Gives a strategy the micro-batches of the current step, and computes their loss with the trainer's objective. One instance serves all
+/// steps of a fit.
+/// </summary>
 internal sealed class StepBatch<TBatch>(Objective<TBatch> objective) : StepBatch
 {
     private StepSamples<TBatch>? samples;
@@ -48,17 +51,16 @@ internal sealed class StepBatch<TBatch>(Objective<TBatch> objective) : StepBatch
     {
         StepPhase before = Clock?.Enter(StepPhase.Data) ?? default;
         StepSamples<TBatch>? next = samples!.Next;
-        // What cannot be read is told when its step begins.
+        // Waits for the next step's prefetch. If that has failed, the error is thrown when the next step begins.
         bool isRead = next is not null
             && next.Reading.ContinueWith(static done => done.IsCompletedSuccessfully, TaskScheduler.Default).Result;
         Clock?.Enter(before);
-        return isRead
-            ? [.. Enumerable.Range(0, Math.Min(MicroBatches, next!.MicroBatches))
-                .SelectMany(i => ModuleCalls.TensorsOf(samples.Read(i)).Zip(ModuleCalls.TensorsOf(next.Read(i))))]
-            : [];
+        if (!isRead) return [];
+        IEnumerable<int> indices = Enumerable.Range(0, Math.Min(MicroBatches, next!.MicroBatches));
+        return [.. indices.SelectMany(i => ModuleCalls.TensorsOf(samples.Read(i)).Zip(ModuleCalls.TensorsOf(next.Read(i))))];
     }
 
-    /// <summary>Goes on to the next step.</summary>
+    /// <summary>Switches to the samples of the next step.</summary>
     public void MoveTo(StepSamples<TBatch> next)
     {
         samples = next;
@@ -67,7 +69,7 @@ internal sealed class StepBatch<TBatch>(Objective<TBatch> objective) : StepBatch
 
     internal override void BeginStep(Strategy strategy) => objective.BeginStep(strategy, this);
 
-    /// <summary>Returns a micro-batch; beyond the last one, a dummy.</summary>
+    /// <summary>Returns a micro-batch, or a dummy batch if the index is past the last micro-batch.</summary>
     public TBatch Read(int index)
     {
         StepPhase before = Clock?.Enter(StepPhase.Data) ?? default;

@@ -4,12 +4,12 @@ using Skein.Core;
 namespace Skein.Training;
 
 /// <summary>
-/// Keeps a rank that must save and stop from waiting for the others until it is killed. It fails the process group, after which the rank
-/// saves alone, as it does beside a dead peer.
+/// A watchdog for the grace period between a stop signal and the process being killed. If the ranks do not all stop in time, it fails the
+/// process group, so that this rank stops waiting and saves a checkpoint alone, as it would after a peer has died.
 /// </summary>
 /// <remarks>
-/// The ranks have half of the grace period to agree on a last step. A joint save that has begun is faster than one rank's, so it is
-/// abandoned only for a process that has not answered for a quarter of the period.
+/// The watchdog acts after each quarter of the period. The ranks have half of the period to stop at a common step. A joint save that has
+/// begun is faster than a save by one rank, so it is aborted only if a process has not answered a ping for a quarter of the period.
 /// </remarks>
 internal sealed class StopDeadline : IDisposable
 {
@@ -20,8 +20,8 @@ internal sealed class StopDeadline : IDisposable
     private readonly FitControl control;
     private readonly Func<SoloSave?> findSave;
 
-    /// <param name="control">Has the grace period, and says whether a cancellation saves.</param>
-    /// <param name="findSave">Returns what this rank could save without the others; null for nothing. Thread-safe.</param>
+    /// <param name="control">Supplies the grace period, and says whether a cancellation saves a checkpoint.</param>
+    /// <param name="findSave">Returns the save that this rank could make alone; null if it could make none. Thread-safe.</param>
     /// <param name="cancellationToken">Starts the grace period.</param>
     public StopDeadline(FitControl control, Func<SoloSave?> findSave, CancellationToken cancellationToken)
     {
@@ -52,20 +52,24 @@ internal sealed class StopDeadline : IDisposable
             Communicator? communicator = findSave()?.Communicator;
             Action? dropSilentRanks = communicator?.PingPeers();
             await Task.Delay(grace / Quarters, cancellationToken).ConfigureAwait(false);
-            // Outside a process group there is no roll call, so a joint save gets one more quarter instead.
+            // Outside a process group there are no pings, so a joint save gets one more quarter instead.
             bool isOverdue = quarter >= (Quarters / 2) + (control.IsSavingToStop ? 1 : 0);
             Action<string>? abandon = control.Abandon + control.AbandonData;
             if (isOverdue) abandon?.Invoke($"the workers had not all stopped in time for --grace {grace.TotalSeconds:0.###}");
             if (findSave() is not { } save || save.Communicator != communicator) continue;
 
             dropSilentRanks?.Invoke();
-            if (quarter < Quarters / 2 || control.IsSavingToStop || !save.HasFullState) continue;
-            communicator.Abandon($"rank {communicator.Rank} saves alone: the ranks had not all stopped after half of --grace {grace.TotalSeconds:0.###}");
+            bool savesAlone = quarter >= Quarters / 2 && !control.IsSavingToStop && save.HasFullState;
+            if (!savesAlone) continue;
+            communicator.Abandon(
+                $"rank {communicator.Rank} saves alone: the ranks had not all stopped after half of --grace {grace.TotalSeconds:0.###}");
         }
     }
 }
 
-/// <summary>A save that one rank could make without the others.</summary>
-/// <param name="Communicator">The ranks that it would stop waiting for.</param>
-/// <param name="HasFullState">Whether it has the whole state. Otherwise the rank waits for every process that still answers.</param>
+/// <summary>A checkpoint that one rank could save without the other ranks.</summary>
+/// <param name="Communicator">The communicator to abort, so that the rank stops waiting for its peers.</param>
+/// <param name="HasFullState">
+/// Whether the rank has the unsharded state. Otherwise it waits for every process that still answers pings.
+/// </param>
 internal sealed record SoloSave(Communicator Communicator, bool HasFullState);

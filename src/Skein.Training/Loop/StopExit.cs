@@ -3,7 +3,8 @@ using Skein.Core;
 namespace Skein.Training;
 
 /// <summary>
-/// Gives a program that a signal has stopped its exit code. If it does not catch the cancellation, it ends without a stack trace.
+/// Sets the exit code of a program that a signal has stopped: 130 after Ctrl-C, and after SIGTERM 75 with a checkpoint or 143 without. If
+/// the program does not catch the cancellation, it exits without a stack trace.
 /// </summary>
 internal static class StopExit
 {
@@ -14,7 +15,9 @@ internal static class StopExit
 
     private static int hasStopped;
 
-    /// <summary>Sets the exit code, and says on the main rank whether the training is saved. Only the first call counts.</summary>
+    /// <summary>
+    /// Sets the exit code, and prints on the main rank whether a checkpoint was saved. Only the first call has an effect.
+    /// </summary>
     public static void Report(OperationCanceledException stop, bool isMain, bool isInterrupt)
     {
         if (Interlocked.Exchange(ref hasStopped, 1) == 1) return;

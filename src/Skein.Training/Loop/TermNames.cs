@@ -1,9 +1,12 @@
 namespace Skein.Training;
 
-/// <summary>Matches the ranks' loss terms by name: a rank may add them in another order, or omit those without labels.</summary>
+/// <summary>
+/// Matches the terms of a multi-term loss across ranks by name. A rank may add its terms in a different order, or omit terms for which it
+/// has no labels.
+/// </summary>
 internal static class TermNames
 {
-    /// <summary>Returns the names that any rank has, sorted. Some rank must have one. Collective.</summary>
+    /// <summary>Returns the sorted union of all ranks' term names. At least one rank must have a name. Collective.</summary>
     public static string[] AllGather(Strategy strategy, IEnumerable<string> local)
     {
         string text = string.Join('\0', local);

@@ -4,13 +4,19 @@ using static TorchSharp.torch;
 namespace Skein.Training;
 
 /// <summary>
-/// A loss of several terms. One gradient cannot be divided by several weights afterwards, so each step finds the terms' weights before its
-/// first backward pass. The strategy then sees an ordinary mean loss.
+/// An objective with several terms, each of which is a sum with its own weight, such as its number of labels: loss = Σ factor · sum /
+/// weight, where the sums and weights cover the global batch.
 /// </summary>
+/// <remarks>
+/// A single gradient cannot be divided by several weights after the backward pass. So each step all-reduces the terms' weights before its
+/// first backward pass, which takes extra forward passes if there are several micro-batches. The strategy then sees an ordinary mean loss.
+/// </remarks>
 internal sealed class TermsObjective<TBatch>(nn.Module model, Func<TBatch, LossTerms> loss) : BatchObjective<TBatch>
 {
     private Strategy strategy = null!;
     private StepBatch<TBatch> step = null!;
+
+    // Each term's total weight in the current step; null until it is known.
     private Dictionary<string, double>? weights;
 
     // The terms that any rank has had in this fit, in the same order on all ranks.
@@ -18,7 +24,7 @@ internal sealed class TermsObjective<TBatch>(nn.Module model, Func<TBatch, LossT
 
     public override bool IsSum => false;
 
-    // Ranks that step independently estimate the global weights.
+    // Whether the weights are summed over the ranks. Ranks that step independently estimate the global weights instead.
     private bool IsGlobal => strategy.WorldSize > 1 && !strategy.HasLocalParameters;
 
     public override void Begin(Strategy strategy)
@@ -47,7 +53,7 @@ internal sealed class TermsObjective<TBatch>(nn.Module model, Func<TBatch, LossT
     {
         LossTerms terms = Compute(batch);
         weights ??= AllReduceWeights(AddWeights(terms, []));
-        // The step multiplies a mean loss by the micro-batch's share of the samples.
+        // The step multiplies a mean loss by the micro-batch's fraction of the samples. This scale cancels that factor.
         double scale = (double)(IsGlobal ? step.GlobalSize : step.LocalSize) / step.SizeOf(step.CurrentMicroBatch);
         IEnumerable<Tensor> parts = terms.All.Select(term =>
         {
@@ -84,7 +90,7 @@ internal sealed class TermsObjective<TBatch>(nn.Module model, Func<TBatch, LossT
         return sums;
     }
 
-    // One sum in most steps. Its last value counts the ranks that have a new term.
+    // Most steps need one all-reduce. Its last slot counts the ranks that have a new term, in which case the names are exchanged first.
     private Dictionary<string, double> AllReduceWeights(Dictionary<string, double> local)
     {
         if (strategy.UpdatesLocally) strategy.GlobalBatch.EstimateTermWeights(local, new(step.LocalSize, step.GlobalSize));
@@ -96,7 +102,10 @@ internal sealed class TermsObjective<TBatch>(nn.Module model, Func<TBatch, LossT
         return AllReduceWeights(local);
     }
 
-    /// <summary>Runs all micro-batches for their weights. The passes that follow find the same buffers and random numbers.</summary>
+    /// <summary>
+    /// Runs the forward pass of every micro-batch to find the weights. It then restores the buffers and the random generator, so that the
+    /// training passes are unaffected.
+    /// </summary>
     private Dictionary<string, double> MeasureWeights()
     {
         using DisposeScope scope = NewDisposeScope();
@@ -104,7 +113,7 @@ internal sealed class TermsObjective<TBatch>(nn.Module model, Func<TBatch, LossT
         (Tensor Buffer, Tensor Value)[] buffers =
             [.. model.buffers().Where(static buffer => !buffer.is_sparse).Select(static buffer => (buffer, buffer.clone()))];
         Tensor generator = random.get_rng_state();
-        // As the step will, in case the labels are masked at random on a GPU.
+        // The step reseeds the GPU's generator in the same way, which matters if the labels are masked at random.
         if (strategy.Trained is [var first, ..]) DeviceGenerator.Reseed(first);
         try
         {

@@ -4,18 +4,25 @@ using Skein.ParameterServer;
 
 namespace Skein.Training;
 
-/// <summary>Runs a trainer's calls on a training thread, under the launcher's signals, and explains failures to the other ranks.</summary>
+/// <summary>
+/// Runs a trainer's fits, evaluations and predictions on a dedicated thread. It connects them to the launcher's stop signals, and tells the
+/// other ranks why this rank has failed.
+/// </summary>
 internal sealed class TrainerCalls(TrainerState state)
 {
     private bool hasReportedFailure;
     private bool usesLauncher;
 
-    /// <summary>Runs a fit. Without checkpoint settings it takes the launcher's, unless an elastic job has seen to that.</summary>
+    /// <summary>
+    /// Runs a fit. A trainer without checkpoint options gets those of the launcher, except in an elastic job, which has already applied
+    /// them.
+    /// </summary>
     public Task<T> Fit<T>(Func<CancellationToken, T> body, CancellationToken cancellationToken)
     {
         if (state.Membership is null && state.Checkpoints.Options is null && LauncherCheckpoints.ForNextTrainer() is { } options)
         {
-            (state.Checkpoints.Options, usesLauncher) = (options, true);
+            state.Checkpoints.Options = options;
+            usesLauncher = true;
         }
 
         return Run("train", body, cancellationToken);
@@ -23,20 +30,19 @@ internal sealed class TrainerCalls(TrainerState state)
 
     public Task<T> Run<T>(string name, Func<CancellationToken, T> body, CancellationToken cancellationToken)
     {
-        return usesLauncher
-            ? LauncherCheckpoints.RunAsync(
-                Start, () => state.Control.RequestCheckpoint(), () => state.Strategy.IsMain, cancellationToken)
-            : Start(cancellationToken);
+        if (!usesLauncher) return Start(cancellationToken);
+        return LauncherCheckpoints.RunAsync(Start, () => state.Control.RequestCheckpoint(), () => state.Strategy.IsMain, cancellationToken);
 
         Task<T> Start(CancellationToken token) => TrainingThread.Run($"skein-{name}-{state.Strategy.Rank}", () => RunGuarded(body, token));
     }
 
     private T RunGuarded<T>(Func<CancellationToken, T> body, CancellationToken cancellationToken)
     {
+        // The program has caught the last call's error and continues, so withdraw that failure report.
         if (hasReportedFailure) state.Strategy.Others.ExplainLeaving(null);
         hasReportedFailure = false;
         CurrentGpu.Select(state.Device);
-        // Afterwards the program may shuffle or split its data, which needs the same numbers on all ranks.
+        // The program may later shuffle or split its data, which needs the same random numbers on all ranks.
         using IDisposable? generator = state.RandomPerRank ? DeviceGenerator.Preserve() : null;
         using IDisposable? deadline = Preemption.StartDeadline(state, cancellationToken);
         try
@@ -55,7 +61,8 @@ internal sealed class TrainerCalls(TrainerState state)
         }
         catch (Exception error) when (error is not (SkeinException or OperationCanceledException))
         {
-            var outOfMemory = error is ExternalException ? DeviceOutOfMemoryException.From(error, $"{state.Device}", state.MemoryRemedy) : null;
+            var outOfMemory =
+                error is ExternalException ? DeviceOutOfMemoryException.From(error, $"{state.Device}", state.MemoryRemedy) : null;
             // Otherwise the other ranks would only see that this one is gone.
             state.Strategy.Others.ExplainLeaving(outOfMemory ?? error);
             hasReportedFailure = true;

@@ -4,17 +4,27 @@ using static TorchSharp.torch;
 
 namespace Skein.Training;
 
-/// <summary>Everything that a trainer keeps between calls, and how it is captured and restored. Used by one call at a time.</summary>
+/// <summary>
+/// All state that a <see cref="Trainer{TBatch}"/> holds between calls: the model, optimizer, strategy, position and schedules.
+/// <see cref="Snapshot"/> is its <c>state_dict</c>, and <see cref="Restore"/> its <c>load_state_dict</c>. Used by one call at a time.
+/// </summary>
+/// <remarks>
+/// A restore is deferred until <see cref="PrepareOptimizer"/>, because the tensors that receive it exist only once the model is attached
+/// and the optimizer is created.
+/// </remarks>
 internal sealed class TrainerState
 {
+    // The state that the next PrepareOptimizer loads.
     private TrainingState? pending;
     private bool isPrepared;
     private long inferenceCount;
 
     public TrainerState(nn.Module model, OptimizerBinding optimizer)
     {
-        (Model, Optimizer) = (model, optimizer);
-        (Checkpoints, Replicas) = (new CheckpointCallback(this), new ReplicaCallback(this));
+        Model = model;
+        Optimizer = optimizer;
+        Checkpoints = new CheckpointCallback(this);
+        Replicas = new ReplicaCallback(this);
         Balancer = new BatchBalancer(this);
     }
 
@@ -23,7 +33,7 @@ internal sealed class TrainerState
     /// <summary>The device of the parameters; the CPU if all of them are on servers.</summary>
     public Device Device => Model.parameters().FirstOrDefault()?.device ?? CPU;
 
-    /// <summary>The advice when the device runs out of memory. The command replaces it by one that names its options.</summary>
+    /// <summary>The advice in an out-of-memory error. The <c>skein</c> command replaces it by advice that names its options.</summary>
     public Func<long?, string> MemoryRemedy { get; set; } = static _ =>
         "lower BatchSize, raise GradientAccumulation, or use MixedPrecision, ActivationCheckpointing or ShardedDataParallel";
 
@@ -57,12 +67,14 @@ internal sealed class TrainerState
     /// <summary>The position in the ranks' streams; null unless the last step read from streams.</summary>
     public StreamCursor? StreamCursor { get; set; }
 
-    /// <summary>This rank's part in the running or last fit; null unless its chunks came from <see cref="Strategy.Queue"/>.</summary>
+    /// <summary>
+    /// This rank's work in the running or last asynchronous fit; null unless its batches came from <see cref="Strategy.Queue"/>.
+    /// </summary>
     public SharedWork? SharedWork { get; set; }
 
     public Schedules Schedules { get; } = new(null, null);
 
-    /// <summary>The length of a job's only fit; null for a program's trainer.</summary>
+    /// <summary>The length of the only fit of a <c>skein train</c> job; null for a program's trainer.</summary>
     public FitBudget? Budget { get; set; }
 
     /// <summary>The loss scale; null unless training in float16.</summary>
@@ -70,14 +82,19 @@ internal sealed class TrainerState
 
     public ExtraState Extra { get; init; } = new();
 
-    /// <summary>Lists a custom loop's further state, as it is or, given a saved state, to receive that; null for a trainer.</summary>
+    /// <summary>
+    /// Lists a custom loop's additional state; null for a trainer. Given a saved state, it lists the tensors that receive that state.
+    /// </summary>
     public Func<TrainingState?, IEnumerable<StateTensor>>? ListAddedState { get; init; }
 
     public LoggedMetrics Metrics { get; } = new();
 
+    /// <summary>The completed fits, which a resumed program skips.</summary>
     public FitHistory History { get; } = new();
 
-    /// <summary>The requests to cancel, save and pause. A supervisor replaces it by its own.</summary>
+    /// <summary>
+    /// The requests to cancel, save and pause. A job's supervisor replaces this control by one that outlives the trainer.
+    /// </summary>
     public FitControl Control { get; set; } = new();
 
     public CheckpointCallback Checkpoints { get; }
@@ -92,13 +109,13 @@ internal sealed class TrainerState
     /// <summary>The running fit, or the last one; null before the first.</summary>
     public FitState? Fit { get; private set; }
 
-    /// <summary>The state of the interrupted run that this trainer continues, until a fit has taken it over.</summary>
+    /// <summary>The state of the interrupted run that this trainer resumes, until a fit has started from it.</summary>
     public TrainingState? Resumed { get; private set; }
 
     /// <summary>Whether the trainer continues an interrupted run, so that its fits count from where they originally started.</summary>
     public bool IsContinuation { get; private set; }
 
-    /// <summary>Where the next fit originally started, in a run that is continued.</summary>
+    /// <summary>In a resumed run, the position at which the next fit originally started.</summary>
     public TrainingPosition NextFitStart { get; set; }
 
     /// <summary>Whether nothing has been trained or restored yet.</summary>
@@ -107,12 +124,16 @@ internal sealed class TrainerState
     /// <summary>Whether <see cref="Snapshot"/> is valid: the optimizer exists, and no restore is outstanding.</summary>
     public bool HasState => isPrepared && pending is null && Resumed is null;
 
-    /// <summary>Whether <see cref="Snapshot"/> is the whole state after a whole step, so that this rank can save it alone.</summary>
+    /// <summary>
+    /// Whether <see cref="Snapshot"/> is the full, unsharded state after a completed step, so that this rank can save it alone.
+    /// </summary>
     public bool HasReplica => Strategy is IServedModel served
         ? served.IsSalvaged
         : HasState && Replicas.IsVerified && Strategy is { IsConsistent: true, ShardsParameters: false };
 
-    /// <summary>After a failure, fetches the state that servers hold, if it is worth saving. See <see cref="HasReplica"/>.</summary>
+    /// <summary>
+    /// After a failure, fetches the state from the parameter servers, if it is worth saving. See <see cref="HasReplica"/>.
+    /// </summary>
     public void Salvage(Exception cause)
     {
         if (!HasState || !IdleState.IsSoundAfter(cause) || Checkpoints.Emergency is not { } emergency) return;
@@ -122,7 +143,7 @@ internal sealed class TrainerState
     /// <summary>Makes the next call load <paramref name="saved"/>.</summary>
     public void Restore(TrainingState saved) => pending = saved;
 
-    /// <summary>Makes the fits continue the run that a snapshot was taken from; null if that run had no state yet.</summary>
+    /// <summary>Makes the following fits resume an interrupted run. The snapshot is null if that run had no state yet.</summary>
     public void Resume(TrainingState? snapshot) => (pending, Resumed, IsContinuation) = (snapshot, snapshot, true);
 
     /// <summary>Returns views of this rank's model, optimizer, strategy and schedule state, and the position.</summary>
@@ -152,7 +173,8 @@ internal sealed class TrainerState
         else LearnedState.Restore(saved, parts, Strategy, Model);
         Schedules.Restore(saved);
         Strategy.TrainedAhead.Restore(saved);
-        (StreamCursor, Extra.Restored) = (StreamCursor.Of(saved), saved);
+        StreamCursor = StreamCursor.Of(saved);
+        Extra.Restored = saved;
     }
 
     /// <summary>Applies <see cref="Resumed"/> a second time, before the fit has started. Collective.</summary>
@@ -165,7 +187,7 @@ internal sealed class TrainerState
         TrainingSetupCheck.Check(Strategy, data, ("the batch size", batchSize));
         if (pending is not null) PrepareOptimizer();
         inferenceCount++;
-        // Training steps have the streams from 0 up.
+        // Training steps use the non-negative random streams, so inference uses the negative streams.
         if (RandomPerRank) RankGenerator.Seed(Strategy, (long)new SplitMix64(Seed, -inferenceCount).State);
     }
 
@@ -174,15 +196,17 @@ internal sealed class TrainerState
     {
         if (Resumed is not null) History.Restore(Resumed);
         if (History.TrySkip(epochs) is not { } fit) return null;
-        // Restored again for the fit that continues: its optimizer may have more parameters, and the program may change the model first.
+        // The first fit that runs restores the state again: its optimizer may have more parameters, and the program may change the model
+        // before it.
         if (!History.HasFitsToSkip) pending = Resumed;
         Checkpoints.Current?.Complete();
-        (TrainingPosition start, NextFitStart) = (NextFitStart, fit.End);
+        TrainingPosition start = NextFitStart;
+        NextFitStart = fit.End;
         var empty = new FitTally(Strategy, isSum: false);
         return empty.Report(fit.End.TotalSteps - start.TotalSteps, fit.End.Epoch - start.Epoch) with { End = fit.Reason };
     }
 
-    /// <summary>Starts a fit's callbacks, and hands it the resumed state. Collective.</summary>
+    /// <summary>Restores a fit's part of the resumed state, and starts its callbacks. Collective.</summary>
     public void StartFit(FitState fit)
     {
         Fit = fit;
@@ -209,12 +233,15 @@ internal sealed class TrainerState
         return part with { Restored = () => Position = TrainingPosition.OfNumbers(part.Value.data<long>().ToArray()) };
     }
 
-    /// <summary>Makes the latest checkpoint the pending state, if some of the given one was lost with its ranks. Collective.</summary>
-    /// <returns>The parts that receive the pending state.</returns>
+    /// <summary>
+    /// Falls back to the latest checkpoint if part of an elastic job's in-memory state was lost with its ranks. Collective.
+    /// </summary>
+    /// <returns>The tensors that receive the pending state.</returns>
     private IReadOnlyList<StateTensor> ChooseStateToRestore(TrainingState state)
     {
         IReadOnlyList<StateTensor> parts = ListRestorableState(state);
         if (Membership is null) return parts;
+        // A logical AND over all ranks.
         bool isComplete = Strategy.Others.Groups.Aggregate(parts.All(state.Covers), static (all, group) => Agreement.All(group, all));
         if (isComplete) return parts;
 

@@ -13,7 +13,7 @@ internal sealed class TrainingLoop<TBatch>(FitState fit, BatchSource<TBatch> sou
 {
     private readonly TrainerState state = fit.Trainer;
 
-    /// <summary>Trains until the source is exhausted, or the ranks agree to stop or to resize.</summary>
+    /// <summary>Trains until the source is exhausted, or until a rank requests a stop or a resize.</summary>
     public void Run()
     {
         fit.Clock.ReadAndReset();
@@ -50,14 +50,16 @@ internal sealed class TrainingLoop<TBatch>(FitState fit, BatchSource<TBatch> sou
         step.Batch.MoveTo(samples);
         foreach (ITrainerCallback callback in fit.Callbacks) callback.OnStepStart(fit);
         step.Batch.Requests = fit.ReadLocalRequests();
-        (long start, TimeSpan waitedBefore) = (Stopwatch.GetTimestamp(), state.Strategy.CommunicationTime);
+        long start = Stopwatch.GetTimestamp();
+        TimeSpan waitedBefore = state.Strategy.CommunicationTime;
         state.Schedules.BeginStep(step.Optimizer, source.JobPosition);
 
         (StepOutcome outcome, int localSamples) = source.Train(fit, step);
 
         source.Advance(samples);
         fit.Tally.Add(outcome, samples.GlobalCount);
-        StepInfo info = CreateStepInfo(outcome, localSamples, Stopwatch.GetElapsedTime(start), state.Strategy.CommunicationTime - waitedBefore);
+        TimeSpan elapsed = Stopwatch.GetElapsedTime(start);
+        StepInfo info = CreateStepInfo(outcome, localSamples, elapsed, state.Strategy.CommunicationTime - waitedBefore);
         if (!samples.IsComparable) info = info with { OwnLoss = null };
         try
         {
@@ -79,7 +81,7 @@ internal sealed class TrainingLoop<TBatch>(FitState fit, BatchSource<TBatch> sou
         bool hasRequests = source.Skip(fit, step);
         source.Advance(samples);
         state.Schedules.EndStep(source.JobPosition, double.NaN);
-        // The next step must not look stalled by the reading of these samples.
+        // The time spent reading the skipped samples must not count towards the next step.
         fit.Clock.ReadAndReset();
         if (hasRequests) fit.SynchronizeRequests();
     }

@@ -4,15 +4,15 @@ using Skein.Training.Data;
 
 namespace Skein.Training;
 
-/// <summary>
-/// The settings that ranks which train together have to share, besides the model: without that each would go its own way, unnoticed.
-/// </summary>
+/// <summary>Checks that all ranks train with the same data and settings. Otherwise the ranks would silently diverge.</summary>
 internal static class TrainingSetupCheck
 {
     /// <summary>
-    /// Compares the data, by their number and a few samples, and the settings. Every rank calls it, and it is cheap.
+    /// Compares the ranks' settings, their number of samples, and a digest of a few samples. Every rank calls it, and it is cheap.
     /// </summary>
-    /// <exception cref="InvalidOperationException">Something differs: on every rank, or where ranks come and go on the one.</exception>
+    /// <exception cref="InvalidOperationException">
+    /// The ranks differ. All ranks throw, except in a job whose ranks can join and leave, where only the rank that differs throws.
+    /// </exception>
     public static void Check<TBatch>(Strategy strategy, Dataset<TBatch> data, params IEnumerable<(string What, object? Value)> settings) =>
         Check(strategy, data.IsOfThisRank ? settings : [.. settings, ("the number of samples", data.Count), ("the data", data.Digest())]);
 
@@ -29,6 +29,7 @@ internal static class TrainingSetupCheck
     /// <summary>Returns each rank's number of samples, or a single number if all ranks have the same dataset. Collective.</summary>
     public static int[] AllGatherSampleCounts<TBatch>(Strategy strategy, Dataset<TBatch> data)
     {
+        // A sharded dataset already knows the size of every rank's shard.
         if (data.Division is { } division)
         {
             if (strategy.Queue is not null && strategy.WorldSize < division.Ranks)
@@ -36,23 +37,29 @@ internal static class TrainingSetupCheck
                 throw new PeerLostException("a worker was lost with its share of the data: resume the job");
             }
 
-            return (division.Rank, division.Ranks) == (strategy.Rank, strategy.WorldSize)
-                ? [.. Enumerable.Range(0, division.Ranks).Select(rank => division.RangeOf(rank).Count)]
-                : throw new InvalidOperationException(
+            if (division.Rank != strategy.Rank || division.Ranks != strategy.WorldSize)
+            {
+                throw new InvalidOperationException(
                     $"the data was loaded for rank {division.Rank} of {division.Ranks}, but this is rank {strategy.Rank} of "
                     + $"{strategy.WorldSize}: load it again");
+            }
+
+            return [.. Enumerable.Range(0, division.Ranks).Select(rank => division.RangeOf(rank).Count)];
         }
 
         if (!data.IsOfThisRank) return [data.Count];
         CheckSynchronous(strategy, "per-rank datasets");
+        // One slot for each data-parallel rank, and a last slot that counts the processes.
         var counts = new double[strategy.WorldSize + 1];
-        (counts[strategy.Rank], counts[^1]) = (data.Count, 1);
+        counts[strategy.Rank] = data.Count;
+        counts[^1] = 1;
         strategy.Sum(counts);
-        // Ranks that hold parts of one model replica have the same samples.
+        // With model parallelism, all processes of one model replica have the same samples, which must count only once.
         double copies = counts[^1] / strategy.WorldSize;
         return [.. counts.SkipLast(1).Select(count => (int)(count / copies))];
     }
 
+    /// <summary>Checks that the strategy supports a feature that needs a collective in every step.</summary>
     /// <exception cref="NotSupportedException">The ranks do not synchronize in every step, which the feature requires.</exception>
     public static void CheckSynchronous(Strategy strategy, string feature)
     {

@@ -58,6 +58,6 @@ public sealed record Validation<TBatch>(Dataset<TBatch> Data)
     /// <summary>Whether the model is also validated before its first step and after its last, so that either can be the best.</summary>
     internal bool IncludesEnds { get; init; }
 
-    /// <summary>Sees the outputs of one trainer's validations, or null.</summary>
+    /// <summary>A metric that is computed from all outputs of a validation, such as the AUC; or null. It belongs to one trainer.</summary>
     internal IValidationMetric? Metric { get; init; }
 }

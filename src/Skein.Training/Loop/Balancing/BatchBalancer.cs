@@ -3,41 +3,44 @@ using TorchSharp.Modules;
 
 namespace Skein.Training;
 
-/// <summary>Whether a trainer fits the ranks' shares of the batch to their speeds.</summary>
+/// <summary>Whether a trainer adapts each rank's local batch size to the rank's speed.</summary>
 internal enum BalanceMode
 {
     Off,
 
-    /// <summary>The user has asked for it, so a fit that cannot be balanced is refused.</summary>
+    /// <summary>The user has requested balancing, so a fit that cannot be balanced fails.</summary>
     Requested,
 
-    /// <summary>Only where it is possible, and only after a measurement of full length.</summary>
+    /// <summary>Balances only where that is possible, and only after a full-length measurement.</summary>
     Automatic,
 }
 
 /// <summary>
-/// Implements <see cref="Trainer{TBatch}.Balance"/>. It times every step, and at rare reviews the ranks exchange their medians and all
-/// compute the same shares. It spans all fits. A resumed trainer starts with equal shares, because its ranks may be on other machines.
+/// Implements <see cref="Trainer{TBatch}.Balance"/>: gives faster ranks larger local batches, and leaves the global batch size unchanged.
+/// The local batch sizes of all ranks are the <em>partition</em>. Each rank times a window of steps. The ranks then all-gather their median
+/// times, and all compute the same new partition. They switch to it if its predicted <em>gain</em>, the fraction of the step time that it
+/// saves, is large enough.
 /// </summary>
 /// <remarks>
-/// A worker's share is at least 1 sample. A micro-batch has at least 16 samples with batch norm, or 2 with <c>SyncBatchNorm</c>. A very
-/// slow worker therefore still delays every step.
+/// One balancer serves all fits of a trainer. A resumed trainer starts with the equal partition, because its ranks may be on other
+/// machines. A local batch has at least 1 sample. A micro-batch has at least 16 samples with batch norm, or 2 with <c>SyncBatchNorm</c>. A
+/// very slow worker therefore still delays every step.
 /// </remarks>
 internal sealed class BatchBalancer(TrainerState state) : ITrainerCallback
 {
     private const string ChoiceName = "batch_shares";
 
-    // The fractions of a step that a change must save: to leave settled shares, to refine those that have just changed, and to act on a
-    // window that is too brief to outlast a disturbance.
+    // The minimum gains: to change a stable partition, to refine a partition that has just changed, and to act on a window that is so brief
+    // that a temporary slowdown could explain it.
     private const double ClearGain = 0.1, RefiningGain = 0.03, ObviousGain = 0.3;
 
-    // A window aims above the length that counts as full, because its steps may be faster than the last window's.
+    // A window is planned to be longer than FullWindowSeconds, because its steps may be faster than those of the previous window.
     private const double FullWindowSeconds = 1, ShortestWindowSeconds = 1.5, LongestWindowSeconds = 30;
 
-    // While the shares are known or suspected to be wrong, every further step with them costs time.
+    // A short window, for a partition that is known or suspected to be wrong: every further step with that partition wastes time.
     private const double UrgentWindowSeconds = 0.5;
 
-    // A rank normalizes by its own micro-batch, and the statistics of fewer samples are so noisy that the model gets worse.
+    // Batch norm uses the statistics of the local micro-batch. With fewer samples, they are so noisy that the model gets worse.
     private const int MinNormalizedSamples = 16;
 
     private readonly SpeedWindow window = new();
@@ -47,22 +50,22 @@ internal sealed class BatchBalancer(TrainerState state) : ITrainerCallback
     private bool isActive;
     private bool isRefining;
 
-    // The length of the latest brief windows that have all shown an obvious gain.
+    // The total duration of the latest consecutive windows that have all predicted at least ObviousGain.
     private double obviousSeconds;
 
     public BalanceMode Mode { get; set; }
 
-    /// <summary>The shares of the running fit, or of the last one; null if they are equal.</summary>
+    /// <summary>The partition of the running fit, or of the last fit; null if all local batches are equal.</summary>
     public BatchShares? Partition { get; private set; }
 
-    /// <summary>Replaces the measurement of a step.</summary>
+    /// <summary>Replaces the timer that measures each step; null to use the real times.</summary>
     public Func<StepInfo, BusyTime>? MeasureStep { get; set; }
 
     private Strategy Strategy => state.Strategy;
 
-    /// <summary>Prepares a fit whose data can be shared unequally.</summary>
+    /// <summary>Starts balancing for a fit whose dataset allows unequal local batches.</summary>
     /// <param name="batchSize">The size of a full global batch.</param>
-    /// <param name="accumulation">The number of micro-batches of a rank.</param>
+    /// <param name="accumulation">The number of micro-batches in each local batch.</param>
     /// <exception cref="NotSupportedException">Balancing was requested, and the strategy or the batch size rules it out.</exception>
     public void Open(int batchSize, int accumulation)
     {
@@ -93,8 +96,8 @@ internal sealed class BatchBalancer(TrainerState state) : ITrainerCallback
         window.Restart(SpeedWindow.MinSteps);
     }
 
-    /// <summary>Prepares a fit that cannot be balanced.</summary>
-    /// <param name="reason">The reason, and the remedy.</param>
+    /// <summary>Turns balancing off for a fit that cannot be balanced.</summary>
+    /// <param name="reason">The reason and the remedy, for the error message.</param>
     /// <exception cref="NotSupportedException">Balancing was requested.</exception>
     public void Disable(string reason)
     {
@@ -107,10 +110,13 @@ internal sealed class BatchBalancer(TrainerState state) : ITrainerCallback
         Partition = null;
     }
 
-    /// <summary>Keeps the current shares for the rest of the fit.</summary>
+    /// <summary>Stops balancing, so that the rest of the fit uses the current partition.</summary>
     public void Freeze() => isActive = false;
 
-    /// <summary>Returns new shares for the next step, or null. All ranks call it between steps; it is rarely collective.</summary>
+    /// <summary>
+    /// Returns a new partition for the next step; null for no change. All ranks call it between steps. It is collective only when the
+    /// window is full.
+    /// </summary>
     public BatchShares? Review()
     {
         if (!isActive) return null;
@@ -118,7 +124,7 @@ internal sealed class BatchBalancer(TrainerState state) : ITrainerCallback
         return window.IsFull ? ChoosePartition() : null;
     }
 
-    /// <summary>Makes the result of <see cref="Review"/> the current shares.</summary>
+    /// <summary>Switches to a partition that <see cref="Review"/> has returned, and records the choice for <c>skein replay</c>.</summary>
     public void Apply(BatchShares next)
     {
         Partition = next.Matches(equalPartition!) ? null : next;
@@ -140,7 +146,7 @@ internal sealed class BatchBalancer(TrainerState state) : ITrainerCallback
         window.Add(MeasureStep?.Invoke(info) ?? timer.Measure(info.Phases), info.OwnSamples);
     }
 
-    // The strategy may go on to serve a custom training loop.
+    // A custom training loop may use the strategy after the fit, and expects equal weights.
     public void OnFitEnd(FitContext fit, TrainingReport report) => Strategy.RelativeBatchSize = 1;
 
     public void OnFitInterrupted(FitContext fit, Exception? exception) => Strategy.RelativeBatchSize = 1;
@@ -174,7 +180,7 @@ internal sealed class BatchBalancer(TrainerState state) : ITrainerCallback
         bool changes = gain >= FindMinGain(isBrief: Math.Max(seconds, obviousSeconds) < FullWindowSeconds);
         isRefining = changes;
 
-        // Settled shares are reviewed ever more rarely.
+        // While the partition is stable, each window is twice as long as the previous window.
         bool isUrgent = changes || obviousSeconds > 0;
         double nextSeconds = isUrgent ? UrgentWindowSeconds : Math.Clamp(2 * seconds, ShortestWindowSeconds, LongestWindowSeconds);
         window.Restart((long)Math.Ceiling(nextSeconds / review.StepSeconds));

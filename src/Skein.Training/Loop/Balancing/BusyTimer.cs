@@ -3,16 +3,17 @@ using Skein.Core.Platform;
 namespace Skein.Training;
 
 /// <summary>One rank's times for a step, in seconds.</summary>
-/// <param name="Busy">The time that the rank would need even if it never waited for another.</param>
-/// <param name="Total">The time including its waits.</param>
+/// <param name="Busy">The time that the rank would need even if it never waited for another rank.</param>
+/// <param name="Total">The time including the waits for other ranks.</param>
 internal readonly record struct BusyTime(double Busy, double Total);
 
 /// <summary>
-/// Times a rank's steps for balancing. Validation, callbacks and checkpoints do not count, because no share changes their time.
+/// Measures how long a rank computes in each step, for <see cref="BatchBalancer"/>. Validation, callbacks and checkpoints are excluded,
+/// because their time does not depend on the local batch size.
 /// </summary>
 /// <remarks>
-/// Under a CPU quota, such as a Kubernetes limit, a rank computes in a burst and is then throttled while it communicates. That looks like
-/// a wait for the others, so such a rank counts as busy for as long as its quota takes to cover the CPU time of the step.
+/// Under a CPU quota, such as a Kubernetes limit, a rank computes in a burst and is then throttled while it communicates. The throttling
+/// looks like a wait for other ranks. Such a rank's busy time is therefore at least the step's CPU time divided by the quota.
 /// </remarks>
 /// <param name="quota">The process's CPU quota in cores, or null.</param>
 /// <param name="readCpuTime">Returns the CPU time that the process has used.</param>

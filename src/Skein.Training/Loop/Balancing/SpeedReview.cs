@@ -2,24 +2,28 @@ using Skein.Training.Data;
 
 namespace Skein.Training;
 
-/// <summary>The speeds of all ranks over one <see cref="SpeedWindow"/>, and the batch shares that follow from them.</summary>
+/// <summary>
+/// Proposes a partition of the global batch into local batches from the ranks' measured speeds, and predicts the time that it would save.
+/// </summary>
 /// <remarks>
-/// The prediction takes a rank's time to be proportional to its samples. A step also has a fixed cost, so each proposal falls short of the
-/// best shares rather than overshooting them, and the next reviews close the gap.
+/// The prediction assumes that a rank's time is proportional to its local batch size. A step also has a fixed cost, so each proposal moves
+/// too few samples rather than too many, and later reviews close the gap.
 /// </remarks>
-/// <param name="summaries">Each rank's <see cref="SpeedWindow.Summarize"/>.</param>
+/// <param name="summaries">
+/// For each rank, its seconds per sample in each part of the <see cref="SpeedWindow"/>, followed by its seconds per step.
+/// </param>
 internal sealed class SpeedReview(double[][] summaries)
 {
-    // Equal shares are preferred unless they take this much longer than the best ones.
+    // The equal partition is preferred unless it is slower than the best partition by more than this factor.
     private const double MaxEqualSlowdown = 1.03;
 
     // The fraction by which the times of equal machines may differ in one window.
     private const double Noise = 0.15;
 
-    /// <summary>The median time of a step, with its communication.</summary>
+    /// <summary>The slowest rank's median step time, including communication.</summary>
     public double StepSeconds { get; } = summaries.Max(static summary => summary[SpeedWindow.Parts]);
 
-    /// <summary>Returns the shares that suit the ranks' mean speeds.</summary>
+    /// <summary>Returns the best partition for the ranks' mean speeds, or <paramref name="equal"/> if that is nearly as fast.</summary>
     public BatchShares Propose(BatchShares equal)
     {
         double[] secondsPerSample = Array.ConvertAll(summaries, static summary => summary.Take(SpeedWindow.Parts).Average());
@@ -27,7 +31,9 @@ internal sealed class SpeedReview(double[][] summaries)
         return equal.PredictTime(secondsPerSample) <= MaxEqualSlowdown * best.PredictTime(secondsPerSample) ? equal : best;
     }
 
-    /// <summary>Returns the fraction of a step that a change would have saved in the part of the window where it saves least.</summary>
+    /// <summary>
+    /// Returns the fraction of the step time that the proposed partition would have saved, as the minimum over the parts of the window.
+    /// </summary>
     public double PredictGain(BatchShares current, BatchShares proposed)
     {
         double saved = double.PositiveInfinity;

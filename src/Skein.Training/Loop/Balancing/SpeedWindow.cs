@@ -1,20 +1,20 @@
 namespace Skein.Training;
 
 /// <summary>
-/// One rank's step times since the last review of the batch shares. The window has consecutive parts, each with its own median, so that a
-/// lasting difference in speed can be told from a passing one.
+/// One rank's recent step times, from which <see cref="BatchBalancer"/> chooses the local batch sizes. The window has consecutive parts,
+/// each with a separate median, which distinguishes a lasting difference in speed from a temporary slowdown.
 /// </summary>
 internal sealed class SpeedWindow
 {
     public const int Parts = 3;
 
-    /// <summary>Five steps a part, whose median ignores two slow ones, such as the first steps of a fit.</summary>
+    /// <summary>Five steps for each part, so that the median ignores two slow steps, such as the first steps of a fit.</summary>
     public const int MinSteps = 5 * Parts;
 
-    // A longer window keeps evenly spaced steps.
+    // A longer window stores only this many evenly spaced steps.
     private const int MaxStoredSteps = 101 * Parts;
 
-    // One tick of the clock. A cost of zero would give a rank the whole batch.
+    // One tick of the clock. A time of zero would give a rank the entire batch.
     private const double MinSeconds = 1e-7;
 
     private readonly double[] secondsPerSample = new double[MaxStoredSteps];
@@ -42,11 +42,18 @@ internal sealed class SpeedWindow
         stepSeconds[slot] = times.Total;
     }
 
-    /// <summary>Returns the median seconds of computation for one sample in each part, and then those of a step with its waits.</summary>
+    /// <summary>
+    /// Returns the median compute seconds per sample for each part, followed by the median seconds per step including waits.
+    /// </summary>
     public double[] Summarize()
     {
         var summary = new double[Parts + 1];
-        for (int part = 0; part < Parts; part++) summary[part] = FindMedian(secondsPerSample[(StoredSteps * part / Parts)..(StoredSteps * (part + 1) / Parts)]);
+        for (int part = 0; part < Parts; part++)
+        {
+            Range slots = (StoredSteps * part / Parts)..(StoredSteps * (part + 1) / Parts);
+            summary[part] = FindMedian(secondsPerSample[slots]);
+        }
+
         summary[Parts] = FindMedian(stepSeconds[..StoredSteps]);
         return summary;
     }

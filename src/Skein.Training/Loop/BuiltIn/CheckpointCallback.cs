@@ -8,15 +8,23 @@ using Skein.Training.Telemetry;
 
 namespace Skein.Training;
 
-/// <summary>Saves a trainer's checkpoints when they are due or requested, and finds the one to resume from. It spans all fits.</summary>
+/// <summary>
+/// Decides when a trainer saves a checkpoint, and finds the checkpoint to resume from. <see cref="TrainingCheckpoints"/> does the reading
+/// and writing. One instance serves all fits of the trainer.
+/// </summary>
+/// <remarks>
+/// A <em>milestone</em> is a checkpoint from which a longer run could continue: the last checkpoint before the learning rate's final decay,
+/// or that of the last step. A run saves milestones only if it has lasted longer than the checkpoint interval.
+/// </remarks>
 internal sealed class CheckpointCallback(TrainerState state) : ITrainerCallback
 {
+    // The options of a parameter-server job that uses an earlier release's API. They apply only if the trainer has no options.
     private CheckpointOptions? releasedJobOptions;
 
     /// <summary>The effective settings; null for no checkpoints.</summary>
     public CheckpointOptions? Options { get => (releasedJobOptions ??= ReleasedCheckpoints.OfJob(state.Strategy, field)) ?? field; set; }
 
-    /// <summary>The storage of the running fit, or of the last one; null without checkpoints.</summary>
+    /// <summary>The checkpoint storage of the running fit, or of the last fit; null without checkpoints.</summary>
     public TrainingCheckpoints? Current { get; private set; }
 
     /// <summary>The step at which the last fit ended, if that step is saved.</summary>
@@ -25,16 +33,16 @@ internal sealed class CheckpointCallback(TrainerState state) : ITrainerCallback
     /// <summary>Saves this trainer's state without the other ranks; null before the first fit, or without checkpoints.</summary>
     public EmergencyCheckpoint? Emergency { get; private set; }
 
-    /// <summary>The totals of earlier fits, and of an elastic job's earlier trainers.</summary>
+    /// <summary>The checkpoint statistics of earlier fits, including those of an elastic job's earlier generations.</summary>
     public CheckpointTotals EarlierTotal { get; set; } = new(0, default, null);
 
-    /// <summary>Describes the next fit's data, if that decides whether a checkpoint is resumed; otherwise null.</summary>
+    /// <summary>Describes the next fit's data, if a checkpoint may be resumed only with the same data; otherwise null.</summary>
     public Func<SampleOrder>? ExpectedOrder { get; set; }
 
-    /// <summary>The index of the checkpoint to resume from, until a fit has taken it over; otherwise null.</summary>
+    /// <summary>The index of the checkpoint to resume from, until the fit starts; otherwise null.</summary>
     public CheckpointIndex? ResumedIndex { get; private set; }
 
-    /// <summary>The totals so far.</summary>
+    /// <summary>The checkpoint statistics of all fits so far.</summary>
     public CheckpointTotals Total => Current?.AddTo(EarlierTotal) ?? EarlierTotal;
 
     private bool IsLaterGeneration => state.Membership is { IsFirstGeneration: false };
@@ -46,11 +54,12 @@ internal sealed class CheckpointCallback(TrainerState state) : ITrainerCallback
         TrainingSetupCheck.Check(
             state.Strategy, ("whether to resume", options.Resume), ("the checkpoint to resume from", options.ResumeFrom),
             ("the steps between checkpoints", options.EverySteps), ("the time between checkpoints", options.Interval),
-            // If the first rank writes alone, the others need not know where.
+            // If only the first rank writes, the other ranks may have any location.
             ("the checkpoint location", options.Resume || state.Strategy.Others.Groups.Any() ? options.Storage.Name : null));
         SavedStep = null;
         if (!state.Control.IsSupervised) state.Control.IsSavingToStop = false;
-        (EarlierTotal, Current) = (Total, TrainingCheckpoints.OpenForFit(options, state.Strategy, IsLaterGeneration, state.IsNew && !IsLaterGeneration));
+        bool isNew = state.IsNew && !IsLaterGeneration;
+        (EarlierTotal, Current) = (Total, TrainingCheckpoints.OpenForFit(options, state.Strategy, IsLaterGeneration, isNew));
         try
         {
             Current.ContinueInterval(EarlierTotal);
@@ -73,7 +82,7 @@ internal sealed class CheckpointCallback(TrainerState state) : ITrainerCallback
         ResumedIndex = checkpoint.Index;
     }
 
-    /// <summary>Records the sample order in this fit's checkpoints, and warns if the resumed checkpoint had another.</summary>
+    /// <summary>Records the sample order in this fit's checkpoints, and warns if the resumed checkpoint had a different order.</summary>
     public void RecordOrder(Func<SampleOrder> order)
     {
         if (Current is null) return;
@@ -91,6 +100,7 @@ internal sealed class CheckpointCallback(TrainerState state) : ITrainerCallback
         Current.ReplaceEarlierRun(fit.Position);
         state.Control.Abandon = fit.Strategy.Others.Abandon;
         state.Control.IsAsynchronous = fit.Strategy.Queue is not null;
+        // An elastic job's emergency checkpoint needs the names of the sharded parameters of all ranks.
         HashSet<string> sharded = [];
         if (state.Membership is not null && fit.Strategy.ShardsParameters)
         {
@@ -106,6 +116,7 @@ internal sealed class CheckpointCallback(TrainerState state) : ITrainerCallback
     {
         if (Current is null || Options is not { RetainsHistory: true } options) return;
         long samples = fit.Position.TotalSamples;
+        // True in the one step that ends less than a batch before the final decay of the learning rate.
         bool beginsDecay = samples <= options.DecayStart - fit.BatchSize && samples > options.DecayStart - (2L * fit.BatchSize);
         if (beginsDecay && Current.HasOutlastedInterval) Current.RequestMilestone(beginsDecay);
     }
@@ -120,17 +131,17 @@ internal sealed class CheckpointCallback(TrainerState state) : ITrainerCallback
 
     public void OnFitInterrupted(FitContext fit, Exception? exception)
     {
-        // These public exceptions keep their messages.
-        bool hasRefusedUpdate = exception is NonFiniteValueException or ParameterServerException { IsDivergence: true };
-        if (hasRefusedUpdate && FindRollbackAdvice() is { } advice) Options!.Warn($"step {fit.Position.TotalSteps + 1} has failed; {advice}");
+        // These public exceptions report a refused update. Their messages must not change, so the advice goes into a warning.
+        bool wasRefused = exception is NonFiniteValueException or ParameterServerException { IsDivergence: true };
+        if (wasRefused && FindRollbackAdvice() is { } advice) Options!.Warn($"step {fit.Position.TotalSteps + 1} has failed; {advice}");
 
-        // A lost peer, a storage error or a cancellation says nothing about the checkpoint.
+        // Repeated crashes discard the resumed checkpoint. A lost peer, a storage error or a cancellation is not the checkpoint's fault.
         if (exception is null or SkeinException or OperationCanceledException || IdleState.IsSoundAfter(exception)) return;
         // Finding settings that fit the GPU may take several attempts, which must not discard the checkpoint.
         if (!DeviceOutOfMemoryException.IsCauseOf(exception)) Current?.CountCrash();
     }
 
-    /// <summary>Returns the error with the checkpoint to return to; null if there is none.</summary>
+    /// <summary>Returns a copy of the error that also names the last finite checkpoint; null if there is no such checkpoint.</summary>
     public DivergenceException? AddRollbackAdvice(DivergenceException error) =>
         FindRollbackAdvice() is { } advice ? new($"{error.Message[DivergenceException.Prefix.Length..]}; {advice}") : null;
 
@@ -138,14 +149,18 @@ internal sealed class CheckpointCallback(TrainerState state) : ITrainerCallback
     public void SaveFinal(FitState fit)
     {
         if (Current is null) return;
-        // A cancellation during an evaluation has had no step to carry its request for a checkpoint.
         bool isCancelled = fit.End == FitEnd.Cancellation;
         bool isMilestone = !isCancelled && ShouldSaveLastStep(fit);
         if (isMilestone) Current.RequestMilestone(beginsDecay: false);
-        bool saves = isCancelled
-            ? state.Control.AllReduceRequests(fit.Strategy.Others, fit.ReadLocalRequests() & ControlRequests.Save).HasFlag(ControlRequests.Save)
-            : Options!.EverySteps is not null || isMilestone;
-        if (saves && isCancelled) state.Control.IsSavingToStop = true;
+        bool saves = Options!.EverySteps is not null || isMilestone;
+        if (isCancelled)
+        {
+            // If an evaluation was cancelled, no step has passed this rank's checkpoint request on to the other ranks.
+            ControlRequests local = fit.ReadLocalRequests() & ControlRequests.Save;
+            saves = state.Control.AllReduceRequests(fit.Strategy.Others, local).HasFlag(ControlRequests.Save);
+            if (saves) state.Control.IsSavingToStop = true;
+        }
+
         if (saves) Save(fit);
         Current.Complete();
         SavedStep = Current.StoredStep == state.Position.TotalSteps ? state.Position.TotalSteps : null;
@@ -155,26 +170,29 @@ internal sealed class CheckpointCallback(TrainerState state) : ITrainerCallback
     public void SaveBetweenFits()
     {
         if (SavedStep == state.Position.TotalSteps) return;
-        // Neither resuming nor periodic, so that the storage is locked only for this one checkpoint.
+        // These options neither resume nor save periodically, so the storage is locked only for this one checkpoint.
         CheckpointOptions once =
             Options! with { Resume = false, ResumeFrom = null, EverySteps = null, Interval = null, IsSynchronous = true };
         using var last = TrainingCheckpoints.OpenForFit(once, state.Strategy, IsLaterGeneration, isNew: false);
-        (last.Order, EarlierTotal, Current) = (Current!.Order, Total, last);
+        last.Order = Current!.Order;
+        EarlierTotal = Total;
+        Current = last;
         last.IsStopping = state.Control.IsSavingToStop;
         last.Save(state.Snapshot, state.Position);
         SavedStep = last.Latest;
     }
 
-    /// <summary>Returns whether the run saves its last step unasked, so that it can be extended. Collective.</summary>
+    /// <summary>Returns whether the run saves its last step without a request, so that the run can be extended later. Collective.</summary>
     private bool ShouldSaveLastStep(FitState fit)
     {
         if (Options!.SavesLastStep) return true;
         if (!Options.RetainsHistory) return false;
-        // Asynchronous workers are sure to end together only if they share their work.
-        if (fit.Strategy.Queue is not null) return state.SharedWork is not null && state.AllReduceMax(Current!.HasOutlastedInterval ? 1 : 0) > 0;
+        // Asynchronous workers are certain to end together only if their work comes from one queue.
+        bool isAsynchronous = fit.Strategy.Queue is not null;
+        if (isAsynchronous) return state.SharedWork is not null && state.AllReduceMax(Current!.HasOutlastedInterval ? 1 : 0) > 0;
         Current!.Wait();
         if (Total is { Written: 0, ResumedFrom: null }) return false;
-        // Without a group, the first rank saves alone.
+        // A logical AND over all ranks. Without a process group, only the first rank saves.
         return fit.Strategy.Others.Groups.Aggregate(Current.HasOutlastedInterval, static (all, group) => Agreement.All(group, all));
     }
 
@@ -185,7 +203,7 @@ internal sealed class CheckpointCallback(TrainerState state) : ITrainerCallback
         return new RunHistory(Options!).DescribeLastFinite();
     }
 
-    // A damaged weight may not show in any loss, like the embedding of a rare token.
+    // A non-finite weight, such as the embedding of a rare token, may never affect the loss. Writing a checkpoint detects it.
     private void CheckLastCheckpoint()
     {
         Current!.Wait();

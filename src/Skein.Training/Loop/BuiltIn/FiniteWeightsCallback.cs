@@ -1,13 +1,16 @@
 namespace Skein.Training;
 
-/// <summary>Ends a fit in the step that shows its weights to be NaN or infinite.</summary>
+/// <summary>Ends a fit with an error as soon as a step reveals that the weights are NaN or infinite.</summary>
 /// <remarks>
-/// It watches only the numbers that the host has read anyway, and inspects the weights when one of them is not finite. They may still be
-/// sound: loss scaling and compression skip such an update, and an infinite loss can have finite gradients.
-/// With clipping, a non-finite gradient ends training in its own step. Without clipping, it shows in the next loss, usually one step later,
-/// so a rollback must skip both steps. A weight that affects no loss ends training one checkpoint after the one that warns of it, or at the
-/// end of the fit. Parameter servers refuse a non-finite update. A custom loop gets a warning for each non-finite checkpoint, and an error
-/// from <c>Strategy.Complete</c>.
+/// The callback watches the loss and the gradient norm, which are on the host anyway. It inspects the weights only if one of those two is
+/// not finite. The weights may still be finite: loss scaling and compression skip such an update, and an infinite loss can have finite
+/// gradients.
+/// <para>
+/// With clipping, a non-finite gradient ends training in the same step. Without clipping, it shows in the next loss, usually one step
+/// later, so a rollback must skip both steps. A non-finite weight that affects no loss causes a warning at the next checkpoint, and ends
+/// training at the checkpoint after that, or at the end of the fit. Parameter servers refuse a non-finite update. A custom loop gets a
+/// warning for each non-finite checkpoint, and an error from <c>Strategy.Complete</c>.
+/// </para>
 /// </remarks>
 internal sealed class FiniteWeightsCallback(string remedy) : ITrainerCallback
 {

@@ -5,9 +5,12 @@ using static TorchSharp.torch;
 namespace Skein.Training;
 
 /// <summary>
-/// Keeps an incomplete batch from making a running variance NaN. <see cref="BatchNormHooks"/> prevent that too, but not for a layer that
-/// is run with <c>forward</c>.
+/// Protects batch norm from an epoch's incomplete last batch. A rank may get a single sample of that batch, whose variance is NaN. The
+/// callback saves <c>running_var</c> before the step, and afterwards restores the elements that have become NaN.
 /// </summary>
+/// <remarks>
+/// <see cref="BatchNormHooks"/> prevent the NaN too, but hooks do not run if the model calls a layer's <c>forward</c> directly.
+/// </remarks>
 internal sealed class LastBatchCallback(StepBatch batch, int batchSize) : ITrainerCallback
 {
     private readonly List<(Tensor Variance, Tensor Before)> saved = [];

@@ -1,8 +1,8 @@
 namespace Skein.Training;
 
 /// <summary>
-/// Gives each rank its own random numbers. It seeds every step anew, so that ranks differ even after a resume on another world size, or
-/// after joining an elastic job, when they have no saved generator.
+/// Gives each rank different random numbers, as for dropout. It reseeds before every step, so that the ranks differ even if they have no
+/// saved generator state: after a resume with another world size, or after joining an elastic job.
 /// </summary>
 internal sealed class RankSeedCallback(long seed) : ITrainerCallback
 {

@@ -3,18 +3,21 @@ using Skein.Training.Optimizers;
 
 namespace Skein.Training;
 
-/// <summary>Compares the ranks' replicas at the interval of <see cref="Trainer{TBatch}.VerifyReplicas"/>. It spans all fits.</summary>
+/// <summary>
+/// Checks that all ranks have identical parameters and optimizer state, at the interval of <see cref="Trainer{TBatch}.VerifyReplicas"/>.
+/// One instance serves all fits of the trainer.
+/// </summary>
 internal sealed class ReplicaCallback(TrainerState state) : ITrainerCallback
 {
     private long verifiedStep = -1;
 
-    /// <summary>The steps between comparisons; null for none.</summary>
+    /// <summary>The number of steps between comparisons; null turns them off.</summary>
     public long? EverySteps { get; set; }
 
-    /// <summary>Called when the ranks have no replicas to compare. By default, that ends the fit.</summary>
+    /// <summary>Called if the strategy has no identical replicas to compare. The default throws.</summary>
     public Action<Strategy> NothingToCompare { get; set; } = ThrowNotSupported;
 
-    /// <summary>Whether the current state may be kept: it has been compared, or comparing is off.</summary>
+    /// <summary>Whether the current state may be saved: the replicas have been compared at this step, or comparisons are off.</summary>
     public bool IsVerified => EverySteps is null || verifiedStep == state.Position.TotalSteps;
 
     public void OnStepEnd(FitContext fit, StepInfo info)
@@ -22,7 +25,9 @@ internal sealed class ReplicaCallback(TrainerState state) : ITrainerCallback
         if (fit.Position.TotalSteps % EverySteps == 0) Verify();
     }
 
-    /// <summary>Compares the replicas even if this step's were compared, as the program may have changed them. Collective.</summary>
+    /// <summary>
+    /// Compares the replicas even if this step is already verified, because the program may have changed them since. Collective.
+    /// </summary>
     public void VerifyAgain()
     {
         verifiedStep = -1;
@@ -30,7 +35,7 @@ internal sealed class ReplicaCallback(TrainerState state) : ITrainerCallback
     }
 
     /// <summary>Compares the replicas, at most once per step. Collective.</summary>
-    /// <exception cref="ReplicaMismatchException">They differ.</exception>
+    /// <exception cref="ReplicaMismatchException">The replicas differ.</exception>
     public void Verify()
     {
         if (IsVerified) return;

@@ -5,23 +5,26 @@ using Skein.Training.Checkpointing;
 
 namespace Skein.Training;
 
-/// <summary>Finds ranks whose copies of what all should hold have come apart, as by a fault of memory that nothing reports.</summary>
+/// <summary>
+/// Detects silent data corruption, such as a flipped bit in memory, by comparing the hashes of tensors that several ranks replicate.
+/// </summary>
 internal static class ReplicaCheck
 {
-    /// <summary>Compares what ranks that train together hold in common. Only hashes travel. Collective.</summary>
-    /// <param name="strategy">Theirs.</param>
-    /// <param name="parts">What this rank has of the model and the optimizer's state.</param>
-    /// <param name="step">The step after which it is so.</param>
+    /// <summary>Compares the replicated tensors within each of the strategy's process groups. Only hashes are sent. Collective.</summary>
+    /// <param name="strategy">The strategy, which supplies the process groups.</param>
+    /// <param name="parts">This rank's slices of the parameters and of the optimizer state.</param>
+    /// <param name="step">The number of completed steps, for the error message.</param>
     /// <returns>False if there are several ranks, but they keep no identical replicas.</returns>
-    /// <exception cref="ReplicaMismatchException">It differs somewhere.</exception>
+    /// <exception cref="ReplicaMismatchException">A tensor differs between ranks.</exception>
     public static bool Run(Strategy strategy, IEnumerable<StateTensor> parts, long step)
     {
-        TensorHash[] localHashes = [.. parts.Where(static part => part.Placement.Rule == StateRule.Placed && part.FollowsParameter).Select(TensorHash.Of)];
+        TensorHash[] localHashes =
+            [.. parts.Where(static part => part.Placement.Rule == StateRule.Placed && part.FollowsParameter).Select(TensorHash.Of)];
         bool hasReplicas = false;
         Mismatch? mismatch = null;
         ProcessGroup[] groups = [.. strategy.Others.Groups.Where(static group => group.WorldSize > 1)];
         foreach (ProcessGroup group in groups) hasReplicas |= Compare(group, localHashes, ref mismatch);
-        // In a mesh only those with the same part of the model have seen it.
+        // In a device mesh, only the ranks that hold the same part of the model have seen the mismatch.
         if (groups.Length > 1) mismatch = Agreement.Gather(groups, mismatch).All.OfType<Mismatch>().FirstOrDefault();
         if (mismatch is not null)
         {
@@ -36,42 +39,47 @@ internal static class ReplicaCheck
     private static bool IsAlone(Strategy strategy) =>
         strategy.WorldSize == 1 && strategy.Others.Groups.All(static group => group.WorldSize == 1);
 
-    /// <returns>Whether some ranks have something in common.</returns>
+    /// <summary>
+    /// All-gathers the hashes within one group, and sets <paramref name="mismatch"/> to the first tensor that differs. Collective.
+    /// </summary>
+    /// <returns>Whether at least two ranks hold the same tensor slice.</returns>
     private static bool Compare(ProcessGroup group, TensorHash[] localHashes, ref Mismatch? mismatch)
     {
-        ulong[] mine = [.. localHashes.SelectMany(static copy => (ulong[])[copy.Key, copy.Hash])];
-        byte[][] bytesByRank = Replicas.Exchange(group, MemoryMarshal.AsBytes(mine.AsSpan()).ToArray(), "hashes");
-        var places = new OrderedDictionary<ulong, List<(int Rank, ulong Hash)>>();
+        ulong[] keysAndHashes = [.. localHashes.SelectMany(static copy => (ulong[])[copy.Key, copy.Hash])];
+        byte[][] bytesByRank = Replicas.Exchange(group, MemoryMarshal.AsBytes(keysAndHashes.AsSpan()).ToArray(), "hashes");
+        var copiesByKey = new OrderedDictionary<ulong, List<(int Rank, ulong Hash)>>();
         foreach ((int rank, byte[] bytes) in bytesByRank.Index())
         {
-            foreach (ulong[] copy in MemoryMarshal.Cast<byte, ulong>(bytes).ToArray().Chunk(2))
+            foreach (ulong[] pair in MemoryMarshal.Cast<byte, ulong>(bytes).ToArray().Chunk(2))
             {
-                places.TryAdd(copy[0], []);
-                places[copy[0]].Add((rank, copy[1]));
+                ulong key = pair[0], hash = pair[1];
+                copiesByKey.TryAdd(key, []);
+                copiesByKey[key].Add((rank, hash));
             }
         }
 
-        // In the order of the first rank that has it: the same one on all.
-        foreach ((ulong place, List<(int Rank, ulong Hash)> copies) in places)
+        // The keys are in the same order on every rank, so all ranks find the same first mismatch.
+        foreach ((ulong key, List<(int Rank, ulong Hash)> copies) in copiesByKey)
         {
             if (copies.TrueForAll(copy => copy.Hash == copies[0].Hash)) continue;
-            // Ranks that do not hold it have no name for it.
-            string[][] names = Replicas.Exchange(group, [localHashes.FirstOrDefault(copy => copy.Key == place)?.Name ?? ""]);
+            // Only the ranks that hold the tensor know its name.
+            string[][] names = Replicas.Exchange(group, [localHashes.FirstOrDefault(copy => copy.Key == key)?.Name ?? ""]);
             string name = names.First(static lines => lines.Length > 0)[0];
             mismatch ??= new Mismatch(
                 name, [.. copies.Select(copy => group.Members[copy.Rank])], [.. copies.Select(static copy => copy.Hash)]);
             break;
         }
 
-        return places.Values.Any(static copies => copies.Count > 1);
+        return copiesByKey.Values.Any(static copies => copies.Count > 1);
     }
 
-    /// <summary>A tensor of which the job's ranks have these hashes.</summary>
+    /// <summary>A tensor that differs between ranks, with the global ranks that hold it and their hashes.</summary>
     private sealed record Mismatch(string Name, int[] Ranks, ulong[] Hashes);
 
-    /// <param name="Name">The tensor's.</param>
-    /// <param name="Key">Stands for the name and the slice.</param>
-    /// <param name="Hash">Of the values.</param>
+    /// <summary>The hash of this rank's slice of a tensor.</summary>
+    /// <param name="Name">The tensor's name.</param>
+    /// <param name="Key">A hash of the name and the slice, which identifies the same slice on other ranks.</param>
+    /// <param name="Hash">The hash of the slice's values.</param>
     private sealed record TensorHash(string Name, ulong Key, ulong Hash)
     {
         public static TensorHash Of(StateTensor part) => new(

@@ -1,6 +1,8 @@
 namespace Skein.Training;
 
-/// <summary>Runs a fit's validations, stops it early when they no longer improve, and keeps the best model.</summary>
+/// <summary>
+/// Runs a fit's validations, stops the fit early when the monitored metric no longer improves, and captures the best model.
+/// </summary>
 internal sealed class ValidationCallback<TBatch> : ITrainerCallback
 {
     private readonly Validation<TBatch> settings;
@@ -10,7 +12,9 @@ internal sealed class ValidationCallback<TBatch> : ITrainerCallback
     /// <summary>Checks the settings, and restores the results of a resumed fit. Collective.</summary>
     public ValidationCallback(Validation<TBatch> settings, Evaluator<TBatch> evaluator, TrainerState state)
     {
-        (this.settings, this.evaluator, this.state) = (settings, evaluator, state);
+        this.settings = settings;
+        this.evaluator = evaluator;
+        this.state = state;
         state.Fit?.ConsensusModel?.Dispose();
         if (settings.KeepBest && ModuleTree.OfType<RemoteEmbedding>(state.Model).FirstOrDefault() is { } table)
         {
@@ -23,26 +27,27 @@ internal sealed class ValidationCallback<TBatch> : ITrainerCallback
             state.Strategy, settings.Data, ("the number of steps between evaluations", settings.EverySteps),
             ("the patience", settings.Patience), ("the minimum change", settings.MinimumChange),
             ("whether larger is better", settings.LargerIsBetter), ("whether the best model is kept", settings.KeepBest));
-        CommonModel = new ConsensusModel(state.Strategy, state.Model);
+        ConsensusModel = new ConsensusModel(state.Strategy, state.Model);
         Evaluations = new(settings.LargerIsBetter, settings.Patience, settings.MinimumChange, settings.Metric)
         {
             TotalSteps = state.Position.TotalSteps,
         };
         if (state.Resumed is not { } resumed) return;
         Evaluations.Restore(resumed);
-        if (settings.KeepBest) CommonModel.LoadBest(resumed);
+        if (settings.KeepBest) ConsensusModel.LoadBest(resumed);
     }
 
     public required BatchNormCalibration<TBatch> Calibration { get; init; }
 
     public FitEvaluations Evaluations { get; }
 
-    public ConsensusModel CommonModel { get; }
+    /// <summary>The model to validate: the average of the ranks' models if those differ. It also holds the best model.</summary>
+    public ConsensusModel ConsensusModel { get; }
 
-    // Each step is evaluated once, although both its epoch's end and its boundary may ask.
+    // A step is validated only once, although both OnEpochEnd and OnStepBoundary may follow it.
     private bool IsStepDue => state.Position.TotalSteps % settings.EverySteps == 0 && Evaluations.TotalSteps < state.Position.TotalSteps;
 
-    /// <summary>Validates a model that has taken no step, if the settings include the ends.</summary>
+    /// <summary>Validates the untrained model, if <see cref="Validation{TBatch}.IncludesEnds"/> is set.</summary>
     public void ValidateStart()
     {
         if (!settings.IncludesEnds || state.Position.TotalSteps > 0 || Evaluations.All.Count > 0) return;
@@ -50,13 +55,16 @@ internal sealed class ValidationCallback<TBatch> : ITrainerCallback
         state.Fit!.Tally.RestartClock();
     }
 
-    /// <summary>Validates a last step that was not due, if the settings include the ends. Returns false if that is cancelled.</summary>
+    /// <summary>
+    /// Validates the last step if it has no validation yet, and <see cref="Validation{TBatch}.IncludesEnds"/> is set. Returns false if the
+    /// validation is cancelled.
+    /// </summary>
     public bool TryValidateEnd()
     {
         FitState fit = state.Fit!;
         if (!settings.IncludesEnds || fit.End == FitEnd.Cancellation || Evaluations.TotalSteps == state.Position.TotalSteps) return true;
         int epoch = state.Position.Epoch - (state.Position.Step == 0 ? 1 : 0);
-        return CommonModel.Run(() => Evaluate(fit, epoch)) != FitEnd.Cancellation;
+        return ConsensusModel.Run(() => Evaluate(fit, epoch)) != FitEnd.Cancellation;
     }
 
     /// <summary>Before a resumed fit's first step, repeats a validation that a signal or a failure had interrupted.</summary>
@@ -64,8 +72,12 @@ internal sealed class ValidationCallback<TBatch> : ITrainerCallback
     {
         if (!state.IsContinuation || state.SharedWork is { HasJoinedLate: true }) return;
         bool isEpochEnd = state.Position.Step == 0;
-        if (Evaluations.IsPatienceExhausted) state.Fit!.End = FitEnd.Patience;
-        else if (settings.EverySteps is null ? isEpochEnd && Evaluations.TotalSteps < state.Position.TotalSteps : IsStepDue)
+        bool isDue = settings.EverySteps is null ? isEpochEnd && Evaluations.TotalSteps < state.Position.TotalSteps : IsStepDue;
+        if (Evaluations.IsPatienceExhausted)
+        {
+            state.Fit!.End = FitEnd.Patience;
+        }
+        else if (isDue)
         {
             Validate(state.Position.Epoch - (isEpochEnd ? 1 : 0));
         }
@@ -92,22 +104,24 @@ internal sealed class ValidationCallback<TBatch> : ITrainerCallback
     {
         FitState fit = state.Fit!;
         if (fit.End is null) state.SharedWork?.Barrier();
-        fit.End ??= CommonModel.Run(() => Evaluate(fit, epoch));
+        fit.End ??= ConsensusModel.Run(() => Evaluate(fit, epoch));
     }
 
+    /// <summary>Runs one validation. Returns the reason to end the fit, or null to continue. Collective.</summary>
     private FitEnd? Evaluate(FitState fit, int epoch)
     {
         Calibration.Run(fit.Steps);
         if (evaluator.Measure(settings.Data, fit.EvaluationToken, settings.Metric) is not { } report) return FitEnd.Cancellation;
-        // All ranks decide by the first rank's value, whatever the function depends on.
-        double value = state.Strategy.Gather([settings.Metric?.Compute(state.Strategy) ?? settings.Value(report)])[0][0];
+        double localValue = settings.Metric?.Compute(state.Strategy) ?? settings.Value(report);
+        // All ranks use rank 0's value, because the user's function may return a different value on each rank.
+        double value = state.Strategy.Gather([localValue])[0][0];
         EvaluationInfo info = Evaluations.Add(fit.Steps, epoch, report, value);
         Evaluations.TotalSteps = state.Position.TotalSteps;
         if (info.IsBest) settings.Metric?.RecordBest();
-        if (info.IsBest && settings.KeepBest) CommonModel.CaptureBest();
+        if (info.IsBest && settings.KeepBest) ConsensusModel.CaptureBest();
         state.Schedules.ReportMetric(value);
         foreach (ITrainerCallback callback in fit.Callbacks) callback.OnEvaluation(fit, info);
-        // A rank that has rejoined lacks the earlier evaluations.
+        // A rank that has rejoined lacks the earlier evaluations, so rank 0 decides.
         bool isOver = Evaluations.IsPatienceExhausted;
         if (state.SharedWork is not null) isOver = state.Strategy.Gather([isOver ? 1 : 0])[0][0] > 0;
         if (isOver) return FitEnd.Patience;

@@ -3,9 +3,12 @@ using Skein.Training.Telemetry;
 
 namespace Skein.Training;
 
-/// <summary>Trains each of the job's steps as one strategy step for each chunk that this rank has taken of it.</summary>
-/// <param name="work">This rank's part in the fit.</param>
-/// <param name="locate">Returns a range of the samples of any epoch.</param>
+/// <summary>
+/// Runs one global step on an asynchronous worker. Each global batch is split into <em>chunks</em>, which the workers acquire from a queue.
+/// This worker runs one optimizer step for each chunk that it has acquired, so a fast worker may run several, and a slow worker none.
+/// </summary>
+/// <param name="work">Tracks the chunks that this worker has acquired.</param>
+/// <param name="locate">Returns the samples for an epoch and a range within it.</param>
 internal sealed class ChunkedSteps<TBatch>(SharedWork work, Func<int, SampleRange, SharedSamples<TBatch>> locate)
 {
     private IEnumerator<SharedSamples<TBatch>>? reader;
@@ -13,7 +16,9 @@ internal sealed class ChunkedSteps<TBatch>(SharedWork work, Func<int, SampleRang
     // A step without local samples repeats the last loss.
     private StepOutcome lastOutcome;
 
-    /// <summary>Yields the job's steps, which have no local samples, and meanwhile reads the chunks for <see cref="Train"/>.</summary>
+    /// <summary>
+    /// Yields the global steps, which carry no local samples. Meanwhile it keeps the reader of the chunks open for <see cref="Train"/>.
+    /// </summary>
     public IEnumerable<SharedSamples<TBatch>> Read(IEnumerable<SharedSamples<TBatch>> steps, IEnumerable<SharedSamples<TBatch>> chunks)
     {
         using (reader = chunks.GetEnumerator())
@@ -53,11 +58,12 @@ internal sealed class ChunkedSteps<TBatch>(SharedWork work, Func<int, SampleRang
     private static StepOutcome Run(FitState fit, OptimizerStep<TBatch> step, SharedSamples<TBatch> chunk)
     {
         step.Batch.MoveTo(chunk);
-        // Requests travel through the queue.
+        // Requests to stop or save travel through the queue, not through the step.
         step.Batch.Requests = ControlRequests.None;
         return step.Run(fit.Position);
     }
 
+    /// <summary>Returns the action that trains a chunk that this worker has taken over from a lost worker.</summary>
     private Action<int, SampleRange> CreateAdoptedStep(FitState fit, OptimizerStep<TBatch> step) => (epoch, range) =>
     {
         using SharedSamples<TBatch> chunk = locate(epoch, range);

@@ -3,8 +3,8 @@ using Skein.Training.Data;
 namespace Skein.Training;
 
 /// <summary>
-/// Decides whether ranks can share a fit's work. With different data, the faster rank's would dominate the model. With different steps or
-/// checkpoints, the ranks' meetings would not match.
+/// Checks that asynchronous workers can take their batches from one shared queue. They need the same data, or the fastest worker's data
+/// would dominate the model. They need the same steps and checkpoint schedule, or their barriers would not match.
 /// </summary>
 internal static class SharedSetup
 {
@@ -30,7 +30,7 @@ internal static class SharedSetup
         return false;
     }
 
-    /// <summary>Returns rank 0's step limit. Workers that are started separately may have another one, or none. Collective.</summary>
+    /// <summary>Returns rank 0's step limit. Workers that are started separately may have a different limit, or none. Collective.</summary>
     public static long BroadcastStepLimit(Strategy strategy, long? local)
     {
         long limit = strategy.Others.BroadcastFromFirst(local ?? long.MaxValue);

@@ -5,18 +5,22 @@ using Skein.Training.Data;
 namespace Skein.Training;
 
 /// <summary>
-/// One rank's part in a fit whose chunks come from a <see cref="ChunkQueue"/>. Every rank passes through every step of the job, and trains
-/// those of the step's chunks that it has taken, which may be none. Schedules, validations, checkpoints and callbacks therefore count the
-/// job's steps, as in synchronous training. Not thread-safe.
+/// Tracks one rank's work in an asynchronous fit, where faster workers train more samples. Each global batch is split into as many
+/// <em>chunks</em> as there are workers, so chunk c belongs to step c / workers. The workers acquire chunks in order from a
+/// <see cref="ChunkQueue"/>, and <em>adopt</em> the unfinished chunks of lost workers. Not thread-safe.
 /// </summary>
 /// <param name="state">The trainer's state, at the fit's first step.</param>
-/// <param name="queue">The strategy's queue, which has begun.</param>
+/// <param name="queue">The strategy's queue, on which <c>Begin</c> has been called.</param>
 /// <param name="epochLength">The number of samples in an epoch.</param>
 /// <param name="batchSize">The global batch size.</param>
-/// <param name="isPinned">Whether each worker trains its own part of every step.</param>
+/// <param name="isPinned">Whether each worker trains exactly one fixed chunk of every step.</param>
+/// <remarks>
+/// Every rank passes through every global step, and trains the chunks of that step that it has acquired, which may be none. Schedules,
+/// validations, checkpoints and callbacks therefore count global steps, as in synchronous training.
+/// </remarks>
 internal sealed class SharedWork(TrainerState state, IStepQueue queue, int epochLength, int batchSize, bool isPinned)
 {
-    // More than a worker reserves at once.
+    // Larger than the number of chunks that a worker reserves at once.
     private const int MaxUnreported = 64;
 
     private readonly TrainingPosition origin = state.Position;
@@ -28,8 +32,10 @@ internal sealed class SharedWork(TrainerState state, IStepQueue queue, int epoch
     // The latest chunks that this rank has trained, which the queue may still list as held.
     private readonly Queue<long> unreported = new();
 
-    // A chunk that is taken, but whose epoch has not begun here.
+    // A chunk that is acquired but not yet read, as before its epoch has begun on this rank. Worker w starts with chunk w.
     private long? nextChunk = queue.Worker < queue.Workers ? queue.Worker : null;
+
+    // The queue's latest reply, which also lists the chunks that all workers hold.
     private ChunkGrant? grant;
     private long lastBarrierStep;
     private long trainedChunks;
@@ -38,18 +44,20 @@ internal sealed class SharedWork(TrainerState state, IStepQueue queue, int epoch
     /// <summary>Whether the next chunk to train belongs to the current step.</summary>
     public bool HasChunkOfStep => unfinished.TryPeek(out long chunk) && chunk / queue.Workers == Step;
 
-    /// <summary>Whether the workers agree on their requests after the current step. Valid once its chunks are trained.</summary>
+    /// <summary>
+    /// Whether the workers all-reduce their requests to stop or save after the current step. Valid once the step's chunks are trained.
+    /// </summary>
     public bool IsNegotiationStep => grant?.MeetingStep == Step;
 
     /// <summary>Whether this rank has joined after the fit's first step.</summary>
     public bool HasJoinedLate { get; private set; }
 
-    /// <summary>Trains samples of an epoch in place of a lost worker. It must be set before the first step.</summary>
+    /// <summary>Trains an adopted chunk, given its epoch and samples. It must be set before the first step.</summary>
     public Action<int, SampleRange>? TrainAdopted { get; set; }
 
     private long Step => state.Position.TotalSteps - origin.TotalSteps;
 
-    /// <summary>Enters the fit. If the others have gone on without this rank, it moves the position to their step.</summary>
+    /// <summary>Joins the fit. If the other workers are already further on, this moves the position to their step.</summary>
     public void Join()
     {
         lastBarrierStep = queue.Elastic?.Join() ?? 0;
@@ -57,7 +65,7 @@ internal sealed class SharedWork(TrainerState state, IStepQueue queue, int epoch
         if (HasJoinedLate) state.Position = positions.Find(lastBarrierStep);
     }
 
-    /// <summary>Takes chunks of the next <paramref name="steps"/> steps on demand, and yields this rank's samples of each.</summary>
+    /// <summary>Lazily acquires chunks of the next <paramref name="steps"/> steps, and yields this rank's samples of each chunk.</summary>
     public IEnumerable<SampleRange> AcquireChunks(long steps)
     {
         long end = (Step + steps) * queue.Workers;
@@ -70,20 +78,21 @@ internal sealed class SharedWork(TrainerState state, IStepQueue queue, int epoch
             SampleRange range = FindSampleRange(chunk);
             if (IsSkipped(chunk) || state.Strategy.TrainedAhead.Covers(state.Position.Epoch, range))
             {
-                // A strategy may synchronize in its first step, and bounded staleness counts the steps of each worker.
+                // The chunk is not trained. It still needs an empty step if it is the worker's first, in which a strategy may synchronize,
+                // or if it is pinned, because bounded staleness counts each worker's steps.
                 bool needsStep = chunk < queue.Workers || isPinned;
                 if (!needsStep) continue;
                 range = new SampleRange(range.Start, 0, range.GlobalBatchSize);
             }
 
             unfinished.Enqueue(chunk);
-            int place = state.Strategy.Rank % queue.RanksPerWorker;
-            (int first, int count) = DistributedSampler.Split(range.Count, queue.RanksPerWorker, place);
+            int rankInWorker = state.Strategy.Rank % queue.RanksPerWorker;
+            (int first, int count) = DistributedSampler.Split(range.Count, queue.RanksPerWorker, rankInWorker);
             yield return new SampleRange(range.Start + first, count, range.GlobalBatchSize);
         }
     }
 
-    /// <summary>Trains the chunks of earlier steps that lost workers have left to this one.</summary>
+    /// <summary>Adopts and trains the chunks of earlier steps that lost workers have left unfinished.</summary>
     public void ReplaceLostWorkers() => TrainAdoptedChunks(queue.Elastic?.Adopt(Step) ?? []);
 
     /// <summary>Announces that the oldest chunk from <see cref="AcquireChunks"/> is trained next.</summary>
@@ -97,7 +106,7 @@ internal sealed class SharedWork(TrainerState state, IStepQueue queue, int epoch
         trainedChunks++;
     }
 
-    /// <summary>Waits between two steps until all chunks before the position are trained. Collective.</summary>
+    /// <summary>Waits between two steps until the workers have trained all chunks before the position. Collective.</summary>
     public void Barrier()
     {
         long[] adopted = queue.Elastic?.AdoptAll(Step) ?? [];
@@ -118,17 +127,19 @@ internal sealed class SharedWork(TrainerState state, IStepQueue queue, int epoch
         return sums[0] / sums[1];
     }
 
-    /// <summary>Returns this rank's range of so many samples to evaluate, in proportion to the chunks it has trained. Collective.</summary>
+    /// <summary>
+    /// Returns this rank's range of the samples of an evaluation, in proportion to the number of chunks that it has trained. Collective.
+    /// </summary>
     /// <returns>Null if nothing is known about the ranks' speeds.</returns>
     public (int First, int Count)? PartitionBySpeed(int samples)
     {
         if (isPinned) return null;
-        // A loss during the gather renumbers the ranks.
-        int place = state.Strategy.Rank;
+        // Read before the all-gather, because the ranks are renumbered if a rank is lost during it.
+        int localRank = state.Strategy.Rank;
         long[] chunks = [.. state.Strategy.Gather([trainedChunks]).Select(static rank => (long)rank[0])];
         long total = chunks.Sum();
         if (total == 0) return null;
-        long before = chunks.Take(place).Sum();
+        long before = chunks.Take(localRank).Sum();
         int first = (int)(samples * before / total);
         int end = (int)(samples * (before + trainedChunks) / total);
         return (first, end - first);
@@ -139,14 +150,15 @@ internal sealed class SharedWork(TrainerState state, IStepQueue queue, int epoch
     /// </summary>
     public void Rewind(Exception cause)
     {
-        // A slow rank's own grant may be many steps old.
+        // A slow rank's latest grant may be many steps old, so fetch the queue's current state.
         if (cause is SkeinException && state.Checkpoints.Current is not null) grant = queue.Salvage() ?? grant;
         if (grant is null) return;
-        // A chunk that is still held after a meeting belongs to a worker that the job has continued without.
+        // A chunk that is still held after a barrier belongs to a worker that the job has continued without.
         long[] held = [.. grant.Held.Except(unreported).Where(chunk => chunk / queue.Workers >= lastBarrierStep)];
         ChunkGrant known = grant with { Held = held };
         long firstUnfinished = known.Held.Concat(known.Next).Min();
         long step = Math.Clamp(firstUnfinished / queue.Workers, lastBarrierStep, Step);
+        // Record the chunks after that step that are trained already, so that a resume skips them.
         long reached = Step;
         long end = known.Next.Max();
         for (long chunk = step * queue.Workers; chunk < end; chunk++)
@@ -168,7 +180,7 @@ internal sealed class SharedWork(TrainerState state, IStepQueue queue, int epoch
             long step = chunk / queue.Workers;
             int epoch = positions.Find(step).Epoch;
             SampleRange range = FindSampleRange(chunk);
-            // A worker that came to a meeting had trained its earlier chunks, even if it has not reported them.
+            // A worker that reached a barrier had trained its earlier chunks, even if it has not reported them.
             if (step < lastBarrierStep || IsSkipped(chunk) || state.Strategy.TrainedAhead.Covers(epoch, range)) continue;
             queue.Elastic!.BeginChunk(chunk);
             TrainAdopted!(epoch, range);

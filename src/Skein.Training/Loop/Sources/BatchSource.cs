@@ -2,25 +2,36 @@ using Skein.Training.Data;
 
 namespace Skein.Training;
 
-/// <summary>Supplies the steps of one fit, from a position that checkpoints record. Every rank makes the same calls.</summary>
+/// <summary>
+/// Supplies the training loop with the batches of one fit, like a <c>DataLoader</c> that can resume from a checkpoint's position.
+/// <see cref="IndexedSource{TBatch}"/> reads a map-style dataset, and <see cref="StreamSource{TBatch}"/> an iterable dataset. Every rank
+/// makes the same calls.
+/// </summary>
 internal abstract class BatchSource<TBatch>(TrainerState state)
 {
     /// <summary>Whether the current epoch is known to have no more steps.</summary>
     public abstract bool IsEpochComplete { get; }
 
-    /// <summary>Where the next fit starts, once this one has ended.</summary>
+    /// <summary>The position at which the next fit starts. Valid once this fit has ended.</summary>
     public virtual TrainingPosition NextFitStart => state.Position;
 
-    /// <summary>Whether the ranks draw from one shuffled dataset, and so have like samples; after <see cref="Start"/>.</summary>
+    /// <summary>
+    /// Whether the ranks draw from one shuffled dataset, and so have identically distributed samples. Valid after <see cref="Start"/>.
+    /// </summary>
     public virtual bool MixesSamples => false;
 
-    /// <summary>False if the ranks are known to have different kinds of samples, or to count their steps separately.</summary>
+    /// <summary>
+    /// Whether the ranks' local gradients can be compared: false if their data is known to differ, or they count their steps separately.
+    /// </summary>
     public virtual bool HasComparableGradients => true;
 
-    /// <summary>Whether all ranks end the fit at the same step, and for the same reason; after <see cref="Start"/>.</summary>
+    /// <summary>Whether all ranks end the fit at the same step, and for the same reason. Valid after <see cref="Start"/>.</summary>
     public virtual bool EndsTogether => true;
 
-    /// <summary>The position that schedules follow. It differs where the trainer's position counts only this rank's steps.</summary>
+    /// <summary>
+    /// The global position, which learning-rate schedules follow. It differs from the trainer's position if that counts only this rank's
+    /// steps.
+    /// </summary>
     public virtual TrainingPosition JobPosition => state.Position;
 
     protected TrainerState State => state;
@@ -36,14 +47,18 @@ internal abstract class BatchSource<TBatch>(TrainerState state)
 
     public abstract bool HasNextEpoch(FitState fit);
 
-    /// <summary>Enumerates the rest of the current epoch, up to the fit's step limit. An item is valid until the next one.</summary>
+    /// <summary>
+    /// Enumerates the remaining steps of the current epoch, up to the fit's step limit. An item is valid until the next item is read.
+    /// </summary>
     public abstract IEnumerable<StepSamples<TBatch>> ReadEpoch(FitState fit);
 
-    /// <summary>Trains the step that <see cref="ReadEpoch"/> has just yielded, and that the step's batch has been moved to.</summary>
+    /// <summary>Trains the step that <see cref="ReadEpoch"/> has just yielded, whose samples are already in <c>step.Batch</c>.</summary>
     public virtual (StepOutcome Outcome, int LocalSamples) Train(FitState fit, OptimizerStep<TBatch> step) =>
         (step.Run(state.Position), step.Batch.LocalSize);
 
-    /// <summary>Passes that step without training its samples. Returns whether the ranks must then agree on their requests.</summary>
+    /// <summary>
+    /// Skips that step instead of training it. Returns whether the ranks must then synchronize their requests to stop or save.
+    /// </summary>
     public virtual bool Skip(FitState fit, OptimizerStep<TBatch> step) => false;
 
     /// <summary>Called after the fit's last step. Collective.</summary>
@@ -55,14 +70,14 @@ internal abstract class BatchSource<TBatch>(TrainerState state)
     /// <summary>Lists a few of a worker's training batches again, each as one micro-batch, to measure batch norm statistics.</summary>
     public abstract IEnumerable<StepSamples<TBatch>> ListCalibrationBatches(int worker);
 
-    /// <summary>Frees any batches that were kept, once the fit has ended.</summary>
+    /// <summary>Frees any cached batches, once the fit has ended.</summary>
     public virtual void Close() { }
 
     /// <summary>Moves the position past a step that has been trained.</summary>
     public virtual void Advance(StepSamples<TBatch> samples) => state.Position = state.Position.Next(samples.GlobalCount);
 }
 
-/// <summary>How far a fit has already come when it starts, as after a resume.</summary>
+/// <summary>The progress that a fit has already made when it starts, as after a resume.</summary>
 /// <param name="StepsBefore">The steps of all earlier fits.</param>
 /// <param name="CompletedEpochs">The epochs of this fit that are complete.</param>
 /// <param name="PlannedSteps">The expected number of steps of this fit; null if it is unknown.</param>

@@ -2,25 +2,27 @@ using Skein.Training.Data;
 
 namespace Skein.Training;
 
-/// <summary>Chooses the samples of a dataset on which <see cref="BatchNormCalibration{TBatch}"/> measures statistics.</summary>
+/// <summary>Chooses the training samples on which <see cref="BatchNormCalibration{TBatch}"/> recomputes batch norm statistics.</summary>
 internal static class CalibrationSample
 {
-    // The error of a mean is then about 4% of a standard deviation, or less for images.
+    // With this many samples, the error of a mean is about 4% of a standard deviation, or less for images.
     private const int MaxSamples = 512;
 
     // A single sample may have no variance.
     private const int MinBatchSize = 2;
 
-    /// <summary>Lists a worker's batches. They have the size of its micro-batches in training, so they fit into memory.</summary>
+    /// <summary>
+    /// Lists a worker's calibration batches. They have the size of its micro-batches in training, so they fit into memory.
+    /// </summary>
     public static IEnumerable<StepSamples<TBatch>> List<TBatch>(Trainer<TBatch> trainer, Dataset<TBatch> data, int worker)
     {
         if (data.Count == 0) yield break;
         int workers = trainer.Strategy.Workers;
         int localBatch = Math.Max(MinBatchSize, trainer.BatchSize / (workers * trainer.GradientAccumulation));
-        // Of divided data, a worker takes the samples of each global batch that it holds.
+        // If the dataset is sharded, the sampler yields global batches, and a worker reads the samples that are in its shard.
         DistributedSampler sampler = data.Division is null
             ? new(data.Count, localBatch * workers, worker, workers, trainer.Seed)
-            : new(data.Count, localBatch * workers, 0, 1, trainer.Seed);
+            : new(data.Count, localBatch * workers, rank: 0, worldSize: 1, trainer.Seed);
         // Always the first epoch's order, so that a resumed fit measures on the same samples.
         EpochOrder order = data.Shuffle(trainer.Seed, epoch: 0) ?? EpochOrders.Of(sampler.Order);
         order = data.Weights?.Draw(order, trainer.Seed, 0) ?? order;

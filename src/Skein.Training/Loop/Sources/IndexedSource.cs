@@ -5,7 +5,15 @@ using Skein.Training.Data;
 
 namespace Skein.Training;
 
-/// <summary>Supplies the steps of a map-style dataset: a sampler defines the global batches, and the strategy this rank's part.</summary>
+/// <summary>
+/// Supplies the steps of a fit over a map-style dataset, like a <c>DataLoader</c> with a <c>DistributedSampler</c>. The sampler defines the
+/// global batches, and the strategy chooses this rank's samples in one of three ways:
+/// <list type="number">
+/// <item>Synchronous: a slice of each global batch. A <see cref="BatchBalancer"/> may make the slices unequal.</item>
+/// <item>Work sharing: asynchronous workers acquire chunks of the global batches from a queue; see <see cref="SharedWork"/>.</item>
+/// <item>Dynamic assignment: ranks get samples on demand, and each rank counts its steps separately.</item>
+/// </list>
+/// </summary>
 internal sealed class IndexedSource<TBatch>(Trainer<TBatch> trainer, Dataset<TBatch> data) : BatchSource<TBatch>(trainer.Core)
 {
     private readonly Strategy strategy = trainer.Strategy;
@@ -14,11 +22,19 @@ internal sealed class IndexedSource<TBatch>(Trainer<TBatch> trainer, Dataset<TBa
     private readonly SamplePlacement<TBatch> placement = new(trainer, data);
     private int sampleCount;
     private DistributedSampler sampler = null!;
+
+    // The samples that this rank always trains, with per-rank datasets or Trainer.Partition; otherwise null.
     private OwnShare? fixedPartition;
+
+    // Null without work sharing.
     private ChunkedSteps<TBatch>? chunked;
+
+    // Fit is where the job started this fit. Rank is where this rank starts, which is later after a resume or a late join.
     private FitStart start;
     private TrainingPosition plannedEnd;
     private long stepLimit;
+
+    // With dynamic assignment, the number of global batches that all ranks together have reached.
     private long jobSteps;
     private bool isExhausted;
     private bool setupsDiffer;
@@ -26,7 +42,7 @@ internal sealed class IndexedSource<TBatch>(Trainer<TBatch> trainer, Dataset<TBa
     // With dynamic assignment, a rank's number of steps in an epoch is not known in advance.
     public override bool IsEpochComplete => isExhausted || (!IsDynamic && State.Position.Step == sampler.BatchesPerEpoch);
 
-    // A resumed run may be further on than this fit goes. The next fit then starts where this one would have ended.
+    // A resumed run may be past the end of this fit. The next fit then starts where this fit would have ended.
     public override TrainingPosition NextFitStart => start.Rank.TotalSteps > plannedEnd.TotalSteps ? plannedEnd : State.Position;
 
     public override bool MixesSamples => trainer.Shuffle && placement.CanMix && fixedPartition is null;
@@ -41,7 +57,7 @@ internal sealed class IndexedSource<TBatch>(Trainer<TBatch> trainer, Dataset<TBa
 
     private bool IsElastic => strategy.Queue?.Elastic is not null;
 
-    // Such a fit also ends within an epoch, after as many samples as its epochs have.
+    // Such a fit also ends within an epoch, after as many samples as its full epochs would have.
     private bool StartsMidEpoch => start.Fit.Step > 0;
 
     public override void Open()
@@ -61,7 +77,7 @@ internal sealed class IndexedSource<TBatch>(Trainer<TBatch> trainer, Dataset<TBa
 
     public override void CheckSettingsMatch(params (string What, object? Value)[] settings)
     {
-        // Only now, because it depends on the checkpoint that the fit resumes from.
+        // The default batch size is chosen only now, because it depends on the checkpoint that the fit resumes from.
         int assumed = trainer.BatchSize;
         trainer.ChooseBatchSize(data);
         if (trainer.BatchSize != assumed) OpenBalancer();
@@ -78,12 +94,12 @@ internal sealed class IndexedSource<TBatch>(Trainer<TBatch> trainer, Dataset<TBa
     public override FitProgress Start(int epochs)
     {
         State.Checkpoints.RecordOrder(() => SampleOrder.Of(data, sampleCount, trainer.Seed, trainer.Shuffle));
+        // If the dataset is sharded (it has a Division), the sampler yields global batches, and each rank reads the samples in its shard.
         sampler = data.Division is null ? CreateSampler(sampleCount, strategy.Rank, strategy.WorldSize) : CreateSampler(sampleCount, 0, 1);
-        fixedPartition = data.IsOfThisRank ? OwnShare.Of(data.Count, strategy.Rank, trainer.Seed)
-            : trainer.Partition is { } partition ? OwnShare.Of(partition, data, strategy.Rank, strategy.WorldSize, trainer.Seed)
-            : null;
+        fixedPartition = CreateFixedPartition();
 
-        // With other data, the epoch may have fewer steps than were done. It is then over, unless earlier batches were smaller.
+        // If the data has changed, the epoch may have fewer steps than were trained. The epoch is then over, unless the earlier batches
+        // were smaller.
         TrainingPosition position = State.Position;
         bool isOver = position.Step >= sampler.BatchesPerEpoch && (position.Samples == 0 || position.Samples >= sampler.Length);
         strategy.TrainedAhead.Expect(sampler.Length);
@@ -95,7 +111,8 @@ internal sealed class IndexedSource<TBatch>(Trainer<TBatch> trainer, Dataset<TBa
         long maxSteps = IsElastic ? SharedSetup.BroadcastStepLimit(strategy, limit) : limit ?? long.MaxValue;
         if (strategy.Queue is { } queue && data.Division is null) BeginWorkSharing(queue, epochs);
 
-        long planned = (long)epochs * sampler.BatchesPerEpoch, done = start.Rank.TotalSteps - start.Fit.TotalSteps;
+        long planned = (long)epochs * sampler.BatchesPerEpoch;
+        long done = start.Rank.TotalSteps - start.Fit.TotalSteps;
         stepLimit = Math.Min(maxSteps, StartsMidEpoch ? planned : long.MaxValue);
         plannedEnd = start.Fit.After(planned, sampler);
         int completedEpochs = StartsMidEpoch ? (int)(done / sampler.BatchesPerEpoch) : start.Rank.Epoch - start.Fit.Epoch;
@@ -115,24 +132,24 @@ internal sealed class IndexedSource<TBatch>(Trainer<TBatch> trainer, Dataset<TBa
         if (IsDynamic) sampler.SetEpoch(State.Position.Epoch);
         else sampler.GoTo(State.Position);
         EpochOrder order = CreateEpochOrder(sampler);
-        BatchShares? next = ReviewPartition(fit);
+        BatchShares? nextPartition = ReviewPartition(fit);
         do
         {
-            // The steps that were prefetched for the old shares have been dropped, so nothing reads the rows while they move.
-            placement.Update(next);
-            next = null;
+            // The steps that were prefetched for the old partition have been dropped, so nothing reads the rows while they move.
+            placement.Update(nextPartition);
+            nextPartition = null;
             foreach (SharedSamples<TBatch> step in ReadSteps(order))
             {
                 fit.DeferredError = data.DeferredError;
                 yield return step;
                 if (fit.Steps == stepLimit) yield break;
-                next = ReviewPartition(fit);
-                if (next is not null || placement.IsOutdated) break;
+                nextPartition = ReviewPartition(fit);
+                if (nextPartition is not null || placement.IsOutdated) break;
             }
         }
-        while (next is not null || placement.IsOutdated);
+        while (nextPartition is not null || placement.IsOutdated);
 
-        // With dynamic assignment a step reads its own samples, so no later one may be left to carry their error.
+        // With dynamic assignment, a step reads its samples without prefetching, so there may be no later step to report their error.
         if (IsDynamic && data.DeferredError is { } lateError) throw lateError;
         isExhausted = true;
     }
@@ -140,14 +157,14 @@ internal sealed class IndexedSource<TBatch>(Trainer<TBatch> trainer, Dataset<TBa
     public override (StepOutcome Outcome, int LocalSamples) Train(FitState fit, OptimizerStep<TBatch> step) =>
         chunked?.Train(fit, step) ?? base.Train(fit, step);
 
-    // The queue still hands out the step's chunks, which have no samples.
+    // With work sharing, the queue still hands out a skipped step's chunks, but they have no samples.
     public override bool Skip(FitState fit, OptimizerStep<TBatch> step) => chunked?.Train(fit, step).Outcome.Stop ?? false;
 
     public override void Finish(FitState fit)
     {
         if (State.SharedWork is not { } work) return;
         work.Barrier();
-        // The error was found too late for a meeting within the fit.
+        // The error was found too late for the workers to synchronize it during the fit.
         if (fit.End is null && data.DeferredError is { } lateError) throw lateError;
     }
 
@@ -155,6 +172,12 @@ internal sealed class IndexedSource<TBatch>(Trainer<TBatch> trainer, Dataset<TBa
     {
         if (State.SharedWork is { } work) work.Rewind(cause);
         else if (cause is SkeinException) RewindUnsynchronizedSteps(fit);
+    }
+
+    private OwnShare? CreateFixedPartition()
+    {
+        if (data.IsOfThisRank) return OwnShare.Of(data.Count, strategy.Rank, trainer.Seed);
+        return trainer.Partition is { } partition ? OwnShare.Of(partition, data, strategy.Rank, strategy.WorldSize, trainer.Seed) : null;
     }
 
     private void OpenBalancer()
@@ -173,16 +196,17 @@ internal sealed class IndexedSource<TBatch>(Trainer<TBatch> trainer, Dataset<TBa
     private long CountStepsLeft(int epochs) =>
         new StepPositions(start.Rank, sampler.Length, trainer.BatchSize).CountStepsTo(((long)start.Fit.Epoch + epochs) * sampler.Length);
 
+    /// <summary>Moves the position back before the local steps that the ranks had not yet averaged when a rank failed.</summary>
     private void RewindUnsynchronizedSteps(FitState fit)
     {
-        long unshared = strategy.Traits.UnsharedSteps;
+        long unsynchronized = strategy.Traits.UnsharedSteps;
         // The survivors of an elastic job pool their local steps, and a preempted job must not lose its round to a late peer.
         bool isPreempted = State.Control.SavesOnStop(fit.CancellationToken) && !State.Control.HasFailedBeforeStop;
-        if (unshared == 0 || isPreempted || State.Membership is not null || State.Checkpoints.Current is null) return;
+        if (unsynchronized == 0 || isPreempted || State.Membership is not null || State.Checkpoints.Current is null) return;
         long trained = State.Position.TotalSteps - start.Rank.TotalSteps;
         var positions = new StepPositions(start.Rank, sampler.Length, trainer.BatchSize);
         fit.RewoundFrom = State.Position.TotalSteps;
-        State.Position = positions.Find(Math.Max(0, trained - unshared));
+        State.Position = positions.Find(Math.Max(0, trained - unsynchronized));
     }
 
     private void BeginWorkSharing(IStepQueue queue, int epochs)
@@ -209,30 +233,30 @@ internal sealed class IndexedSource<TBatch>(Trainer<TBatch> trainer, Dataset<TBa
     {
         DistributedSampler epochSampler = epoch == sampler.Epoch ? sampler : CreateSampler(sampleCount, strategy.Rank, strategy.WorldSize);
         if (epochSampler != sampler) epochSampler.SetEpoch(epoch);
-        return new(placement.LocalData.ForEpoch(trainer.Seed, epoch), State.Device, CreateEpochOrder(epochSampler), range, trainer.GradientAccumulation);
+        Dataset<TBatch> epochData = placement.LocalData.ForEpoch(trainer.Seed, epoch);
+        return new(epochData, State.Device, CreateEpochOrder(epochSampler), range, trainer.GradientAccumulation);
     }
 
-    /// <summary>Enumerates the rest of the epoch with the current shares.</summary>
+    /// <summary>Enumerates the remaining steps of the epoch with the current partition of the global batch.</summary>
     private IEnumerable<SharedSamples<TBatch>> ReadSteps(EpochOrder order)
     {
         var device = State.Device;
         Dataset<TBatch> epochData = placement.LocalData.ForEpoch(trainer.Seed, sampler.Epoch);
-        // Of divided data, a rank takes the samples that it holds.
+        // If the dataset is sharded, the shards already determine each rank's samples.
         BatchShares? batchPartition = data.Division is null ? balancer.Partition : null;
-        bool needsNext = strategy.UsesNextBatch || (device.type == TorchSharp.DeviceType.CUDA && !data.MayBeRandom);
-        // With dynamic assignment, prefetching would take samples from ranks that are idle.
-        int prefetch = IsDynamic ? 0 : !data.IsInMemory ? trainer.StepsAhead : needsNext ? 1 : 0;
+        int prefetch = ChoosePrefetch(device);
         IEnumerable<SampleRange> ranges = strategy.AssignSamples(sampler).Skip(State.Position.Step);
         if (placement.FetchesSteps) return placement.FetchSteps(order, ranges).SelectMany(steps => ReadAhead.Of(steps, prefetch, watch));
         if (chunked is null) return ReadAhead.Of(ranges.Select(CreateStep), prefetch, watch);
 
         long stepsLeft = Math.Min(sampler.BatchesPerEpoch - State.Position.Step, stepLimit - State.Fit!.Steps);
-        IEnumerable<SharedSamples<TBatch>> chunks = ReadAhead.Of(State.SharedWork!.AcquireChunks(stepsLeft).Select(CreateStep), prefetch, watch);
-        return chunked.Read(ranges.Select(range => CreateStep(new SampleRange(range.Start, 0, range.GlobalBatchSize))), chunks);
+        IEnumerable<SharedSamples<TBatch>> chunks = State.SharedWork!.AcquireChunks(stepsLeft).Select(CreateStep);
+        IEnumerable<SampleRange> emptyRanges = ranges.Select(static range => new SampleRange(range.Start, 0, range.GlobalBatchSize));
+        return chunked.Read(emptyRanges.Select(CreateStep), ReadAhead.Of(chunks, prefetch, watch));
 
         SharedSamples<TBatch> CreateStep(SampleRange equal)
         {
-            // A failed worker's samples are handed out again, and must not turn the schedules back.
+            // A failed worker's samples are handed out again, which must not move the learning-rate schedules back.
             jobSteps = Math.Max(jobSteps, ((long)sampler.Epoch * sampler.BatchesPerEpoch) + (equal.Start / trainer.BatchSize));
             BatchShares? stepPartition = batchPartition?.ScaleTo(equal.GlobalBatchSize);
             SampleRange range = stepPartition?.Replace(equal, strategy.Rank) ?? equal;
@@ -240,9 +264,19 @@ internal sealed class IndexedSource<TBatch>(Trainer<TBatch> trainer, Dataset<TBa
         }
     }
 
+    /// <summary>Returns the number of steps to prefetch.</summary>
+    private int ChoosePrefetch(TorchSharp.torch.Device device)
+    {
+        bool needsNext = strategy.UsesNextBatch || (device.type == TorchSharp.DeviceType.CUDA && !data.MayBeRandom);
+        // With dynamic assignment, prefetching would take samples away from idle ranks.
+        if (IsDynamic) return 0;
+        if (!data.IsInMemory) return trainer.StepsAhead;
+        return needsNext ? 1 : 0;
+    }
+
     private BatchShares? ReviewPartition(FitState fit)
     {
-        // Most of the rows that moved this late would not be read again.
+        // With less than half an epoch left, most rows that moved to another rank would not be read again.
         bool isTooLate = placement.MovesRows && fit.PlannedSteps - fit.Steps < sampler.BatchesPerEpoch / 2;
         return isTooLate && balancer.Mode == BalanceMode.Automatic ? null : balancer.Review();
     }
@@ -258,10 +292,12 @@ internal sealed class IndexedSource<TBatch>(Trainer<TBatch> trainer, Dataset<TBa
     private EpochOrder CreateEpochOrder(DistributedSampler epochSampler) =>
         data.Weights?.Draw(CreateUnweightedOrder(epochSampler), trainer.Seed, epochSampler.Epoch) ?? CreateUnweightedOrder(epochSampler);
 
-    private EpochOrder CreateUnweightedOrder(DistributedSampler epochSampler) =>
-        fixedPartition is not null ? EpochOrders.Of(fixedPartition.Arrange(epochSampler))
-        : !trainer.Shuffle ? EpochOrders.Sequential
-        : data.Shuffle(trainer.Seed, epochSampler.Epoch) ?? EpochOrders.Of(epochSampler.Order);
+    private EpochOrder CreateUnweightedOrder(DistributedSampler epochSampler)
+    {
+        if (fixedPartition is not null) return EpochOrders.Of(fixedPartition.Arrange(epochSampler));
+        if (!trainer.Shuffle) return EpochOrders.Sequential;
+        return data.Shuffle(trainer.Seed, epochSampler.Epoch) ?? EpochOrders.Of(epochSampler.Order);
+    }
 
     private DistributedSampler CreateSampler(int samples, int rank, int worldSize) =>
         new(samples, trainer.BatchSize, rank, worldSize, trainer.Seed, trainer.Shuffle, trainer.DropLast);

@@ -3,9 +3,14 @@ using Skein.Training.Data;
 namespace Skein.Training;
 
 /// <summary>
-/// Decides which rank computes each sample of a divided dataset during one fit. A rank starts with its own range, and samples move when the
-/// batch shares change or the strategy needs them mixed. The placement follows from those two alone, so a replay finds the same.
+/// Decides which rank holds each sample of a sharded dataset (one with a <c>Division</c>) during a fit. Each rank starts with a contiguous
+/// range. Samples move to other ranks for two reasons: the balancer changes the local batch sizes, or the ranks take local steps and need
+/// their samples <em>mixed</em>, so that each rank's data is representative of the dataset.
 /// </summary>
+/// <remarks>
+/// Samples move in one of two ways: all at once for the rest of the fit (<see cref="MovesRows"/>), or a few steps at a time
+/// (<see cref="FetchesSteps"/>). The placement depends only on the batch sizes and on the mixing, so a replay finds the same placement.
+/// </remarks>
 internal sealed class SamplePlacement<TBatch>(Trainer<TBatch> trainer, Dataset<TBatch> data)
 {
     private readonly Strategy strategy = trainer.Strategy;
@@ -16,22 +21,24 @@ internal sealed class SamplePlacement<TBatch>(Trainer<TBatch> trainer, Dataset<T
     private bool lacksMemory;
     private bool? areRangesAlike;
 
-    /// <summary>The data with the rows that this rank holds now.</summary>
+    /// <summary>The dataset with the rows that this rank holds now.</summary>
     public Dataset<TBatch> LocalData => movedData ?? data;
 
-    /// <summary>Whether every rank has a fair sample of the data when it takes local steps.</summary>
+    /// <summary>Whether every rank can have representative data when it takes local steps.</summary>
     public bool CanMix => data.Division is null || data.HasAlikeShares || mixing is not null;
 
-    /// <summary>Whether every rank has a fair sample of the data now.</summary>
+    /// <summary>Whether every rank has representative data now.</summary>
     public bool HasAlikeSamples => data.Division is null || data.HasAlikeShares || isMixed || FetchesSteps || areRangesAlike == true;
 
-    /// <summary>Whether the samples can follow unequal batch shares.</summary>
+    /// <summary>Whether the samples can move to match unequal local batch sizes.</summary>
     public bool CanBalance => !MovesRows || trainer.MoveRows is not null;
 
-    /// <summary>Whether a change of the placement sends rows for the rest of the fit at once.</summary>
+    /// <summary>Whether a change of the placement sends all rows for the rest of the fit at once.</summary>
     public bool MovesRows => data.Division is not null && mixing?.Exchange is null;
 
-    /// <summary>Whether the next step needs <see cref="Update"/>, even with the same shares.</summary>
+    /// <summary>
+    /// Whether the mixing must start or stop, so that the next step needs <see cref="Update"/> even with the same batch sizes.
+    /// </summary>
     public bool IsOutdated => isMixed != NeedsMixing && !lacksMemory;
 
     /// <summary>Whether the steps come from <see cref="FetchSteps"/> instead of <see cref="LocalData"/>.</summary>
@@ -39,7 +46,7 @@ internal sealed class SamplePlacement<TBatch>(Trainer<TBatch> trainer, Dataset<T
 
     private bool NeedsMixing => mixing is not null && (mixing.IsAlwaysNeeded || strategy.HasLocalParameters);
 
-    /// <summary>Moves the rows, which nothing may be reading, and applies any new shares. Collective.</summary>
+    /// <summary>Moves the rows, and applies the new local batch sizes, if any. No thread may be reading the rows. Collective.</summary>
     public void Update(BatchShares? next)
     {
         if (!NeedsMixing) areRangesAlike ??= mixing?.CompareRanges?.Invoke();
@@ -49,6 +56,7 @@ internal sealed class SamplePlacement<TBatch>(Trainer<TBatch> trainer, Dataset<T
             Dataset<TBatch>? placed = MoveRows(next ?? balancer.Partition);
             if (placed is null)
             {
+                // Some rank has no room for the rows, so the placement and the batch sizes stay as they are.
                 lacksMemory = IsOutdated;
                 balancer.Freeze();
                 return;
@@ -62,11 +70,11 @@ internal sealed class SamplePlacement<TBatch>(Trainer<TBatch> trainer, Dataset<T
     }
 
     /// <summary>
-    /// Enumerates runs of steps in which this rank has the samples that it would have of undivided data. Each run starts with a collective,
-    /// so prefetching must not reach into the next one.
+    /// Enumerates groups of steps, in which this rank has the samples that it would have if the dataset were not sharded. Each group starts
+    /// with a collective that fetches those samples, so prefetching must not reach into the next group.
     /// </summary>
-    /// <param name="order">The epoch's order.</param>
-    /// <param name="batches">The whole global batches.</param>
+    /// <param name="order">The order of the epoch's samples.</param>
+    /// <param name="batches">The ranges of the global batches.</param>
     public IEnumerable<IEnumerable<SharedSamples<TBatch>>> FetchSteps(EpochOrder order, IEnumerable<SampleRange> batches)
     {
         int steps = (int)Math.Clamp(mixing!.Exchange!.Capacity / trainer.BatchSize, 1, data.Count);

@@ -1,21 +1,28 @@
 namespace Skein.Training;
 
-/// <summary>Maps the steps of a fit over a map-style dataset, counted from 0, to positions.</summary>
+/// <summary>
+/// Converts between the step numbers of a fit over a map-style dataset, counted from 0, and training positions (epoch, step and samples).
+/// </summary>
 /// <param name="origin">The position before step 0.</param>
 /// <param name="epochLength">The number of samples in an epoch.</param>
 /// <param name="batchSize">The global batch size.</param>
 internal sealed class StepPositions(TrainingPosition origin, int epochLength, int batchSize)
 {
-    // A position may name its step alone.
-    private readonly long originSamples = origin.Samples > 0 && origin.Samples < epochLength ? origin.Samples : (long)origin.Step * batchSize;
+    // The samples of the origin's epoch that are already trained. A position may give only its step, and no sample count.
+    private readonly long originSamples =
+        origin.Samples > 0 && origin.Samples < epochLength ? origin.Samples : (long)origin.Step * batchSize;
 
-    /// <summary>Returns the steps until so many samples have been trained since the start of epoch 0; 0 if they have already.</summary>
+    /// <summary>
+    /// Returns the number of steps until <paramref name="samples"/> samples have been trained since the start of epoch 0; 0 if the origin
+    /// is past that point.
+    /// </summary>
     public long CountStepsTo(long samples)
     {
         (long epochs, long remainder) = Math.DivRem(samples, epochLength);
         if (epochs < origin.Epoch) return 0;
         if (epochs == origin.Epoch) return CountBatches(Math.Max(0, remainder - originSamples));
-        return CountBatches(epochLength - originSamples) + ((epochs - origin.Epoch - 1) * CountBatches(epochLength)) + CountBatches(remainder);
+        long fullEpochs = epochs - origin.Epoch - 1;
+        return CountBatches(epochLength - originSamples) + (fullEpochs * CountBatches(epochLength)) + CountBatches(remainder);
     }
 
     /// <summary>Returns the position before a step. The first epoch may have begun with another batch size.</summary>

@@ -3,7 +3,15 @@ using TorchSharp.Modules;
 
 namespace Skein.Training;
 
-/// <summary>Supplies the steps of the ranks' streams. Before each step, the ranks exchange what they have read.</summary>
+/// <summary>
+/// Supplies the steps of a fit over an iterable dataset, of which each rank reads its own stream. Before each step, the ranks all-reduce
+/// how much they have read, which gives the global batch size and shows whether the epoch is over. A rank whose stream has ended runs dummy
+/// batches, like PyTorch's <c>Join</c>.
+/// </summary>
+/// <remarks>
+/// A <see cref="StreamCursor"/> counts each rank's batches, so that a resumed fit can skip the batches that it has trained. A <em>live</em>
+/// stream, such as a message queue, cannot be read again: nothing is skipped, and every batch that is read must be trained.
+/// </remarks>
 internal sealed class StreamSource<TBatch>(Trainer<TBatch> trainer, IterableDataset<TBatch> data) : BatchSource<TBatch>(trainer.Core)
 {
     private const int CalibrationBatches = 8;
@@ -12,9 +20,9 @@ internal sealed class StreamSource<TBatch>(Trainer<TBatch> trainer, IterableData
 
     // The latest batches, for the dummy passes of a rank whose stream has ended, and to measure batch norm statistics.
     private readonly List<ReadBatch<TBatch>> recent = [];
-    private int latest;
+    private int maxRecent;
     private bool isExhausted;
-    private bool hasEnded;
+    private bool hasLocalStreamEnded;
     private StreamCursor cursor = null!;
 
     public override bool IsEpochComplete => isExhausted;
@@ -35,7 +43,7 @@ internal sealed class StreamSource<TBatch>(Trainer<TBatch> trainer, IterableData
     public override FitProgress Start(int epochs)
     {
         bool calibrates = strategy.Traits.StepsIndependently && ModuleTree.OfType<BatchNorm>(State.Model).Any();
-        latest = calibrates ? CalibrationBatches : 1;
+        maxRecent = calibrates ? CalibrationBatches : 1;
         TrainingPosition start = State.IsContinuation ? State.NextFitStart : State.Position;
         return new FitProgress(start.TotalSteps, State.Position.Epoch - start.Epoch, trainer.MaxSteps);
     }
@@ -47,7 +55,9 @@ internal sealed class StreamSource<TBatch>(Trainer<TBatch> trainer, IterableData
         int accumulation = trainer.GradientAccumulation;
         int prefetch = data.IsLive ? 0 : trainer.StepsAhead * accumulation;
         using var reader = new BatchReader<TBatch>(data, prefetch, fit.CancellationToken);
-        (isExhausted, hasEnded, cursor) = (false, false, new StreamCursor(0, 0, new long[strategy.WorldSize]));
+        isExhausted = false;
+        hasLocalStreamEnded = false;
+        cursor = new StreamCursor(0, 0, new long[strategy.WorldSize]);
         List<ReadBatch<TBatch>> local = [];
         try
         {
@@ -55,15 +65,16 @@ internal sealed class StreamSource<TBatch>(Trainer<TBatch> trainer, IterableData
             while (true)
             {
                 bool isAtLimit = fit.Steps >= trainer.MaxSteps;
-                // Any other stream is read once more, to see whether the epoch is complete.
+                // At the step limit, a stream that is not live is read once more, to see whether the epoch is complete.
                 if (isAtLimit && data.IsLive) yield break;
                 local = ReadBatches(reader, accumulation, fit.CancellationToken);
-                ReadCounts counts = AllReduceReadCounts(local.Count, local.Sum(static batch => batch.Size), ChecksumOf(local), fit.CancellationToken);
-                // A cancelled read may have been cut short, so its step counts only if a resumed fit could not read it again.
+                ReadCounts counts = AllReduceReadCounts(local, fit.CancellationToken);
+                // A cancelled read may be incomplete, so its step is trained only if a resumed fit could not read it again.
                 bool ends = counts.IsCancelled ? !MustTrain(counts) : counts.IsOver;
                 if (counts.IsCancelled && ends && !isAtLimit) fit.End = FitEnd.Cancellation;
                 isExhausted = counts.IsOver && !counts.IsCancelled;
                 if (ends || isAtLimit) yield break;
+
                 cursor = cursor.After(counts.Batches, counts.Checksum);
                 int maxBatches = Math.Max(1, (int)counts.Batches.Max());
                 yield return new StreamedSamples<TBatch>(local, Math.Max(1, (int)counts.Samples.Sum()), maxBatches, recent.LastOrDefault());
@@ -85,7 +96,7 @@ internal sealed class StreamSource<TBatch>(Trainer<TBatch> trainer, IterableData
 
     public override void Finish(FitState fit)
     {
-        // A resumed fit could not repeat the steps since the last checkpoint.
+        // A resumed fit could not repeat a live stream's steps since the last checkpoint.
         bool wouldLoseBatches = data.IsLive && fit.End == FitEnd.Cancellation && fit.Steps > 0;
         if (wouldLoseBatches && State.Checkpoints.Current is not null) State.Control.RequestCheckpoint();
     }
@@ -98,9 +109,10 @@ internal sealed class StreamSource<TBatch>(Trainer<TBatch> trainer, IterableData
         State.StreamCursor = cursor with { TotalSteps = State.Position.TotalSteps };
     }
 
-    // A rank that has never had a batch could not join the passes of a sharded model.
+    /// <summary>Returns whether the batches of a cancelled read must be trained, because a live stream would lose them.</summary>
     private bool MustTrain(ReadCounts cancelled)
     {
+        // A rank that has never had a batch has no dummy batch either, and could not join the passes of a sharded model.
         bool allHaveBatch = cursor.After(cancelled.Batches, 0).Batches.Min() > 0;
         return data.IsLive && cancelled.Batches.Sum() > 0 && (allHaveBatch || !strategy.Layout.ForwardIsCollective);
     }
@@ -126,7 +138,8 @@ internal sealed class StreamSource<TBatch>(Trainer<TBatch> trainer, IterableData
             return;
         }
 
-        (long skipped, uint checksum) = (0, 0);
+        long skipped = 0;
+        uint checksum = 0;
         for (long due = saved.BatchesOf(strategy.Rank, strategy.WorldSize); skipped < due; skipped++)
         {
             if (ReadBatches(reader, 1, cancellationToken) is not [var batch] single) break;
@@ -152,67 +165,80 @@ internal sealed class StreamSource<TBatch>(Trainer<TBatch> trainer, IterableData
             + $"set {nameof(data.IsRoundRobin)}. If it cannot replay, set {nameof(data.IsLive)}");
     }
 
-    /// <summary>Skips by the position alone, for checkpoints of earlier releases and positions that a program has set.</summary>
+    /// <summary>
+    /// Skips batches by the position alone, for checkpoints of earlier releases and for positions that a program has set.
+    /// </summary>
     private void SkipWithoutCursor(BatchReader<TBatch> reader, TrainingPosition position, CancellationToken cancellationToken)
     {
-        // The samples count the batches, whatever the steps were made of. Repeated streams restart only between steps.
+        // Counting samples works even if the steps had other sizes. Repeated streams restart only between steps, so they count steps.
         bool bySamples = position.Samples > 0 && data.Ends != UnevenEnds.Repeat;
-        for (long left = bySamples ? position.Samples : position.Step; left > 0;)
+        for (long remaining = bySamples ? position.Samples : position.Step; remaining > 0;)
         {
             List<ReadBatch<TBatch>> local = ReadBatches(reader, bySamples ? 1 : trainer.GradientAccumulation, cancellationToken);
-            ReadCounts counts = AllReduceReadCounts(local.Count, local.Sum(static batch => batch.Size), ChecksumOf(local), cancellationToken);
+            ReadCounts counts = AllReduceReadCounts(local, cancellationToken);
             bool isOver = counts.IsOver || counts.IsCancelled;
-            if (!isOver && bySamples && counts.Samples.Sum() > left)
+            if (!isOver && bySamples && counts.Samples.Sum() > remaining)
             {
-                // Only the first ranks' batches of this round were trained.
-                if (counts.Samples.Take(strategy.Rank).Sum() >= left && local is [var untrained])
+                // Only the batches of the lowest ranks were trained in this round. The other ranks put their batch back.
+                if (counts.Samples.Take(strategy.Rank).Sum() >= remaining && local is [var untrained])
                 {
                     reader.PutBack(untrained);
                     local.Clear();
                 }
 
-                counts = AllReduceReadCounts(local.Count, left, ChecksumOf(local), cancellationToken);
+                counts = AllReduceReadCounts(local.Count, remaining, ChecksumOf(local), cancellationToken);
             }
 
             cursor = cursor.After(counts.Batches, counts.Checksum);
             Release(local);
-            left -= isOver ? left : bySamples ? counts.Samples.Sum() : 1;
+            if (isOver) return;
+            remaining -= bySamples ? counts.Samples.Sum() : 1;
         }
     }
 
     private List<ReadBatch<TBatch>> ReadBatches(BatchReader<TBatch> reader, int count, CancellationToken cancellationToken)
     {
         List<ReadBatch<TBatch>> batches = reader.Take(count);
-        hasEnded |= batches.Count == 0;
+        hasLocalStreamEnded |= batches.Count == 0;
         if (batches.Count > 0 || data.Ends != UnevenEnds.Repeat || cancellationToken.IsCancellationRequested) return batches;
         reader.Restart();
         return reader.Take(count);
     }
 
+    private ReadCounts AllReduceReadCounts(List<ReadBatch<TBatch>> local, CancellationToken cancellationToken) =>
+        AllReduceReadCounts(local.Count, local.Sum(static batch => batch.Size), ChecksumOf(local), cancellationToken);
+
     private ReadCounts AllReduceReadCounts(long batches, long samples, uint checksum, CancellationToken cancellationToken)
     {
-        const int Scalars = 4;
+        // The slots: four scalars, then each rank's number of batches, then each rank's number of samples.
+        const int Senders = 0, Ended = 1, Cancelled = 2, Checksum = 3, FirstBatches = 4;
         int ranks = strategy.WorldSize;
-        var sums = new double[Scalars + (2 * ranks)];
-        (sums[0], sums[1], sums[2], sums[3]) = (1, hasEnded ? 1 : 0, cancellationToken.IsCancellationRequested ? 1 : 0, checksum);
-        (sums[Scalars + strategy.Rank], sums[Scalars + ranks + strategy.Rank]) = (batches, samples);
+        int firstSamples = FirstBatches + ranks;
+        var sums = new double[firstSamples + ranks];
+        sums[Senders] = 1;
+        sums[Ended] = hasLocalStreamEnded ? 1 : 0;
+        sums[Cancelled] = cancellationToken.IsCancellationRequested ? 1 : 0;
+        sums[Checksum] = checksum;
+        sums[FirstBatches + strategy.Rank] = batches;
+        sums[firstSamples + strategy.Rank] = samples;
         strategy.Sum(sums);
-        // Ranks that hold parts of one model replica have read the same.
-        double copies = sums[0] / ranks;
+
+        // With model parallelism, all processes of one model replica have read the same batches, which must count only once.
+        double copies = sums[Senders] / ranks;
         long[] totals = Array.ConvertAll(sums, sum => (long)(sum / copies));
         return new ReadCounts(
-            totals[Scalars..(Scalars + ranks)], totals[(Scalars + ranks)..], unchecked((uint)totals[3]),
-            IsOver: data.Ends == UnevenEnds.Drop ? sums[1] > 0 : totals[1] == ranks, IsCancelled: sums[2] > 0);
+            totals[FirstBatches..firstSamples], totals[firstSamples..], unchecked((uint)totals[Checksum]),
+            IsOver: data.Ends == UnevenEnds.Drop ? sums[Ended] > 0 : totals[Ended] == ranks, IsCancelled: sums[Cancelled] > 0);
     }
 
     private static uint ChecksumOf(List<ReadBatch<TBatch>> batches) => batches.Aggregate(0u, static (sum, batch) => sum + batch.Checksum);
 
-    /// <summary>Moves used batches to the recent ones, and disposes those that they displace.</summary>
+    /// <summary>Moves used batches to the list of recent batches, and disposes the oldest batches of that list.</summary>
     private void Release(List<ReadBatch<TBatch>> batches)
     {
         recent.AddRange(batches);
         batches.Clear();
-        TrimRecent(latest);
+        TrimRecent(maxRecent);
     }
 
     private void TrimRecent(int count)
@@ -224,6 +250,6 @@ internal sealed class StreamSource<TBatch>(Trainer<TBatch> trainer, IterableData
         }
     }
 
-    /// <summary>What the ranks have read since the last exchange; the arrays are indexed by rank.</summary>
+    /// <summary>The batches and samples that each rank has read since the last all-reduce. The arrays are indexed by rank.</summary>
     private readonly record struct ReadCounts(long[] Batches, long[] Samples, uint Checksum, bool IsOver, bool IsCancelled);
 }
