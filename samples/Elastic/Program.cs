@@ -9,7 +9,7 @@ using Tensor points = (rand(1024, 2) * 2) - 1;
 using Tensor labels = points.square().sum(1).lt(0.6).to(int64);                   // inside of a circle or not
 if (args is ["loop"])
 {
-    await OwnLoop.RunAsync(points, labels);
+    OwnLoop.Run(points, labels);
     return;
 }
 
