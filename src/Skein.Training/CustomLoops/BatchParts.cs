@@ -8,8 +8,9 @@ using static TorchSharp.torch;
 namespace Skein.Training;
 
 /// <summary>
-/// Slices a batch of any common type. Its <em>columns</em> are tensors and lists of samples, each with one entry per sample. Tuples,
-/// dictionaries and lists of tensors hold columns, and numbers and strings pass through.
+/// Counts, slices and checksums a batch of any common type, like PyTorch's <c>pytree</c> utilities. A batch's <em>columns</em> are its
+/// tensors and its lists of samples, each with one entry per sample. Tuples, dictionaries and lists of tensors contain columns. Numbers and
+/// strings pass through unchanged.
 /// </summary>
 internal static class BatchParts
 {
@@ -18,7 +19,8 @@ internal static class BatchParts
     public static int Count(object? batch, int dimension)
     {
         long[] lengths = [.. ListColumns(batch).Select(column => column is Tensor tensor ? tensor.size(dimension) : ((IList)column).Count)];
-        if (lengths is [> 0 and var first, ..] && Array.TrueForAll(lengths, length => length == first)) return checked((int)first);
+        bool isValid = lengths.Length > 0 && lengths[0] > 0 && Array.TrueForAll(lengths, length => length == lengths[0]);
+        if (isValid) return checked((int)lengths[0]);
         throw new ArgumentException(
             $"the batch's tensors and lists have [{string.Join(", ", lengths)}] entries in dimension {dimension}, but each needs one per "
             + "sample: pass the right dimension, or split the samples' indices and then collate this rank's");
@@ -94,7 +96,7 @@ internal static class BatchParts
 
     private static IEnumerable<object?> ListItems(ITuple tuple) => Enumerable.Range(0, tuple.Length).Select(index => tuple[index]);
 
-    // As in TorchSharp's loaders, a list of tensors has the inputs and the labels, and not the samples.
+    // As in TorchSharp's loaders, a list of tensors holds columns, such as the inputs and the labels, and not individual samples.
     private static bool HoldsColumns(IList list) => list is IEnumerable<Tensor>;
 
     private static IList CreateList(IList prototype, IEnumerable<object?> items)

@@ -56,6 +56,8 @@ public sealed class DistributedLoop : IDisposable
         var recovery = new LoopRecovery(job, negotiator);
         steps = new LoopSteps(job, negotiator, recovery);
         results = new LoopResults(job, negotiator, recovery);
+        negotiator.ShadowOperation = steps.ShadowOperation;
+        negotiator.ShadowOperation += results.ShadowOperation;
         iterations = new LoopIterations(job, negotiator, recovery, steps);
         batches = new LoopBatches(job, negotiator, recovery, iterations, results);
         job.Models.BatchNorm = new LoopBatchNorm(job, negotiator);
@@ -67,10 +69,10 @@ public sealed class DistributedLoop : IDisposable
     public bool IsMain => Rank == 0 && !job.IsRecovering;
 
     /// <summary>This process's rank, from 0. It may change in an elastic job.</summary>
-    public int Rank => job.Generation.Group.Rank;
+    public int Rank => job.Group.Rank;
 
     /// <summary>The number of ranks. It may change in an elastic job.</summary>
-    public int WorldSize => job.Generation.Group.WorldSize;
+    public int WorldSize => job.Group.WorldSize;
 
     /// <summary>
     /// The program's own state, such as a best loss, a counter or an EMA model. Register it before the first loop, and it is saved and

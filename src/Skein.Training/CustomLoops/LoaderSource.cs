@@ -7,8 +7,9 @@ using static TorchSharp.torch;
 namespace Skein.Training;
 
 /// <summary>
-/// One pass over a TorchSharp loader, in a trainer's order. A second loader reads this rank's samples, so that the threads, the collate
-/// function and the lifetime of a batch are those that the program has chosen.
+/// One pass of <see cref="DistributedLoop"/> over a TorchSharp <c>DataLoader</c>, in the same sample order as a <see cref="Trainer"/>. A
+/// <c>DistributedSampler</c> defines the global batches. For each batch, a temporary loader reads only this rank's samples, with the
+/// threads, collate function and batch lifetime of the program's loader.
 /// </summary>
 internal sealed class LoaderSource<TSample, TBatch>(LoopBatches batches, DataLoader<TSample, TBatch> loader)
     : LoopBatchSource<TBatch>(batches)
@@ -17,6 +18,8 @@ internal sealed class LoaderSource<TSample, TBatch>(LoopBatches batches, DataLoa
     private LoaderOrder order;
     private IEnumerator<TBatch>? enumerator;
     private bool isCompared;
+
+    // A hash of the pass's sample count, order and seed.
     private long fingerprint;
     private int batchIndex;
 
@@ -28,8 +31,9 @@ internal sealed class LoaderSource<TSample, TBatch>(LoopBatches batches, DataLoa
         sampler ??= CreateSampler();
         if (sampler is null) return false;
         int index = checked((int)level.Index);
-        // After a restore, earlier batches may have had another size.
-        if (index != batchIndex + 1 || !level.HasIterated) sampler.GoTo(new() { Epoch = sampler.Epoch, Step = index, Samples = level.Samples });
+        // A restore jumps to a batch. It needs the sample count too, because earlier batches may have had another size.
+        bool isSequential = index == batchIndex + 1 && level.HasIterated;
+        if (!isSequential) sampler.GoTo(new() { Epoch = sampler.Epoch, Step = index, Samples = level.Samples });
         batchIndex = index;
         level.Length = sampler.BatchesPerEpoch;
         level.Fingerprint = fingerprint;
@@ -44,7 +48,7 @@ internal sealed class LoaderSource<TSample, TBatch>(LoopBatches batches, DataLoa
 
     protected override int BeginBatch(LoopLevel level)
     {
-        if (!isCompared && level.Index == 0) CompareRanks();
+        if (!isCompared && level.Index == 0) CompareLoaderWithOtherRanks();
         isCompared = true;
         return sampler!.GlobalBatchSize(batchIndex);
     }
@@ -54,10 +58,11 @@ internal sealed class LoaderSource<TSample, TBatch>(LoopBatches batches, DataLoa
         long[] indices = sampler!.LocalIndices(batchIndex).Slice(start, Math.Max(1, sizes.Local)).ToArray();
         if (order.Indices is { } selected) indices = Array.ConvertAll(indices, position => selected[position]);
         enumerator = CreateLocalLoader(indices).GetEnumerator();
-        using Tensor? before = batchIndex == 0 && loader.num_workers > 1 && Job.Generation.IsRestorable ? random.get_rng_state() : null;
+        bool checksGenerator = batchIndex == 0 && loader.num_workers > 1 && Job.Generation.IsRestorable;
+        using Tensor? rngBefore = checksGenerator ? random.get_rng_state() : null;
         enumerator.MoveNext();
-        using Tensor? after = before is null ? null : random.get_rng_state();
-        if (after is not null && !after.bytes.SequenceEqual(before!.bytes))
+        using Tensor? rngAfter = rngBefore is null ? null : random.get_rng_state();
+        if (rngAfter is not null && !rngAfter.bytes.SequenceEqual(rngBefore!.bytes))
         {
             Job.Warn("the loader's threads draw from torch's generator in a varying order, so no run or resume can be repeated exactly: "
                 + "for that, use num_worker: 1");
@@ -78,7 +83,7 @@ internal sealed class LoaderSource<TSample, TBatch>(LoopBatches batches, DataLoa
             loader.DisposeBatch, disposeDataset: false);
     }
 
-    // The program's "cuda" or "cuda:0" stands for the GPU that its model has moved to.
+    // If the program's loader names "cuda" or "cuda:0", the batches belong on the GPU that the model has moved to.
     private Device ChooseDevice()
     {
         if (loader.Device is not { type: DeviceType.CUDA, index: <= 0 }) return loader.Device;
@@ -93,7 +98,7 @@ internal sealed class LoaderSource<TSample, TBatch>(LoopBatches batches, DataLoa
         count = order.Indices?.Length ?? count;
         if (loader.drop_last && count < loader.batch_size) return null;
         long seed = order.Seed ?? Job.Position.Seed;
-        // The ranks may change during the pass, so it has the global batches.
+        // The sampler yields global batches, which are split later, because the world size may change during the pass.
         var globalSampler = new DistributedSampler(count, loader.batch_size, rank: 0, worldSize: 1, seed, order.Shuffles, loader.drop_last);
         globalSampler.SetEpoch(Job.Position.TrainedPasses);
         long[] layout = [count, order.Shuffles ? 1 : 0, seed, .. order.Indices ?? []];
@@ -101,7 +106,7 @@ internal sealed class LoaderSource<TSample, TBatch>(LoopBatches batches, DataLoa
         return globalSampler;
     }
 
-    private void CompareRanks()
+    private void CompareLoaderWithOtherRanks()
     {
         uint checksum = (uint)(fingerprint + (2L * loader.batch_size) + (loader.drop_last ? 1 : 0));
         Batches.CompareLoaders(loader.dataset, checksum, $"{sampler!.Length} samples in batches of {loader.batch_size}");

@@ -5,9 +5,9 @@ using static TorchSharp.torch;
 namespace Skein.Training;
 
 /// <summary>
-/// Gives the batch norm layers of a <see cref="DistributedLoop"/> the statistics of the global batch, as in one process. The layers stay
-/// in the model, and are synchronized through their hooks. A pass that only some ranks run, such as a generator's samples on the main rank,
-/// uses its own statistics.
+/// Gives the batch norm layers of a <see cref="DistributedLoop"/> the statistics of the global batch, like PyTorch's <c>SyncBatchNorm</c>.
+/// The layers stay in the model, and hooks synchronize them. At the first layer of each forward pass, the ranks negotiate whether all of
+/// them run that pass. A pass that only some ranks run, such as sampling from a generator on the main rank, uses local statistics.
 /// </summary>
 internal sealed class LoopBatchNorm(LoopJob job, LoopNegotiator negotiator) : IBatchNormalizer
 {
@@ -15,8 +15,8 @@ internal sealed class LoopBatchNorm(LoopJob job, LoopNegotiator negotiator) : IB
     private GlobalBatchNorm? globalNorm;
     private Action? removeHooks;
 
-    // The pass for which the ranks have last met: its first layer, its gradient mode and the meeting.
-    private (BatchNorm? Layer, bool HasGradients, long Round, long Tick) pass;
+    // Identifies the last forward pass that was negotiated. When its first layer runs again, a new pass has begun.
+    private (BatchNorm? FirstLayer, bool HasGradients, long Round, long LogicalTime) pass;
     private bool isPassSynchronized;
 
     public BackwardFailure Failure => globalNorm!.Failure;
@@ -24,8 +24,8 @@ internal sealed class LoopBatchNorm(LoopJob job, LoopNegotiator negotiator) : IB
     /// <summary>Synchronizes a model's layers until <see cref="Release"/>, if there are other ranks.</summary>
     public void Synchronize(nn.Module model)
     {
-        if (job.Generation.Group.WorldSize == 1) return;
-        globalNorm ??= new GlobalBatchNorm(job.Generation.Group);
+        if (job.Group.WorldSize == 1) return;
+        globalNorm ??= new GlobalBatchNorm(job.Group);
         foreach ((string name, nn.Module module) in ModuleTree.Named(model).ToArray())
         {
             if (module is not BatchNorm norm) continue;
@@ -45,7 +45,7 @@ internal sealed class LoopBatchNorm(LoopJob job, LoopNegotiator negotiator) : IB
         pass = default;
     }
 
-    /// <summary>Says whether all ranks run the next backward pass. Otherwise its layers exchange nothing.</summary>
+    /// <summary>Sets whether all ranks run the next backward pass. Otherwise the layers do not communicate during that pass.</summary>
     public void BeginBackward(bool runsOnAllRanks) => globalNorm?.IsAlone = !runsOnAllRanks;
 
     public Tensor Normalize(BatchNorm norm, Tensor input)
@@ -63,24 +63,28 @@ internal sealed class LoopBatchNorm(LoopJob job, LoopNegotiator negotiator) : IB
             job.HandleFailure(error);
         }
 
+        // Some rank does not run this pass, or has failed, so use the local statistics.
         globalNorm!.IsAlone = true;
         using var alone = new Core.OnDispose(() => globalNorm.IsAlone = false);
         return globalNorm.Normalize(norm, input);
     }
 
+    /// <summary>Returns whether all ranks run the current forward pass. Collective at the first layer of a pass.</summary>
     private bool NegotiateForwardPass(BatchNorm norm)
     {
         if (!negotiator.CanNegotiate) return false;
         bool hasGradients = is_grad_enabled();
-        bool isSamePass = pass.Layer is not null && pass.Layer != norm && pass.HasGradients == hasGradients
-            && pass.Round == negotiator.Round && pass.Tick == job.Position.LogicalTime;
+        bool isSamePass = pass.FirstLayer is not null && pass.FirstLayer != norm && pass.HasGradients == hasGradients
+            && pass.Round == negotiator.Round && pass.LogicalTime == job.Position.LogicalTime;
         if (isSamePass) return isPassSynchronized;
         isPassSynchronized = negotiator.Negotiate(hasGradients ? LoopOperation.Forward : LoopOperation.Inference) && negotiator.IsUnanimous;
         pass = (norm, hasGradients, negotiator.Round, job.Position.LogicalTime);
         return isPassSynchronized;
     }
 
-    /// <summary>Takes a layer's place in its parent's field, so that the hooks run even if the parent calls <c>forward</c>.</summary>
+    /// <summary>
+    /// Replaces a layer in its parent's field, so that the layer's hooks run even if the parent calls <c>forward</c> directly.
+    /// </summary>
     private sealed class HookedCall(BatchNorm norm) : nn.Module<Tensor, Tensor>(nameof(BatchNorm))
     {
         public override bool training => norm.training;
@@ -92,7 +96,7 @@ internal sealed class LoopBatchNorm(LoopJob job, LoopNegotiator negotiator) : IB
         public override IEnumerable<(string name, Parameter parameter)> named_parameters(bool recurse = true) =>
             norm.named_parameters(recurse);
 
-        // The layer is its parent's to dispose.
+        // The parent module disposes the layer.
         protected override void Dispose(bool disposing) => base.Dispose(disposing: false);
     }
 }

@@ -8,10 +8,16 @@ using static TorchSharp.torch;
 
 namespace Skein.Training;
 
-/// <summary>Splits the batches of a <see cref="DistributedLoop"/> among the ranks, and checks that they split the same ones.</summary>
-internal sealed class LoopBatches(LoopJob job, LoopNegotiator negotiator, LoopRecovery recovery, LoopIterations iterations, LoopResults results)
+/// <summary>
+/// Implements <c>Batches</c> and <c>Batch</c> of <see cref="DistributedLoop"/>: splits each global batch among the ranks. It also compares
+/// checksums, to verify that all ranks split the same batches.
+/// </summary>
+internal sealed class LoopBatches(
+    LoopJob job, LoopNegotiator negotiator, LoopRecovery recovery, LoopIterations iterations, LoopResults results)
 {
     private readonly ConditionalWeakTable<object, StrongBox<uint>> firstSampleChecksums = [];
+
+    // For WarnIfBatchesRepeat: the number of batches that it has seen, and the first checksum if that repeats the run's first batch.
     private int watchedDraws;
     private long? repeatedChecksum;
     private bool hasReportedDimension;
@@ -25,7 +31,7 @@ internal sealed class LoopBatches(LoopJob job, LoopNegotiator negotiator, LoopRe
 
     public IEnumerable<TBatch> Enumerate<TBatch>(IEnumerable<TBatch> source, int? dimension)
     {
-        // A training function may take its loader as a plain sequence.
+        // The program may pass its DataLoader as a plain IEnumerable.
         if (source is DataLoader<TBatch, TBatch> loader && dimension is null or 0) return Enumerate(loader);
         return iterations.Run(LoopKind.Batches, () => new SequenceSource<TBatch>(this, source, dimension));
     }
@@ -35,13 +41,15 @@ internal sealed class LoopBatches(LoopJob job, LoopNegotiator negotiator, LoopRe
     {
         recovery.EnsureAttached();
         LoopLevel level = job.Position.Current;
-        int number = ++level.Draws;
-        job.Position.SeedCommon(number);
+        int drawNumber = ++level.Draws;
+        // All ranks draw the global batch with the same random numbers, and then continue with different numbers.
+        job.Position.SeedCommon(drawNumber);
         TBatch batch = draw();
-        job.Position.SeedLocal(job.Generation.Group.Rank, number);
-        // A checksum makes the host wait for a GPU, so the comparisons thin out.
-        if (IsCompared(level.Index) && IsCompared(number - 1)) CompareBatch(batch);
-        if (watchedDraws < 2 && level is { Kind: LoopKind.Steps, Depth: 1 }) WatchForRepetition(BatchParts.ComputeChecksum(batch));
+        job.Position.SeedLocal(job.Group.Rank, drawNumber);
+
+        // A checksum makes the host wait for the GPU, so the comparisons become exponentially rarer.
+        if (IsCompared(level.Index) && IsCompared(drawNumber - 1)) CompareBatch(batch);
+        if (watchedDraws < 2 && level is { Kind: LoopKind.Steps, Depth: 1 }) WarnIfBatchesRepeat(BatchParts.ComputeChecksum(batch));
         if (level.Index == 0 && dimension is null) ReportAssumedDimension(batch);
 
         (int start, BatchSizes sizes) = Split(BatchParts.Count(batch, dimension ?? 0));
@@ -49,30 +57,33 @@ internal sealed class LoopBatches(LoopJob job, LoopNegotiator negotiator, LoopRe
         return Slice(batch, dimension ?? 0, start, sizes);
     }
 
-    /// <summary>Says once how a batch is split, if its shapes do not rule out that dimension 0 is the time.</summary>
+    /// <summary>Prints once that batches are split along dimension 0, if the shapes would also allow [time, batch, …].</summary>
     public void ReportAssumedDimension(object? batch)
     {
-        if (hasReportedDimension || job.Generation.Group.WorldSize == 1 || BatchParts.FindAmbiguousShape(batch) is not { } shape) return;
+        if (hasReportedDimension || job.Group.WorldSize == 1 || BatchParts.FindAmbiguousShape(batch) is not { } shape) return;
         hasReportedDimension = true;
         job.Inform($"a batch of the shape [{string.Join(", ", shape)}] is split as {shape[0]} samples: if it has {shape[1]} sequences "
             + "instead, pass dimension: 1, and otherwise dimension: 0");
     }
 
-    /// <summary>Returns whether the ranks compare the batch of this index: the first, and those at the powers of two.</summary>
+    /// <summary>Returns whether the ranks compare the batch with this index: the first batch, and those at powers of two.</summary>
     public static bool IsCompared(long index) => index == 0 || BitOperations.IsPow2(index);
 
     /// <summary>Returns this rank's samples of a batch, or one dummy sample.</summary>
     public static TBatch Slice<TBatch>(TBatch batch, int dimension, int start, BatchSizes sizes) =>
         sizes.Local == sizes.Global ? batch : (TBatch)BatchParts.Slice(batch, dimension, start, Math.Max(1, sizes.Local))!;
 
-    /// <summary>Returns this rank's share of a batch, and its first sample. A rank without samples gets the batch's last one.</summary>
-    public (int Start, BatchSizes Share) Split(int samples)
+    /// <summary>
+    /// Returns the first sample and the size of this rank's slice of a batch. A rank without samples gets the batch's last sample as its
+    /// dummy.
+    /// </summary>
+    public (int Start, BatchSizes Sizes) Split(int samples)
     {
-        (int start, int count) = DistributedSampler.Split(samples, job.Generation.Group.WorldSize, job.Generation.Group.Rank);
+        (int start, int count) = DistributedSampler.Split(samples, job.Group.WorldSize, job.Group.Rank);
         return (Math.Min(start, samples - 1), new BatchSizes(count, samples));
     }
 
-    /// <summary>Makes a batch the one that the next losses and metrics belong to.</summary>
+    /// <summary>Records the sizes of the batch that the next losses and metrics belong to.</summary>
     public void SetCurrentBatch(LoopLevel level, BatchSizes sizes)
     {
         level.BatchSizes = sizes;
@@ -82,8 +93,9 @@ internal sealed class LoopBatches(LoopJob job, LoopNegotiator negotiator, LoopRe
     /// <summary>Ends the job if the ranks are about to split different batches. Collective.</summary>
     public void CompareBatch(object? batch)
     {
-        if (job.Generation.Group.WorldSize == 1 || CompareChecksums(BatchParts.ComputeChecksum(batch), 0).HasSameBatches) return;
-        // After this type of error, the supervisor saves the state.
+        if (job.Group.WorldSize == 1) return;
+        if (CompareChecksums(BatchParts.ComputeChecksum(batch), sample: 0).HasSameBatches) return;
+        // After an InvalidDataException, the job still saves its state.
         job.Fail(new InvalidDataException(
             "the ranks have different batches, so their parts would repeat some samples and miss others: call manual_seed before creating "
             + "the data, give any System.Random a seed, pass a DataLoader itself to Batches, and draw inside Batch's function"));
@@ -92,7 +104,7 @@ internal sealed class LoopBatches(LoopJob job, LoopNegotiator negotiator, LoopRe
     /// <summary>Ends the job if the ranks' loaders differ, and warns if their first samples do. Collective.</summary>
     public void CompareLoaders<TSample>(utils.data.Dataset<TSample> dataset, uint layout, string description)
     {
-        if (job.Generation.Group.WorldSize == 1) return;
+        if (job.Group.WorldSize == 1) return;
         uint sample = firstSampleChecksums.GetValue(dataset, _ => new(ReadFirstSample(dataset))).Value;
         (bool hasSameBatches, bool hasSameSample) = CompareChecksums(layout, sample);
         if (!hasSameBatches)
@@ -108,10 +120,12 @@ internal sealed class LoopBatches(LoopJob job, LoopNegotiator negotiator, LoopRe
             + "TorchVision's RandomRotation does");
     }
 
-    /// <summary>Warns if a process that continues a run draws the run's first batch again, and then another one.</summary>
-    /// <remarks>A generator of the program's own starts again with the process, and nothing else would show that.</remarks>
-    /// <param name="checksum">Of a drawn batch, or of the first batch of a pass.</param>
-    public void WatchForRepetition(long checksum)
+    /// <summary>Warns if a resumed process draws the run's first batch again, followed by a different batch.</summary>
+    /// <remarks>
+    /// That reveals a random generator in the program that has restarted with the process. Nothing else would show this mistake.
+    /// </remarks>
+    /// <param name="checksum">The checksum of a drawn batch, or of the first batch of a pass.</param>
+    public void WarnIfBatchesRepeat(long checksum)
     {
         if (++watchedDraws == 1 && job.Position.FirstBatchChecksum == checksum) repeatedChecksum = checksum;
         if (job.Position.FirstBatchChecksum == 0) job.Position.FirstBatchChecksum = checksum;
@@ -128,14 +142,16 @@ internal sealed class LoopBatches(LoopJob job, LoopNegotiator negotiator, LoopRe
         return BatchParts.ComputeChecksum(dataset.GetTensor(0));
     }
 
+    /// <summary>Compares two checksums across the ranks. During a recovery, they count as equal. Collective.</summary>
     private (bool HasSameBatches, bool HasSameSample) CompareChecksums(uint batches, uint sample)
     {
         try
         {
             if (job.Position.IsFastForwarding || !negotiator.CanNegotiate) return (true, true);
             if (!negotiator.Negotiate(new LoopProposal(LoopOperation.Compare, Weight: sample, Value: batches))) return (true, true);
-            LoopProposal[] participants = [.. negotiator.Proposals.ToArray().Where(rank => negotiator.IsParticipant(rank))];
-            return (Array.TrueForAll(participants, rank => rank.Value == batches), Array.TrueForAll(participants, rank => rank.Weight == sample));
+            LoopProposal[] participants = [.. negotiator.Proposals.ToArray().Where(proposal => negotiator.IsParticipant(proposal))];
+            bool hasSameBatches = Array.TrueForAll(participants, proposal => proposal.Value == batches);
+            return (hasSameBatches, Array.TrueForAll(participants, proposal => proposal.Weight == sample));
         }
         catch (SkeinException error)
         {

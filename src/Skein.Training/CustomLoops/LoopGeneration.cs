@@ -7,77 +7,60 @@ using static TorchSharp.torch;
 namespace Skein.Training;
 
 /// <summary>
-/// One generation of a <see cref="DistributedLoop"/>: the strategies, the checkpoints, and the state that survives a failure. The first
-/// model is that of a <see cref="TrainerState"/>, so the state has the names and formats of a trainer's.
+/// The training state of a <see cref="DistributedLoop"/> during one <em>generation</em>, a period with a fixed set of ranks. A job that is
+/// not elastic has only one generation. The class attaches the models to their strategies, restores and saves checkpoints, and gives the
+/// job's <see cref="Supervisor"/> the state that survives a failure.
 /// </summary>
 /// <remarks>
-/// A program can continue only between two iterations. The last such place is the <em>mark</em>, which holds the position and the
-/// schedules. Until the next update, the mark and the live weights together are a state that can be saved.
+/// A program can resume only between two iterations. The latest such boundary is the <em>resume point</em>, which records the loop position
+/// and the learning-rate schedules. Until the next update, the resume point and the live weights together are a state that can be saved.
+/// The first model lives in a <see cref="TrainerState"/>, so checkpoints have the same names and formats as a trainer's.
 /// </remarks>
-internal sealed class LoopGeneration : IFit
+/// <param name="job">This rank's connection to the job.</param>
+/// <param name="group">The process group of the generation's ranks.</param>
+/// <param name="createStrategy">Creates a model's strategy.</param>
+/// <param name="started">Completed with this generation once the supervisor has started it.</param>
+internal sealed class LoopGeneration(
+    LoopJob job, ProcessGroup group, Func<ProcessGroup, Strategy> createStrategy, TaskCompletionSource<LoopGeneration> started) : IFit
 {
     private const string PositionKind = StateKinds.Loop;
     private const string SchedulesKind = $"{StateKinds.Loop}.schedules";
 
-    private readonly LoopJob job;
-    private readonly Func<ProcessGroup, Strategy> createStrategy;
-    private readonly TaskCompletionSource<LoopGeneration> started;
     private readonly TaskCompletionSource<bool> ended = new(TaskCreationOptions.RunContinuationsAsynchronously);
     private Supervision supervision = null!;
     private CancellationToken cancellationToken;
     private TrainerState? trainerState;
-    private TrainingCheckpoints? storage;
     private ResumePoint? resumePoint;
     private long savedSteps;
     private bool isLast = true;
 
-    /// <param name="job">The job.</param>
-    /// <param name="group">The generation's ranks.</param>
-    /// <param name="createStrategy">Creates a model's strategy.</param>
-    /// <param name="started">Receives this fit once the supervisor waits for it.</param>
-    /// <exception cref="NotSupportedException">The strategy cannot serve a custom loop.</exception>
-    public LoopGeneration(LoopJob job, ProcessGroup group, Func<ProcessGroup, Strategy> createStrategy, TaskCompletionSource<LoopGeneration> started)
-    {
-        this.job = job;
-        this.createStrategy = createStrategy;
-        this.started = started;
-        Group = group;
-        Strategy = createStrategy(group);
-        bool isSingleProcess = Strategy is SingleProcess && group.WorldSize == 1;
-        if (isSingleProcess || Strategy is GroupStrategy and { Traits.StepsInLockstep: true }) return;
-        Strategy.Dispose();
-        throw new NotSupportedException(
-            $"{Strategy.GetType().Name} cannot serve a {nameof(DistributedLoop)}, whose ranks run the model themselves and have the same "
-            + $"weights after every step: use {nameof(DataParallel)} or {nameof(ShardedDataParallel)}, or a {nameof(Trainer)}");
-    }
-
-    public ProcessGroup Group { get; }
+    public ProcessGroup Group => group;
 
     /// <summary>The first model's strategy.</summary>
-    public Strategy Strategy { get; }
+    public Strategy Strategy { get; } = CheckSupported(createStrategy(group), group);
 
-    /// <summary>The fit that the callbacks see; null until the models are attached.</summary>
+    /// <summary>The position, clock and requests that the callbacks see; null until the models are attached.</summary>
     public FitState? State { get; private set; }
 
-    /// <summary>Records the steps; null until the program is where the state was saved.</summary>
+    /// <summary>Records the steps; null until the program has fast-forwarded to the restored position.</summary>
     public LoopRecords? Records { get; private set; }
 
-    /// <summary>Keeps earlier states to return to; null unless the job is elastic.</summary>
+    /// <summary>The in-memory snapshots to roll back to after a failure; null unless the job is elastic.</summary>
     public RollbackSnapshots? Snapshots { get; private set; }
 
-    /// <summary>The position in the state that the ranks have brought to this generation; none if there is no such state.</summary>
+    /// <summary>The loop position of the state that has survived from the previous generation; empty if there is no such state.</summary>
     public long[] SurvivingPosition => supervision.State?.Numbers(PositionKind) ?? [];
 
-    /// <summary>Whether the job has any use for a mark.</summary>
+    /// <summary>Whether the state may ever be restored, and so needs resume points: the job is elastic, or saves checkpoints.</summary>
     public bool IsRestorable => job.IsElastic || job.Checkpoints is not null;
 
-    /// <summary>Whether the weights are still those of the mark.</summary>
+    /// <summary>Whether no update has changed the weights since the resume point.</summary>
     public bool WeightsMatchResumePoint { get; set; }
 
-    /// <summary>Whether the program has not run at all since the mark, so that its buffers and extra state belong to it too.</summary>
+    /// <summary>Whether no program code has run since the resume point, so that the buffers and the extra state also match it.</summary>
     public bool IsAtResumePoint { get; set; }
 
-    /// <summary>Whether the steps have reached another multiple of the checkpoints' interval.</summary>
+    /// <summary>Whether the step count has passed another multiple of the checkpoint interval since the last save.</summary>
     public bool IsSaveDue => job.Checkpoints?.EverySteps is { } every && Steps / every > savedSteps / every;
 
     public long Steps => trainerState?.Position.TotalSteps ?? 0;
@@ -86,10 +69,13 @@ internal sealed class LoopGeneration : IFit
 
     public bool ShardsState => Strategy.ShardsParameters;
 
-    public TrainingCheckpoints? Checkpoints => storage;
+    public TrainingCheckpoints? Checkpoints { get; private set; }
 
     public EmergencyCheckpoint? Emergency => trainerState?.Checkpoints.Emergency;
 
+    /// <summary>
+    /// Called by the supervisor. Hands this generation to the program's thread, and completes when that thread calls <see cref="End"/>.
+    /// </summary>
     public Task<bool> RunAsync(Supervision supervision, CancellationToken cancellationToken)
     {
         this.supervision = supervision;
@@ -98,7 +84,9 @@ internal sealed class LoopGeneration : IFit
         return ended.Task;
     }
 
-    /// <summary>Attaches the models, restores the surviving state or a checkpoint, and begins to seek its position. Collective.</summary>
+    /// <summary>
+    /// Attaches the models, restores the surviving state or a checkpoint, and begins to fast-forward to its position. Collective.
+    /// </summary>
     public void Attach()
     {
         // The program may be inside a dispose scope, which must not free the strategies' tensors.
@@ -106,7 +94,7 @@ internal sealed class LoopGeneration : IFit
         using var detaching = new Core.OnDispose(() => scope.Detach(scope.DisposablesView));
         trainerState = CreateTrainerState();
         job.Models.Attach(trainerState, () => createStrategy(Group), job.HandleFailure);
-        storage = trainerState.Checkpoints.Open();
+        Checkpoints = trainerState.Checkpoints.Open();
         trainerState.PrepareOptimizer();
         job.Models.WatchOptimizers();
         if (trainerState.Resumed is { } saved) RestoreLoop(saved);
@@ -123,14 +111,16 @@ internal sealed class LoopGeneration : IFit
         if (trainerState.Resumed is null) Start();
     }
 
-    /// <summary>Restores the state again, which undoes whatever the program has done on its way to the saved place. Collective.</summary>
+    /// <summary>
+    /// Restores the state a second time, which undoes anything that the program has changed while it fast-forwarded. Collective.
+    /// </summary>
     public void RestoreAgain()
     {
         trainerState!.RestoreAgain();
         RestoreLoop(trainerState.Resumed!);
     }
 
-    /// <summary>Begins to train. Collective.</summary>
+    /// <summary>Starts the callbacks and the records, once the program is at the position from which it trains. Collective.</summary>
     public void Start()
     {
         trainerState!.StartFit(State!);
@@ -138,7 +128,7 @@ internal sealed class LoopGeneration : IFit
         if (job.IsElastic) Snapshots = new RollbackSnapshots(trainerState, supervision.Mirror);
     }
 
-    /// <summary>Moves the mark to the boundary at which the program is.</summary>
+    /// <summary>Makes the current iteration boundary the resume point.</summary>
     public void UpdateResumePoint()
     {
         resumePoint = new ResumePoint(job.Position.ToNumbers(), job.Models.SaveSchedules());
@@ -146,17 +136,19 @@ internal sealed class LoopGeneration : IFit
         IsAtResumePoint = true;
     }
 
-    /// <summary>Saves the mark's state if that is due, and then does what any rank has requested. Collective.</summary>
-    /// <param name="hasRequests">Whether any rank has a request.</param>
+    /// <summary>
+    /// Saves a checkpoint of the resume point if that is due, and then stops or pauses if any rank has requested it. Collective.
+    /// </summary>
+    /// <param name="hasRequests">Whether any rank has a request to save, stop or resize.</param>
     public void SaveAndHandleRequests(bool hasRequests)
     {
         if (hasRequests) State!.SynchronizeRequests();
         State!.IsSaveDue |= IsSaveDue;
         if (Steps > 0) trainerState!.Checkpoints.OnStepBoundary(State);
         savedSteps = Steps;
-        if (State.End == FitEnd.Cancellation) Cancel();
+        if (State.End == FitEnd.Cancellation) SaveAndCancel();
         if (!State.IsResizing) return;
-        storage?.Wait();
+        Checkpoints?.Wait();
         job.Pause();
     }
 
@@ -166,34 +158,50 @@ internal sealed class LoopGeneration : IFit
         if (Steps > 0) trainerState!.Checkpoints.SaveFinal(State!);
     }
 
-    /// <summary>Returns the control to the supervisor.</summary>
-    /// <param name="error">The reason; null after a pause, or at the normal end.</param>
+    /// <summary>Ends the generation, and returns control to the supervisor.</summary>
+    /// <param name="error">The error that ends the generation; null after a pause, or at the normal end.</param>
     /// <param name="isLast">Whether the job ends too.</param>
     public void End(Exception? error, bool isLast)
     {
         this.isLast = isLast;
         if (error is not null || !isLast) Records?.Interrupt(error);
-        // A supervisor would answer a lost rank with another generation.
+        // The job must end, but the supervisor would react to a PeerLostException by starting another generation.
         if (error is PeerLostException && isLast && job.IsElastic) error = new InvalidOperationException(error.Message, error);
         if (error is null) ended.TrySetResult(isLast);
         else ended.TrySetException(error);
     }
 
+    /// <summary>
+    /// Returns the state that survives this generation, or null. It prefers the live state if the program is exactly at the resume point,
+    /// then the latest snapshot, and then the live weights if they still match the resume point.
+    /// </summary>
     public FitSnapshot? Capture(Exception? cause)
     {
-        bool isLive = WeightsMatchResumePoint && job.Models.AreConsistent;
-        if (!(isLive && IsAtResumePoint) && Snapshots?.Latest is { } earlier) return earlier;
-        return isLive ? new(trainerState!.Position, trainerState.HasReplica, trainerState.Snapshot) : null;
+        bool hasValidWeights = WeightsMatchResumePoint && job.Models.AreConsistent;
+        bool isLiveStateExact = hasValidWeights && IsAtResumePoint;
+        if (!isLiveStateExact && Snapshots?.Latest is { } snapshot) return snapshot;
+        return hasValidWeights ? new(trainerState!.Position, trainerState.HasReplica, trainerState.Snapshot) : null;
     }
 
     public ValueTask DisposeAsync()
     {
-        storage?.Dispose();
+        Checkpoints?.Dispose();
         if (trainerState is not null) supervision.Log?.Saved = trainerState.Checkpoints.Total;
         Snapshots?.Dispose();
         if (trainerState is null) Strategy.Dispose();
         else job.Models.Release(isLast);
         return default;
+    }
+
+    /// <summary>Returns the strategy if its ranks step in lockstep, as a custom loop requires. Otherwise disposes it and throws.</summary>
+    private static Strategy CheckSupported(Strategy strategy, ProcessGroup group)
+    {
+        bool isSingleProcess = strategy is SingleProcess && group.WorldSize == 1;
+        if (isSingleProcess || strategy is GroupStrategy and { Traits.StepsInLockstep: true }) return strategy;
+        strategy.Dispose();
+        throw new NotSupportedException(
+            $"{strategy.GetType().Name} cannot serve a {nameof(DistributedLoop)}, whose ranks run the model themselves and have the same "
+            + $"weights after every step: use {nameof(DataParallel)} or {nameof(ShardedDataParallel)}, or a {nameof(Trainer)}");
     }
 
     private TrainerState CreateTrainerState()
@@ -209,7 +217,7 @@ internal sealed class LoopGeneration : IFit
         state.Checkpoints.Options = job.Checkpoints;
         if (supervision.Log is not { } log) return state;
 
-        // If no rank has survived, the job's own checkpoints are the next best state.
+        // The job is elastic. If no rank's state has survived, its latest checkpoint is the next best state.
         if (job.IsLateJoiner && job.Checkpoints is { Resumes: false } options) state.Checkpoints.Options = options with { Resume = true };
         state.Membership = new ElasticCallback(state, log, supervision.Mirror, supervision.IdleState);
         state.Checkpoints.EarlierTotal = log.Saved;
@@ -217,7 +225,7 @@ internal sealed class LoopGeneration : IFit
         return state;
     }
 
-    // The position and the schedules vary in length, so a restore reads them itself.
+    // The position and the schedules vary in length, so they are not listed as targets of a restore: RestoreLoop reads them.
     private IEnumerable<StateTensor> ListAddedState(TrainingState? saved)
     {
         IEnumerable<StateTensor> learned = job.Models.ListAddedState(saved);
@@ -246,13 +254,15 @@ internal sealed class LoopGeneration : IFit
     private void StartWithoutState()
     {
         job.Models.CheckWeightsPresent();
-        job.Position.Seed = Strategy.Others.BroadcastFromFirst(job.Position.LogicalTime > 0 ? job.Position.Seed : random.initial_seed());
+        // If the program has already trained, its generator has been reseeded, so only the recorded seed is the original.
+        long localSeed = job.Position.LogicalTime > 0 ? job.Position.Seed : random.initial_seed();
+        job.Position.Seed = Strategy.Others.BroadcastFromFirst(localSeed);
         job.Position.SetTarget([]);
         if (!job.IsElastic || !job.IsLateJoiner) return;
         job.Warn("the trained state was lost and there is no checkpoint, so training starts from step 0: pass --checkpoint-every");
     }
 
-    private void Cancel()
+    private void SaveAndCancel()
     {
         SaveFinal();
         TrainingReport report = Records!.End(FitEnd.Cancellation);

@@ -4,14 +4,25 @@ using Skein.Training.Telemetry;
 namespace Skein.Training;
 
 /// <summary>
-/// Runs the program's loops. Everything that a trainer does between its steps happens at the boundaries between their iterations:
-/// checkpoints, requests to stop, and recovery.
+/// Implements the enumerations <c>Epochs</c>, <c>Steps</c> and <c>Batches</c> of <see cref="DistributedLoop"/>. The program's loop body
+/// runs at the <c>yield return</c> in <see cref="Run"/>. At the <em>boundary</em> before each iteration, this class:
+/// <list type="number">
+/// <item>Recovers if an elastic job has lost a rank, which may rewind the loop; see <see cref="LoopRecovery"/>.</item>
+/// <item>Ends the loop if another rank has left it with <c>break</c>.</item>
+/// <item>Moves the source to the next item.</item>
+/// <item>Synchronizes with the other ranks, and saves checkpoints; see <see cref="LoopBoundaries"/>.</item>
+/// </list>
 /// </summary>
+/// <remarks>
+/// After a restore, the program <em>fast-forwards</em>: it skips loops that are already trained, and jumps to the iteration of the
+/// <em>target</em>, the position at which the state was saved.
+/// </remarks>
 internal sealed class LoopIterations(LoopJob job, LoopNegotiator negotiator, LoopRecovery recovery, LoopSteps steps)
 {
     private readonly LoopPosition position = job.Position;
-    private readonly ReplicaWatch replicas = new(job, negotiator);
+    private readonly LoopBoundaries boundaries = new(job, negotiator, steps);
 
+    /// <summary>Enumerates one of the program's loops. Collective.</summary>
     public IEnumerable<T> Run<T>(LoopKind kind, Func<LoopSource<T>> createSource)
     {
         recovery.EnsureAttached();
@@ -24,7 +35,7 @@ internal sealed class LoopIterations(LoopJob job, LoopNegotiator negotiator, Loo
             }
 
             level.HasTrained = true;
-            Close(level);
+            ExitLoop(level);
             yield break;
         }
 
@@ -43,13 +54,14 @@ internal sealed class LoopIterations(LoopJob job, LoopNegotiator negotiator, Loo
         }
         finally
         {
+            // If the enumeration is disposed early without an exception, the program has left the loop with break.
             if (!isComplete && !job.HasEnded && !LoopJob.IsExceptionInFlight) BroadcastBreak(level);
             source.Complete(level);
-            Close(level);
+            ExitLoop(level);
         }
     }
 
-    /// <summary>Returns whether the loop has another iteration, which a recovery may have changed. Collective.</summary>
+    /// <summary>Does the work between two iterations, and returns whether the loop has another iteration. Collective.</summary>
     private bool CrossBoundary<T>(LoopLevel level, LoopSource<T> source)
     {
         if (position.Current != level)
@@ -59,22 +71,28 @@ internal sealed class LoopIterations(LoopJob job, LoopNegotiator negotiator, Loo
                 + "loop.Batches(first.Zip(second))"));
         }
 
+        // Repeats after a failure or a pause, until the ranks have regrouped and this rank has crossed the boundary.
         while (true)
         {
             try
             {
-                // One iteration, even of code that is going to be repeated, keeps the program's sums from being empty.
-                if (job.IsRecovering && !recovery.TryRewind(level)) return !level.HasIterated && source.MoveTo(level);
+                if (job.IsRecovering && !recovery.TryRewind(level))
+                {
+                    // The program must leave this loop. It still gets one iteration, without effect, so that its sums are not empty.
+                    return !level.HasIterated && source.MoveTo(level);
+                }
+
                 if (negotiator.PendingBreak is not null) return ApplyBreak(level);
                 job.Generation.State!.Clock.Enter(StepPhase.Data);
                 bool hasNext = level.Index != LoopPosition.AfterBreak && source.MoveTo(level);
                 job.Generation.State.Clock.Enter(StepPhase.Other);
-                if (!position.IsFastForwarding || recovery.TryEndFastForward(level, hasNext)) NegotiateBoundary(level, hasNext);
+
+                bool isTargetInsideIteration = position.IsFastForwarding && !recovery.TryEndFastForward(level, hasNext);
+                if (!isTargetInsideIteration) boundaries.Run(level, hasNext);
                 if (negotiator.PendingBreak is not null) return ApplyBreak(level);
                 if (job.MustRegroup) continue;
 
-                position.LogicalTime++;
-                steps.BeginIteration();
+                AdvanceLogicalTime();
                 return hasNext;
             }
             catch (SkeinException error)
@@ -84,6 +102,7 @@ internal sealed class LoopIterations(LoopJob job, LoopNegotiator negotiator, Loo
         }
     }
 
+    /// <summary>Seeds the random generator and reads the iteration's item. Returns false if this rank skips the iteration.</summary>
     private bool BeginIteration<T>(LoopLevel level, LoopSource<T> source, out T item)
     {
         StepClock? clock = job.Generation.State?.Clock;
@@ -92,7 +111,7 @@ internal sealed class LoopIterations(LoopJob job, LoopNegotiator negotiator, Loo
         level.HasIterated = true;
         job.Generation.IsAtResumePoint = false;
         SeedGenerator(isLocal: level.Kind == LoopKind.Batches, key: 0);
-        // The next step must not look stalled by the code between two loops.
+        // The time of the program's code between two loops must not count towards the next step.
         if (level.Index == 0 || level.Kind == LoopKind.Epochs) clock?.ReadAndReset();
         clock?.Enter(StepPhase.Data);
         bool isRead = source.TryRead(level, out item);
@@ -100,85 +119,12 @@ internal sealed class LoopIterations(LoopJob job, LoopNegotiator negotiator, Loo
         return isRead;
     }
 
-    /// <summary>Meets the other ranks if they may disagree or have work to do here, and does that work. Collective.</summary>
-    private void NegotiateBoundary(LoopLevel level, bool hasNext)
-    {
-        LoopGeneration generation = job.Generation;
-        bool isMajorBoundary = level.Index == 0 || !hasNext || level.Kind == LoopKind.Epochs;
-        bool isResumable = generation.IsRestorable && level.IsResumable && !position.IsFastForwarding;
-        bool compares = isMajorBoundary || replicas.IsDue(level);
-        if (level.Kind == LoopKind.Epochs && level.Index != LoopPosition.AfterBreak) generation.Records?.BeginEpoch((int)level.Index);
-        LoopProposal proposal;
-        do
-        {
-            bool hasWork = generation.IsRestorable && (isMajorBoundary || HasWork(generation));
-            bool hasGradients = (hasWork || (isResumable && !steps.HasSteppedAll)) && job.Models.HaveGradients;
-            if (isResumable && !hasGradients) generation.UpdateResumePoint();
-            // A rank that has skipped a step always comes here, and the others meet it in that step.
-            if (steps.HasSteppedAll && !compares && !hasWork) return;
-            uint checksum = compares ? replicas.ComputeChecksum() : 0;
-            proposal = new LoopProposal(hasNext ? LoopOperation.NextIteration : LoopOperation.EndLoop, level.Depth, Value: checksum) { HasGradients = hasGradients };
-        }
-        while (!negotiator.NegotiateOnce(proposal) && negotiator.PendingBreak is null);
-
-        if (negotiator.PendingBreak is not null || !negotiator.IsUnanimous || position.IsFastForwarding) return;
-        replicas.Synchronize(level, isMajorBoundary);
-        if (!hasNext) EndTraining(level);
-        if (!generation.IsRestorable || AnyRankHasGradients()) return;
-        if (isResumable) SaveState(level, hasNext, isMajorBoundary);
-        // An evaluation may outlast the grace period, and the mark before it is still valid.
-        else if (negotiator.Requests.HasFlag(ControlRequests.Cancel) && generation.WeightsMatchResumePoint) generation.SaveAndHandleRequests(hasRequests: true);
-    }
-
-    private bool HasWork(LoopGeneration generation) => negotiator.Requests != ControlRequests.None || generation.IsSaveDue || IsSnapshotDue(generation);
-
-    private bool IsSnapshotDue(LoopGeneration generation) =>
-        generation.Snapshots is { } snapshots && (snapshots.IsEmpty || negotiator.IsSnapshotRequested || snapshots.IsMirrorDue(position.LogicalTime));
-
-    private bool AnyRankHasGradients()
-    {
-        foreach (LoopProposal rank in negotiator.Proposals)
-        {
-            if (rank.HasGradients) return true;
-        }
-
-        return false;
-    }
-
-    private void SaveState(LoopLevel level, bool hasNext, bool isMajorBoundary)
-    {
-        LoopGeneration generation = job.Generation;
-        // The meeting may have aligned the schedules.
-        generation.UpdateResumePoint();
-        // With a point at every edge, a recovery seldom has to leave a loop.
-        if (isMajorBoundary || IsSnapshotDue(generation)) generation.Snapshots?.Capture(position.LogicalTime, waits: isMajorBoundary);
-        negotiator.IsSnapshotRequested = false;
-
-        // A resume from the end of an inner loop would run that loop empty, and one from the start of an evaluation would skip it.
-        bool isLast = !hasNext && level.Depth == 1;
-        bool suitsCheckpoint = (level.HasTrained || level.Kind == LoopKind.Epochs) && (hasNext || isLast);
-        bool isUrgent = (negotiator.Requests & ~ControlRequests.Save) != ControlRequests.None;
-        if (!suitsCheckpoint && !isUrgent) return;
-        generation.SaveAndHandleRequests(hasRequests: negotiator.Requests != ControlRequests.None);
-        negotiator.Requests = ControlRequests.None;
-        if (isLast && suitsCheckpoint && !job.MustRegroup) generation.SaveFinal();
-    }
-
-    /// <summary>Gives all ranks the same model after a loop that has trained. Collective.</summary>
-    private void EndTraining(LoopLevel level)
-    {
-        if (!level.HasTrained) return;
-        foreach (LoopModel model in job.Models.All)
-        {
-            model.Strategy!.CompleteFit();
-            if (level.Depth == 1) model.Strategy.CheckFinite(LoopRecords.DivergenceRemedy);
-        }
-    }
-
-    /// <summary>Takes the other ranks along after a <c>break</c>. Collective.</summary>
+    /// <summary>
+    /// Makes the other ranks leave the loop too, after the program has left it with <c>break</c> on this rank. Collective.
+    /// </summary>
     private void BroadcastBreak(LoopLevel level)
     {
-        // An outer loop recovers, and repeats this one.
+        // During a recovery, an inner loop does nothing here, because the enclosing loop rewinds and repeats it.
         while (!job.IsRecovering || level.Depth == 1)
         {
             try
@@ -195,33 +141,47 @@ internal sealed class LoopIterations(LoopJob job, LoopNegotiator negotiator, Loo
         }
     }
 
-    /// <summary>Ends a loop because a rank has left it, or one around it. Returns false, for the lack of another iteration.</summary>
+    /// <summary>
+    /// Ends this loop, because some rank has left it or an enclosing loop with <c>break</c>. Always returns false, since there is no next
+    /// iteration. Collective.
+    /// </summary>
     private bool ApplyBreak(LoopLevel level)
     {
-        LoopProposal leaving = negotiator.PendingBreak!.Value;
-        if (level.Depth > leaving.Subject) return false;
+        LoopProposal pendingBreak = negotiator.PendingBreak!.Value;
+        // The break stays pending until the program reaches the boundary of the loop that it names.
+        if (level.Depth > pendingBreak.Subject) return false;
         if (negotiator.Proposals[0].Operation != LoopOperation.Break && level.HasTrained)
         {
-            job.Warn($"only {negotiator.FormatRanks(static rank => rank.Operation == LoopOperation.Break)} left a loop, and the others follow: to stop "
+            string ranks = negotiator.FormatRanks(static proposal => proposal.Operation == LoopOperation.Break);
+            job.Warn($"only {ranks} left a loop, and the others follow: to stop "
                 + "where one process would, decide by a value from Step, Mean or Sum");
         }
 
         negotiator.PendingBreak = null;
-        position.LogicalTime = leaving.LogicalTime + 1;
-        level.MoveTo(LoopPosition.AfterBreak, 0);
+        position.LogicalTime = pendingBreak.LogicalTime + 1;
+        level.MoveTo(LoopPosition.AfterBreak, samples: 0);
         if (position.IsFastForwarding && position.LeadsToTarget(level)) recovery.TryEndFastForward(level, hasNext: false);
-        negotiator.Negotiate(new LoopProposal(LoopOperation.EndLoop, level.Depth));
-        if (negotiator.IsUnanimous && !position.IsFastForwarding) EndTraining(level);
+        negotiator.Negotiate(new LoopProposal(LoopOperation.EndLoop, Subject: level.Depth));
+        if (negotiator.IsUnanimous && !position.IsFastForwarding) boundaries.CompleteTraining(level);
+
         // No checkpoint is written here: a resume repeats the last iterations, and then decides again whether to stop.
-        bool isResumable = job.Generation.IsRestorable && level.HasTrained && level.Depth == 1 && negotiator.IsUnanimous;
-        if (isResumable) job.Generation.UpdateResumePoint();
-        if (isResumable) job.Generation.Snapshots?.Capture(position.LogicalTime, waits: true);
-        position.LogicalTime++;
-        steps.BeginIteration();
+        if (job.Generation.IsRestorable && level.HasTrained && level.Depth == 1 && negotiator.IsUnanimous)
+        {
+            job.Generation.UpdateResumePoint();
+            job.Generation.Snapshots?.Capture(position.LogicalTime, waits: true);
+        }
+
+        AdvanceLogicalTime();
         return false;
     }
 
-    private void Close(LoopLevel level)
+    private void AdvanceLogicalTime()
+    {
+        position.LogicalTime++;
+        steps.BeginIteration();
+    }
+
+    private void ExitLoop(LoopLevel level)
     {
         if (job.HasEnded) return;
         job.Generation.IsAtResumePoint = false;
@@ -230,10 +190,10 @@ internal sealed class LoopIterations(LoopJob job, LoopNegotiator negotiator, Loo
         SeedGenerator(isLocal: false, key: -1 - level.Ordinal);
     }
 
-    // Until they have their parts of a batch, the ranks must act like one process, and so draw the same numbers.
+    // Until they have their slices of a batch, the ranks must act like one process, and so draw the same random numbers.
     private void SeedGenerator(bool isLocal, long key)
     {
-        if (isLocal || position.BatchSizes is not null) position.SeedLocal(job.Generation.Group.Rank, key);
+        if (isLocal || position.BatchSizes is not null) position.SeedLocal(job.Group.Rank, key);
         else position.SeedCommon(key);
     }
 }

@@ -10,10 +10,14 @@ using Skein.Training.Elastic;
 namespace Skein.Training;
 
 /// <summary>
-/// One rank's membership in the job of a <see cref="DistributedLoop"/>. A <see cref="Supervisor"/> expects to call its fit, but here the
-/// program has the control. So the supervisor runs in the background and awaits each <see cref="LoopGeneration"/>, which the program's thread
-/// ends before it waits for the next one. Only one of the two is ever at work.
+/// Connects one rank of a <see cref="DistributedLoop"/> to its job: joins the other ranks, regroups after a failure, and ends the job. It
+/// also holds the state that outlives a <em>generation</em>, a period with a fixed set of ranks.
 /// </summary>
+/// <remarks>
+/// A <see cref="Supervisor"/> forms the process group of each generation, and normally calls the training code. Here the program has the
+/// control instead. So the supervisor runs in a background task, and awaits each <see cref="LoopGeneration"/>. The program's thread ends
+/// that generation, and then waits for the next. Only one of the two threads runs at any time.
+/// </remarks>
 internal sealed class LoopJob(DistributedLoopOptions options) : IDisposable
 {
     private readonly FitControl control = new();
@@ -40,23 +44,28 @@ internal sealed class LoopJob(DistributedLoopOptions options) : IDisposable
     /// <summary>The current generation.</summary>
     public LoopGeneration Generation => current!;
 
+    /// <summary>The process group of the current generation.</summary>
+    public ProcessGroup Group => Generation.Group;
+
     public bool IsElastic => groupOptions.Elastic is not null;
 
-    /// <summary>Whether this process replaces one that has failed, or joins a job that others have begun.</summary>
-    public bool IsLateJoiner => groupOptions.Restarts > 0 || Generation.Group.Generation > 0;
+    /// <summary>Whether this process replaces a failed process, or the job has had an earlier generation.</summary>
+    public bool IsLateJoiner => groupOptions.Restarts > 0 || Group.Generation > 0;
 
-    /// <summary>Whether the generation is over, and <see cref="Regroup"/> must follow.</summary>
+    /// <summary>Whether the generation is over, so that <see cref="Regroup"/> must be called at the next iteration boundary.</summary>
     public bool MustRegroup { get; private set; }
 
-    /// <summary>Whether the ranks have regrouped, and the program is still inside loops that it must leave to reach their state.</summary>
+    /// <summary>
+    /// Whether the ranks have regrouped, but the program must still leave some inner loops to get back to the restored position.
+    /// </summary>
     public bool IsUnwinding { get; set; }
 
-    /// <summary>Whether the code that is running now will be repeated, and so must have no effect.</summary>
+    /// <summary>Whether the program's current code will be repeated after a rollback, and so must have no effect.</summary>
     public bool IsRecovering => MustRegroup || IsUnwinding;
 
     public bool HasEnded { get; private set; }
 
-    /// <summary>Joins the other ranks.</summary>
+    /// <summary>Starts the supervisor, and waits until it has joined the other ranks in the first generation.</summary>
     public void Join()
     {
         var launched = LaunchedStrategy.Read();
@@ -64,7 +73,8 @@ internal sealed class LoopJob(DistributedLoopOptions options) : IDisposable
         Checkpoints = options.Checkpoints ?? LauncherCheckpoints.ReadNext();
         if (Checkpoints is not null && HostProcess.HandlesSignals) signals = new LoopSignals(control.RequestCheckpoint);
         CancellationToken token = signals?.Token ?? default;
-        supervisor = new Supervisor(groupOptions, control, IsElastic ? new GenerationLog(ReportGeneration) : null) { CheckpointOptions = Checkpoints };
+        GenerationLog? log = IsElastic ? new GenerationLog(ReportGeneration) : null;
+        supervisor = new Supervisor(groupOptions, control, log) { CheckpointOptions = Checkpoints };
         supervisorTask = Task.Run(() => supervisor.RunAsync(RunGenerationAsync, token), CancellationToken.None);
         try
         {
@@ -96,7 +106,7 @@ internal sealed class LoopJob(DistributedLoopOptions options) : IDisposable
     /// <summary>Writes a note on the main rank, once.</summary>
     public void Inform(string message) => WriteOnce($"note: {message}");
 
-    /// <summary>Deals with the failure of a collective: an elastic job survives a lost rank, and anything else ends the job.</summary>
+    /// <summary>Handles a failed collective. An elastic job regroups after losing a rank; any other failure ends the job.</summary>
     public void HandleFailure(SkeinException error)
     {
         if (MustRegroup) return;
@@ -106,14 +116,14 @@ internal sealed class LoopJob(DistributedLoopOptions options) : IDisposable
             Fail(new CollectiveMismatchException($"{error.Message}. {remedy}", error));
         }
 
-        if (!IsElastic || error is not PeerLostException lost) Fail(error);
-        else RequireRegroup(lost);
+        if (IsElastic && error is PeerLostException lost) RequireRegroup(lost);
+        else Fail(error);
     }
 
     /// <summary>Ends the generation at a boundary that all ranks have reached, so that new ranks can join.</summary>
     public void Pause() => RequireRegroup(null);
 
-    /// <summary>Hands this rank's state to the supervisor, and waits for the next generation.</summary>
+    /// <summary>Ends the generation, which gives this rank's state to the supervisor, and waits for the next generation.</summary>
     public void Regroup()
     {
         nextGeneration = new(TaskCreationOptions.RunContinuationsAsynchronously);
@@ -148,7 +158,7 @@ internal sealed class LoopJob(DistributedLoopOptions options) : IDisposable
     {
         if (!HasEnded && current is not null)
         {
-            // The program's own exception is the one to report.
+            // The supervisor's error is swallowed, because the program's exception is the one to report.
             HasEnded = true;
             current.End(new InvalidOperationException("the program has failed"), isLast: true);
             supervisorTask.ContinueWith(static done => done.Exception, TaskScheduler.Default).Block();
@@ -169,7 +179,7 @@ internal sealed class LoopJob(DistributedLoopOptions options) : IDisposable
 
     private void WriteOnce(string line)
     {
-        if (Generation.Group.Rank == 0 && printedLines.Add(line)) HostProcess.WriteLine(line);
+        if (Group.Rank == 0 && printedLines.Add(line)) HostProcess.WriteLine(line);
     }
 
     private void RequireRegroup(PeerLostException? cause)
@@ -194,7 +204,7 @@ internal sealed class LoopJob(DistributedLoopOptions options) : IDisposable
         }
         catch (OperationCanceledException stop)
         {
-            // An exception that the program does not catch ends the process before any finally block runs.
+            // Clean up here, because an exception that the program does not catch ends the process before any finally block runs.
             bool isMain = supervisor!.Group?.Rank is 0 or null;
             Dispose();
             StopExit.Report(stop, isMain, isInterrupt: signals?.IsInterrupted == true);

@@ -10,26 +10,29 @@ internal enum LoopKind
     Batches,
 }
 
-/// <summary>One of the program's nested loops, while it runs.</summary>
+/// <summary>
+/// The progress of one running loop of a <see cref="DistributedLoop"/>. Nested loops form a stack through <see cref="Parent"/>, whose root
+/// stands for the code outside all loops.
+/// </summary>
 internal sealed class LoopLevel(LoopLevel? parent, LoopKind kind)
 {
     public LoopLevel? Parent => parent;
 
     public LoopKind Kind => kind;
 
-    /// <summary>1 for an outermost loop.</summary>
+    /// <summary>The nesting depth: 0 for the root, and 1 for an outermost loop.</summary>
     public int Depth { get; } = parent is null ? 0 : parent.Depth + 1;
 
-    /// <summary>The number of loops that the parent's iteration has begun before this one.</summary>
+    /// <summary>The loop's number among the loops in the parent's current iteration, from 0.</summary>
     public int Ordinal { get; init; }
 
-    /// <summary>The iteration that is running or, between two, the next one.</summary>
+    /// <summary>The index of the current iteration or, between two iterations, of the next.</summary>
     public long Index { get; set; }
 
-    /// <summary>The samples of the earlier iterations, on all ranks.</summary>
+    /// <summary>The number of samples in the earlier iterations, summed over all ranks.</summary>
     public long Samples { get; set; }
 
-    /// <summary>A checksum of whatever decides the loop's batches, which shows whether a resume continues the same pass.</summary>
+    /// <summary>A checksum of the data and its order, which shows whether a resume continues the same pass.</summary>
     public long Fingerprint { get; set; }
 
     /// <summary>The expected number of iterations; null if that is unknown.</summary>
@@ -41,27 +44,28 @@ internal sealed class LoopLevel(LoopLevel? parent, LoopKind kind)
     /// <summary>Whether this process has run an iteration.</summary>
     public bool HasIterated { get; set; }
 
-    /// <summary>The number of loops that the running iteration has begun.</summary>
+    /// <summary>The number of inner loops that the current iteration has begun.</summary>
     public int InnerLoopCount { get; set; }
 
-    /// <summary>The ordinals of those that have trained and ended.</summary>
+    /// <summary>The ordinals of the current iteration's inner loops that have trained and ended.</summary>
     public List<int> TrainedInnerLoops { get; } = [];
 
-    /// <summary>The number of batches that the running iteration has drawn.</summary>
+    /// <summary>The number of calls of <c>DistributedLoop.Batch</c> in the current iteration.</summary>
     public int Draws { get; set; }
 
-    /// <summary>The running iteration's latest batch; null if it has none.</summary>
+    /// <summary>The sizes of the current iteration's latest batch; null if it has no batch.</summary>
     public BatchSizes? BatchSizes { get; set; }
 
     /// <summary>
-    /// Whether a program that starts again can continue before <see cref="Index"/>. An evaluation has its sums in the program's variables,
-    /// and a loop inside a step may depend on a counter there.
+    /// Whether a restarted program can resume just before iteration <see cref="Index"/>. It cannot resume within an evaluation, whose sums
+    /// are in the program's variables, nor at a loop inside a step, which may depend on a counter there.
     /// </summary>
     public bool IsResumable => HasTrained || kind == LoopKind.Epochs || (Index == 0 && IsOutsideSteps);
 
+    // Whether all enclosing loops are loops over epochs.
     private bool IsOutsideSteps => parent is null || (parent.Kind is LoopKind.Program or LoopKind.Epochs && parent.IsOutsideSteps);
 
-    /// <summary>Moves past the iteration that has run.</summary>
+    /// <summary>Moves to the next iteration.</summary>
     public void Advance() => MoveTo(Index + 1, Samples + (BatchSizes?.Global ?? 0));
 
     public void MoveTo(long index, long samples)
@@ -75,7 +79,9 @@ internal sealed class LoopLevel(LoopLevel? parent, LoopKind kind)
     }
 }
 
-/// <summary>A rank's part of a batch.</summary>
-/// <param name="Local">Its samples. With 0, it gets a dummy sample, so that it runs the same code as the others.</param>
-/// <param name="Global">The samples of all ranks.</param>
+/// <summary>The number of samples in a batch.</summary>
+/// <param name="Local">
+/// The samples on this rank. With 0, the rank gets a dummy sample, so that it runs the same code as the other ranks.
+/// </param>
+/// <param name="Global">The samples on all ranks together.</param>
 internal readonly record struct BatchSizes(int Local, int Global);

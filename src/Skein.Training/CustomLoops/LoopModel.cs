@@ -4,7 +4,10 @@ using static TorchSharp.torch;
 
 namespace Skein.Training;
 
-/// <summary>One of a <see cref="DistributedLoop"/>'s models, with the strategy of the current generation.</summary>
+/// <summary>
+/// One of a <see cref="DistributedLoop"/>'s models, with its optimizers and its strategy. The strategy is replaced in each
+/// <em>generation</em>, a period in which an elastic job has a fixed set of ranks.
+/// </summary>
 internal sealed class LoopModel(nn.Module module)
 {
     private NamedParameter[] frozen = [];
@@ -22,10 +25,10 @@ internal sealed class LoopModel(nn.Module module)
     /// <summary>The model's parameters, frozen or not.</summary>
     public Parameter[] Parameters { get; private set; } = [];
 
-    /// <summary>Whether the weights were lost with the shards of an earlier generation, and are not restored yet.</summary>
+    /// <summary>Whether the weights were lost with the shards of an earlier generation, and have not been restored yet.</summary>
     public bool LacksWeights { get; set; }
 
-    /// <summary>The failures that the model's modules record during backward passes.</summary>
+    /// <summary>The errors that the model's autograd hooks record during backward passes, where they must not throw.</summary>
     public IReadOnlyList<BackwardFailure> Failures { get; private set; } = [];
 
     public static bool HasGradient(Parameter parameter)
@@ -58,7 +61,9 @@ internal sealed class LoopModel(nn.Module module)
         moved.Detach(moved.DisposablesView);
     }
 
-    /// <summary>Attaches the model, whose optimizers are bound. Collective.</summary>
+    /// <summary>
+    /// Attaches the model to a strategy, like wrapping it in DDP or FSDP. Its optimizers must be bound first. Collective.
+    /// </summary>
     public void Attach(Strategy strategy)
     {
         Strategy = strategy;
@@ -86,10 +91,12 @@ internal sealed class LoopModel(nn.Module module)
         CacheParameters();
     }
 
-    /// <summary>Gives a model that ZeRO stage 3 has sharded zeros for its weights, so that it can be called without other ranks.</summary>
+    /// <summary>
+    /// Under ZeRO stage 3, replaces the sharded weights by zeros, so that the program can still call the model after a rank is lost.
+    /// </summary>
     public void AbandonShards() => LacksWeights |= (Strategy as ShardedDataParallel)?.Abandon() == true;
 
-    /// <summary>Ends a generation.</summary>
+    /// <summary>Disposes the strategy at the end of a generation.</summary>
     /// <param name="isLast">False if the model is going to be attached again.</param>
     public void Release(bool isLast)
     {

@@ -6,7 +6,9 @@ using static TorchSharp.torch;
 
 namespace Skein.Training;
 
-/// <summary>Writes a whole model one tensor at a time, so that no rank has to hold all of a sharded one.</summary>
+/// <summary>
+/// Writes a model's full <c>state_dict</c> to a file. It gathers one tensor at a time, so that no rank has to hold all of a sharded model.
+/// </summary>
 internal static class LoopModelFile
 {
     /// <summary>Writes the file of <see cref="DistributedLoop.Save"/>. Collective if the model's parameters are sharded.</summary>
@@ -18,32 +20,32 @@ internal static class LoopModelFile
         using IEnumerator<(string Name, Tensor Value)> state = model.Strategy!.FullState(model.Module).GetEnumerator();
         try
         {
-            if (path?.EndsWith(".safetensors", StringComparison.OrdinalIgnoreCase) == true) SafeTensors.Write(path, Remaining());
-            else if (path is not null) DurableFile.Write(path, file => WriteTorchSharp(file, model.Module, Remaining()));
+            if (path?.EndsWith(".safetensors", StringComparison.OrdinalIgnoreCase) == true) SafeTensors.Write(path, ListRemaining());
+            else if (path is not null) DurableFile.Write(path, file => WriteTorchSharp(file, model.Module, ListRemaining()));
         }
         finally
         {
-            // The other ranks gather every tensor, even if this one could not write the file.
+            // Each tensor is an all-gather, so this rank must enumerate all of them, even if it writes no file or has failed to write.
             while (state.MoveNext()) { }
         }
 
-        IEnumerable<(string Name, Tensor Value)> Remaining()
+        IEnumerable<(string Name, Tensor Value)> ListRemaining()
         {
             while (state.MoveNext()) yield return state.Current;
         }
     }
 
-    // Module.load expects a tied parameter under each of its names.
+    // The format of Module.save. The strategy lists a tied parameter once, but Module.load expects it under each of its names.
     private static void WriteTorchSharp(FileStream file, nn.Module model, IEnumerable<(string Name, Tensor Value)> state)
     {
-        Dictionary<string, Tensor> all = model.state_dict();
-        ILookup<Tensor, string> names = all.ToLookup(static entry => entry.Value, static entry => entry.Key, ModelParameters.Identity);
-        HashSet<string> missing = [.. all.Keys];
+        Dictionary<string, Tensor> stateDict = model.state_dict();
+        var namesByTensor = stateDict.ToLookup(static entry => entry.Value, static entry => entry.Key, ModelParameters.Identity);
+        HashSet<string> missing = [.. stateDict.Keys];
         using var writer = new BinaryWriter(file, Encoding.UTF8, leaveOpen: true);
-        writer.Write7BitEncodedInt(all.Count);
-        foreach ((string first, Tensor value) in state.Where(entry => missing.Contains(entry.Name)))
+        writer.Write7BitEncodedInt(stateDict.Count);
+        foreach ((string firstName, Tensor value) in state.Where(entry => missing.Contains(entry.Name)))
         {
-            foreach (string name in names[all[first]].Where(missing.Remove))
+            foreach (string name in namesByTensor[stateDict[firstName]].Where(missing.Remove))
             {
                 writer.Write(name);
                 value.Save(writer);

@@ -6,10 +6,13 @@ using LRScheduler = TorchSharp.torch.optim.lr_scheduler.LRScheduler;
 
 namespace Skein.Training;
 
-/// <summary>The models and optimizers of a <see cref="DistributedLoop"/>, and their joint state.</summary>
+/// <summary>
+/// All models and optimizers of a <see cref="DistributedLoop"/>. The first model and optimizer are saved like those of a
+/// <see cref="Trainer"/>; this class adds the state of the others, such as a GAN's discriminator.
+/// </summary>
 internal sealed class LoopModels
 {
-    /// <summary>Stands for all optimizers where an index names one.</summary>
+    /// <summary>The optimizer index that means all optimizers.</summary>
     public const int AllOptimizers = -1;
 
     private readonly List<LoopModel> models = [];
@@ -24,11 +27,12 @@ internal sealed class LoopModels
 
     public LoopBatchNorm BatchNorm { get; set; } = null!;
 
+    /// <summary>Whether no model is partway through an update.</summary>
     public bool AreConsistent => models.TrueForAll(static model => model.Strategy is { IsConsistent: true });
 
     public bool HaveGradients => models.Exists(static model => Array.Exists(model.Parameters, LoopModel.HasGradient));
 
-    /// <summary>Whether the program has prepared an evaluation, by <c>no_grad</c> or <c>eval</c>.</summary>
+    /// <summary>Whether the program is evaluating: it is under <c>no_grad</c>, or all models are in <c>eval</c> mode.</summary>
     public bool AreEvaluating => !is_grad_enabled() || models.TrueForAll(static model => !model.Module.training);
 
     /// <inheritdoc cref="DistributedLoop.Add"/>
@@ -67,7 +71,9 @@ internal sealed class LoopModels
 
     public OptimizerBinding BindFirstOptimizer() => optimizers[0].Bind();
 
-    /// <summary>Attaches all models, and binds the optimizers that <paramref name="state"/> does not have. Collective.</summary>
+    /// <summary>
+    /// Attaches each model to a strategy, and binds all optimizers but the first, which <paramref name="state"/> binds. Collective.
+    /// </summary>
     public void Attach(TrainerState state, Func<Strategy> createStrategy, Action<SkeinException> handleFailure)
     {
         hasBegun = true;
@@ -89,7 +95,9 @@ internal sealed class LoopModels
         foreach (LoopOptimizer optimizer in optimizers) optimizer.Owner.Strategy!.Layout.WatchOptimizer(optimizer.Optimizer);
     }
 
-    /// <summary>Lists the state of all but the first model and optimizer. The names of the n-th model start with <c>model-n</c>.</summary>
+    /// <summary>
+    /// Lists the state of all but the first model and optimizer. The n-th model's tensor names start with <c>model-n</c>.
+    /// </summary>
     public IEnumerable<StateTensor> ListAddedState(TrainingState? saved) =>
     [
         .. ListAdditionalOptimizerState(models[0], saved),
@@ -102,7 +110,9 @@ internal sealed class LoopModels
 
     public double[] SaveSchedules() => [.. optimizers.SelectMany(static optimizer => optimizer.Schedule.Save())];
 
-    /// <summary>Completes a restore that has written the tensors. Collective.</summary>
+    /// <summary>
+    /// Completes a restore after the tensors have been loaded: notifies the strategies, and restores the schedules. Collective.
+    /// </summary>
     public void Restore(ReadOnlySpan<double> schedules, Action<string> warn)
     {
         using (no_grad())
@@ -124,7 +134,7 @@ internal sealed class LoopModels
         }
     }
 
-    /// <summary>Returns a number that is the same on ranks whose optimizers have the same learning rates.</summary>
+    /// <summary>Returns a hash of the learning rates of all parameter groups, to compare across ranks.</summary>
     public long HashLearningRates()
     {
         long hash = 0;
@@ -139,7 +149,7 @@ internal sealed class LoopModels
         return hash;
     }
 
-    /// <summary>Gives every rank the schedules of one. Collective.</summary>
+    /// <summary>Copies the learning-rate schedules of the rank <paramref name="root"/> to all ranks. Collective.</summary>
     public void BroadcastSchedules(ProcessGroup group, int root)
     {
         foreach (LoopOptimizer optimizer in optimizers)
@@ -150,6 +160,7 @@ internal sealed class LoopModels
         }
     }
 
+    /// <summary>Checks that training can start from the models' current weights.</summary>
     /// <exception cref="InvalidOperationException">A lost rank held a shard of the weights, and no state can be restored.</exception>
     public void CheckWeightsPresent()
     {

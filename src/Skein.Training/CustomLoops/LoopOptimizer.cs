@@ -5,7 +5,10 @@ using LRScheduler = TorchSharp.torch.optim.lr_scheduler.LRScheduler;
 
 namespace Skein.Training;
 
-/// <summary>One of a <see cref="DistributedLoop"/>'s optimizers, with its schedule.</summary>
+/// <summary>
+/// One of a <see cref="DistributedLoop"/>'s optimizers, with its learning-rate schedule. Under ZeRO, the optimizer is rebound to new shards
+/// in each <em>generation</em>, a period in which an elastic job has a fixed set of ranks.
+/// </summary>
 internal sealed class LoopOptimizer(LoopModel owner, optim.Optimizer optimizer, LRScheduler? scheduler)
 {
     private Parameter[][] initialGroups = [];
@@ -22,10 +25,10 @@ internal sealed class LoopOptimizer(LoopModel owner, optim.Optimizer optimizer, 
     /// <summary>Points the optimizer at this generation's parameters or shards.</summary>
     public OptimizerBinding Binding { get; private set; } = null!;
 
-    /// <summary>The model's own parameters that it trains, even while it holds their shards.</summary>
+    /// <summary>The model's parameters that this optimizer trains, even while the optimizer holds their shards instead.</summary>
     public IReadOnlySet<Parameter> Parameters { get; private set; } = null!;
 
-    /// <summary>The parameters or shards that it updates. The program may add a group at any time.</summary>
+    /// <summary>The parameters or shards that the optimizer holds now. They are cached until the program adds a parameter group.</summary>
     public IReadOnlyList<Parameter> UpdatedParameters
     {
         get
@@ -37,10 +40,10 @@ internal sealed class LoopOptimizer(LoopModel owner, optim.Optimizer optimizer, 
         }
     }
 
-    /// <summary>Whether the program has added a group since training began, which a program that starts again would lack.</summary>
+    /// <summary>Whether the program has added a parameter group since training began, which a restarted program would lack.</summary>
     public bool HasNewGroup => optimizer.ParamGroups.Count() > initialGroups.Length;
 
-    /// <summary>Begins a generation.</summary>
+    /// <summary>Creates the binding for a new generation. The first call also records the parameter groups and the schedule.</summary>
     public OptimizerBinding Bind()
     {
         if (Schedule is null)
@@ -54,6 +57,6 @@ internal sealed class LoopOptimizer(LoopModel owner, optim.Optimizer optimizer, 
         return Binding = new OptimizerBinding(optimizer, null);
     }
 
-    /// <summary>Returns the optimizer to the model's own parameters, without any state, for the next generation to restore.</summary>
+    /// <summary>Points the optimizer at the model's parameters again and clears its state, which the next generation restores.</summary>
     public void Reset() => OptimizerParameters.Reset(optimizer, initialGroups);
 }

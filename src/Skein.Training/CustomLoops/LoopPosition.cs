@@ -1,44 +1,51 @@
 namespace Skein.Training;
 
 /// <summary>
-/// Where a program is in its nested loops, and where it must get to after a restore. Every random number derives from the position, so no
-/// generator has to be saved.
+/// The position of a program in the nested loops of a <see cref="DistributedLoop"/>, such as "epoch 3, batch 17". A checkpoint stores this
+/// position. Every random seed derives from it, so no generator state has to be saved.
 /// </summary>
+/// <remarks>
+/// After a restore, the saved position is the <em>target</em>. The program starts again from its top, and <em>fast-forwards</em>: it skips
+/// the loops that were already trained, and each loop that contains the target jumps to its saved iteration. A loop is identified by its
+/// depth and its ordinal, its number among the loops in the enclosing iteration.
+/// </remarks>
 internal sealed class LoopPosition
 {
     /// <summary>The index of a loop that the program has left with <c>break</c>.</summary>
     public const long AfterBreak = long.MaxValue;
 
+    // The random stream that all ranks share. Streams from 0 up belong to single ranks.
     private const int CommonStream = -1;
 
+    // The loops of the target, from the outermost to the innermost; null unless the program is fast-forwarding.
     private SavedLevel[]? target;
     private long targetTime;
 
-    /// <summary>The innermost running loop, or the program outside them.</summary>
+    /// <summary>The innermost running loop, or the root level outside all loops.</summary>
     public LoopLevel Current { get; private set; } = new(null, LoopKind.Program);
 
     /// <summary>The program's seed, as rank 0 had it at the start of the run.</summary>
     public long Seed { get; set; }
 
-    /// <summary>Counts the boundaries between iterations, so that the ranks can tell which of them is behind.</summary>
+    /// <summary>The number of iteration boundaries that the program has crossed, by which the ranks tell which of them is behind.</summary>
     public long LogicalTime { get; set; }
 
-    /// <summary>The number of loops over batches that have trained and ended. It is the epoch of a loader's order.</summary>
+    /// <summary>The number of completed training loops over batches. It is the epoch that seeds a loader's shuffle.</summary>
     public int TrainedPasses { get; private set; }
 
-    /// <summary>The checksum of the first batch that the program has drawn or read itself in this run; 0 before that.</summary>
+    /// <summary>The checksum of the run's first batch that did not come from a <c>DataLoader</c>; 0 before that batch.</summary>
     public long FirstBatchChecksum { get; set; }
 
-    /// <summary>Whether a state is restored, and the program has yet to reach the place where it was saved.</summary>
+    /// <summary>Whether a state has been restored, and the program has yet to reach the target.</summary>
     public bool IsFastForwarding => target is not null;
 
-    /// <summary>Whether the saved place is in the program's first loop itself, so that no code runs on the way there.</summary>
+    /// <summary>Whether the target is directly in the program's first loop, so that no program code runs on the way there.</summary>
     public bool IsTargetInFirstLoop => target is [{ Ordinal: 0 }];
 
-    /// <summary>The <see cref="LoopLevel.Fingerprint"/> that the loop of the saved place had.</summary>
+    /// <summary>The saved <see cref="LoopLevel.Fingerprint"/> of the target's innermost loop.</summary>
     public long TargetFingerprint => target![^1].Fingerprint;
 
-    /// <summary>The batch of the innermost iteration that has one.</summary>
+    /// <summary>The sizes of the current batch, from the innermost loop that has a batch; null if there is none.</summary>
     public BatchSizes? BatchSizes
     {
         get
@@ -49,7 +56,7 @@ internal sealed class LoopPosition
         }
     }
 
-    /// <summary>Begins a loop inside the running iteration.</summary>
+    /// <summary>Begins a loop inside the current iteration.</summary>
     public LoopLevel EnterLoop(LoopKind kind) => Current = new LoopLevel(Current, kind) { Ordinal = Current.InnerLoopCount++ };
 
     /// <summary>Ends a loop.</summary>
@@ -61,23 +68,26 @@ internal sealed class LoopPosition
         if (level.Kind == LoopKind.Batches && !IsFastForwarding) TrainedPasses++;
     }
 
-    /// <summary>Notes that the running iterations compute gradients.</summary>
+    /// <summary>Records that the current loop, and all loops around it, have computed gradients.</summary>
     public void RecordTraining()
     {
         for (LoopLevel? level = Current; level is { HasTrained: false }; level = level.Parent) level.HasTrained = true;
     }
 
-    /// <summary>Seeds LibTorch with numbers that all ranks have in common.</summary>
-    /// <param name="key">Distinguishes the uses within an iteration.</param>
+    /// <summary>Seeds LibTorch's generator from the position, identically on all ranks.</summary>
+    /// <param name="key">Distinguishes several uses within one iteration.</param>
     public void SeedCommon(long key) => RankGenerator.Seed(CommonStream, Mix(HashOf(Current), key));
 
-    /// <summary>Seeds LibTorch with numbers that no other rank has.</summary>
+    /// <summary>Seeds LibTorch's generator from the position and the rank, differently on each rank.</summary>
     public void SeedLocal(int rank, long key) => RankGenerator.Seed(rank, Mix(HashOf(Current), key));
 
-    /// <summary>Seeds LibTorch for an iteration of the innermost loop, as it was or will be seeded when the loop is there.</summary>
+    /// <summary>Seeds LibTorch's generator for any iteration of the innermost loop, identically on all ranks.</summary>
     public void SeedCommonAt(long index) => RankGenerator.Seed(CommonStream, Mix(HashOf(Current, index), long.MaxValue));
 
-    /// <summary>Returns the position as checkpoints store it.</summary>
+    /// <summary>
+    /// Serializes the position for a checkpoint: a header of four numbers, and then one entry for each loop from the outermost to the
+    /// innermost.
+    /// </summary>
     public long[] ToNumbers()
     {
         List<long> numbers = [Seed, LogicalTime, TrainedPasses, FirstBatchChecksum];
@@ -94,7 +104,9 @@ internal sealed class LoopPosition
         }
     }
 
-    /// <summary>Begins to seek the place of <see cref="ToNumbers"/>; none ends the seeking.</summary>
+    /// <summary>
+    /// Begins to fast-forward to a position that <see cref="ToNumbers"/> has serialized. An empty span clears the target.
+    /// </summary>
     public void SetTarget(ReadOnlySpan<long> numbers)
     {
         target = null;
@@ -106,40 +118,44 @@ internal sealed class LoopPosition
 
         var levels = new List<SavedLevel>();
         ReadOnlySpan<long> rest = numbers[4..];
-        while (rest is [long ordinal, long index, long samples, long fingerprint, long hasTrained, long earlier, .. var after])
+        while (rest is [long ordinal, long index, long samples, long fingerprint, long hasTrained, long trainedCount, .. var tail])
         {
-            levels.Add(new((int)ordinal, index, samples, fingerprint, hasTrained != 0, after[..(int)earlier].ToArray()));
-            rest = after[(int)earlier..];
+            long[] trainedSiblings = tail[..(int)trainedCount].ToArray();
+            levels.Add(new SavedLevel((int)ordinal, index, samples, fingerprint, hasTrained != 0, trainedSiblings));
+            rest = tail[(int)trainedCount..];
         }
 
         target = [.. levels];
     }
 
-    /// <summary>Ends the seeking.</summary>
-    /// <param name="restoresTime">False for a rank that is already past the saved place.</param>
+    /// <summary>Clears the target, once the program has reached it.</summary>
+    /// <param name="restoresTime">Whether to adopt the target's logical time. False for a rank that is already past the target.</param>
     public void EndFastForward(bool restoresTime)
     {
         if (restoresTime) LogicalTime = targetTime;
         target = null;
     }
 
-    /// <summary>Returns whether the saved place is in some iteration of this loop.</summary>
+    /// <summary>Returns whether the target is inside some iteration of this loop, or at one of its boundaries.</summary>
     public bool LeadsToTarget(LoopLevel level) => FindSavedSibling(level)?.Ordinal == level.Ordinal;
 
-    /// <summary>Returns whether the saved place is between two iterations of this loop itself.</summary>
+    /// <summary>Returns whether the target is a boundary of this loop itself, and not of an inner loop.</summary>
     public bool HoldsTarget(LoopLevel level) => LeadsToTarget(level) && level.Depth == target!.Length;
 
-    /// <summary>Returns whether a loop comes before the one that leads to the saved place.</summary>
+    /// <summary>Returns whether this loop comes before its sibling that leads to the target.</summary>
     public bool PrecedesTarget(LoopLevel level) => level.Ordinal < FindSavedSibling(level)?.Ordinal;
 
-    /// <summary>Returns whether the program has gone past the saved place.</summary>
-    public bool HasMissedTarget(LoopLevel level) =>
-        FindSavedSibling(level) is { } saved && (level.Ordinal > saved.Ordinal || (level.Ordinal == saved.Ordinal && level.Index != saved.Index));
+    /// <summary>Returns whether the program has gone past the target without reaching it.</summary>
+    public bool HasMissedTarget(LoopLevel level)
+    {
+        if (FindSavedSibling(level) is not { } saved) return false;
+        return level.Ordinal > saved.Ordinal || (level.Ordinal == saved.Ordinal && level.Index != saved.Index);
+    }
 
-    /// <summary>Returns whether the saved state already contains all training of this loop.</summary>
-    public bool IsAlreadyTrained(LoopLevel level) => FindSavedSibling(level)?.TrainedBefore.Contains(level.Ordinal) == true;
+    /// <summary>Returns whether this loop had finished training before the state was saved, so that it can be skipped.</summary>
+    public bool IsAlreadyTrained(LoopLevel level) => FindSavedSibling(level)?.TrainedSiblings.Contains(level.Ordinal) == true;
 
-    /// <summary>Moves a loop that <see cref="LeadsToTarget"/> to the iteration of the saved place.</summary>
+    /// <summary>Moves a loop that <see cref="LeadsToTarget"/> to its saved iteration.</summary>
     public void MoveToTarget(LoopLevel level)
     {
         SavedLevel saved = FindSavedSibling(level)!;
@@ -149,7 +165,9 @@ internal sealed class LoopPosition
 
     private static long Mix(long hash, long value) => (long)new SplitMix64(hash, value).State;
 
-    /// <summary>Returns the saved loop among the siblings of this one; null if the saved place is not in its parent's iteration.</summary>
+    /// <summary>
+    /// Returns the target's loop at the depth of this loop; null if the target is not in the current iteration of this loop's parent.
+    /// </summary>
     private SavedLevel? FindSavedSibling(LoopLevel level)
     {
         if (target is null || level.Depth > target.Length) return null;
@@ -158,9 +176,13 @@ internal sealed class LoopPosition
         return isInParent ? target[level.Depth - 1] : null;
     }
 
-    private long HashOf(LoopLevel level) => HashOf(level, level.Index);
+    // Hashes the seed with the ordinal and the iteration of every loop down to this one. By default, the iteration is the current one.
+    private long HashOf(LoopLevel level, long? index = null) =>
+        level.Parent is { } parent ? Mix(Mix(HashOf(parent), level.Ordinal), index ?? level.Index) : Seed;
 
-    private long HashOf(LoopLevel level, long index) => level.Parent is { } parent ? Mix(Mix(HashOf(parent), level.Ordinal), index) : Seed;
-
-    private sealed record SavedLevel(int Ordinal, long Index, long Samples, long Fingerprint, bool HasTrained, long[] TrainedBefore);
+    /// <summary>
+    /// One loop of a saved position. <c>TrainedSiblings</c> has the ordinals of the earlier loops that trained in the same enclosing
+    /// iteration.
+    /// </summary>
+    private sealed record SavedLevel(int Ordinal, long Index, long Samples, long Fingerprint, bool HasTrained, long[] TrainedSiblings);
 }

@@ -2,7 +2,10 @@ using Skein.Training.Recording;
 
 namespace Skein.Training;
 
-/// <summary>Counts a custom loop's steps, and reports them to the callbacks that record and watch a trainer's.</summary>
+/// <summary>
+/// Counts the steps of a <see cref="DistributedLoop"/>, and reports them to the same callbacks as a <see cref="Trainer"/>: telemetry, the
+/// run's recorder, and the check for non-finite weights.
+/// </summary>
 internal sealed class LoopRecords(FitState fit, LoopPosition position)
 {
     public const string DivergenceRemedy = "lower the learning rate, or pass maxNorm to Step";
@@ -10,7 +13,7 @@ internal sealed class LoopRecords(FitState fit, LoopPosition position)
     private readonly TrainerState state = fit.Trainer;
     private ITrainerCallback[]? callbacks;
 
-    /// <summary>Begins an epoch, or continues one.</summary>
+    /// <summary>Begins an epoch, or continues it after a resume.</summary>
     public void BeginEpoch(int epoch)
     {
         if (state.Position.Epoch != epoch) state.Position = state.Position.AtEpoch(epoch);
@@ -22,10 +25,10 @@ internal sealed class LoopRecords(FitState fit, LoopPosition position)
         foreach (ITrainerCallback callback in callbacks ??= StartCallbacks()) callback.OnStepStart(fit);
     }
 
-    /// <summary>Counts a step.</summary>
-    /// <param name="loss">The mean loss of all ranks.</param>
+    /// <summary>Advances the training position, and reports the step to the callbacks.</summary>
+    /// <param name="loss">The mean loss of the global batch.</param>
     /// <param name="step">The first optimizer's step.</param>
-    /// <param name="sizes">The batch.</param>
+    /// <param name="sizes">The local and global batch sizes.</param>
     public void EndStep(float loss, LossStep step, BatchSizes sizes)
     {
         state.Position = state.Position.Next(sizes.Global);
@@ -49,7 +52,7 @@ internal sealed class LoopRecords(FitState fit, LoopPosition position)
         state.Metrics.Clear();
     }
 
-    /// <summary>Completes the records. Collective.</summary>
+    /// <summary>Reports the end of training to the callbacks, which write the run's summary. Collective.</summary>
     public TrainingReport End(FitEnd end)
     {
         TrainingReport report = fit.Report(fit.Steps, state.Position.Epoch, end);
@@ -64,7 +67,7 @@ internal sealed class LoopRecords(FitState fit, LoopPosition position)
         foreach (ITrainerCallback callback in fit.Callbacks.Concat(callbacks ?? [])) callback.OnFitInterrupted(fit, error);
     }
 
-    // Only now are the batch size and the lengths of the loops known.
+    // Deferred to the first step, because only then are the batch size and the lengths of the loops known.
     private ITrainerCallback[] StartCallbacks()
     {
         int epochs = Math.Max(1, state.Position.Epoch);

@@ -3,18 +3,25 @@ using Skein.Collectives;
 namespace Skein.Training;
 
 /// <summary>
-/// Brings a program to the place of a restored state. A program that starts again skips the loops that have trained. One that has lost a
-/// rank leaves its inner loops, until it is in one that can repeat its way to that place.
+/// Brings the program of a <see cref="DistributedLoop"/> to the <em>target</em>, the loop position at which a restored state was saved.
+/// There are two cases:
+/// <list type="number">
+/// <item>A restarted process <em>fast-forwards</em> from the top of the program, and skips the loops that are already trained.</item>
+/// <item>A process that has survived the loss of a rank <em>unwinds</em>: it leaves its inner loops, until it is in a loop that contains
+/// the target. That loop <em>rewinds</em> to the target's iteration, and the program fast-forwards from there.</item>
+/// </list>
 /// </summary>
 /// <remarks>
-/// Some of the program's code runs on the way to that place, and may change the state. The state is therefore restored a second time when
-/// the program arrives.
+/// Some of the program's code runs on the way to the target, and may change the state. The state is therefore restored a second time when
+/// the program reaches the target.
 /// </remarks>
 internal sealed class LoopRecovery(LoopJob job, LoopNegotiator negotiator)
 {
     private readonly LoopPosition position = job.Position;
 
-    /// <summary>Attaches the models at the program's first call that needs them, and recovers if no loop is running. Collective.</summary>
+    /// <summary>
+    /// Attaches the models at the program's first call that needs them. Outside all loops, it also completes a recovery. Collective.
+    /// </summary>
     public void EnsureAttached()
     {
         if (job.HasEnded) throw new InvalidOperationException($"this {nameof(DistributedLoop)} has ended");
@@ -35,14 +42,14 @@ internal sealed class LoopRecovery(LoopJob job, LoopNegotiator negotiator)
     }
 
     /// <summary>
-    /// Recovers at a boundary. Returns false if the program must leave this loop first, because the state is from outside it. Collective.
+    /// Recovers at an iteration boundary. Returns false if the target is outside this loop, which the program must leave first. Collective.
     /// </summary>
     public bool TryRewind(LoopLevel level)
     {
         if (job.MustRegroup) Regroup();
-        if (!position.IsFastForwarding) Attach();
-        if (CanRewind(level)) Attach();
-        // Attaching may have fallen back on an older checkpoint.
+        // Attaching restores the state, so it waits until no target is known, or this loop can rewind to the target.
+        if (!position.IsFastForwarding || CanRewind(level)) Attach();
+        // Checked again, because attaching may have fallen back to an older checkpoint with another target.
         if (CanRewind(level))
         {
             position.MoveToTarget(level);
@@ -57,7 +64,9 @@ internal sealed class LoopRecovery(LoopJob job, LoopNegotiator negotiator)
         return true;
     }
 
-    /// <summary>Recovers in a program that is leaving its outermost loop, and so cannot repeat it. Collective.</summary>
+    /// <summary>
+    /// Recovers while the program is leaving its outermost loop with <c>break</c>, and so cannot repeat that loop. Collective.
+    /// </summary>
     public void RecoverDuringBreak()
     {
         if (job.MustRegroup) Regroup();
@@ -66,15 +75,18 @@ internal sealed class LoopRecovery(LoopJob job, LoopNegotiator negotiator)
         job.Warn($"the program has left its loop during a recovery, so training ends at step {job.Generation.Steps}");
     }
 
-    /// <summary>Follows a seeking program through a boundary. Returns false if it must go on seeking inside the iteration.</summary>
-    /// <exception cref="InvalidDataException">The program has other loops than the one that saved the state.</exception>
+    /// <summary>
+    /// Called at each boundary while the program fast-forwards, and ends the fast-forward at the target. Returns false if the target is in
+    /// an inner loop of the next iteration.
+    /// </summary>
+    /// <exception cref="InvalidDataException">The program's loops differ from those of the program that saved the state.</exception>
     public bool TryEndFastForward(LoopLevel level, bool hasNext)
     {
         if (position.HasMissedTarget(level))
         {
             job.Fail(new InvalidDataException(
-                $"the program has not reached the loop in which step {job.Generation.Steps} was saved: resume with the same loops, and do not "
-                + "let a variable that is missing from ExtraState decide whether one runs"));
+                $"the program has not reached the loop in which step {job.Generation.Steps} was saved: resume with the same loops, and "
+                + "do not let a variable that is missing from ExtraState decide whether one runs"));
         }
 
         if (!position.LeadsToTarget(level)) return true;
@@ -91,7 +103,7 @@ internal sealed class LoopRecovery(LoopJob job, LoopNegotiator negotiator)
         return true;
     }
 
-    // A forgotten counter that decides when to step or to stop would change the model, and nothing else can show that.
+    // An unregistered counter that decides when to step or to stop would silently change the model, and no check can detect it.
     private void ReportUnrestoredVariables()
     {
         string exceptions = job.Extra.Names.Count == 0 ? "" : $", except {string.Join(", ", job.Extra.Names)}";
@@ -117,7 +129,7 @@ internal sealed class LoopRecovery(LoopJob job, LoopNegotiator negotiator)
         negotiator.MayLag = job.IsElastic;
     }
 
-    // No loop surrounds this one, so the program cannot go back before it.
+    // The target is before this outermost loop, so the program cannot rewind to it. Only an evaluation may continue.
     private void ContinueOutermostLoop(LoopLevel level)
     {
         if (level.HasTrained)
@@ -129,9 +141,10 @@ internal sealed class LoopRecovery(LoopJob job, LoopNegotiator negotiator)
         if (level.Index > 0) job.Warn("a rank was lost during an evaluation outside Epochs, so its metrics miss or repeat some samples");
     }
 
+    /// <summary>Restores the weights and the optimizer state, but leaves the program at its current position. Collective.</summary>
     private void RestoreWithoutRewinding(bool restoresTime)
     {
-        // The program may have stepped its schedulers since the state was saved.
+        // The program may have stepped its schedulers since the state was saved, and will not repeat those steps.
         double[][] schedules = [.. job.Models.Optimizers.Select(static optimizer => optimizer.Schedule.Read())];
         Attach();
         if (position.IsFastForwarding) EndFastForward(restoresTime);

@@ -4,40 +4,31 @@ using static TorchSharp.torch;
 
 namespace Skein.Training;
 
-/// <summary>Combines what the ranks of a <see cref="DistributedLoop"/> have produced: their metrics, their rows and the model.</summary>
-internal sealed class LoopResults
+/// <summary>
+/// Implements <c>Mean</c>, <c>Sum</c>, <c>Gather</c> and <c>Save</c> of <see cref="DistributedLoop"/>, which combine the ranks' results. A
+/// metric needs no separate all-reduce, because it travels in the rank's proposal to the <see cref="LoopNegotiator"/>.
+/// </summary>
+internal sealed class LoopResults(LoopJob job, LoopNegotiator negotiator, LoopRecovery recovery)
 {
-    private readonly LoopJob job;
-    private readonly LoopNegotiator negotiator;
-    private readonly LoopRecovery recovery;
-
-    // The latest pass over batches, until the program has another batch.
+    // The pass over batches that has just ended, which the next metrics describe; null once the program has another batch.
     private (long Samples, bool HadDummy)? completedPass;
     private bool isEvaluationUnreduced;
 
-    public LoopResults(LoopJob job, LoopNegotiator negotiator, LoopRecovery recovery)
-    {
-        this.job = job;
-        this.negotiator = negotiator;
-        this.recovery = recovery;
-        negotiator.ShadowOperation += ShadowOperation;
-    }
-
-    /// <summary>The number of the program's calls that have combined values.</summary>
+    /// <summary>The number of the program's calls of <c>Mean</c>, <c>Sum</c> and <c>Gather</c> so far.</summary>
     public long ReductionCount { get; private set; }
 
-    /// <summary>Notes that the next values belong to a new batch.</summary>
+    /// <summary>Records that the next metrics describe a new batch.</summary>
     public void BeginBatch() => completedPass = null;
 
-    /// <summary>Notes that the next values belong to a whole pass.</summary>
-    /// <param name="samples">This rank's samples in it.</param>
+    /// <summary>Records that the next metrics describe an entire pass.</summary>
+    /// <param name="samples">The number of this rank's samples in the pass.</param>
     /// <param name="hadDummy">Whether any rank was given a dummy sample.</param>
-    /// <param name="isUnreduced">Whether it was an evaluation in which the program has combined no value.</param>
+    /// <param name="isUnreduced">Whether the pass was an evaluation during which the program has not reduced any value.</param>
     public void EndPass(long samples, bool hadDummy, bool isUnreduced)
     {
         WarnIfEvaluationUnreduced();
         completedPass = (samples, hadDummy);
-        isEvaluationUnreduced = isUnreduced && negotiator.CanNegotiate && job.Generation.Group.WorldSize > 1;
+        isEvaluationUnreduced = isUnreduced && negotiator.CanNegotiate && job.Group.WorldSize > 1;
     }
 
     /// <inheritdoc cref="DistributedLoop.Mean"/>
@@ -45,13 +36,14 @@ internal sealed class LoopResults
     {
         double weight = completedPass?.Samples ?? job.Position.BatchSizes?.Local ?? 1;
         if (!NegotiateReduction(new LoopProposal(LoopOperation.Reduce, Weight: weight, Value: value))) return double.NaN;
-        double total = negotiator.SumWeights(), mean = 0;
-        foreach (LoopProposal rank in negotiator.Proposals)
+        double totalWeight = negotiator.SumWeights();
+        double mean = 0;
+        foreach (LoopProposal proposal in negotiator.Proposals)
         {
-            if (negotiator.IsParticipant(rank) && rank.Weight > 0) mean += rank.Value * (rank.Weight / total);
+            if (negotiator.IsParticipant(proposal) && proposal.Weight > 0) mean += proposal.Value * (proposal.Weight / totalWeight);
         }
 
-        return total > 0 ? mean : double.NaN;
+        return totalWeight > 0 ? mean : double.NaN;
     }
 
     /// <inheritdoc cref="DistributedLoop.Sum"/>
@@ -59,7 +51,7 @@ internal sealed class LoopResults
     {
         if (!NegotiateReduction(new LoopProposal(LoopOperation.Reduce, Value: IsDummy ? 0 : value))) return double.NaN;
         double sum = 0;
-        foreach (LoopProposal rank in negotiator.Proposals) sum += negotiator.IsParticipant(rank) ? rank.Value : 0;
+        foreach (LoopProposal proposal in negotiator.Proposals) sum += negotiator.IsParticipant(proposal) ? proposal.Value : 0;
         return sum;
     }
 
@@ -78,6 +70,7 @@ internal sealed class LoopResults
             job.HandleFailure(error);
         }
 
+        // This code will be repeated, or the loop is ending, so the local rows are only a placeholder.
         return rows.detach().clone().MoveToOuterDisposeScope();
     }
 
@@ -102,7 +95,7 @@ internal sealed class LoopResults
         while (job.Position.Current.Depth == 0);
     }
 
-    /// <summary>Waits for the other ranks, which may still need this one to save the model, and completes the job.</summary>
+    /// <summary>Waits for the other ranks, which may still need this rank to save the model, and completes the job.</summary>
     public void Finish()
     {
         WarnIfEvaluationUnreduced();
@@ -112,21 +105,23 @@ internal sealed class LoopResults
         }
         catch (SkeinException error) when (error is PeerLostException or CollectiveTimeoutException)
         {
-            // Training is over, and the main rank may take long for its last work. But if it is the lost one, the job must not succeed.
-            if (error is PeerLostException && job.IsElastic && job.Generation.Group.Rank > 0) job.Fail(error);
+            // Training is over, and the main rank's last work may take long, so a timeout is no error. But the lost rank may be the main
+            // rank, and then the job must not succeed.
+            if (error is PeerLostException && job.IsElastic && job.Group.Rank > 0) job.Fail(error);
         }
 
         job.Complete();
     }
 
+    // Whether this rank's current batch is only a dummy sample, which must not count.
     private bool IsDummy => completedPass is null && job.Position.BatchSizes is { Local: 0 };
 
     private bool AreParametersSharded => job.Generation.Strategy.Layout.ForwardIsCollective;
 
-    // The main rank writes first, so that the file exists when any rank returns, and even if the others have left.
+    // The main rank writes before it negotiates, so that the file exists when any rank returns, even if the other ranks have exited.
     private void SaveUnsharded(string path, int model)
     {
-        int rank = job.Generation.Group.Rank;
+        int rank = job.Group.Rank;
         if (rank == 0) LoopModelFile.Write(job.Models.All[model], path);
         if (!negotiator.Negotiate(new LoopProposal(LoopOperation.Save, model))) return;
         if (rank > 0 && rank == FindFirstParticipant()) LoopModelFile.Write(job.Models.All[model], path);
@@ -135,16 +130,18 @@ internal sealed class LoopResults
     private void SaveSharded(string path, int model)
     {
         if (!negotiator.Negotiate(new LoopProposal(LoopOperation.Save, model))) return;
-        GatherModel(model, job.Generation.Group.Rank == FindFirstParticipant() ? path : null);
+        GatherAndWriteModel(model, job.Group.Rank == FindFirstParticipant() ? path : null);
     }
 
-    private void GatherModel(int model, string? path)
+    private void GatherAndWriteModel(int model, string? path)
     {
         LoopModelFile.Write(job.Models.All[model], path);
-        job.Generation.Group.Barrier();
+        job.Group.Barrier();
     }
 
-    /// <summary>Meets the other ranks with a value. Returns false if the result is going to be dropped.</summary>
+    /// <summary>
+    /// All-gathers the ranks' proposals, which carry their values. Returns false if the call must have no effect. Collective.
+    /// </summary>
     private bool NegotiateReduction(LoopProposal proposal)
     {
         ReductionCount++;
@@ -165,7 +162,8 @@ internal sealed class LoopResults
             }
         }
 
-        // A restarted rank must not add its first metric to another's second.
+        // Outside loops, each call advances the logical time, so that a restarted rank's first metric is not added to another rank's second
+        // metric.
         if (isOutsideLoops) job.Position.LogicalTime++;
         if (completedPass is { HadDummy: true })
         {
@@ -173,42 +171,43 @@ internal sealed class LoopResults
                 + "Gather for each batch instead");
         }
 
-        bool mayBeAbsent = negotiator.Selected.MayLag || job.Position.BatchSizes?.Global < job.Generation.Group.WorldSize;
+        bool mayBeAbsent = negotiator.Selected.MayLag || job.Position.BatchSizes?.Global < job.Group.WorldSize;
         if (!negotiator.IsUnanimous && !mayBeAbsent)
         {
-            job.Warn($"{negotiator.FormatRanks(rank => !negotiator.IsParticipant(rank))} did not call Mean, Sum or Gather with the others, so the "
+            job.Warn($"{negotiator.FormatAbsentRanks()} did not call Mean, Sum or Gather with the others, so the "
                 + "result lacks those samples: call it on every rank, not only if IsMain");
         }
 
         return true;
     }
 
-    private void ShadowOperation(LoopProposal selected)
+    /// <summary>Takes part, without data, in a save or gather that only other ranks have called. Collective.</summary>
+    public void ShadowOperation(LoopProposal selected)
     {
-        if (selected.Operation == LoopOperation.Save && AreParametersSharded) GatherModel(selected.Subject, null);
+        if (selected.Operation == LoopOperation.Save && AreParametersSharded) GatherAndWriteModel(selected.Subject, null);
         if (selected.Operation == LoopOperation.Gather)
         {
-            using Tensor none = empty([0, (long)selected.Value], uint8);
-            GatherRows(none).Dispose();
+            using Tensor noRows = empty([0, (long)selected.Value], uint8);
+            GatherRows(noRows).Dispose();
         }
 
-        bool isCombined = selected.Operation is LoopOperation.Reduce or LoopOperation.Gather;
-        if (isCombined && job.Position.Current.Depth == 0 && selected.LogicalTime == job.Position.LogicalTime) job.Position.LogicalTime++;
+        bool isReduction = selected.Operation is LoopOperation.Reduce or LoopOperation.Gather;
+        if (isReduction && job.Position.Current.Depth == 0 && selected.LogicalTime == job.Position.LogicalTime) job.Position.LogicalTime++;
     }
 
     private Tensor GatherRows(Tensor local)
     {
         LoopProposal[] all = negotiator.Proposals.ToArray();
-        if (Array.Exists(all, rank => negotiator.IsParticipant(rank) && rank.Value != negotiator.Selected.Value))
+        if (Array.Exists(all, proposal => negotiator.IsParticipant(proposal) && proposal.Value != negotiator.Selected.Value))
         {
             job.Fail(new InvalidOperationException("the ranks gather rows of different sizes: pad them to the same shape"));
         }
 
-        long[] counts = Array.ConvertAll(all, rank => negotiator.IsParticipant(rank) ? (long)rank.Weight : 0);
-        return UnevenRows.Gather(job.Generation.Group, local, counts);
+        long[] counts = Array.ConvertAll(all, proposal => negotiator.IsParticipant(proposal) ? (long)proposal.Weight : 0);
+        return UnevenRows.Gather(job.Group, local, counts);
     }
 
-    private int FindFirstParticipant() => Array.FindIndex(negotiator.Proposals.ToArray(), rank => negotiator.IsParticipant(rank));
+    private int FindFirstParticipant() => Array.FindIndex(negotiator.Proposals.ToArray(), proposal => negotiator.IsParticipant(proposal));
 
     private void CompleteRecords()
     {

@@ -9,20 +9,26 @@ using LRScheduler = TorchSharp.torch.optim.lr_scheduler.LRScheduler;
 namespace Skein.Training;
 
 /// <summary>
-/// The numbers around an optimizer that a program changes as it trains: the hyperparameters, the fields of its scheduler, and which
-/// parameters are frozen. A trainer replays its schedulers instead, but here only the program knows when it steps them, and with what.
+/// The <c>state_dict</c> of a custom loop's learning-rate schedule, as an array of numbers: the optimizer's hyperparameters, the
+/// scheduler's numeric fields, and each parameter's <c>requires_grad</c>. TorchSharp's schedulers have no <c>state_dict</c>, so their
+/// fields are found by reflection.
 /// </summary>
+/// <remarks>
+/// A <see cref="Trainer"/> replays its schedulers' steps instead. Here only the program knows when it steps them, and with which metric.
+/// </remarks>
 internal sealed class LoopSchedule
 {
-    private const BindingFlags DeclaredFields = BindingFlags.Instance | BindingFlags.Public | BindingFlags.NonPublic | BindingFlags.DeclaredOnly;
+    private const BindingFlags Declared = BindingFlags.Instance | BindingFlags.Public | BindingFlags.NonPublic | BindingFlags.DeclaredOnly;
 
     private readonly optim.Optimizer optimizer;
     private readonly bool hasScheduler;
     private readonly List<Setting> settings;
     private readonly double[] initial;
+
+    // The learning rate of the run's first step.
     private double firstRate = double.NaN;
 
-    // Until the first step after a restore.
+    // The learning rate that a restore has set; null once the first step after the restore has run.
     private double? restoredRate;
 
     public LoopSchedule(optim.Optimizer optimizer, LRScheduler? scheduler, IEnumerable<Parameter> parameters)
@@ -39,10 +45,10 @@ internal sealed class LoopSchedule
         initial = Read();
     }
 
-    /// <summary>The length of <see cref="Save"/>.</summary>
+    /// <summary>The length of the array that <see cref="Save"/> returns.</summary>
     public int SavedLength => 2 * initial.Length;
 
-    /// <summary>The first group's learning rate.</summary>
+    /// <summary>The learning rate of the first parameter group.</summary>
     public double Rate => optimizer.ParamGroups.First().LearningRate;
 
     public double[] Read() => [.. settings.Select(static setting => setting.Read())];
@@ -52,26 +58,32 @@ internal sealed class LoopSchedule
         for (int i = 0; i < settings.Count; i++) settings[i].Write(values[i]);
     }
 
-    /// <summary>Returns the initial values, followed by the current ones.</summary>
+    /// <summary>Returns the initial values, followed by the current values.</summary>
     public double[] Save() => [.. initial, .. Read()];
 
-    /// <summary>Restores the values that the saved run had changed. The others are the program's, which may have been edited.</summary>
+    /// <summary>
+    /// Restores only the values that had changed during the saved run. The other values come from the program, which the user may have
+    /// edited since.
+    /// </summary>
     public void Restore(ReadOnlySpan<double> saved, Action<string> warn)
     {
         double[] values = [.. initial];
         for (int i = 0; i < values.Length; i++)
         {
-            double first = saved[i], last = saved[values.Length + i];
-            if (first.Equals(last)) continue;
-            values[i] = last;
-            if (!first.Equals(initial[i])) warn("the program's learning rate or schedule has changed, but the checkpoint's continues");
+            double savedFirst = saved[i], savedLast = saved[values.Length + i];
+            if (savedFirst.Equals(savedLast)) continue;
+            values[i] = savedLast;
+            if (!savedFirst.Equals(initial[i])) warn("the program's learning rate or schedule has changed, but the checkpoint's continues");
         }
 
         Write(values);
         restoredRate = Rate;
     }
 
-    /// <summary>Before a step: warns if the first one after a restore shows that the program's own schedule has started again.</summary>
+    /// <summary>
+    /// Called before each step. Warns if the first step after a restore suggests that a schedule that the program implements itself has
+    /// started again from its beginning.
+    /// </summary>
     public void WarnIfRestarted(Action<string> warn)
     {
         if (double.IsNaN(firstRate)) firstRate = Rate;
@@ -93,7 +105,7 @@ internal sealed class LoopSchedule
         if (!seen.Add(scheduler)) return;
         for (Type? type = scheduler.GetType(); type is not null; type = type.BaseType)
         {
-            foreach (FieldInfo field in type.GetFields(DeclaredFields).OrderBy(static field => field.Name, StringComparer.Ordinal))
+            foreach (FieldInfo field in type.GetFields(Declared).OrderBy(static field => field.Name, StringComparer.Ordinal))
             {
                 AddField(scheduler, field, seen);
             }

@@ -5,31 +5,35 @@ using static TorchSharp.torch;
 namespace Skein.Training;
 
 /// <summary>
-/// A step whose forward pass the program has run. The strategy runs the backward pass, so that it can overlap it with communication.
+/// A training step of a <see cref="DistributedLoop"/>, whose forward pass the program has already run. The strategy starts the backward
+/// pass, so that it can overlap that pass with the gradient reduction.
 /// </summary>
 /// <param name="optimizer">The optimizer to step.</param>
-/// <param name="updated">Its parameters.</param>
-/// <param name="loss">The mean loss of this rank's samples; null if the gradients are already there.</param>
-/// <param name="fraction">The weight of that loss in the mean of all ranks.</param>
+/// <param name="updated">The parameters or shards that the optimizer updates.</param>
+/// <param name="loss">The mean loss of this rank's samples; null if the gradients are already computed.</param>
+/// <param name="fraction">The weight of that loss in the mean over the global batch, from 0 to 1.</param>
 internal sealed class LossStep(optim.Optimizer optimizer, IReadOnlyList<Parameter> updated, Tensor? loss, double fraction)
     : TrainingStep(optimizer, updated, weight: 1, stop: false)
 {
     private double lossScale;
 
-    /// <summary>Runs a backward pass in the surroundings that it needs.</summary>
+    /// <summary>Runs the given backward pass, with the loop's other models under <c>no_sync</c>.</summary>
     public required Action<Action> WrapBackward { get; init; }
 
     /// <summary>This rank's loss, once the step has run; null if it has no weight.</summary>
     public double? LocalLoss { get; private set; }
 
-    /// <summary>Measures the loss's gradient; null if earlier passes or other optimizers would distort that.</summary>
+    /// <summary>Measures the norm of this rank's gradient; null if earlier backward passes or other optimizers would distort it.</summary>
     public LocalGradientNorm? Norm { get; init; }
 
     internal override LocalGradientNorm? LocalNorm => Norm;
 
-    /// <summary>Returns the gradient of this rank's mean loss; null if this step has not measured it.</summary>
-    public LocalGradient? ConsumeLocalGradient() =>
-        Norm?.ReadAndReset(modelPart: 0) is { } scaled && LocalLoss is { } local ? scaled with { Norm = scaled.Norm / lossScale, Loss = local } : null;
+    /// <summary>Returns the measurement of the gradient of this rank's unscaled loss; null if this step has not measured it.</summary>
+    public LocalGradient? ConsumeLocalGradient()
+    {
+        if (Norm?.ReadAndReset(modelPart: 0) is not { } scaled || LocalLoss is not { } localLoss) return null;
+        return scaled with { Norm = scaled.Norm / lossScale, Loss = localLoss };
+    }
 
     internal override StepOutcome Run(double scale, Action<Tensor, bool> backward, int passes)
     {

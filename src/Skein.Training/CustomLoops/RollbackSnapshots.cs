@@ -4,37 +4,43 @@ using Skein.Training.Elastic;
 namespace Skein.Training;
 
 /// <summary>
-/// The state at a recent boundary, to which an elastic custom loop returns after a failure. A trainer repeats only the failed step, but a
-/// program's iteration may have stepped a scheduler or one of two models by then.
+/// An in-memory snapshot of a recent iteration boundary, to which an elastic <see cref="DistributedLoop"/> rolls back after a failure, like
+/// <c>state.commit()</c> in Horovod. A <see cref="Trainer"/> only repeats the failed step, but a program's iteration may already have
+/// stepped a scheduler, or one of two models.
 /// </summary>
 /// <param name="state">The training state.</param>
-/// <param name="mirror">Backs up a sharded state on other ranks; null for replicas, each of which keeps a copy.</param>
+/// <param name="mirror">
+/// Backs up a sharded state on other ranks. It is null for a replicated state, of which each rank makes a local copy.
+/// </param>
 internal sealed class RollbackSnapshots(TrainerState state, StateMirror? mirror) : IDisposable
 {
-    // Copies may take 2% of the time, like a mirror's, and a millisecond of each step, so that a small model repeats only one.
-    private const int IntervalPerCopyDuration = 50;
-    private static readonly TimeSpan FreeCopyDuration = TimeSpan.FromMilliseconds(1);
+    // Copies may take 2% of the training time, like a mirror's backups. A copy of up to a millisecond counts as free, so that a small model
+    // is copied in every step, and repeats only one step after a failure.
+    private const int IntervalFactor = 50;
+    private static readonly TimeSpan FreeDuration = TimeSpan.FromMilliseconds(1);
 
     private LiveState? copy;
     private TrainingPosition copyPosition;
     private long lastCopyEnd;
     private TimeSpan copyDuration;
 
-    /// <summary>Whether this generation has no point yet.</summary>
+    /// <summary>Whether no snapshot has been captured since the ranks last regrouped.</summary>
     public bool IsEmpty { get; private set; } = true;
 
-    /// <summary>Whether this rank asks the others for a new copy.</summary>
-    public bool IsCopyDue => mirror is null && Stopwatch.GetElapsedTime(lastCopyEnd) >= (copyDuration - FreeCopyDuration) * IntervalPerCopyDuration;
+    /// <summary>Whether this rank's timing calls for a new local copy, which it then requests from all ranks.</summary>
+    public bool IsCopyDue => mirror is null && Stopwatch.GetElapsedTime(lastCopyEnd) >= (copyDuration - FreeDuration) * IntervalFactor;
 
-    /// <summary>The copy; null if there is none.</summary>
+    /// <summary>The latest local copy; null if there is none.</summary>
     public FitSnapshot? Latest => copy is { Parts: var parts } ? new(copyPosition, IsFull: true, () => parts) : null;
 
-    /// <summary>Returns whether the mirror is due, which all ranks know alike.</summary>
+    /// <summary>Returns whether a backup of the sharded state is due. The result is the same on all ranks.</summary>
     public bool IsMirrorDue(long logicalTime) => mirror?.IsDue(logicalTime) == true;
 
-    /// <summary>Keeps the state of the mark. Collective.</summary>
-    /// <param name="logicalTime">The boundary.</param>
-    /// <param name="waits">Whether a failure right after the call must already return here.</param>
+    /// <summary>Captures the state at the current iteration boundary. Collective.</summary>
+    /// <param name="logicalTime">The number of the boundary.</param>
+    /// <param name="waits">
+    /// Whether to wait for the backup, so that a failure right after the call already rolls back to this boundary.
+    /// </param>
     public void Capture(long logicalTime, bool waits)
     {
         IsEmpty = false;

@@ -4,13 +4,15 @@ using static TorchSharp.torch;
 namespace Skein.Training;
 
 /// <summary>
-/// One pass over a sequence of global batches. Every rank reads all of them, with the same random numbers, and a restore reads its way
-/// back to its batch.
+/// One pass of <see cref="DistributedLoop"/> over any <c>IEnumerable</c> of global batches. Every rank reads every batch, with the same
+/// random numbers, and takes its slice. After a restore, the sequence is read again from its start up to the restored batch.
 /// </summary>
 internal sealed class SequenceSource<TBatch>(LoopBatches batches, IEnumerable<TBatch> source, int? dimension)
     : LoopBatchSource<TBatch>(batches)
 {
     private IEnumerator<TBatch>? enumerator;
+
+    // The tensor views of this rank's slice of the current batch.
     private IReadOnlyList<IDisposable> views = [];
     private long currentIndex = -1;
     private bool hasCurrent;
@@ -24,7 +26,7 @@ internal sealed class SequenceSource<TBatch>(LoopBatches batches, IEnumerable<TB
         if (enumerator is null || level.Index < currentIndex || hasLostBatch)
         {
             enumerator?.Dispose();
-            // A reader may shuffle as soon as it is enumerated.
+            // The sequence may shuffle as soon as it is enumerated.
             Job.Position.SeedCommonAt(-1);
             enumerator = source.GetEnumerator();
             currentIndex = -1;
@@ -35,7 +37,8 @@ internal sealed class SequenceSource<TBatch>(LoopBatches batches, IEnumerable<TB
         {
             Job.Position.SeedCommonAt(++currentIndex);
             hasCurrent = enumerator.MoveNext();
-            if (hasCurrent && currentIndex == 0 && Job.Generation.IsRestorable) level.Fingerprint = BatchParts.ComputeChecksum(enumerator.Current);
+            bool recordsFingerprint = hasCurrent && currentIndex == 0 && Job.Generation.IsRestorable;
+            if (recordsFingerprint) level.Fingerprint = BatchParts.ComputeChecksum(enumerator.Current);
         }
 
         if (source.TryGetNonEnumeratedCount(out int count)) level.Length = count;
@@ -44,7 +47,7 @@ internal sealed class SequenceSource<TBatch>(LoopBatches batches, IEnumerable<TB
 
     public override void Complete(LoopLevel level)
     {
-        if (level.HasTrained && isFromStart && Job.Generation.IsRestorable) Batches.WatchForRepetition(level.Fingerprint);
+        if (level.HasTrained && isFromStart && Job.Generation.IsRestorable) Batches.WarnIfBatchesRepeat(level.Fingerprint);
         base.Complete(level);
     }
 

@@ -7,14 +7,16 @@ using static TorchSharp.torch;
 namespace Skein.Training;
 
 /// <summary>
-/// Reads a batch of a <see cref="TensorDataset"/> with one operation for each tensor. TorchSharp's loader takes two for each sample, which
-/// is a third of a small model's step.
+/// Reads a batch of a <see cref="TensorDataset"/> with one <c>index_select</c> for each tensor. TorchSharp's loader runs two operations for
+/// each sample, which takes a third of a small model's step.
 /// </summary>
 internal static class TensorRows
 {
     private static readonly FieldInfo Columns = TorchSharpInternals.FindField(typeof(TensorDataset), "_tensors");
 
-    /// <summary>Enumerates the one batch that the loader would collate from these samples, with the same lifetime.</summary>
+    /// <summary>
+    /// Yields the one batch that TorchSharp's loader would collate from these samples, and disposes it when that loader would.
+    /// </summary>
     public static IEnumerable<IList<Tensor>> Read(TensorDataset dataset, long[] samples, Device device, bool disposesBatch)
     {
         Tensor[] batch = Array.ConvertAll((Tensor[])Columns.GetValue(dataset)!, column => Select(column, samples, device));

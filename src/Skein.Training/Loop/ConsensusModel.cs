@@ -23,8 +23,7 @@ internal sealed class ConsensusModel : IDisposable
     /// <exception cref="NotSupportedException">The ranks never synchronize during a fit.</exception>
     public ConsensusModel(Strategy strategy, nn.Module model)
     {
-        this.strategy = strategy;
-        this.model = model;
+        (this.strategy, this.model) = (strategy, model);
         if (strategy.AssignsSamplesDynamically || (ReplicasDiffer && strategy.Others.Groups.Count == 0))
         {
             throw new NotSupportedException(

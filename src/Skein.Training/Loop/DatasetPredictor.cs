@@ -107,8 +107,7 @@ internal sealed class DatasetPredictor(TrainerState state, InferenceBatches batc
         {
             local[Dimensions] = part.dim() - 1;
             local[Type] = (int)part.dtype;
-            long[] sizes = [.. part.shape.Skip(1).Take(MaxDimensions)];
-            for (int i = 0; i < sizes.Length; i++) local[Sizes + i] = Math.Max(local[Sizes + i], sizes[i]);
+            for (int i = 0; i < MaxDimensions && i + 1 < part.dim(); i++) local[Sizes + i] = Math.Max(local[Sizes + i], part.size(i + 1));
         }
 
         double[][] all = Strategy.Gather(local);

@@ -15,10 +15,9 @@ internal sealed class DefaultBatchSize(TrainerState state)
     private const int Fallback = 64;
 
     private static readonly Version FirstWithLoaderSize = new(0, 5, 0);
-    private static readonly Func<IEnumerable<StateTensor>> LegacyMarker =
-        static () => [StateTensor.OfNumbers(StateKinds.BatchSize, [Fallback])];
+    private static readonly Func<IEnumerable<StateTensor>> Marker = static () => [StateTensor.OfNumbers(StateKinds.BatchSize, [Fallback])];
 
-    private bool isLegacyRun;
+    private bool isLegacy;
     private bool hasWarned;
 
     /// <summary>The batch size of the running fit, or of the last fit.</summary>
@@ -27,22 +26,16 @@ internal sealed class DefaultBatchSize(TrainerState state)
     /// <summary>Chooses the size for a fit, once any checkpoint to resume from has been found.</summary>
     public void Choose<TBatch>(Dataset<TBatch> data)
     {
-        isLegacyRun |= ResumesLegacyRun();
-        if (isLegacyRun && !state.Strategy.AddedState.Contains(LegacyMarker)) state.Strategy.AddedState.Add(LegacyMarker);
+        isLegacy |= ResumesLegacyRun();
+        if (isLegacy && !state.Strategy.AddedState.Contains(Marker)) state.Strategy.AddedState.Add(Marker);
         Value = Fallback;
         if (data.LoaderBatchSize is not { } size) return;
         int loaders = data.IsOfThisRank ? state.Strategy.WorldSize : 1;
         if ((long)size * loaders == Fallback) return;
         // With several loaders, the ranks' sizes may differ, and each size may be meant as either local or global.
-        if (!isLegacyRun && loaders <= 1)
-        {
-            Value = size;
-            return;
-        }
-
-        Warn(isLegacyRun
-            ? $"a release before 0.5.0 began this run, so it keeps the batch size {Fallback} instead of the loader's {size}"
-            : $"each rank has its own loader, so the global batch size is {Fallback}, not the loader's {size}");
+        if (isLegacy) Warn($"a release before 0.5.0 began this run, so it keeps the batch size {Fallback} instead of the loader's {size}");
+        else if (loaders > 1) Warn($"each rank has its own loader, so the global batch size is {Fallback}, not the loader's {size}");
+        else Value = size;
     }
 
     private bool ResumesLegacyRun()

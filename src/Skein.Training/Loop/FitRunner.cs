@@ -73,8 +73,7 @@ internal sealed class FitRunner<TBatch>(Trainer<TBatch> trainer, BatchSource<TBa
         [
             new LastBatchCallback(batch, trainer.BatchSize), trainer.RandomPerRank ? new RankSeedCallback(trainer.Seed) : null,
             state.Membership, new FaultCallback(batch, trainer.Slowdown), state.Replicas, state.Balancer, new TelemetryCallback(modules),
-            validation,
-            trainer.Logger is { } logger && state.Strategy.IsMain ? new LoggerCallback(logger) : null,
+            validation, trainer.Logger is { } logger && state.Strategy.IsMain ? new LoggerCallback(logger) : null,
             .. trainer.Callbacks,
             new DelegateCallback(trainer.StepCompleted, trainer.EvaluationCompleted, trainer.EpochCompleted),
             hasRecorder ? null : ProgramRecorder.For(fit) ?? (ITrainerCallback?)ShardedModelGather.For(fit),

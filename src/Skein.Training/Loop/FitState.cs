@@ -105,9 +105,7 @@ internal sealed class FitState(
 
     public override void Pause()
     {
-        if (End is not null) return;
-        End = FitEnd.Paused;
-        IsSaveDue = true;
+        if (End is null) (End, IsSaveDue) = (FitEnd.Paused, true);
     }
 
     /// <summary>Sets the fit's length, which a custom loop knows only at its first step.</summary>

@@ -39,8 +39,7 @@ internal sealed class LoopSignals : IDisposable
     private void Stop(ProcessSignal signal)
     {
         // When a preemptible host shuts down, only its launcher knows whether the SIGTERM should stop the job.
-        if (signal == ProcessSignal.Terminate && StopPermit.IsWithheld) return;
-        if (!firstSignal.TrySetResult(signal)) return;
+        if ((signal == ProcessSignal.Terminate && StopPermit.IsWithheld) || !firstSignal.TrySetResult(signal)) return;
         requestCheckpoint();
         stopping.Cancel();
     }

@@ -32,8 +32,7 @@ public sealed class OptimizerStep<TBatch>
         ArgumentNullException.ThrowIfNull(loss);
         strategy = new SingleProcess();
         strategy.Attach(model);
-        Optimizer = optimizer;
-        optimized = strategy.Trained;
+        (Optimizer, optimized) = (optimizer, strategy.Trained);
         Batch = new StepBatch<TBatch>(new OneTermObjective<TBatch>(loss, null)) { Trained = optimized };
     }
 
@@ -105,9 +104,8 @@ public sealed class OptimizerStep<TBatch>
         GradientNorm = step.GradientNorm;
 
         // A summed loss becomes a mean. For a mean loss, the weight only says whether the step had samples.
-        bool hasWeight = outcome.Weight > 0;
-        if (Batch.IsSum) return outcome with { Loss = hasWeight ? outcome.Loss / outcome.Weight : 0 };
-        return outcome with { Weight = hasWeight ? 1 : 0 };
+        if (Batch.IsSum) return outcome with { Loss = outcome.Weight > 0 ? outcome.Loss / outcome.Weight : 0 };
+        return outcome with { Weight = outcome.Weight > 0 ? 1 : 0 };
     }
 
     private void CheckBeforeUpdate(StepOutcome reduced)

@@ -71,8 +71,7 @@ internal sealed class OutputObjective(nn.Module<Tensor, Tensor> model, Objective
     /// <summary>Returns the model's output for a batch; null if another rank has the output, as in a pipeline.</summary>
     public Tensor? Predict(Strategy strategy, Tensor features) => strategy.Layout.Predict(model, PrepareInput(features));
 
-    private Tensor PrepareInput(Tensor features) =>
-        MoveToDevice(halfType is { } type && features.is_floating_point() ? features.to(type) : features);
+    private Tensor PrepareInput(Tensor input) => MoveToDevice(halfType is { } type && input.is_floating_point() ? input.to(type) : input);
 
     // Datasets create their batches on the model's device, but streams do not know it.
     private Tensor MoveToDevice(Tensor tensor) =>

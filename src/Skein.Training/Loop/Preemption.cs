@@ -19,8 +19,7 @@ internal static class Preemption
         FitControl control = state.Control;
         bool isRequested = control.Read(cancellationToken).HasFlag(ControlRequests.Save);
         if (checkpoints.Emergency is null || !state.HasState) return new(message, cancellationToken);
-        bool isRequestedByAnyRank = state.AllReduceMax(isRequested ? 1 : 0) != 0;
-        if (!isRequestedByAnyRank) return new(message, cancellationToken);
+        if (state.AllReduceMax(isRequested ? 1 : 0) == 0) return new(message, cancellationToken);
 
         control.IsSavingToStop = true;
         control.IsCheckpointRequested = false;
@@ -44,9 +43,8 @@ internal static class Preemption
         CheckpointCallback checkpoints = state.Checkpoints;
         if (state.Strategy.Queue is { LeavesLastSaveToOthers: true }) return null;
         bool isRequested = !state.Control.IsSupervised && state.Control.SavesOnStop(cancellationToken);
-        if (!isRequested) return null;
-        state.Salvage(cause);
-        if (!state.HasReplica || checkpoints.Emergency is not { } emergency) return null;
+        if (isRequested) state.Salvage(cause);
+        if (!isRequested || !state.HasReplica || checkpoints.Emergency is not { } emergency) return null;
         checkpoints.Current!.Wait();
         // If several ranks have survived, only the rank that gets the lock writes.
         using IDisposable? storageLock = emergency.Options.Storage.TryLock();
@@ -66,10 +64,9 @@ internal static class Preemption
                 : null;
     }
 
-    private static TrainingCanceledException CreateException(
-        TrainerState state, string message, long step, CancellationToken cancellationToken)
+    private static TrainingCanceledException CreateException(TrainerState state, string message, long step, CancellationToken token)
     {
         TrainingReport report = state.Fit!.Report(state.Position.TotalSteps, state.Position.Epoch, FitEnd.Cancellation);
-        return new($"{message}; step {step} is saved", report, step, cancellationToken);
+        return new($"{message}; step {step} is saved", report, step, token);
     }
 }

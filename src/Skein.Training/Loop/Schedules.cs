@@ -140,8 +140,7 @@ internal sealed class Schedules(Func<optim.Optimizer, LRScheduler>? byStep, Func
         foreach ((optim.ILearningRateController group, double rate) in optimizer.ParamGroups.Zip(initialRates)) group.LearningRate = rate;
         stepScheduler = PerStep?.Invoke(optimizer);
         epochScheduler = PerEpoch?.Invoke(optimizer);
-        current = default;
-        isRestored = false;
+        (current, isRestored) = (default, false);
         if (stepScheduler is optim.lr_scheduler.impl.ReduceLROnPlateau)
         {
             throw new InvalidOperationException(

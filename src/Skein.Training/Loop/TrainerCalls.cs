@@ -21,8 +21,7 @@ internal sealed class TrainerCalls(TrainerState state)
     {
         if (state.Membership is null && state.Checkpoints.Options is null && LauncherCheckpoints.ForNextTrainer() is { } options)
         {
-            state.Checkpoints.Options = options;
-            usesLauncher = true;
+            (state.Checkpoints.Options, usesLauncher) = (options, true);
         }
 
         return Run("train", body, cancellationToken);

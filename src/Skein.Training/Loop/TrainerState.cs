@@ -21,8 +21,7 @@ internal sealed class TrainerState
 
     public TrainerState(nn.Module model, OptimizerBinding optimizer)
     {
-        Model = model;
-        Optimizer = optimizer;
+        (Model, Optimizer) = (model, optimizer);
         Checkpoints = new CheckpointCallback(this);
         Replicas = new ReplicaCallback(this);
         Balancer = new BatchBalancer(this);

@@ -51,8 +51,7 @@ internal static class TrainingSetupCheck
         CheckSynchronous(strategy, "per-rank datasets");
         // One slot for each data-parallel rank, and a last slot that counts the processes.
         var counts = new double[strategy.WorldSize + 1];
-        counts[strategy.Rank] = data.Count;
-        counts[^1] = 1;
+        (counts[strategy.Rank], counts[^1]) = (data.Count, 1);
         strategy.Sum(counts);
         // With model parallelism, all processes of one model replica have the same samples, which must count only once.
         double copies = counts[^1] / strategy.WorldSize;

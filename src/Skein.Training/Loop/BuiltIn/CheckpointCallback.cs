@@ -156,8 +156,8 @@ internal sealed class CheckpointCallback(TrainerState state) : ITrainerCallback
         if (isCancelled)
         {
             // If an evaluation was cancelled, no step has passed this rank's checkpoint request on to the other ranks.
-            ControlRequests local = fit.ReadLocalRequests() & ControlRequests.Save;
-            saves = state.Control.AllReduceRequests(fit.Strategy.Others, local).HasFlag(ControlRequests.Save);
+            ControlRequests combined = state.Control.AllReduceRequests(fit.Strategy.Others, fit.ReadLocalRequests() & ControlRequests.Save);
+            saves = combined.HasFlag(ControlRequests.Save);
             if (saves) state.Control.IsSavingToStop = true;
         }
 

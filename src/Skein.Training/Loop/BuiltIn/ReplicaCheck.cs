@@ -52,9 +52,8 @@ internal static class ReplicaCheck
         {
             foreach (ulong[] pair in MemoryMarshal.Cast<byte, ulong>(bytes).ToArray().Chunk(2))
             {
-                ulong key = pair[0], hash = pair[1];
-                copiesByKey.TryAdd(key, []);
-                copiesByKey[key].Add((rank, hash));
+                copiesByKey.TryAdd(pair[0], []);
+                copiesByKey[pair[0]].Add((rank, Hash: pair[1]));
             }
         }
 

@@ -12,9 +12,7 @@ internal sealed class ValidationCallback<TBatch> : ITrainerCallback
     /// <summary>Checks the settings, and restores the results of a resumed fit. Collective.</summary>
     public ValidationCallback(Validation<TBatch> settings, Evaluator<TBatch> evaluator, TrainerState state)
     {
-        this.settings = settings;
-        this.evaluator = evaluator;
-        this.state = state;
+        (this.settings, this.evaluator, this.state) = (settings, evaluator, state);
         state.Fit?.ConsensusModel?.Dispose();
         if (settings.KeepBest && ModuleTree.OfType<RemoteEmbedding>(state.Model).FirstOrDefault() is { } table)
         {
@@ -73,14 +71,8 @@ internal sealed class ValidationCallback<TBatch> : ITrainerCallback
         if (!state.IsContinuation || state.SharedWork is { HasJoinedLate: true }) return;
         bool isEpochEnd = state.Position.Step == 0;
         bool isDue = settings.EverySteps is null ? isEpochEnd && Evaluations.TotalSteps < state.Position.TotalSteps : IsStepDue;
-        if (Evaluations.IsPatienceExhausted)
-        {
-            state.Fit!.End = FitEnd.Patience;
-        }
-        else if (isDue)
-        {
-            Validate(state.Position.Epoch - (isEpochEnd ? 1 : 0));
-        }
+        if (Evaluations.IsPatienceExhausted) state.Fit!.End = FitEnd.Patience;
+        else if (isDue) Validate(state.Position.Epoch - (isEpochEnd ? 1 : 0));
     }
 
     public void OnEpochEnd(FitContext fit, EpochInfo epoch)

@@ -135,11 +135,11 @@ internal sealed class SharedWork(TrainerState state, IStepQueue queue, int epoch
     {
         if (isPinned) return null;
         // Read before the all-gather, because the ranks are renumbered if a rank is lost during it.
-        int localRank = state.Strategy.Rank;
+        int thisRank = state.Strategy.Rank;
         long[] chunks = [.. state.Strategy.Gather([trainedChunks]).Select(static rank => (long)rank[0])];
         long total = chunks.Sum();
         if (total == 0) return null;
-        long before = chunks.Take(localRank).Sum();
+        long before = chunks.Take(thisRank).Sum();
         int first = (int)(samples * before / total);
         int end = (int)(samples * (before + trainedChunks) / total);
         return (first, end - first);

@@ -267,11 +267,11 @@ internal sealed class IndexedSource<TBatch>(Trainer<TBatch> trainer, Dataset<TBa
     /// <summary>Returns the number of steps to prefetch.</summary>
     private int ChoosePrefetch(TorchSharp.torch.Device device)
     {
-        bool needsNext = strategy.UsesNextBatch || (device.type == TorchSharp.DeviceType.CUDA && !data.MayBeRandom);
         // With dynamic assignment, prefetching would take samples away from idle ranks.
         if (IsDynamic) return 0;
         if (!data.IsInMemory) return trainer.StepsAhead;
-        return needsNext ? 1 : 0;
+        bool needsNextBatch = strategy.UsesNextBatch || (device.type == TorchSharp.DeviceType.CUDA && !data.MayBeRandom);
+        return needsNextBatch ? 1 : 0;
     }
 
     private BatchShares? ReviewPartition(FitState fit)

@@ -9,8 +9,7 @@ namespace Skein.Training;
 internal sealed class StepPositions(TrainingPosition origin, int epochLength, int batchSize)
 {
     // The samples of the origin's epoch that are already trained. A position may give only its step, and no sample count.
-    private readonly long originSamples =
-        origin.Samples > 0 && origin.Samples < epochLength ? origin.Samples : (long)origin.Step * batchSize;
+    private readonly long doneSamples = origin.Samples > 0 && origin.Samples < epochLength ? origin.Samples : (long)origin.Step * batchSize;
 
     /// <summary>
     /// Returns the number of steps until <paramref name="samples"/> samples have been trained since the start of epoch 0; 0 if the origin
@@ -20,23 +19,23 @@ internal sealed class StepPositions(TrainingPosition origin, int epochLength, in
     {
         (long epochs, long remainder) = Math.DivRem(samples, epochLength);
         if (epochs < origin.Epoch) return 0;
-        if (epochs == origin.Epoch) return CountBatches(Math.Max(0, remainder - originSamples));
+        if (epochs == origin.Epoch) return CountBatches(Math.Max(0, remainder - doneSamples));
         long fullEpochs = epochs - origin.Epoch - 1;
-        return CountBatches(epochLength - originSamples) + (fullEpochs * CountBatches(epochLength)) + CountBatches(remainder);
+        return CountBatches(epochLength - doneSamples) + (fullEpochs * CountBatches(epochLength)) + CountBatches(remainder);
     }
 
     /// <summary>Returns the position before a step. The first epoch may have begun with another batch size.</summary>
     public TrainingPosition Find(long step)
     {
-        long stepsOfFirstEpoch = CountBatches(epochLength - originSamples);
-        TrainingPosition position = origin with { Step = (int)(origin.Step + step), Samples = originSamples + (step * batchSize) };
+        long stepsOfFirstEpoch = CountBatches(epochLength - doneSamples);
+        TrainingPosition position = origin with { Step = (int)(origin.Step + step), Samples = doneSamples + (step * batchSize) };
         if (step >= stepsOfFirstEpoch)
         {
             (long epochs, long stepInEpoch) = Math.DivRem(step - stepsOfFirstEpoch, CountBatches(epochLength));
             position = new() { Epoch = origin.Epoch + 1 + (int)epochs, Step = (int)stepInEpoch, Samples = stepInEpoch * batchSize };
         }
 
-        long samples = ((long)(position.Epoch - origin.Epoch) * epochLength) + position.Samples - originSamples;
+        long samples = ((long)(position.Epoch - origin.Epoch) * epochLength) + position.Samples - doneSamples;
         return position with { TotalSteps = origin.TotalSteps + step, TotalSamples = origin.TotalSamples + samples };
     }
 

@@ -55,8 +55,7 @@ internal sealed class StreamSource<TBatch>(Trainer<TBatch> trainer, IterableData
         int accumulation = trainer.GradientAccumulation;
         int prefetch = data.IsLive ? 0 : trainer.StepsAhead * accumulation;
         using var reader = new BatchReader<TBatch>(data, prefetch, fit.CancellationToken);
-        isExhausted = false;
-        hasLocalStreamEnded = false;
+        isExhausted = hasLocalStreamEnded = false;
         cursor = new StreamCursor(0, 0, new long[strategy.WorldSize]);
         List<ReadBatch<TBatch>> local = [];
         try
@@ -138,8 +137,7 @@ internal sealed class StreamSource<TBatch>(Trainer<TBatch> trainer, IterableData
             return;
         }
 
-        long skipped = 0;
-        uint checksum = 0;
+        (long skipped, uint checksum) = (0, 0);
         for (long due = saved.BatchesOf(strategy.Rank, strategy.WorldSize); skipped < due; skipped++)
         {
             if (ReadBatches(reader, 1, cancellationToken) is not [var batch] single) break;
@@ -215,10 +213,8 @@ internal sealed class StreamSource<TBatch>(Trainer<TBatch> trainer, IterableData
         int ranks = strategy.WorldSize;
         int firstSamples = FirstBatches + ranks;
         var sums = new double[firstSamples + ranks];
-        sums[Senders] = 1;
-        sums[Ended] = hasLocalStreamEnded ? 1 : 0;
-        sums[Cancelled] = cancellationToken.IsCancellationRequested ? 1 : 0;
-        sums[Checksum] = checksum;
+        ReadOnlySpan<double> scalars = [1, hasLocalStreamEnded ? 1 : 0, cancellationToken.IsCancellationRequested ? 1 : 0, checksum];
+        scalars.CopyTo(sums);
         sums[FirstBatches + strategy.Rank] = batches;
         sums[firstSamples + strategy.Rank] = samples;
         strategy.Sum(sums);

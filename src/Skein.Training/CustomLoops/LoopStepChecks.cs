@@ -1,0 +1,109 @@
+using Skein.Training.Optimizers;
+using TorchSharp;
+using static TorchSharp.torch;
+
+namespace Skein.Training;
+
+/// <summary>
+/// Checks a program's calls of <see cref="DistributedLoop.Backward"/> and <see cref="DistributedLoop.Step"/>. Most checks warn of code
+/// that is correct in a single process, but goes wrong on several ranks or after a resume.
+/// </summary>
+internal sealed class LoopStepChecks(LoopJob job, LoopNegotiator negotiator)
+{
+    // Detecting the program's clipping takes a pass over the gradients, so it is done only in these first steps and at powers of two.
+    private const int CheckedSteps = 8;
+
+    // The squared norm of the gradients after the last Backward; null if this step is not checked.
+    private double? accumulatedNorm;
+
+    public static void CheckArguments(Tensor? loss, double? weight)
+    {
+        if (loss is not null && loss.numel() != 1)
+        {
+            throw new ArgumentException($"the loss has the shape [{string.Join(", ", loss.shape)}]: pass its mean()", nameof(loss));
+        }
+
+        if (weight is { } given && !(double.IsFinite(given) && given >= 0))
+        {
+            throw new ArgumentOutOfRangeException(nameof(weight), weight, "the weight must be finite and at least 0");
+        }
+    }
+
+    /// <summary>Ends the job if a rank has skipped the negotiated call under ZeRO stage 3, whose backward pass is collective.</summary>
+    public void FailIfShardedRankSkips()
+    {
+        if (negotiator.IsUnanimous || !job.Generation.Strategy.Layout.ForwardIsCollective) return;
+        job.Fail(new InvalidOperationException(
+            $"{negotiator.FormatAbsentRanks()} skipped step {job.Generation.Steps + 1}, but under ZeRO stage 3 "
+            + "every rank must run the backward pass: call Step with weight: 0 instead, or use --zero 2"));
+    }
+
+    /// <summary>Warns if one epoch has drawn more batches than the checkpoint interval, in a plain <c>for</c> loop.</summary>
+    public void WarnIfCheckpointsAreDelayed()
+    {
+        if (job.Position.Current is { Kind: LoopKind.Epochs } epoch && epoch.Draws > job.Checkpoints?.EverySteps)
+        {
+            job.Warn("checkpoints are saved only between epochs, because the steps are in a loop of the program's own: count them with "
+                + "loop.Steps(n)");
+        }
+    }
+
+    /// <summary>Warns if a resume would not restore an optimizer's learning-rate schedule or parameter groups.</summary>
+    public void WarnIfResumeWouldDiffer(LoopOptimizer optimizer)
+    {
+        optimizer.Schedule.WarnIfRestarted(job.Warn);
+        if (optimizer.HasNewGroup && job.Generation.IsRestorable)
+        {
+            job.Warn("a parameter group was added during training, and a resume would lack it: add it before the first loop, frozen");
+        }
+    }
+
+    /// <summary>Warns of a step that is outside all loops, whose batch is not split, or whose gradients the program has changed.</summary>
+    /// <param name="loss">The loss that the program has passed; or null.</param>
+    /// <param name="hasAccumulated">Whether <c>Backward</c> has accumulated gradients since the last step.</param>
+    public void WarnOfMistakes(Tensor? loss, bool hasAccumulated)
+    {
+        if (job.Position.Current.Depth == 0 && job.Generation.IsRestorable)
+        {
+            job.Warn("a step outside Epochs, Steps and Batches is neither saved nor recovered: count the steps with loop.Steps(count)");
+        }
+
+        if (job.Group.WorldSize == 1) return;
+        if (loss is not null && job.Position.BatchSizes is null)
+        {
+            job.Warn("a step has no batch from Batches or Batch, so each rank trains on a whole batch, and more ranks save no time: use "
+                + "loop.Batches(loader), or loop.Batch(() => ...) around the code that draws the batch");
+        }
+
+        if (loss is null && hasAccumulated && accumulatedNorm is { } norm && !norm.Equals(ComputeSquaredGradientNorm()))
+        {
+            job.Warn("the program changes the gradients between Backward and Step, where each rank has only its own: instead of "
+                + "clip_grad_norm_, pass maxNorm to Step");
+        }
+
+        // If all ranks have the same weight, the gradients of a plain loss.backward() average correctly, unless the program clips them.
+        double totalWeight = negotiator.SumWeights();
+        bool mayBeWrong = totalWeight == 0 || totalWeight != negotiator.Selected.Weight * job.Group.WorldSize;
+        if (mayBeWrong && !hasAccumulated && job.Models.Optimizers.Count == 1 && job.Models.HaveGradients)
+        {
+            job.Warn("the program calls loss.backward() itself, so its gradients are not weighted by the ranks' samples, and "
+                + "clip_grad_norm_ sees only one rank's: use loop.Backward(loss), and pass maxNorm to Step");
+        }
+    }
+
+    /// <summary>Records the gradient norm after a <c>Backward</c>, so that the next <c>Step</c> can detect changed gradients.</summary>
+    public void RecordAccumulatedGradients()
+    {
+        bool isChecked = job.Group.WorldSize > 1 && (job.Generation.Steps < CheckedSteps || long.IsPow2(job.Generation.Steps));
+        accumulatedNorm = isChecked ? ComputeSquaredGradientNorm() : null;
+    }
+
+    public void ForgetAccumulatedGradients() => accumulatedNorm = null;
+
+    private double ComputeSquaredGradientNorm()
+    {
+        using DisposeScope scope = NewDisposeScope();
+        var gradients = job.Models.All.SelectMany(static model => model.Parameters, static (_, parameter) => parameter.grad);
+        return Gradients.SquaredNorm(gradients.Where(static grad => grad is { is_sparse: false }).Select(static grad => (grad, 1.0)));
+    }
+}
