@@ -25,7 +25,7 @@ jobs:
       - name: Check that the tag names the version
         if: github.ref_type == 'tag'
         run: |
-          version=$(dotnet msbuild src/Skein.Training -getProperty:PackageVersion)
+          version=$(dotnet msbuild src/Skein.Training/Skein.Training.csproj -getProperty:PackageVersion)
           [ "$GITHUB_REF_NAME" = "v$version" ] || { echo "::error::the tag is $GITHUB_REF_NAME, but Directory.Build.props has $version" && exit 1; }
       - run: eng/pack-release artifacts/packages
         env:
