@@ -1,4 +1,3 @@
-using Skein.Federated.Devices;
 using Skein.Federated.Privacy;
 using Skein.Federated.Privacy.SecureAggregation;
 using Skein.Training.Compression;
