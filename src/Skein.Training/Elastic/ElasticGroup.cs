@@ -1,3 +1,4 @@
+using System.ComponentModel;
 using Skein.Collectives;
 using Skein.Collectives.Chaos;
 using Skein.Training.Checkpointing;
@@ -18,6 +19,7 @@ namespace Skein.Training.Elastic;
 /// of them end, the restarted job warns that it starts again from step 0. <c>DistributedLoop</c> covers evaluations too.
 /// </para>
 /// </remarks>
+[EditorBrowsable(EditorBrowsableState.Never)]
 public sealed class ElasticGroup : IAsyncDisposable
 {
     private readonly Func<ProcessGroup, Strategy> create;
