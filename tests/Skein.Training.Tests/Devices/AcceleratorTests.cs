@@ -54,7 +54,7 @@ public sealed class AcceleratorTests : IDisposable
         StrategyCase strategy = StrategyCases.All[name];
         using InMemoryDataset data = strategy.Data();
         Outcome[] resumed = await TestDevices.RunAsync(
-            strategy.Ranks, new("PartImage", "Reshard"), on => ResumeAsync(strategy, new(strategy.Model, data, on)));
+            strategy.Ranks, new("StagedFile", "Reshard"), on => ResumeAsync(strategy, new(strategy.Model, data, on)));
         Outcome[] whole = await strategy.RunAsync(new(strategy.Model, data, OnCpu));
         // Where each rank has its own losses, a checkpoint keeps the history of rank 0.
         AssertSame([.. whole.Select(AfterResume)], [.. resumed.Select(AfterResume)], strategy.Tolerance);
