@@ -26,20 +26,20 @@ internal sealed class MasterWeights : IDisposable
     /// </summary>
     public IReadOnlyList<Parameter> Of(IReadOnlyList<Parameter> parameters) => [.. parameters.Select(Follow)];
 
-    /// <summary>Returns the parameter that has the gradient of <paramref name="parameter"/> after <see cref="TakeGradients"/>.</summary>
+    /// <summary>Returns the parameter that has the gradient of <paramref name="parameter"/> after <see cref="MoveGradientsFromModel"/>.</summary>
     public Parameter Of(Parameter parameter) => masters.GetValueOrDefault(parameter, parameter);
 
-    /// <summary>The copies take what the program has written to the parameters since <see cref="Give"/>, as by clamping.</summary>
-    public void TakeWrites()
+    /// <summary>The copies take what the program has written to the parameters since <see cref="CopyToModel"/>, as by clamping.</summary>
+    public void CopyFromModelIfWritten()
     {
         long counted = ParameterData.CountWrites(halves);
         if (counted == writes) return;
-        foreach ((Parameter half, Parameter master) in masters) TakeChanges(master, half);
+        foreach ((Parameter half, Parameter master) in masters) CopyChangedElements(master, half);
         writes = counted;
     }
 
     /// <summary>Moves the gradients to the copies.</summary>
-    public void TakeGradients()
+    public void MoveGradientsFromModel()
     {
         using DisposeScope scope = NewDisposeScope();
         List<Tensor> targets = [], sources = [];
@@ -62,7 +62,7 @@ internal sealed class MasterWeights : IDisposable
     }
 
     /// <summary>Rounds the copies into the parameters.</summary>
-    public void Give()
+    public void CopyToModel()
     {
         using var noGradient = no_grad();
         // On the CPU, grouping the tensors would gain nothing.
@@ -72,7 +72,7 @@ internal sealed class MasterWeights : IDisposable
     }
 
     /// <summary>Overwrites <paramref name="wide"/> where <paramref name="narrow"/> is no longer what it rounds to.</summary>
-    public static void TakeChanges(Tensor wide, Tensor narrow)
+    public static void CopyChangedElements(Tensor wide, Tensor narrow)
     {
         using DisposeScope scope = NewDisposeScope();
         using var noGradient = no_grad();
@@ -92,7 +92,7 @@ internal sealed class MasterWeights : IDisposable
         if (!IsNeededFor(parameter)) return parameter;
         if (masters.TryGetValue(parameter, out Parameter? master))
         {
-            TakeChanges(master, parameter);
+            CopyChangedElements(master, parameter);
             master.requires_grad = parameter.requires_grad;
             return master;
         }

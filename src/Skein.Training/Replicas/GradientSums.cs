@@ -12,11 +12,11 @@ internal sealed class GradientSums : IDisposable
 {
     private readonly Dictionary<Parameter, Tensor> sums = new(ModelParameters.Identity);
 
-    /// <summary>True when something has been taken since the last <see cref="Give"/>.</summary>
+    /// <summary>True when something has been taken since the last <see cref="CopyToGradients"/>.</summary>
     public bool HasAny => sums.Count > 0;
 
     /// <summary>Takes the gradients of those parameters that need it.</summary>
-    public void Take(IReadOnlyList<Parameter> parameters)
+    public void AccumulateFrom(IReadOnlyList<Parameter> parameters)
     {
         foreach (Parameter parameter in parameters)
         {
@@ -31,7 +31,7 @@ internal sealed class GradientSums : IDisposable
     }
 
     /// <summary>Hands the sums to the parameters, each rounded once.</summary>
-    public void Give()
+    public void CopyToGradients()
     {
         foreach ((Parameter parameter, Tensor sum) in sums)
         {

@@ -160,14 +160,14 @@ public abstract partial class Strategy
     internal void MoveGradientsToMasters()
     {
         // A forward pass may have written to its parameters too.
-        masters?.TakeWrites();
-        masters?.TakeGradients();
+        masters?.CopyFromModelIfWritten();
+        masters?.MoveGradientsFromModel();
     }
 
     /// <summary>Rounds the master weights into the model's parameters, after the optimizer or other ranks have changed them.</summary>
     internal void CopyMastersToModel()
     {
-        masters?.Give();
+        masters?.CopyToModel();
         changeCheck?.AcceptWrites();
     }
 

@@ -19,7 +19,7 @@ public abstract partial class Strategy
 
         public IReadOnlyList<ParameterHolder> Holders(nn.Module model)
         {
-            strategy.masters?.TakeWrites();
+            strategy.masters?.CopyFromModelIfWritten();
             return [.. ModelParameters.Of(model).Select(HolderOf)];
         }
 

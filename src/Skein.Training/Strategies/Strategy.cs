@@ -249,7 +249,7 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
     internal void CompleteFit(Action? updateBuffers = null)
     {
         ConfirmCollectives();
-        masters?.TakeWrites();
+        masters?.CopyFromModelIfWritten();
         Finish();
         updateBuffers?.Invoke();
         SynchronizeBuffers();
@@ -292,7 +292,7 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
         }
 
         CheckModel(step);
-        masters?.TakeWrites();
+        masters?.CopyFromModelIfWritten();
         BackwardFailure.Cause = null;
         // The probe watches the passes, and those of a custom training loop have already run.
         step.Probe = step.Batch is null ? null : adapterProbe;

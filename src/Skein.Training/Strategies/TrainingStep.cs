@@ -150,10 +150,10 @@ public class TrainingStep
             using (Owner.NoSync())
             {
                 loss.backward();
-                sums.Take(Owner.Trained);
+                sums.AccumulateFrom(Owner.Trained);
             }
 
-            if (isLast) sums.Give();
+            if (isLast) sums.CopyToGradients();
         }
     }
 

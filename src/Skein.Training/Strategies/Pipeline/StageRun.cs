@@ -61,13 +61,13 @@ internal sealed class StageRun(
             // it, because any other chunk would delay the stage that waits for its gradient.
             bool completesGradients = i == operations.Count - 1 && ChunkOf(operation) == 0 && !Accumulation.Sums.HasAny;
             using (completesGradients ? null : Accumulation.NoSync()) loss += RunOperation(operation, batch, scale);
-            if (operation.Kind != PipelineOperationKind.Forward && microBatches > 1) Accumulation.Sums.Take(trained);
+            if (operation.Kind != PipelineOperationKind.Forward && microBatches > 1) Accumulation.Sums.AccumulateFrom(trained);
 
             RecordTime(operation, Stopwatch.GetElapsedTime(start) - (exchange.WaitTime - earlierWaitTime), batch.Slowdown);
         }
 
         batch.Clock?.Enter(StepPhase.Other);
-        Accumulation.Sums.Give();
+        Accumulation.Sums.CopyToGradients();
         exchange.Flush();
         return loss + batch.ReadLosses();
     }

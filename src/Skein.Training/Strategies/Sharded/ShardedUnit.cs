@@ -178,7 +178,7 @@ internal sealed class ShardedUnit : IDisposable
     /// <summary>Copies the elements that the program has changed in the unsharded parameters to the shard.</summary>
     public void CopyParametersToShard()
     {
-        if (IsUnsharded && !shardAliasesSlice) MasterWeights.TakeChanges(Shard.Flat, localSlice);
+        if (IsUnsharded && !shardAliasesSlice) MasterWeights.CopyChangedElements(Shard.Flat, localSlice);
     }
 
     /// <summary>Keeps the program's in-place writes, such as clamping. Call it before the shard is updated or saved.</summary>
