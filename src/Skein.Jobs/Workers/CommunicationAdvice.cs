@@ -30,7 +30,7 @@ internal static class CommunicationAdvice
     {
         int workersPerHost = FitPlacement.CountWorkersPerHost(worker, group);
         // An emulated link stands for a machine for each rank.
-        if (Agreement.All(group, worker.Place.Emulation is not null)) workersPerHost = 1;
+        if (ValueCollectives.AllTrue(group, worker.Place.Emulation is not null)) workersPerHost = 1;
         if (JudgeWaiting(usage, workersPerHost) is not { } notice) return;
         bool hasForecast = worker.Options is { Network: not null, Compression: null } && group.Backend == CollectiveBackend.Host;
         AutoForecast? forecast = hasForecast ? PredictAuto(worker, group, usage) : null;

@@ -139,7 +139,7 @@ internal sealed class NetworkSaving(Worker worker, Trainer trainer, string? fold
         long largest = UnitPlan.Of(initial, new()).Max(static unit => unit.Parameters.Sum(static entry => entry.Bytes));
         // As much again is left for the activations.
         bool fits = ModelPlacement.HasRoom(worker.Device, 2 * largest);
-        if (Agreement.All(worker.Group!, fits)) return true;
+        if (ValueCollectives.AllTrue(worker.Group!, fits)) return true;
         if (folder is not null)
         {
             NoticeLog.Raise(NoticeCode.LowMemory,

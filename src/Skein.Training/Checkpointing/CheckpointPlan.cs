@@ -44,7 +44,7 @@ internal sealed class CheckpointPlan(int thisRank, string tag, IReadOnlyList<Che
         if (groups.Count == 0) return Create([parts]);
         // Each rank describes its per-rank state as copy 0, so that most lists are equal and travel only once.
         int copy = parts.FirstOrDefault(static part => part.IsRankCopy)?.Copy ?? 0;
-        (int rank, IReadOnlyList<RankHeader> headers) = Agreement.Gather(groups, new RankHeader(NewTag(), copy));
+        (int rank, IReadOnlyList<RankHeader> headers) = ValueCollectives.AllGather(groups, new RankHeader(NewTag(), copy));
         PartMetadata[][] lists = RankLists.AllGather(groups, parts.Select(part => part.ShiftCopy(-copy)));
         RankParts[] ranks = [.. lists.Zip(headers, static (list, header) => new RankParts(list, header.Copy))];
         return new(rank, headers[0].Tag, ranks, balancesLoad);

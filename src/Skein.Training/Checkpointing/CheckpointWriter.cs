@@ -110,7 +110,7 @@ internal sealed class CheckpointWriter(CheckpointFolder folder, IEnumerable<Proc
     {
         PartMetadata[] metadata = [.. parts.Select(PartMetadata.Of)];
         bool isUnchanged = plan is not null && metadata.SequenceEqual(plan.Parts);
-        foreach (ProcessGroup group in groups) isUnchanged = Agreement.All(group, isUnchanged);
+        foreach (ProcessGroup group in groups) isUnchanged = ValueCollectives.AllTrue(group, isUnchanged);
         if (isUnchanged) return;
         plan = CheckpointPlan.Create(groups, metadata, balancesLoad: Relay is null);
         stagedFile?.Dispose();

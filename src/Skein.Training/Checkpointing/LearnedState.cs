@@ -87,7 +87,7 @@ internal static class LearnedState
     public static void RequireFullModel(TrainingState state, IReadOnlyList<StateTensor> parts, Strategy strategy)
     {
         StateTensor? missing = parts.FirstOrDefault(part => part.Kind == "model" && !state.Covers(part));
-        IReadOnlyList<string?> missingByRank = Agreement.Gather(strategy.Others.Groups, missing?.Parameter).All;
+        IReadOnlyList<string?> missingByRank = ValueCollectives.AllGather(strategy.Others.Groups, missing?.Parameter).AllTrue;
         if (missingByRank.OfType<string>().FirstOrDefault() is not { } lost) return;
         throw new InvalidDataException(
             $"values of '{lost}' were lost with the ranks that held them, and there is no checkpoint: "
@@ -111,7 +111,7 @@ internal static class LearnedState
         // Files from other programs have a tied parameter under each of its names.
         HashSet<string> localNames = [.. parts.Select(static part => part.Name), .. model.state_dict().Keys.Select(name => prefix + name)];
         bool[] isHeld = Array.ConvertAll(names, localNames.Contains);
-        foreach (var group in strategy.Others.Groups) isHeld = Agreement.Any(group, isHeld);
+        foreach (var group in strategy.Others.Groups) isHeld = ValueCollectives.AnyTrue(group, isHeld);
         return names.Where((_, i) => !isHeld[i]).Select(name => name[prefix.Length..]);
     }
 }

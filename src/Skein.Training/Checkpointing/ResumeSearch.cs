@@ -45,7 +45,7 @@ internal sealed class ResumeSearch(CheckpointOptions options, Strategy strategy,
             (int chooser, bool isChooser) = relay is null ? (0, strategy.IsMain) : FindHolder(prefersLatest, below);
             (Checkpoint? local, long choice) = isChooser ? Choose(prefersLatest, below, order) : (null, None);
             if (relay is null) choice = strategy.Others.BroadcastFromFirst(choice);
-            else choice = Agreement.Gather(groups, choice).All[chooser];
+            else choice = ValueCollectives.AllGather(groups, choice).AllTrue[chooser];
             if (choice == None) return null;
 
             long step = choice >> FlagBits;
@@ -65,7 +65,7 @@ internal sealed class ResumeSearch(CheckpointOptions options, Strategy strategy,
     private bool PrefersLatest()
     {
         if (relay is null) return strategy.IsMain && resumeChoice.PrefersLatest();
-        return Agreement.Gather(groups, resumeChoice.PrefersLatest()).All.Contains(true);
+        return ValueCollectives.AllGather(groups, resumeChoice.PrefersLatest()).AllTrue.Contains(true);
     }
 
     private (Checkpoint? Checkpoint, long Choice) Choose(bool prefersLatest, long below, SampleOrder? order)
@@ -153,9 +153,9 @@ internal sealed class ResumeSearch(CheckpointOptions options, Strategy strategy,
     {
         // Without a process group, the first rank verifies everything.
         bool reads = strategy.IsMain || groups.Length > 0;
-        (int rank, IReadOnlyList<bool> readers) = Agreement.Gather(groups, reads);
+        (int rank, IReadOnlyList<bool> readers) = ValueCollectives.AllGather(groups, reads);
         string local = reads ? checkpoint.FindDamage(rank, readers.Count) ?? "" : "";
-        string? damage = Agreement.Gather(groups, local).All.FirstOrDefault(static message => message.Length > 0);
+        string? damage = ValueCollectives.AllGather(groups, local).AllTrue.FirstOrDefault(static message => message.Length > 0);
         if (damage is not null) WarnOfFallback(damage);
         return strategy.Others.BroadcastFromFirst(damage is null ? 1 : 0) == 1;
     }
@@ -164,7 +164,7 @@ internal sealed class ResumeSearch(CheckpointOptions options, Strategy strategy,
     private (int Rank, bool IsThis) FindHolder(bool prefersLatest, long below)
     {
         long localStep = prefersLatest ? resumeChoice.FindLatest(static _ => { }, below)?.Step ?? -1 : -1;
-        (int rank, IReadOnlyList<long> steps) = Agreement.Gather(groups, localStep);
+        (int rank, IReadOnlyList<long> steps) = ValueCollectives.AllGather(groups, localStep);
         int holder = steps.Index().MaxBy(static step => step.Item).Index;
         return (holder, holder == rank);
     }

@@ -12,20 +12,20 @@ internal static class StorageProbe
     public static bool IsShared(CheckpointStorage storage, ProcessGroup[] groups)
     {
         if (storage.AsBucket is not null || !groups.Any(static group => group.JobSpansHosts)) return true;
-        (int rank, IReadOnlyList<Guid> names) = Agreement.Gather(groups, Guid.NewGuid());
+        (int rank, IReadOnlyList<Guid> names) = ValueCollectives.AllGather(groups, Guid.NewGuid());
         string folder = $"probe-{names[0]:N}";
         string localFile = rank.ToString(CultureInfo.InvariantCulture);
 
         // Every rank writes and none lists, because NFS answers both listings and known misses from its cache.
         bool hasWritten = Succeeds(() => storage.Write(folder, localFile, new MemoryStream([1])));
-        bool hasFirstWritten = Agreement.Gather(groups, hasWritten).All[0];
+        bool hasFirstWritten = ValueCollectives.AllGather(groups, hasWritten).AllTrue[0];
         // A folder that cannot be written is reported by the lock, or by the first checkpoint.
         bool seesFirstFile = !hasFirstWritten || Succeeds(() => storage.ReadAll(folder, "0", 1));
-        bool isShared = !Agreement.Gather(groups, seesFirstFile).All.Contains(false);
+        bool isShared = !ValueCollectives.AllGather(groups, seesFirstFile).AllTrue.Contains(false);
 
         Succeeds(() => storage.Delete(folder, [localFile]));
         // This gather is a barrier: if the job is refused next, every rank must already have deleted its probe.
-        Agreement.Gather(groups, true);
+        ValueCollectives.AllGather(groups, true);
         return isShared;
     }
 

@@ -49,7 +49,7 @@ internal sealed class RetainedState(Redundancy? redundancy, IdleState idleState)
         // A new rank has no strategy yet that would tell it to mirror by default.
         if (redundancy is null)
         {
-            bool noRankMirrors = Agreement.All(group, Mirror is null);
+            bool noRankMirrors = ValueCollectives.AllTrue(group, Mirror is null);
             if (!noRankMirrors) Mirror ??= new StateMirror(new Redundancy(1));
         }
 

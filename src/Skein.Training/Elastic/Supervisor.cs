@@ -196,7 +196,7 @@ internal sealed partial class Supervisor : IAsyncDisposable
         {
             Log.Synchronize(newGroup, failure?.Message);
             retained.Exchange(newGroup, CheckpointOptions);
-            bool allContinue = Agreement.All(newGroup, !Control.SavesOnStop(cancellationToken));
+            bool allContinue = ValueCollectives.AllTrue(newGroup, !Control.SavesOnStop(cancellationToken));
             return !allContinue;
         }
     }

@@ -157,7 +157,7 @@ internal sealed class FitState(
     {
         if (!mustFail) return;
         trainer.Checkpoints.Current?.Wait();
-        IReadOnlyList<string> messages = Agreement.Gather(Strategy.Others.Groups, DeferredError?.Message ?? "").All;
+        IReadOnlyList<string> messages = ValueCollectives.AllGather(Strategy.Others.Groups, DeferredError?.Message ?? "").AllTrue;
         string remoteMessage = messages.FirstOrDefault(static message => message != "") ?? "another rank has met a damaged sample";
         throw DeferredError ?? BadSample.CreateError(remoteMessage);
     }

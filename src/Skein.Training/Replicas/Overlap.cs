@@ -12,6 +12,6 @@ internal static class Overlap
     public static bool Decide(ProcessGroup group, bool? wanted)
     {
         bool idleCores = Environment.ProcessorCount > group.LocalWorldSize;
-        return !Agreement.All(group, !(wanted ?? (idleCores || group.UsesNetwork || group.Backend == CollectiveBackend.Nccl)));
+        return !ValueCollectives.AllTrue(group, !(wanted ?? (idleCores || group.UsesNetwork || group.Backend == CollectiveBackend.Nccl)));
     }
 }

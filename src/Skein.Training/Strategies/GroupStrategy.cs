@@ -91,7 +91,7 @@ public abstract partial class GroupStrategy : IDeclaresTraits
     protected StepOutcome Average(StepOutcome own)
     {
         if (WorldSize == 1) return own;
-        using (TimeCommunication()) return Agreement.Average(Group, own);
+        using (TimeCommunication()) return ValueCollectives.Average(Group, own);
     }
 
     /// <inheritdoc/>

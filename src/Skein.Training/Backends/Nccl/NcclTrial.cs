@@ -92,7 +92,7 @@ internal sealed class NcclTrial(ProcessGroup group, Device device, TensorCallKin
         {
             bool hasEnded = calls.Wait(PollInterval);
             string? local = hasEnded ? calls.Result : DescribeHang(Stopwatch.GetElapsedTime(start));
-            bool[] any = Agreement.Any(group, [local is not null, !hasEnded]);
+            bool[] any = ValueCollectives.AnyTrue(group, [local is not null, !hasEnded]);
             if (any[0]) return group.GatherObjects(local).OfType<string>().First();
             if (!any[1]) return null;
         }

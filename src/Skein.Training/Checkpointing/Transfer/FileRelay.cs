@@ -14,7 +14,7 @@ internal sealed class FileRelay(ProcessGroup[] groups)
     /// <param name="write">Called on the first rank with each other rank and its file.</param>
     public void GatherFiles(StagedFile stagedFile, Action<int, Stream> write)
     {
-        (int rank, IReadOnlyList<long> lengths) = Agreement.Gather(groups, stagedFile.Length);
+        (int rank, IReadOnlyList<long> lengths) = ValueCollectives.AllGather(groups, stagedFile.Length);
         var routes = new RankRoutes(groups);
         var barrier = new PeriodicBarrier(groups);
         // Tiny files, such as a random generator's state, are forwarded. They are not worth a connection from every rank to the first.

@@ -60,7 +60,7 @@ internal sealed class HostCopies(ProcessGroup group, CheckpointStorage storage, 
     public SplitState? SplitOffRankState(IReadOnlyList<StateTensor> parts, CheckpointIndex baseIndex)
     {
         bool hasLargeCopies = parts.Any(static part => part.Placement.IsRankCopy && part.FollowsParameter);
-        if (!Agreement.All(group, hasLargeCopies)) return null;
+        if (!ValueCollectives.AllTrue(group, hasLargeCopies)) return null;
 
         RankProposal[] proposals = group.GatherObjects(new RankProposal($"{Guid.NewGuid():N}"[..8], ListSteps()));
         baseIndex = baseIndex with { RankState = proposals[0].Tag };

@@ -15,9 +15,9 @@ internal static class RankLists
     {
         byte[] packed = Pack(local);
         ulong hash = Fingerprint.Of(packed, 0);
-        (int rank, IReadOnlyList<ulong> hashes) = Agreement.Gather(groups, hash);
+        (int rank, IReadOnlyList<ulong> hashes) = ValueCollectives.AllGather(groups, hash);
         bool isRepeated = hashes.Take(rank).Contains(hash);
-        IReadOnlyList<byte[]> sent = Agreement.Gather(groups, isRepeated ? [] : packed).All;
+        IReadOnlyList<byte[]> sent = ValueCollectives.AllGather(groups, isRepeated ? [] : packed).AllTrue;
 
         Dictionary<string, T> items = [];
         Dictionary<ulong, T[]> lists = [];

@@ -17,7 +17,7 @@ internal sealed record LinkSpeed(double Latency, double BytesPerSecond)
     public double MeasurementSeconds => (2 * ShortMessages * Latency) + (4 * Math.Max(MinTransferSeconds, FirstBytes / BytesPerSecond));
 
     /// <summary>Returns whether any rank of a group communicates over a network. Collective.</summary>
-    public static bool HasNetwork(ProcessGroup group) => !Agreement.All(group, !group.UsesNetwork);
+    public static bool HasNetwork(ProcessGroup group) => !ValueCollectives.AllTrue(group, !group.UsesNetwork);
 
     /// <summary>Measures the network of two or more ranks, in a fraction of a second. All ranks get the same result. Collective.</summary>
     public static LinkSpeed Measure(ProcessGroup group)

@@ -126,7 +126,7 @@ public sealed class Gossip : GroupStrategy, IDeclaresTraits
         replicasDiffer = true;
         // If any rank lacks its public copies, as after a lost rank, its neighbours' weighted sums are invalid too.
         bool hasCopies = names.Any(static name => name.StartsWith(StateTensor.NameOf(PublicCopies.Kind), StringComparison.Ordinal));
-        if (copies is null || Agreement.All(Group, hasCopies)) return;
+        if (copies is null || ValueCollectives.AllTrue(Group, hasCopies)) return;
 
         // New copies must be equal on all ranks. The parameters are not, if the checkpoint has the same ranks but no copies.
         parameters!.Read(local);

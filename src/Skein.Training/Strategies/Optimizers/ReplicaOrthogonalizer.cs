@@ -126,7 +126,7 @@ internal sealed class ReplicaOrthogonalizer(ProcessGroup group, Action<TimeSpan>
         if (!isProbed || CompressesResults is true || !LinkSpeed.HasNetwork(group)) return;
         // The fixed matrices prove nothing for a GPU, which stacks several matrices.
         bool areOnCpu = Array.TrueForAll(updates, static update => update.Parameter.device_type == DeviceType.CPU);
-        beginsByRepeating = Agreement.All(group, areOnCpu);
+        beginsByRepeating = ValueCollectives.AllTrue(group, areOnCpu);
         if (!beginsByRepeating) return;
         shapesOfTrial = Array.ConvertAll(updates, static update => update.Shape);
         foreach (MatrixUpdate update in updates) repeated[update.Parameter] = 1;
@@ -213,7 +213,7 @@ internal sealed class ReplicaOrthogonalizer(ProcessGroup group, Action<TimeSpan>
     {
         bool onlyCopies = group.SharesMemory && stacks[0][0].Parameter.device_type == DeviceType.CPU;
         // An all-gather in shared memory is only a copy, which repeating cannot beat.
-        bool skipsTrial = Agreement.All(group, onlyCopies && PrefersRepeating is null);
+        bool skipsTrial = ValueCollectives.AllTrue(group, onlyCopies && PrefersRepeating is null);
         if (skipsTrial) return;
 
         var isUnproven = new bool[stacks.Count];
@@ -232,7 +232,7 @@ internal sealed class ReplicaOrthogonalizer(ProcessGroup group, Action<TimeSpan>
         (double repeatedSeconds, double partitionedSeconds) = (seconds[0], seconds[1]);
         if (!(PrefersRepeating ?? repeatedSeconds < partitionedSeconds)) return;
 
-        bool[] staysPartitioned = Agreement.Any(group, isUnproven);
+        bool[] staysPartitioned = ValueCollectives.AnyTrue(group, isUnproven);
         foreach (MatrixUpdate[] stack in stacks.Where((_, index) => !staysPartitioned[index])) repeated[stack[0].Parameter] = stack.Length;
     }
 

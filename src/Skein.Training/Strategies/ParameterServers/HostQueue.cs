@@ -25,7 +25,7 @@ internal sealed class HostQueue(ProcessGroup world, ProcessGroup host, IStepQueu
 
     public ChunkGrant Take(ChunkRequest request)
     {
-        bool anyRankWantsToSynchronize = !Agreement.All(host, !request.WantsMeeting);
+        bool anyRankWantsToSynchronize = !ValueCollectives.AllTrue(host, !request.WantsMeeting);
         ChunkGrant? grant = leader?.Take(request with { WantsMeeting = anyRankWantsToSynchronize });
         Span<long> numbers = [grant?.Chunk ?? 0, grant?.MeetingStep ?? 0];
         host.Broadcast(numbers);

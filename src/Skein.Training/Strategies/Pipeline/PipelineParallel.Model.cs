@@ -95,7 +95,7 @@ public sealed partial class PipelineParallel : IModelLayout
             {
                 if (!isFirst) return capturedInputs.TrueForAll(HasFiniteOutput);
                 isFirst = false;
-                return Agreement.All(Group, isFinite());
+                return ValueCollectives.AllTrue(Group, isFinite());
             });
         }
         catch (InvalidOperationException error)

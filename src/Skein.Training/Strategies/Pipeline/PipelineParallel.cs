@@ -194,7 +194,7 @@ public sealed partial class PipelineParallel : ModelParallelStrategy
             return owner.RunSchedule(batch, scale, passes);
         }
 
-        internal override bool CanAllPartitionsStep(bool local) => base.CanAllPartitionsStep(Agreement.All(owner.Group, local));
+        internal override bool CanAllPartitionsStep(bool local) => base.CanAllPartitionsStep(ValueCollectives.AllTrue(owner.Group, local));
 
         internal override StepOutcome Apply(StepOutcome outcome)
         {

@@ -46,7 +46,7 @@ internal sealed class GradientClearing(ProcessGroup group, IReadOnlyList<Sharded
         IReadOnlySet<Parameter> updated = OptimizerParameters.Distinct(optimizer);
         ParameterHolder[] holders = [.. Holders.Where(holder => updated.Contains(holder.Parameter))];
         HashSet<string> localNames = [.. holders.SelectMany(static holder => holder.Pieces, static (_, piece) => piece.Name)];
-        bool[] isUpdated = Agreement.Any(group, [.. Names.Select(localNames.Contains)]);
+        bool[] isUpdated = ValueCollectives.AnyTrue(group, [.. Names.Select(localNames.Contains)]);
         HashSet<string> names = [.. Names.Where((_, index) => isUpdated[index])];
 
         Disarm();

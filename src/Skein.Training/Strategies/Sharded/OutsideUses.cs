@@ -32,16 +32,16 @@ internal sealed class OutsideUses(ProcessGroup group, IReadOnlyList<ShardedUnit>
             // If the loss is still NaN with ones in all placeholders, they are not the cause.
             foreach (ShardedUnit unit in units) unit.FillPlaceholders(1);
             bool isCausedHere = isFinite();
-            bool isCausedOnAnyRank = Agreement.Any(group, [isCausedHere])[0];
+            bool isCausedOnAnyRank = ValueCollectives.AnyTrue(group, [isCausedHere])[0];
             if (!isCausedOnAnyRank) return null;
 
             // The operator & does not short-circuit, so every rank runs every pass.
-            bool[] isUnitRead = Agreement.Any(group, [.. units.Select(unit => isCausedHere & IsRead(unit, null))]);
+            bool[] isUnitRead = ValueCollectives.AnyTrue(group, [.. units.Select(unit => isCausedHere & IsRead(unit, null))]);
             int first = Array.IndexOf(isUnitRead, true);
             if (first < 0) return null;
 
             ShardedUnit culprit = units[first];
-            bool[] isRead = Agreement.Any(group, [.. culprit.Parameters.Select((_, index) => isCausedHere & IsRead(culprit, index))]);
+            bool[] isRead = ValueCollectives.AnyTrue(group, [.. culprit.Parameters.Select((_, index) => isCausedHere & IsRead(culprit, index))]);
             return [.. culprit.Parameters.Where((_, index) => isRead[index])];
         }
         finally

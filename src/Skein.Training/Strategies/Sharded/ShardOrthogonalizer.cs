@@ -54,7 +54,7 @@ internal sealed class ShardOrthogonalizer(ProcessGroup group, IReadOnlyList<Shar
         ];
         bool[] isUpdatedLocally = Array.ConvertAll(all, static matrix => matrix.Local is not null);
         bool[] isUpdated;
-        using (new CommunicationTimer(addWait)) isUpdated = Agreement.Any(group, isUpdatedLocally);
+        using (new CommunicationTimer(addWait)) isUpdated = ValueCollectives.AnyTrue(group, isUpdatedLocally);
         return [.. all.Where((_, index) => isUpdated[index])];
     }
 

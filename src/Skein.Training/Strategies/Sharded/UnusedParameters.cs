@@ -92,7 +92,7 @@ internal sealed class UnusedParameters(ProcessGroup group, IReadOnlyList<Sharded
 
     private void FindUnusedOnAllRanks(bool[] isUsedLocally)
     {
-        bool[] isUsedOnAnyRank = Agreement.Any(group, isUsedLocally);
+        bool[] isUsedOnAnyRank = ValueCollectives.AnyTrue(group, isUsedLocally);
         foreach ((int index, NamedParameter parameter) in units.SelectMany(static unit => unit.Parameters).Index())
         {
             if (!isUsedOnAnyRank[index]) unusedNames.Add(parameter.Name);

@@ -61,7 +61,7 @@ public sealed class TensorParallel : ModelParallelStrategy, IModelLayout, IDecla
 
     void IModelLayout.ReadMissingAsNaN(bool isAllowed) => Inner.Layout.ReadMissingAsNaN(isAllowed);
 
-    void IModelLayout.ExplainNonFinite(Func<bool> isFinite) => Inner.Layout.ExplainNonFinite(() => Agreement.All(Group, isFinite()));
+    void IModelLayout.ExplainNonFinite(Func<bool> isFinite) => Inner.Layout.ExplainNonFinite(() => ValueCollectives.AllTrue(Group, isFinite()));
 
     StrategyTraits IDeclaresTraits.Traits => AddState(DeclaredTraits.ForTensorParallel(Inner.Traits, Group.WorldSize)) with
     {
@@ -295,12 +295,12 @@ public sealed class TensorParallel : ModelParallelStrategy, IModelLayout, IDecla
             }
         }
 
-        internal override bool CanAllPartitionsStep(bool local) => base.CanAllPartitionsStep(Agreement.All(owner.Group, local));
+        internal override bool CanAllPartitionsStep(bool local) => base.CanAllPartitionsStep(ValueCollectives.AllTrue(owner.Group, local));
 
         internal override StepOutcome Apply(StepOutcome outcome)
         {
             if (!owner.Layout.OptimizesPieces) owner.SynchronizeReplicated(owner.optimized);
-            bool anyRankStops = !Agreement.All(owner.Group, !outcome.Stop);
+            bool anyRankStops = !ValueCollectives.AllTrue(owner.Group, !outcome.Stop);
             return base.Apply(outcome with { Stop = anyRankStops });
         }
     }

@@ -3,10 +3,10 @@ using Skein.Collectives;
 namespace Skein.Training;
 
 /// <summary>The agreement among the ranks of a group.</summary>
-internal static class Agreement
+internal static class ValueCollectives
 {
     /// <summary>Tells whether all ranks say yes. Collective.</summary>
-    public static bool All(ProcessGroup group, bool own)
+    public static bool AllTrue(ProcessGroup group, bool own)
     {
         Span<int> all = [own ? 1 : 0];
         group.AllReduce(all, ReduceOperation.Min);
@@ -16,7 +16,7 @@ internal static class Agreement
     /// <summary>Tells of each question whether some rank says yes. Collective.</summary>
     /// <param name="group">The ranks.</param>
     /// <param name="own">As many on each.</param>
-    public static bool[] Any(ProcessGroup group, bool[] own)
+    public static bool[] AnyTrue(ProcessGroup group, bool[] own)
     {
         int[] all = Array.ConvertAll(own, static value => value ? 1 : 0);
         group.AllReduce(all.AsSpan(), ReduceOperation.Max);
@@ -25,7 +25,7 @@ internal static class Agreement
 
     /// <summary>All ranks' values, where each is in one group of each kind, as in a mesh. Collective.</summary>
     /// <returns>The values in an order that all ranks have in common, and this rank's place in it.</returns>
-    public static (int Rank, IReadOnlyList<T> All) Gather<T>(IEnumerable<ProcessGroup> groups, T own)
+    public static (int Rank, IReadOnlyList<T> AllTrue) AllGather<T>(IEnumerable<ProcessGroup> groups, T own)
     {
         (int rank, IReadOnlyList<T> all) = (0, [own]);
         foreach (ProcessGroup group in groups)
