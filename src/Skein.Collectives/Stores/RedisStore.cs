@@ -200,7 +200,7 @@ public sealed class RedisStore : Store
     }
 
     /// <summary>Deletes the keys written through this object when a job has ended. Waits for one round trip at most.</summary>
-    internal async Task RemoveOwnKeysAsync()
+    internal async Task RemoveLocalKeysAsync()
     {
         try
         {

@@ -43,7 +43,7 @@ internal sealed class LoopRecords(FitState fit, LoopPosition position)
             OwnLoss = step.LocalLoss,
             OwnLossIsFinite = double.IsFinite(step.LocalLoss ?? 0),
             OwnSamples = sizes.Local,
-            OwnGradient = step.ConsumeLocalGradient(),
+            LocalGradient = step.ConsumeLocalGradient(),
             Metrics = fit.Metrics,
         };
         state.Membership?.OnStepEnd(fit, info);

@@ -121,7 +121,7 @@ internal sealed class TrainingLoop<TBatch>(FitState fit, BatchSource<TBatch> sou
             OwnLossIsFinite = step.Batch.LocalLossIsFinite,
             OwnLoss = step.Batch.LocalLoss,
             OwnSamples = localSamples,
-            OwnGradient = source.HasComparableGradients ? gradient : null,
+            LocalGradient = source.HasComparableGradients ? gradient : null,
         });
         state.Metrics.SetAll(info.Metrics);
         if (state.Scaler is { } scaler) state.Metrics.Set("loss_scale", scaler.Scale);

@@ -36,7 +36,7 @@ public readonly record struct StepInfo(
     public int OwnSamples { get; init; }
 
     /// <summary>Null in steps that are not measured, and if the ranks' data would explain a difference.</summary>
-    internal LocalGradient? OwnGradient { get; init; }
+    internal LocalGradient? LocalGradient { get; init; }
 
     /// <summary>In the first trained step of a fit that began by skipping steps, the first of those; otherwise null.</summary>
     internal long? ReplacesFrom { get; init; }

@@ -48,7 +48,7 @@ internal readonly record struct StepFields(
         window.Add("own_samples", step.OwnSamples, FieldKind.Count);
         window.Add("learning_rate", step.LearningRate);
         if (step.GradientNorm is { } norm) window.Add("gradient_norm", norm);
-        if (step.OwnGradient is { } local) AddGradient(window, local);
+        if (step.LocalGradient is { } local) AddGradient(window, local);
         if (step.ConsensusDistance is { } distance) window.Add("consensus_distance", distance);
         if (step.UpdateStaleness is { } staleness) window.Add("update_staleness", staleness, FieldKind.Count);
         if (step.TimesPlanned is { } times) window.Add("times_planned", times);

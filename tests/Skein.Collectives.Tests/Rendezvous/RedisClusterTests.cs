@@ -45,7 +45,7 @@ public sealed class RedisClusterTests(RedisClusterTests.Cluster cluster) : Store
         await Task.WhenAll(keys.Select((key, number) => store.AddAsync(key, number)));
         Assert.DoesNotContain(0, await KeysPerNodeAsync());
         Assert.Equal(keys.AsEnumerable<string?>(), await store.ReadAllAsync(keys, default));
-        await store.RemoveOwnKeysAsync();
+        await store.RemoveLocalKeysAsync();
         Assert.All(await KeysPerNodeAsync(), static count => Assert.Equal(0, count));
     }
 

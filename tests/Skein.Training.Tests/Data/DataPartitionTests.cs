@@ -115,7 +115,7 @@ public class DataPartitionTests
         IReadOnlyList<IReadOnlyList<int>> shares = partition.Divide(data.Labels.data<long>().ToArray(), 3, seed: 1);
         for (int rank = 0; rank < 3; rank++)
         {
-            var share = OwnShare.Of(partition, data, rank, 3, seed: 1);
+            var share = FixedPartition.Of(partition, data, rank, 3, seed: 1);
             var sampler = new DistributedSampler(100, 12, rank, 3, seed: 1);
             var seen = new List<long>();
             for (int epoch = 0; epoch < 5; epoch++)
@@ -141,7 +141,7 @@ public class DataPartitionTests
     public void Labels_that_are_no_classes_are_refused()
     {
         using var data = new InMemoryDataset(zeros(10, 2), zeros(10, 1));
-        string message = Assert.Throws<InvalidOperationException>(() => OwnShare.Of(new DirichletPartition(1), data, 0, 2, 0)).Message;
+        string message = Assert.Throws<InvalidOperationException>(() => FixedPartition.Of(new DirichletPartition(1), data, 0, 2, 0)).Message;
         MessageAssert.Names("dirichlet:1…Float32 [10, 1]…Int64", message);
     }
 }

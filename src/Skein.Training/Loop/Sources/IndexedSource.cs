@@ -24,7 +24,7 @@ internal sealed class IndexedSource<TBatch>(Trainer<TBatch> trainer, Dataset<TBa
     private DistributedSampler sampler = null!;
 
     // The samples that this rank always trains, with per-rank datasets or Trainer.Partition; otherwise null.
-    private OwnShare? fixedPartition;
+    private FixedPartition? fixedPartition;
 
     // Null without work sharing.
     private ChunkedSteps<TBatch>? chunked;
@@ -174,10 +174,10 @@ internal sealed class IndexedSource<TBatch>(Trainer<TBatch> trainer, Dataset<TBa
         else if (cause is SkeinException) RewindUnsynchronizedSteps(fit);
     }
 
-    private OwnShare? CreateFixedPartition()
+    private FixedPartition? CreateFixedPartition()
     {
-        if (data.IsOfThisRank) return OwnShare.Of(data.Count, strategy.Rank, trainer.Seed);
-        return trainer.Partition is { } partition ? OwnShare.Of(partition, data, strategy.Rank, strategy.WorldSize, trainer.Seed) : null;
+        if (data.IsOfThisRank) return FixedPartition.Of(data.Count, strategy.Rank, trainer.Seed);
+        return trainer.Partition is { } partition ? FixedPartition.Of(partition, data, strategy.Rank, strategy.WorldSize, trainer.Seed) : null;
     }
 
     private void OpenBalancer()

@@ -1,14 +1,14 @@
 namespace Skein.Training.Data;
 
 /// <summary>The samples that a rank keeps to itself, laid out as a <see cref="DistributedSampler"/>'s order. Not thread-safe.</summary>
-internal sealed class OwnShare(IReadOnlyList<int> samples, int rank, long seed)
+internal sealed class FixedPartition(IReadOnlyList<int> samples, int rank, long seed)
 {
     /// <summary>All samples of data that only this rank has.</summary>
-    public static OwnShare Of(int count, int rank, long seed) => new([.. Enumerable.Range(0, count)], rank, seed);
+    public static FixedPartition Of(int count, int rank, long seed) => new([.. Enumerable.Range(0, count)], rank, seed);
 
     /// <summary>This rank's share of data that all have.</summary>
     /// <exception cref="InvalidOperationException">The labels are not classes.</exception>
-    public static OwnShare Of<TBatch>(DataPartition partition, Dataset<TBatch> all, int rank, int worldSize, long seed)
+    public static FixedPartition Of<TBatch>(DataPartition partition, Dataset<TBatch> all, int rank, int worldSize, long seed)
     {
         if (all is not InMemoryDataset data)
         {
@@ -16,7 +16,7 @@ internal sealed class OwnShare(IReadOnlyList<int> samples, int rank, long seed)
                 $"cannot partition the data by {partition}: this needs an {nameof(InMemoryDataset)} with class labels");
         }
 
-        return new OwnShare(partition.Divide(data, worldSize, seed)[rank], rank, seed);
+        return new FixedPartition(partition.Divide(data, worldSize, seed)[rank], rank, seed);
     }
 
     /// <summary>The epoch's order, where the places that this rank takes hold its own samples; the other places mean nothing.</summary>
