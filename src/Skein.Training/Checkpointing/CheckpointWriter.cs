@@ -77,7 +77,7 @@ internal sealed class CheckpointWriter(CheckpointFolder folder, IEnumerable<Proc
 
         UpdatePlan(parts);
         stagedFile!.CopyValues(part => parts[part].Value);
-        StateMemory.Release(split?.Reduced ?? [], kept: []);
+        StateMemory.Release(split?.Reduced ?? [], retained: []);
 
         var save = new PendingSave(plan!, stagedFile, split?.Index ?? baseIndex, hasConcurrentWriters, onCommitted);
         string? relayFailure = WriteRelayedFiles(save);

@@ -58,7 +58,7 @@ public sealed partial class TrainingCheckpoints
     /// <summary>Frees the checkpoint's tensors that this rank has received from other hosts. Call it once all state is restored.</summary>
     internal void ReleaseResumedCheckpoint()
     {
-        StateMemory.Release(resumedCheckpoint?.State.InMemory ?? [], kept: []);
+        StateMemory.Release(resumedCheckpoint?.State.InMemory ?? [], retained: []);
         resumedCheckpoint = null;
     }
 

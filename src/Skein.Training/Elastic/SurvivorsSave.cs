@@ -131,7 +131,7 @@ internal sealed class SurvivorsSave(ProcessGroup group, RankCopies copies, int w
 
     private void ReleaseFile()
     {
-        StateMemory.Release(fetched, kept: copies.LocalParts);
+        StateMemory.Release(fetched, retained: copies.LocalParts);
         fetched.Clear();
         values.Clear();
     }

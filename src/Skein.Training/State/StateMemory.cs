@@ -17,10 +17,10 @@ internal static unsafe class StateMemory
         return value;
     }
 
-    /// <summary>Disposes the tensors of <paramref name="parts"/> that are not also those of <paramref name="kept"/>.</summary>
-    public static void Release(IEnumerable<StateTensor> parts, IEnumerable<StateTensor> kept)
+    /// <summary>Disposes the tensors of <paramref name="parts"/> that are not also those of <paramref name="retained"/>.</summary>
+    public static void Release(IEnumerable<StateTensor> parts, IEnumerable<StateTensor> retained)
     {
-        HashSet<object> reused = new(kept.Select(static part => part.Value), ReferenceEqualityComparer.Instance);
+        HashSet<object> reused = new(retained.Select(static part => part.Value), ReferenceEqualityComparer.Instance);
         foreach (StateTensor part in parts.Where(part => !reused.Contains(part.Value))) part.Value.Dispose();
     }
 

@@ -112,7 +112,7 @@ public sealed class SurvivingStateTests : IDisposable
 
         if (group.Rank == 1) Assert.Equal([1 << 24, 5, 7], dealt.Select(static part => part.Value.sum().item<float>()));
         if (group.Rank == 2) Assert.Equal(2 * barrierBytes, group.BytesSent - start);
-        StateMemory.Release([.. held, .. dealt], kept: []);
+        StateMemory.Release([.. held, .. dealt], retained: []);
     });
 
     // The first rank has rebuilt the last one's state, so the sum comes to it twice.
