@@ -309,7 +309,7 @@ public class Trainer<TBatch>
     /// Moves the rows of divided training data between the ranks to match new shares, and returns the data to train on, or null if they
     /// cannot move. Collective. Without it, divided data is not balanced.
     /// </summary>
-    internal Func<BatchShares, Dataset<TBatch>?>? MoveRows { get; init; }
+    internal Func<BatchPartition, Dataset<TBatch>?>? MoveRows { get; init; }
 
     /// <summary>Mixes divided training data for lossy steps; null if it is undivided, or cannot be mixed.</summary>
     internal SampleMixing<TBatch>? Mixing { get; init; }

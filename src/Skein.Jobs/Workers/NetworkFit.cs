@@ -51,7 +51,7 @@ internal sealed class NetworkFit : WorkerFit
         guard = spec.AllowNonFinite
             ? null
             : new DivergenceGuard(
-                options.Strategy.Traits.SharesLosses ? worker.Group : null, rank, rateAdvice, options.Strategy.Traits.SkipsNonFiniteSteps)
+                options.Strategy.Traits.AllReducesLoss ? worker.Group : null, rank, rateAdvice, options.Strategy.Traits.SkipsNonFiniteSteps)
             { Diverging = Recording.AddUnfinished, BlameLossyMethods = () => TrainingOutcome.BlameOptions(options) };
         quantization = spec.QuantizationAware ? new() : null;
         pruning = spec.Sparsity is { } sparsity ? new(sparsity) : null;

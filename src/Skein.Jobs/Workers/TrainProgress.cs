@@ -19,7 +19,7 @@ internal sealed class TrainProgress(HostSettings host, string? directory, RunRec
     private TimeSpan due = Interval;
     private long start, samples;
     private string? chosen;
-    private BatchShares? shares;
+    private BatchPartition? shares;
 
     /// <summary>For a language model, the factor that turns its samples into tokens.</summary>
     public double? TokensPerSample { get; init; }
@@ -73,7 +73,7 @@ internal sealed class TrainProgress(HostSettings host, string? directory, RunRec
         return progress;
     }
 
-    private void ShowShares(BatchShares? current, long step)
+    private void ShowShares(BatchPartition? current, long step)
     {
         if (current == shares) return;
         shares = current;

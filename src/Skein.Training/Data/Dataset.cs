@@ -97,7 +97,7 @@ public abstract class Dataset<TBatch>
     internal virtual Division? Division => null;
 
     /// <summary>True if each range of the <see cref="Division"/> is known to be a fair sample of the data.</summary>
-    internal bool HasAlikeShares { get; init; }
+    internal bool HasRepresentativeShards { get; init; }
 
     /// <summary>True if several ranks would divide the samples, given a strategy that allows it.</summary>
     internal bool IsLarge { get; set; }

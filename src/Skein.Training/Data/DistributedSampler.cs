@@ -134,7 +134,7 @@ public sealed class DistributedSampler
     private int StartOf(int batch) => Math.Max(0, firstSample + ((batch - firstBatch) * batchSize));
 
     /// <summary>This rank's share of global batch <paramref name="batch"/>.</summary>
-    internal SampleRange Share(int batch)
+    internal SampleRange LocalBatch(int batch)
     {
         (int start, int count) = LocalSlice(batch);
         return new SampleRange(start, count, GlobalBatchSize(batch));

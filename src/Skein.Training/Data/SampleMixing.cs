@@ -13,7 +13,7 @@ internal sealed record SampleMixing<TBatch>
     public Func<bool>? CompareRanges { get; init; }
 
     /// <summary>Deals the rows in proportion to the shares, and returns the data to train on; null without room. Collective.</summary>
-    public Func<BatchShares, Dataset<TBatch>?>? DealRows { get; init; }
+    public Func<BatchPartition, Dataset<TBatch>?>? DealRows { get; init; }
 
     /// <summary>Takes the place of <see cref="DealRows"/> for samples that are cheap enough to send in every epoch.</summary>
     public ISampleExchange<TBatch>? Exchange { get; init; }

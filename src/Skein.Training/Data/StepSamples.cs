@@ -73,10 +73,10 @@ internal sealed class SharedSamples<TBatch>(
     public override int MicroBatches => Math.Min(accumulation, Count);
 
     /// <summary>The samples of the rank that has the most; null if the shares are equal.</summary>
-    public int? LargestShare { get; init; }
+    public int? MaxLocalBatch { get; init; }
 
     public override int MaxMicroBatches(int ranks) =>
-        Math.Min(accumulation, LargestShare ?? DistributedSampler.Split(share.GlobalBatchSize, data.Division is null ? ranks : 1, 0).Count);
+        Math.Min(accumulation, MaxLocalBatch ?? DistributedSampler.Split(share.GlobalBatchSize, data.Division is null ? ranks : 1, 0).Count);
 
     public override int SizeOf(int index) => index < MicroBatches ? Slice(index).Count : 1;
 

@@ -19,7 +19,7 @@ internal readonly record struct InferenceBatches(int BatchSize, int Accumulation
         int ranks = strategy.WorldSize;
         int microBatch = CountLargestPart(CountLargestPart(BatchSize, strategy.Workers), Accumulation);
         var sampler = new DistributedSampler(samples, BatchSize, strategy.Rank, ranks, shuffle: false);
-        return Enumerable.Range(0, sampler.BatchesPerEpoch).Select(sampler.Share)
+        return Enumerable.Range(0, sampler.BatchesPerEpoch).Select(sampler.LocalBatch)
             .SelectMany(localBatch => Split(localBatch, CountLargestPart(localBatch.GlobalBatchSize, ranks), microBatch));
     }
 

@@ -24,7 +24,7 @@ internal static class DeclaredTraits
         FetchesSamples = true,
         AllowsSmallerTeam = true,
         IsExact = true,
-        SharesLosses = true,
+        AllReducesLoss = true,
         WhyNotRepeatable = "whose steps use the gradients of whichever workers finish first",
         ObstacleToMuon = "backup workers, whose replicas would drift apart on unequal processors",
     };
@@ -77,7 +77,7 @@ internal static class DeclaredTraits
     private static StrategyTraits Synchronous => Grouped with { StepsInLockstep = true, IsExact = true };
 
     // Synchronous, and every step all-reduces the loss.
-    private static StrategyTraits Collective => Synchronous with { SharesLosses = true, IsElastic = true };
+    private static StrategyTraits Collective => Synchronous with { AllReducesLoss = true, IsElastic = true };
 
     // Each worker updates its local copy of the model between synchronizations.
     private static StrategyTraits LocalSteps =>

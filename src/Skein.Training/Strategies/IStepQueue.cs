@@ -20,7 +20,7 @@ internal interface IStepQueue
     int RanksPerWorker => 1;
 
     /// <summary>Whether a worker may train more chunks than another.</summary>
-    bool AllowsSharing { get; }
+    bool AllowsUnequalWork { get; }
 
     /// <summary>The support for workers that join and leave; null if the job is not elastic.</summary>
     IElasticWork? Elastic => null;

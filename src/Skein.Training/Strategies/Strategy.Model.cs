@@ -226,7 +226,7 @@ public abstract partial class Strategy
     protected internal virtual IEnumerable<SampleRange> AssignSamples(DistributedSampler sampler)
     {
         ArgumentNullException.ThrowIfNull(sampler);
-        for (int i = 0; i < sampler.BatchesPerEpoch; i++) yield return sampler.Share(i);
+        for (int i = 0; i < sampler.BatchesPerEpoch; i++) yield return sampler.LocalBatch(i);
     }
 
     /// <summary>Implements <see cref="NoSync"/>, for strategies that communicate during the backward pass.</summary>

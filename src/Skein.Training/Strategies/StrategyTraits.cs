@@ -21,7 +21,7 @@ internal readonly record struct StrategyTraits
     public bool IsElastic { get; init; }
 
     /// <summary>Whether every step all-reduces the loss, so that every worker knows the global loss.</summary>
-    public bool SharesLosses { get; init; }
+    public bool AllReducesLoss { get; init; }
 
     /// <summary>Whether a step with a non-finite gradient is skipped.</summary>
     public bool SkipsNonFiniteSteps { get; init; }
@@ -45,7 +45,7 @@ internal readonly record struct StrategyTraits
     public bool AveragesEveryStep { get; init; }
 
     /// <summary>The number of latest steps for which this rank's model may currently lack another rank's updates.</summary>
-    public long UnsharedSteps { get; init; }
+    public long UnsynchronizedSteps { get; init; }
 
     /// <summary>Whether the strategy chooses its own method, and steps in lockstep whenever the training needs that.</summary>
     public bool ChoosesMethod { get; init; }

@@ -122,7 +122,7 @@ internal sealed class DetectionTask : LearningTask
             {
                 Checksum = SettingsOf(options).ComputeChecksum(sides, side => ChecksumOf(side, options.Rules.ChecksumsBoxLabels)),
                 IsLarge = images.IsLarge,
-                HasAlikeShares = true,
+                HasRepresentativeShards = true,
                 PreprocessingDigest = Describe(images.Spec with { Baseline = [] }, model).DigestPreprocessing(),
             };
             return new(training, images.Test.Length == 0 ? validation : new(layout, images.Test, loss))

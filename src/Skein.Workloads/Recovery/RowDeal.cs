@@ -9,13 +9,13 @@ namespace Skein.Workloads;
 /// </summary>
 internal sealed class RowDeal
 {
-    private readonly BatchShares shares;
+    private readonly BatchPartition shares;
 
     // In a run that rank 0 starts: the offset of each rank's first row, and the rank at each offset.
     private readonly int[] starts;
     private readonly int[] ranks;
 
-    public RowDeal(BatchShares shares)
+    public RowDeal(BatchPartition shares)
     {
         this.shares = shares;
         ranks = [.. shares.Counts.SelectMany(static (count, rank) => Enumerable.Repeat(rank, count))];

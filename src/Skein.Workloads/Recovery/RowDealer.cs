@@ -26,7 +26,7 @@ internal sealed class RowDealer(Dataset<(Tensor Features, Tensor Labels)> rows, 
 
     /// <summary>Deals the rows. The previous result must no longer be read. Collective.</summary>
     /// <returns>The data to train on; null, with the previous result intact, if a rank has no room.</returns>
-    public Dataset<(Tensor Features, Tensor Labels)>? Deal(BatchShares shares)
+    public Dataset<(Tensor Features, Tensor Labels)>? Deal(BatchPartition shares)
     {
         var deal = new RowDeal(shares);
         rowBytes = source.MeasureRow();

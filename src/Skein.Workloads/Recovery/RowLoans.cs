@@ -31,7 +31,7 @@ internal sealed class RowLoans(Dataset<(Tensor Features, Tensor Labels)> rows, R
 
     /// <summary>Moves rows until each rank holds its share of them. The previous result must no longer be read. Collective.</summary>
     /// <returns>The data to train on; null, with the previous result intact, if a rank has no room.</returns>
-    public Dataset<(Tensor Features, Tensor Labels)>? Move(BatchShares shares)
+    public Dataset<(Tensor Features, Tensor Labels)>? Move(BatchPartition shares)
     {
         (RowSpan kept, RowSpan[] wanted) = Plan(rows.Division!, shares);
         IMovableRows source = IMovableRows.Of(rows);
@@ -61,7 +61,7 @@ internal sealed class RowLoans(Dataset<(Tensor Features, Tensor Labels)> rows, R
     public void Dispose() => borrowed?.Dispose();
 
     /// <summary>Returns the rows that this rank keeps and borrows. They depend on the shares alone, so a replay finds the same.</summary>
-    private static (RowSpan Kept, RowSpan[] Borrowed) Plan(Division division, BatchShares shares)
+    private static (RowSpan Kept, RowSpan[] Borrowed) Plan(Division division, BatchPartition shares)
     {
         IReadOnlyList<int> targets = shares.ScaleTo((int)division.Starts[^1]).Counts;
         List<RowSpan> spare = [];

@@ -79,7 +79,7 @@ internal sealed class SegmentationData(PreparedSegmentation images, TaskOptions 
         {
             Checksum = settings.ComputeChecksum(images.Sides, ComputeChecksum),
             IsLarge = isLarge,
-            HasAlikeShares = true,
+            HasRepresentativeShards = true,
             PreprocessingDigest = preprocessingDigest,
         };
         SegmentationDataset validation = HoldOut(images.Sides.Validation);

@@ -116,7 +116,7 @@ public sealed class BalanceTests : IDisposable
     [Fact]
     public void Relieving_a_slow_rank_shifts_no_samples_among_similar_ones()
     {
-        BatchShares equal = BatchShares.CreateEqual(total: 100, ranks: 4, min: 1);
+        BatchPartition equal = BatchPartition.CreateEqual(total: 100, ranks: 4, min: 1);
         double[] costs = [0.9, 1, 1.1, 3];
 
         var review = new SpeedReview(Array.ConvertAll(costs, static cost => new[] { cost, cost, cost, 75 }));
@@ -194,11 +194,11 @@ public sealed class BalanceTests : IDisposable
     [Fact]
     public void Batch_normalization_keeps_its_fewest_samples_and_every_sample_has_one_rank()
     {
-        BatchShares shares = BatchShares.CreateEqual(total: 14, ranks: 3, min: 2).FitTo([100, 1, 2], 14);
+        BatchPartition shares = BatchPartition.CreateEqual(total: 14, ranks: 3, min: 2).FitTo([100, 1, 2], 14);
         var sampler = new DistributedSampler(count: 28, batchSize: 14, rank: 2, worldSize: 3);
 
         Assert.Equal([2, 8, 4], shares.Counts);
-        Assert.Equal(new SampleRange(24, 4, 14), shares.Replace(sampler.Share(1), rank: 2));
+        Assert.Equal(new SampleRange(24, 4, 14), shares.Replace(sampler.LocalBatch(1), rank: 2));
         Assert.Equal(2, shares.ScaleTo(2).Counts.Sum());
         Assert.Throws<InvalidDataException>(() => shares.Parse("7,7"));
     }

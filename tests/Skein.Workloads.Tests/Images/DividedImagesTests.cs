@@ -59,7 +59,7 @@ public sealed class DividedImagesTests : IDisposable
             using var scope = NewDisposeScope();
             ImageDataset images = Training(new PreparedImages(path, Large with { Group = group, CacheBytes = cacheBytes }));
             using var loans = new RowLoans(images, group, $"{root}/cache");
-            var epoch = loans.Move(BatchShares.CreateEqual(6, 3, 1).Parse("1,2,3"))!.ForEpoch(seed: 1, epoch: 2);
+            var epoch = loans.Move(BatchPartition.CreateEqual(6, 3, 1).Parse("1,2,3"))!.ForEpoch(seed: 1, epoch: 2);
             long[] all = [.. Enumerable.Range(0, images.Count)];
             long[] local = all[..epoch.KeepLocal(all)];
             Assert.Equal(local.SelectMany(image => expected[image]), epoch.Gather(local, CPU).Features.contiguous().data<float>());

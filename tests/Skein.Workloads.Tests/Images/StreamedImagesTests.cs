@@ -248,7 +248,7 @@ public sealed class StreamedImagesTests : IDisposable
 
         bool areAlike = difference is null;
         Assert.NotNull(exact.Training.Division);
-        Assert.Equal(areAlike, exact.Training.HasAlikeShares);
+        Assert.Equal(areAlike, exact.Training.HasRepresentativeShards);
         Assert.Equal(areAlike, lossy.Training.Division is not null);
         Assert.Equal(!areAlike, lossy.Findings.Any(notice => notice.Text.Contains($"differ in {difference}", StringComparison.Ordinal)));
         Assert.Equal(exact.Training.Checksum, lossy.Training.Checksum);

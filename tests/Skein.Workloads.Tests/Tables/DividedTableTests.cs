@@ -208,7 +208,7 @@ public sealed class DividedTableTests : IDisposable
             using TrainingData data = Load(job with { Group = peers }, new() { MayDivide = true, Group = peers });
             // A file is no folder.
             using var loans = new RowLoans(data.Train, peers, job.Data);
-            return loans.Move(BatchShares.CreateEqual(4, 2, 1).Parse("1,3"));
+            return loans.Move(BatchPartition.CreateEqual(4, 2, 1).Parse("1,3"));
         }
     }
 

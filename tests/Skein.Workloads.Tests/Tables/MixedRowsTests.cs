@@ -69,7 +69,7 @@ public sealed class MixedRowsTests : IDisposable
         {
             using DividedDataset<(Tensor, Tensor)> rows = CreateRows(peers);
             using var dealer = new RowDealer(rows, peers, peers.Rank == 1 ? file : folder);
-            return dealer.Deal(BatchShares.CreateEqual(Batch, 2, 1));
+            return dealer.Deal(BatchPartition.CreateEqual(Batch, 2, 1));
         }
     }
 

@@ -45,7 +45,7 @@ internal sealed class BatchBalancer(TrainerState state) : ITrainerCallback
 
     private readonly SpeedWindow window = new();
     private BusyTimer? timer;
-    private BatchShares? equalPartition;
+    private BatchPartition? equalPartition;
     private string? replayedChoice;
     private bool isActive;
     private bool isRefining;
@@ -56,7 +56,7 @@ internal sealed class BatchBalancer(TrainerState state) : ITrainerCallback
     public BalanceMode Mode { get; set; }
 
     /// <summary>The partition of the running fit, or of the last fit; null if all local batches are equal.</summary>
-    public BatchShares? Partition { get; private set; }
+    public BatchPartition? Partition { get; private set; }
 
     /// <summary>Replaces the timer that measures each step; null to use the real times.</summary>
     public Func<StepInfo, BusyTime>? MeasureStep { get; set; }
@@ -91,7 +91,7 @@ internal sealed class BatchBalancer(TrainerState state) : ITrainerCallback
                 + $"{Strategy.WorldSize} workers: raise the batch size from {batchSize} to above {min * Strategy.WorldSize}");
         }
 
-        equalPartition = BatchShares.CreateEqual(batchSize, Strategy.WorldSize, min);
+        equalPartition = BatchPartition.CreateEqual(batchSize, Strategy.WorldSize, min);
         Partition = null;
         window.Restart(SpeedWindow.MinSteps);
     }
@@ -117,7 +117,7 @@ internal sealed class BatchBalancer(TrainerState state) : ITrainerCallback
     /// Returns a new partition for the next step; null for no change. All ranks call it between steps. It is collective only when the
     /// window is full.
     /// </summary>
-    public BatchShares? Review()
+    public BatchPartition? Review()
     {
         if (!isActive) return null;
         if (Strategy.Choices.IsReplaying) return ReplayRecordedPartition();
@@ -125,7 +125,7 @@ internal sealed class BatchBalancer(TrainerState state) : ITrainerCallback
     }
 
     /// <summary>Switches to a partition that <see cref="Review"/> has returned, and records the choice for <c>skein replay</c>.</summary>
-    public void Apply(BatchShares next)
+    public void Apply(BatchPartition next)
     {
         Partition = next.Matches(equalPartition!) ? null : next;
         Strategy.Choices.Record(state.Position.TotalSteps, ChoiceName, next.ToString());
@@ -161,7 +161,7 @@ internal sealed class BatchBalancer(TrainerState state) : ITrainerCallback
     private void UpdateRankWeight() =>
         Strategy.RelativeBatchSize = Partition is null ? 1 : (double)Partition.Counts[Strategy.Rank] * Strategy.WorldSize / Partition.Total;
 
-    private BatchShares? ReplayRecordedPartition()
+    private BatchPartition? ReplayRecordedPartition()
     {
         string? recorded = Strategy.Choices.Find(state.Position.TotalSteps, ChoiceName);
         if (recorded == replayedChoice) return null;
@@ -169,11 +169,11 @@ internal sealed class BatchBalancer(TrainerState state) : ITrainerCallback
         return recorded is null ? equalPartition : equalPartition!.Parse(recorded);
     }
 
-    private BatchShares? ChoosePartition()
+    private BatchPartition? ChoosePartition()
     {
         double[][] summaries = Strategy.Gather(window.Summarize());
         var review = new SpeedReview(summaries);
-        BatchShares proposed = review.Propose(equalPartition!);
+        BatchPartition proposed = review.Propose(equalPartition!);
         double gain = review.PredictGain(Partition ?? equalPartition!, proposed);
         double seconds = window.Length * review.StepSeconds;
         obviousSeconds = gain >= ObviousGain ? obviousSeconds + seconds : 0;

@@ -24,17 +24,17 @@ internal sealed class SpeedReview(double[][] summaries)
     public double StepSeconds { get; } = summaries.Max(static summary => summary[SpeedWindow.Parts]);
 
     /// <summary>Returns the best partition for the ranks' mean speeds, or <paramref name="equal"/> if that is nearly as fast.</summary>
-    public BatchShares Propose(BatchShares equal)
+    public BatchPartition Propose(BatchPartition equal)
     {
         double[] secondsPerSample = Array.ConvertAll(summaries, static summary => summary.Take(SpeedWindow.Parts).Average());
-        BatchShares best = equal.FitTo(RemoveNoise(secondsPerSample), equal.Total);
+        BatchPartition best = equal.FitTo(RemoveNoise(secondsPerSample), equal.Total);
         return equal.PredictTime(secondsPerSample) <= MaxEqualSlowdown * best.PredictTime(secondsPerSample) ? equal : best;
     }
 
     /// <summary>
     /// Returns the fraction of the step time that the proposed partition would have saved, as the minimum over the parts of the window.
     /// </summary>
-    public double PredictGain(BatchShares current, BatchShares proposed)
+    public double PredictGain(BatchPartition current, BatchPartition proposed)
     {
         double saved = double.PositiveInfinity;
         for (int part = 0; part < SpeedWindow.Parts; part++)

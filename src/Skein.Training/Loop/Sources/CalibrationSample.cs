@@ -29,7 +29,7 @@ internal static class CalibrationSample
         int batches = Math.Clamp(MaxSamples / (localBatch * workers), 1, sampler.BatchesPerEpoch);
         for (int batch = 0; batch < batches; batch++)
         {
-            yield return new SharedSamples<TBatch>(data, trainer.Core.Device, order, sampler.Share(batch), accumulation: 1);
+            yield return new SharedSamples<TBatch>(data, trainer.Core.Device, order, sampler.LocalBatch(batch), accumulation: 1);
         }
     }
 }

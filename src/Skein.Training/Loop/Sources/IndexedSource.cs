@@ -132,7 +132,7 @@ internal sealed class IndexedSource<TBatch>(Trainer<TBatch> trainer, Dataset<TBa
         if (IsDynamic) sampler.SetEpoch(State.Position.Epoch);
         else sampler.GoTo(State.Position);
         EpochOrder order = CreateEpochOrder(sampler);
-        BatchShares? nextPartition = ReviewPartition(fit);
+        BatchPartition? nextPartition = ReviewPartition(fit);
         do
         {
             // The steps that were prefetched for the old partition have been dropped, so nothing reads the rows while they move.
@@ -199,7 +199,7 @@ internal sealed class IndexedSource<TBatch>(Trainer<TBatch> trainer, Dataset<TBa
     /// <summary>Moves the position back before the local steps that the ranks had not yet averaged when a rank failed.</summary>
     private void RewindUnsynchronizedSteps(FitState fit)
     {
-        long unsynchronized = strategy.Traits.UnsharedSteps;
+        long unsynchronized = strategy.Traits.UnsynchronizedSteps;
         // The survivors of an elastic job pool their local steps, and a preempted job must not lose its round to a late peer.
         bool isPreempted = State.Control.SavesOnStop(fit.CancellationToken) && !State.Control.HasFailedBeforeStop;
         if (unsynchronized == 0 || isPreempted || State.Membership is not null || State.Checkpoints.Current is null) return;
@@ -219,7 +219,7 @@ internal sealed class IndexedSource<TBatch>(Trainer<TBatch> trainer, Dataset<TBa
 
         setupsDiffer = !SharedSetup.CompareSetups(queue, trainer, data, epochs);
         if (setupsDiffer) return;
-        bool hasFixedSamples = !queue.AllowsSharing || fixedPartition is not null || trainer.BatchSize < queue.Workers;
+        bool hasFixedSamples = !queue.AllowsUnequalWork || fixedPartition is not null || trainer.BatchSize < queue.Workers;
         bool isPinned = hasFixedSamples && !IsElastic;
         queue.Begin(isPinned);
         State.SharedWork = new SharedWork(State, queue, sampler.Length, trainer.BatchSize, isPinned);
@@ -243,7 +243,7 @@ internal sealed class IndexedSource<TBatch>(Trainer<TBatch> trainer, Dataset<TBa
         var device = State.Device;
         Dataset<TBatch> epochData = placement.LocalData.ForEpoch(trainer.Seed, sampler.Epoch);
         // If the dataset is sharded, the shards already determine each rank's samples.
-        BatchShares? batchPartition = data.Division is null ? balancer.Partition : null;
+        BatchPartition? batchPartition = data.Division is null ? balancer.Partition : null;
         int prefetch = ChoosePrefetch(device);
         IEnumerable<SampleRange> ranges = strategy.AssignSamples(sampler).Skip(State.Position.Step);
         if (placement.FetchesSteps) return placement.FetchSteps(order, ranges).SelectMany(steps => ReadAhead.Of(steps, prefetch, watch));
@@ -258,9 +258,9 @@ internal sealed class IndexedSource<TBatch>(Trainer<TBatch> trainer, Dataset<TBa
         {
             // A failed worker's samples are handed out again, which must not move the learning-rate schedules back.
             jobSteps = Math.Max(jobSteps, ((long)sampler.Epoch * sampler.BatchesPerEpoch) + (equal.Start / trainer.BatchSize));
-            BatchShares? stepPartition = batchPartition?.ScaleTo(equal.GlobalBatchSize);
+            BatchPartition? stepPartition = batchPartition?.ScaleTo(equal.GlobalBatchSize);
             SampleRange range = stepPartition?.Replace(equal, strategy.Rank) ?? equal;
-            return new(epochData, device, order, range, trainer.GradientAccumulation) { LargestShare = stepPartition?.Largest };
+            return new(epochData, device, order, range, trainer.GradientAccumulation) { MaxLocalBatch = stepPartition?.Largest };
         }
     }
 
@@ -274,7 +274,7 @@ internal sealed class IndexedSource<TBatch>(Trainer<TBatch> trainer, Dataset<TBa
         return needsNextBatch ? 1 : 0;
     }
 
-    private BatchShares? ReviewPartition(FitState fit)
+    private BatchPartition? ReviewPartition(FitState fit)
     {
         // With less than half an epoch left, most rows that moved to another rank would not be read again.
         bool isTooLate = placement.MovesRows && fit.PlannedSteps - fit.Steps < sampler.BatchesPerEpoch / 2;

@@ -25,10 +25,10 @@ internal sealed class SamplePlacement<TBatch>(Trainer<TBatch> trainer, Dataset<T
     public Dataset<TBatch> LocalData => movedData ?? data;
 
     /// <summary>Whether every rank can have representative data when it takes local steps.</summary>
-    public bool CanMix => data.Division is null || data.HasAlikeShares || mixing is not null;
+    public bool CanMix => data.Division is null || data.HasRepresentativeShards || mixing is not null;
 
     /// <summary>Whether every rank has representative data now.</summary>
-    public bool HasAlikeSamples => data.Division is null || data.HasAlikeShares || isMixed || FetchesSteps || areRangesAlike == true;
+    public bool HasAlikeSamples => data.Division is null || data.HasRepresentativeShards || isMixed || FetchesSteps || areRangesAlike == true;
 
     /// <summary>Whether the samples can move to match unequal local batch sizes.</summary>
     public bool CanBalance => !MovesRows || trainer.MoveRows is not null;
@@ -47,7 +47,7 @@ internal sealed class SamplePlacement<TBatch>(Trainer<TBatch> trainer, Dataset<T
     private bool NeedsMixing => mixing is not null && (mixing.IsAlwaysNeeded || strategy.HasLocalParameters);
 
     /// <summary>Moves the rows, and applies the new local batch sizes, if any. No thread may be reading the rows. Collective.</summary>
-    public void Update(BatchShares? next)
+    public void Update(BatchPartition? next)
     {
         if (!NeedsMixing) areRangesAlike ??= mixing?.CompareRanges?.Invoke();
         if (next is null && !IsOutdated) return;
@@ -81,11 +81,11 @@ internal sealed class SamplePlacement<TBatch>(Trainer<TBatch> trainer, Dataset<T
         return batches.Select(FindLocalRange).Chunk(steps).Select(ranges => Fetch(order, ranges));
     }
 
-    private Dataset<TBatch>? MoveRows(BatchShares? partition)
+    private Dataset<TBatch>? MoveRows(BatchPartition? partition)
     {
         if (!NeedsMixing) return partition is null ? data : trainer.MoveRows!(partition);
         int total = Math.Max(trainer.BatchSize, strategy.WorldSize);
-        return mixing!.DealRows!(partition ?? BatchShares.CreateEqual(total, strategy.WorldSize, min: 1));
+        return mixing!.DealRows!(partition ?? BatchPartition.CreateEqual(total, strategy.WorldSize, min: 1));
     }
 
     private SampleRange FindLocalRange(SampleRange batch)
@@ -102,7 +102,7 @@ internal sealed class SamplePlacement<TBatch>(Trainer<TBatch> trainer, Dataset<T
         var device = trainer.Core.Device;
         return ranges.Select(range => new SharedSamples<TBatch>(fetched, device, order, range, trainer.GradientAccumulation)
         {
-            LargestShare = balancer.Partition?.ScaleTo(range.GlobalBatchSize).Largest,
+            MaxLocalBatch = balancer.Partition?.ScaleTo(range.GlobalBatchSize).Largest,
         });
     }
 }

@@ -56,7 +56,7 @@ public sealed class Gossip : GroupStrategy, IDeclaresTraits
 
     // An update leaves its rank in the next step, and then crosses one link per step: at worst halfway around a ring.
     StrategyTraits IDeclaresTraits.Traits =>
-        AddGroupState(DeclaredTraits.Gossip) with { UnsharedSteps = replicasDiffer ? 1 + (WorldSize / 2) : 0 };
+        AddGroupState(DeclaredTraits.Gossip) with { UnsynchronizedSteps = replicasDiffer ? 1 + (WorldSize / 2) : 0 };
 
     /// <summary>The mixing weights used to average with neighbours.</summary>
     public MixingMatrix Mixing { get; }

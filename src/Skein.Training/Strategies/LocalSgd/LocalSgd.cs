@@ -68,7 +68,7 @@ public sealed class LocalSgd : GroupStrategy, IDeclaresTraits
         CompressedAverage.Sum([.. outer.Fragments.Select(static fragment => fragment.Compressed).OfType<CompressedAverage>()]);
 
     StrategyTraits IDeclaresTraits.Traits =>
-        AddGroupState(DeclaredTraits.LocalSgd) with { AveragesEveryStep = averagesEveryStep, UnsharedSteps = outer.UnsynchronizedSteps };
+        AddGroupState(DeclaredTraits.LocalSgd) with { AveragesEveryStep = averagesEveryStep, UnsynchronizedSteps = outer.UnsynchronizedSteps };
 
     /// <summary>
     /// Records the current parameters as the baseline for the next synchronization. If the set of trainable parameters has changed, the

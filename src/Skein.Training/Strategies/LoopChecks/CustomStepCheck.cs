@@ -29,7 +29,7 @@ internal sealed class CustomStepCheck(Strategy strategy)
     private bool SynchronizesEveryStep => strategy.WorldSize > 1 && strategy.Traits.StepsInLockstep;
 
     // A custom strategy may still be using its process group after a step.
-    private bool ComparesAfterSteps => SynchronizesEveryStep && strategy.Traits.SharesLosses;
+    private bool ComparesAfterSteps => SynchronizesEveryStep && strategy.Traits.AllReducesLoss;
 
     public RateHistory RatesOf(optim.Optimizer optimizer) => rates.GetOrCreateValue(optimizer);
 

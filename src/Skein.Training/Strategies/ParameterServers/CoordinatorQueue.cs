@@ -42,7 +42,7 @@ internal sealed class CoordinatorQueue(
 
     public int Workers => settings.Workers;
 
-    public bool AllowsSharing => AllowsBalancing(settings);
+    public bool AllowsUnequalWork => AllowsBalancing(settings);
 
     /// <summary>Returns whether a job's trainers take chunks from the queue.</summary>
     public static bool IsUsed(JobSettings job) =>

@@ -46,7 +46,7 @@ public sealed class HostAggregatedServers : Strategy, IServedModel
         {
             Queue = new HostQueue(world, host, leader?.Queue, BroadcastParametersOnHost)
             {
-                AllowsSharing = CoordinatorQueue.AllowsBalancing(settings),
+                AllowsUnequalWork = CoordinatorQueue.AllowsBalancing(settings),
             };
         }
     }

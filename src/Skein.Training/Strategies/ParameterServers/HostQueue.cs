@@ -19,7 +19,7 @@ internal sealed class HostQueue(ProcessGroup world, ProcessGroup host, IStepQueu
 
     public int RanksPerWorker => host.WorldSize;
 
-    public required bool AllowsSharing { get; init; }
+    public required bool AllowsUnequalWork { get; init; }
 
     public void Begin(bool isPinned) => leader?.Begin(isPinned);
 

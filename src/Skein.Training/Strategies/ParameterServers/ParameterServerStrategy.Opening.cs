@@ -74,7 +74,7 @@ public sealed partial class ParameterServerStrategy
     /// </summary>
     private bool BroadcastWhetherToStartAlone(UnservedState unservedState)
     {
-        if (queue is not { AllowsSharing: true }) return false;
+        if (queue is not { AllowsUnequalWork: true }) return false;
         bool isLoopback = IPAddress.TryParse(options.CoordinatorHost, out IPAddress? address) && IPAddress.IsLoopback(address);
         bool isWorthwhile = (options.SpansHosts ?? !isLoopback) && IsAttachingForTrainer && unservedState.IsSmall;
         return member.BroadcastFromFirst(isWorthwhile ? 1 : 0) == 1;

@@ -59,7 +59,7 @@ public sealed partial class GossipPush
 
         public int Workers => push.workerRanks.Length;
 
-        public bool AllowsSharing => !push.options.EqualShares;
+        public bool AllowsUnequalWork => !push.options.EqualShares;
 
         public bool LeavesLastSaveToOthers => !push.network.IsAbandoned && push.peerExchange is PeerExchangeClient { MustSave: false };
 

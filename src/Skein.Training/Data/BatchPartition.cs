@@ -3,12 +3,12 @@ using System.Globalization;
 namespace Skein.Training.Data;
 
 /// <summary>The number of samples that each rank takes of a full global batch. Immutable.</summary>
-internal sealed class BatchShares
+internal sealed class BatchPartition
 {
     private readonly int[] counts;
     private readonly int min;
 
-    private BatchShares(int[] counts, int min)
+    private BatchPartition(int[] counts, int min)
     {
         this.counts = counts;
         this.min = min;
@@ -28,13 +28,13 @@ internal sealed class BatchShares
     /// <param name="total">The size of a full global batch, at least <paramref name="ranks"/>.</param>
     /// <param name="ranks">The number of ranks.</param>
     /// <param name="min">The fewest samples that derived shares give a rank, unless an equal share has fewer.</param>
-    public static BatchShares CreateEqual(int total, int ranks, int min) =>
+    public static BatchPartition CreateEqual(int total, int ranks, int min) =>
         new([.. Enumerable.Range(0, ranks).Select(rank => DistributedSampler.Split(total, ranks, rank).Count)], min);
 
     /// <summary>Returns the shares of a batch with which the last rank finishes soonest.</summary>
     /// <param name="costs">Each rank's time for one sample, above 0.</param>
     /// <param name="total">The size of the batch.</param>
-    public BatchShares FitTo(double[] costs, int total)
+    public BatchPartition FitTo(double[] costs, int total)
     {
         int fewest = Math.Min(min, total / counts.Length);
         double speed = costs.Sum(static cost => 1 / cost);
@@ -46,11 +46,11 @@ internal sealed class BatchShares
             fitted[ranks.Where(rank => fitted[rank] > fewest).MaxBy(rank => fitted[rank] * costs[rank])]--;
         }
 
-        return new BatchShares(fitted, min);
+        return new BatchPartition(fitted, min);
     }
 
     /// <summary>Returns the same proportions for a batch of another size, such as an epoch's last one.</summary>
-    public BatchShares ScaleTo(int total) => total == Total ? this : FitTo(Array.ConvertAll(counts, static count => 1.0 / count), total);
+    public BatchPartition ScaleTo(int total) => total == Total ? this : FitTo(Array.ConvertAll(counts, static count => 1.0 / count), total);
 
     /// <summary>Returns the time of the rank that finishes last, given each rank's time for one sample.</summary>
     public double PredictTime(double[] costs) => counts.Select((count, rank) => count * costs[rank]).Max();
@@ -63,15 +63,15 @@ internal sealed class BatchShares
         return new SampleRange(start, counts[rank], Total);
     }
 
-    public bool Matches(BatchShares other) => counts.AsSpan().SequenceEqual(other.counts);
+    public bool Matches(BatchPartition other) => counts.AsSpan().SequenceEqual(other.counts);
 
     /// <summary>Reads the result of <see cref="ToString"/>, as other shares of the same batch.</summary>
     /// <exception cref="InvalidDataException">The text does not divide this batch among these ranks.</exception>
-    public BatchShares Parse(string text)
+    public BatchPartition Parse(string text)
     {
         int[] parsed = Array.ConvertAll(text.Split(','), ParseCount);
         bool fits = parsed.Length == counts.Length && parsed.Min() > 0 && parsed.Sum(static count => (long)count) == Total;
-        if (fits) return new BatchShares(parsed, min);
+        if (fits) return new BatchPartition(parsed, min);
         throw new InvalidDataException(
             $"the recorded batch shares '{text}' do not divide {Total} samples among {counts.Length} ranks: restore choices.jsonl");
 
