@@ -21,9 +21,9 @@ public sealed class FetchedDatasetTests
     public void Batches_are_those_of_an_undivided_table() => Ranks.Run(3, TransportKind.Tcp, static group =>
     {
         using var whole = new InMemoryDataset(arange(3 * Samples, float32).view(Samples, 3), arange(Samples));
-        var division = Division.Even(Samples, group.Rank, group.WorldSize);
+        var division = RowPartition.Even(Samples, group.Rank, group.WorldSize);
         (int first, int count) = division.RangeOf(group.Rank);
-        using var divided = new DividedDataset<(Tensor, Tensor)>(whole.Subset([.. Enumerable.Range(first, count)]), division);
+        using var divided = new PartitionedDataset<(Tensor, Tensor)>(whole.Subset([.. Enumerable.Range(first, count)]), division);
         AssertSameBatches(group, whole, divided);
     });
 
@@ -54,9 +54,9 @@ public sealed class FetchedDatasetTests
         void Fit(ProcessGroup group, CancellationToken cancellationToken)
         {
             using var whole = new InMemoryDataset(ones(Samples, 1), arange(Samples));
-            var division = Division.Even(Samples, group.Rank, group.WorldSize);
+            var division = RowPartition.Even(Samples, group.Rank, group.WorldSize);
             (int first, int count) = division.RangeOf(group.Rank);
-            using var divided = new DividedDataset<(Tensor, Tensor)>(whole.Subset([.. Enumerable.Range(first, count)]), division);
+            using var divided = new PartitionedDataset<(Tensor, Tensor)>(whole.Subset([.. Enumerable.Range(first, count)]), division);
             using SampleLinks links = FetchedDataset.Serve(divided, group);
             var place = new ProcessGroupOptions
             {
@@ -152,11 +152,11 @@ public sealed class FetchedDatasetTests
         group.Barrier();
     }
 
-    private sealed class NoiseImages(Division? division) : ImageDataset(new ImagePreprocessing(new(12, 12, 1), [0.5], [0.25]))
+    private sealed class NoiseImages(RowPartition? division) : ImageDataset(new ImagePreprocessing(new(12, 12, 1), [0.5], [0.25]))
     {
         public override int Count => Samples;
 
-        internal override Division? Division => division;
+        internal override RowPartition? RowPartition => division;
 
         public override ImageEntry FindEntry(long sample) => new($"{sample}.png", label: null);
 

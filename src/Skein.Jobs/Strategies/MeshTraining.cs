@@ -288,7 +288,7 @@ internal sealed class MeshTraining : TrainStrategy
         int count = Math.Max(1, asked.Plan.BatchSize / shape[MeshShape.Data] / asked.Plan.GradientAccumulation);
         Parameter first = worker.Model.parameters().First();
         // From one owner, because each would pad its sequences to another length.
-        if (worker.Data.Division is { } division) count = Math.Min(count, division.RangeOf(division.FindOwner(0)).Count);
+        if (worker.Data.RowPartition is { } division) count = Math.Min(count, division.RangeOf(division.FindOwner(0)).Count);
         long[] indices = [.. Enumerable.Range(0, Math.Min(count, worker.Data.Count)).Select(static index => (long)index)];
         Tensor features = worker.Data.Collect(indices, SharedReading.Of(worker.Group)).Features.to(first.device);
         return features.is_floating_point() && worker.Model is not IFullPrecisionInput ? features.to(first.dtype) : features;

@@ -104,7 +104,7 @@ internal static class FitPlacement
 
     // Rows that every rank has need not move.
     private static long CountDividedBytes(Worker worker) =>
-        worker.Options.Data.Splits is { Train.Division: null } ? 0 : worker.Options.Data.CountRowBytes(SharedReading.Of(worker.Group));
+        worker.Options.Data.Splits is { Train.RowPartition: null } ? 0 : worker.Options.Data.CountRowBytes(SharedReading.Of(worker.Group));
 
     private static int CountFewestWorkers(Worker worker, long rowBytes)
     {

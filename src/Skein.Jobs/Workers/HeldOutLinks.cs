@@ -20,7 +20,7 @@ internal sealed class HeldOutLinks : IDisposable
         TrainingData splits = worker.Splits;
         foreach (var split in new[] { splits.Test, splits.Validation?.Data, splits.UnseenTest }.Distinct())
         {
-            if (split?.Division is not null) links.Add(split, FetchedDataset.Serve(split, worker.Group!, $"held-out-{links.Count}"));
+            if (split?.RowPartition is not null) links.Add(split, FetchedDataset.Serve(split, worker.Group!, $"held-out-{links.Count}"));
         }
     }
 

@@ -129,7 +129,7 @@ internal sealed class NetworkFit : WorkerFit
     private TrainingData Splits => Worker.Splits;
 
     // With divided data any loss ends the job, and a request for samples may be the only one to notice that of rank 0.
-    private bool LeavesLastSaveToOthers => Job.Strategy.Queue is { LeavesLastSaveToOthers: true } && Splits.Train.Division is null;
+    private bool LeavesLastSaveToOthers => Job.Strategy.Queue is { LeavesLastSaveToOthers: true } && Splits.Train.RowPartition is null;
 
     private long? BestStep =>
         Trainer.Validation is { KeepBest: true } ? Report!.Evaluations.LastOrDefault(static one => one.IsBest)?.Step : null;

@@ -38,7 +38,7 @@ internal sealed class NetworkTeam(FitTeams teams, bool isTable) : IAsyncDisposab
         Watch = watch;
         if (!IsMember) return worker with { Team = this };
         worker = worker with { Team = this, Group = teams.Own };
-        if (IsHelpedToScore || worker.Data.Division is null) return worker;
+        if (IsHelpedToScore || worker.Data.RowPartition is null) return worker;
 
         // The waiting ranks have decoded some of the divided images, so the team divides the files again.
         TaskData reread = JobResolver.PrepareData(worker.Options with { Resolved = new() }, worker.Group).Data;

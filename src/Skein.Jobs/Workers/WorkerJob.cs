@@ -226,7 +226,7 @@ internal sealed class WorkerJob : IAsyncDisposable
         ProcessGroup? group = worker.Team is { IsHelpedToScore: true } ? worker.Everyone : worker.Group;
         if (worker.Team is { IsMember: false, IsHelpedToScore: false }) return null;
         TaskData data = worker.Options.Data;
-        bool isDivided = (data.Splits?.Train.Division ?? data.Splits?.Test.Division) is not null;
+        bool isDivided = (data.Splits?.Train.RowPartition ?? data.Splits?.Test.RowPartition) is not null;
         bool scoresTogether = data is { IsScored: true, HasRankShards: false }
             && (worker.Options.Strategy.Traits.ScoresTogether || isDivided);
         ReadingGroup? peers = folder is null ? null : ReadingGroup.Alone;

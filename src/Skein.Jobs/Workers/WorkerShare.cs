@@ -16,7 +16,7 @@ internal sealed class WorkerShare : IDisposable
     public WorkerShare(Worker worker)
     {
         Training = worker.Data;
-        if (worker.Data.Division is not null && worker.Options.Strategy.Traits.FetchesSamples)
+        if (worker.Data.RowPartition is not null && worker.Options.Strategy.Traits.FetchesSamples)
         {
             links = FetchedDataset.Serve(worker.Data, worker.Group!);
             Training = new FetchedDataset(worker.Data, links);
@@ -24,7 +24,7 @@ internal sealed class WorkerShare : IDisposable
         }
 
         // Images are compared while they are read, instead of being mixed.
-        if (worker.Data is { Division: null } or IMovableRows) return;
+        if (worker.Data is { RowPartition: null } or IMovableRows) return;
         ReadingGroup peers = SharedReading.Of(worker.Group);
         var common = new SampleMixing<(Tensor Features, Tensor Labels)>
         {
@@ -51,7 +51,7 @@ internal sealed class WorkerShare : IDisposable
     /// <summary>Raises a note if the job leaves large data undivided.</summary>
     public static void NoteUndivided(Worker worker)
     {
-        if (worker.Options.WorldSize == 1 || worker.Data is not { IsLarge: true, Division: null }) return;
+        if (worker.Options.WorldSize == 1 || worker.Data is not { IsLarge: true, RowPartition: null }) return;
         string? reason = DataDivision.FindObstacle(worker.Options);
         if (worker.Data is TokenDataset && worker.Options.Data.Options.Group.Size > 1)
         {

@@ -54,7 +54,7 @@ public abstract class Dataset<TBatch>
     public Dataset<TBatch> Weighted(ReadOnlySpan<double> weights)
     {
         if (weights.Length != Count) throw new ArgumentException($"got {weights.Length} weights for {Count} samples", nameof(weights));
-        return Division is null
+        return RowPartition is null
             ? new WeightedSamples(this, new SampleWeights(weights.ToArray())) { PreprocessingDigest = PreprocessingDigest }
             : throw new NotSupportedException("each rank holds only its part of this dataset: load all of it on every rank to weight it");
     }
@@ -94,16 +94,16 @@ public abstract class Dataset<TBatch>
     internal virtual SampleWeights? Weights => null;
 
     /// <summary>The samples that each rank holds; null if this one holds all.</summary>
-    internal virtual Division? Division => null;
+    internal virtual RowPartition? RowPartition => null;
 
-    /// <summary>True if each range of the <see cref="Division"/> is known to be a fair sample of the data.</summary>
+    /// <summary>True if each range of the <see cref="RowPartition"/> is known to be a fair sample of the data.</summary>
     internal bool HasRepresentativeShards { get; init; }
 
     /// <summary>True if several ranks would divide the samples, given a strategy that allows it.</summary>
     internal bool IsLarge { get; set; }
 
     /// <summary>The indices that this rank can gather; possibly none.</summary>
-    internal (int First, int Count) Owned => Division is { } division ? division.RangeOf(division.Rank) : (0, Count);
+    internal (int First, int Count) Owned => RowPartition is { } partition ? partition.RangeOf(partition.Rank) : (0, Count);
 
     /// <summary>True if a batch is only copied, so that nothing is gained by reading ahead.</summary>
     internal virtual bool IsInMemory => false;
@@ -154,7 +154,7 @@ public abstract class Dataset<TBatch>
 
         protected internal override Dataset<TBatch> ForEpoch(long seed, int epoch) => new Part(source.ForEpoch(seed, epoch), indices);
 
-        internal override Division? Division => source.Division?.Among(indices);
+        internal override RowPartition? RowPartition => source.RowPartition?.Among(indices);
 
         internal override int? LoaderBatchSize => source.LoaderBatchSize;
 
@@ -223,7 +223,7 @@ public abstract class Dataset<TBatch>
 
         protected internal override Dataset<TOther> ForEpoch(long seed, int epoch) => source.ForEpoch(seed, epoch).Select(transform);
 
-        internal override Division? Division => source.Division;
+        internal override RowPartition? RowPartition => source.RowPartition;
 
         internal override int? LoaderBatchSize => source.LoaderBatchSize;
 

@@ -64,9 +64,9 @@ internal sealed class SharedSamples<TBatch>(
 
     public ReadOnlySpan<long> Indices => indices;
 
-    public override bool IsComparable => data.Division is null;
+    public override bool IsComparable => data.RowPartition is null;
 
-    public override bool HasDummy => data.Division is null;
+    public override bool HasDummy => data.RowPartition is null;
 
     public override int GlobalCount => share.GlobalBatchSize;
 
@@ -76,7 +76,7 @@ internal sealed class SharedSamples<TBatch>(
     public int? MaxLocalBatch { get; init; }
 
     public override int MaxMicroBatches(int ranks) =>
-        Math.Min(accumulation, MaxLocalBatch ?? DistributedSampler.Split(share.GlobalBatchSize, data.Division is null ? ranks : 1, 0).Count);
+        Math.Min(accumulation, MaxLocalBatch ?? DistributedSampler.Split(share.GlobalBatchSize, data.RowPartition is null ? ranks : 1, 0).Count);
 
     public override int SizeOf(int index) => index < MicroBatches ? Slice(index).Count : 1;
 
@@ -117,7 +117,7 @@ internal sealed class SharedSamples<TBatch>(
     private ReadOnlySpan<long> PlaceOfDummy()
     {
         if (Count > 0) return indices.AsSpan(0, 1);
-        if (data.Division is not null) return (long[])[data.Owned.First];
+        if (data.RowPartition is not null) return (long[])[data.Owned.First];
         return ListNeeded(order, share, data.Count);
     }
 
@@ -136,7 +136,7 @@ internal sealed class SharedSamples<TBatch>(
     private (int First, int Count) Slice(int index) => DistributedSampler.Split(Count, MicroBatches, index);
 
     private static long[] OwnedOf(Dataset<TBatch> data, long[] samples) =>
-        data.Division is null ? samples : samples[..data.KeepLocal(samples)];
+        data.RowPartition is null ? samples : samples[..data.KeepLocal(samples)];
 
     private static long[] IndicesAt(EpochOrder order, int start, int count)
     {

@@ -41,7 +41,7 @@ internal sealed class Evaluator<TBatch>(TrainerState state, Objective<TBatch> ob
         IEnumerable<SampleRange> ranges = ListLocalRanges(data, counts.Max());
         int initialWorldSize = Strategy.WorldSize;
         var totals = new EvaluationTotals();
-        bool mayCallCollectives = Strategy.JointRanks > 1 && data.Division is null;
+        bool mayCallCollectives = Strategy.JointRanks > 1 && data.RowPartition is null;
         var collectives = new PassCollectives { AreCalled = mayCallCollectives ? state.CallsCollectives : false };
         bool mayNeedDummies = NeedsAllRanks();
         metric?.Begin();
@@ -99,7 +99,7 @@ internal sealed class Evaluator<TBatch>(TrainerState state, Objective<TBatch> ob
     /// <summary>Returns this rank's samples for each forward pass. Collective if the ranks train asynchronously.</summary>
     private IEnumerable<SampleRange> ListLocalRanges(Dataset<TBatch> data, int maxLocalSamples)
     {
-        bool isReplicated = data is { IsOfThisRank: false, Division: null };
+        bool isReplicated = data is { IsOfThisRank: false, RowPartition: null };
         if (!isReplicated) return batches.SplitLocalRange(Strategy, data.Owned, maxLocalSamples);
         (int First, int Count)? bySpeed = state.SharedWork?.PartitionBySpeed(data.Count);
         return bySpeed is { } range ? batches.SplitLocalRange(Strategy, range, range.Count) : batches.ListLocalRanges(Strategy, data.Count);

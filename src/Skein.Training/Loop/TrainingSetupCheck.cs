@@ -30,7 +30,7 @@ internal static class TrainingSetupCheck
     public static int[] AllGatherSampleCounts<TBatch>(Strategy strategy, Dataset<TBatch> data)
     {
         // A sharded dataset already knows the size of every rank's shard.
-        if (data.Division is { } division)
+        if (data.RowPartition is { } division)
         {
             if (strategy.Queue is not null && strategy.WorldSize < division.Ranks)
             {

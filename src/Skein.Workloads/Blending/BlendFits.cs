@@ -57,7 +57,7 @@ internal sealed class BlendFits(LearnerContext context, TablePreprocessor prepro
     {
         FitTeams teams = context.Teams;
         if (teams.IsWhole) return rows;
-        bool needsOwnCopy = rows.Data.Division is null && context.Scheduler.OutlivesGroup;
+        bool needsOwnCopy = rows.Data.RowPartition is null && context.Scheduler.OutlivesGroup;
         return needsOwnCopy ? Collect(rows, int.MaxValue) : rows.CopyTo(teams, teams.Count, copies);
     }
 

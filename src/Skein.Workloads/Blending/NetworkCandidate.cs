@@ -108,7 +108,7 @@ internal sealed class NetworkCandidate(bool isLinear, JsonObject? sizes = null)
         using DataParallel? strategy = fit.Group is { WorldSize: > 1 } group ? new(group) : null;
         strategy?.Attach(model, optimizer);
         // Of divided rows, each rank draws the whole batch and takes those that it owns.
-        ProcessGroup? slicing = fit.Training.Data.Division is null ? fit.Group : null;
+        ProcessGroup? slicing = fit.Training.Data.RowPartition is null ? fit.Group : null;
         var sampler = new DistributedSampler(fit.Training.Count, defaults.BatchSize, slicing?.Rank ?? 0, slicing?.WorldSize ?? 1, fit.Seed);
         var order = new RowOrder(fit.Training.Count, RowFile.RowBytes(fit.Preprocessor.Width), fit.IsLarge, fit.Rules);
         (int first, int owned) = fit.Training.Owned;

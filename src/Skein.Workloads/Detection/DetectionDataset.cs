@@ -25,8 +25,8 @@ internal sealed class DetectionDataset(
 
     public override int Count => images.Length;
 
-    internal override Division? Division { get; } =
-        all.Owners is { } ranks ? Division.OfOwners(images.Select(static image => image.Entry.Owner), ranks.Rank, ranks.Size) : null;
+    internal override RowPartition? RowPartition { get; } =
+        all.Owners is { } ranks ? RowPartition.OfOwners(images.Select(static image => image.Entry.Owner), ranks.Rank, ranks.Size) : null;
 
     // A row is an image's pixels, because every rank has all boxes.
     public int MeasureRow() => input.Shape.Length;

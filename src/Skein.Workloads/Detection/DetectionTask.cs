@@ -171,7 +171,7 @@ internal sealed class DetectionTask : LearningTask
         DetectorSpec spec = SpecOf(context.Description);
         if (spec.Threshold is null || context.Splits.Validation?.Data is not DetectionDataset validation) return context.Description;
         using DetectionPredictor predictor = PredictorOf(context.Model, spec, microBatch: context.MicroBatch);
-        predictor.ScoresOwnedImages = validation.Division is not null;
+        predictor.ScoresOwnedImages = validation.RowPartition is not null;
         Box[][] found = predictor.FindAll(validation.Images, new(), context.Peers);
         spec = spec with { Threshold = BoxThreshold.Choose(validation.Images, found) };
         return context.Description with { Preprocessing = spec.ToJson() };
@@ -180,7 +180,7 @@ internal sealed class DetectionTask : LearningTask
     public override TaskScore Score(ScoreContext context)
     {
         using DetectionPredictor predictor = PredictorOf(context.Model, SpecOf(context.Description), microBatch: context.MicroBatch);
-        predictor.ScoresOwnedImages = context.Rows.Division is not null;
+        predictor.ScoresOwnedImages = context.Rows.RowPartition is not null;
         var ofParty = context.Rows as InMemoryDataset;
         AnnotatedImage[] images = ofParty is null ? ((DetectionDataset)context.Rows).Images : SitePrecision.ListImages(ofParty);
         bool isTest = context.Purpose == ScorePurpose.Test;

@@ -51,7 +51,7 @@ internal sealed class Backtest
     public long Count { get; }
 
     /// <summary>The forecasts that each rank has; null if this one has all.</summary>
-    public Division? Division { get; }
+    public RowPartition? Division { get; }
 
     /// <summary>The number of whole horizons in all series: about how many of the forecasts are independent.</summary>
     public double Horizons { get; }

@@ -36,7 +36,7 @@ internal sealed class ForecastRows : Dataset<(Tensor Features, Tensor Labels)>
 
     public override int Count => (int)Backtest.Count;
 
-    internal override Division? Division => Backtest.Division;
+    internal override RowPartition? RowPartition => Backtest.Division;
 
     public override (Tensor Features, Tensor Labels) Gather(ReadOnlySpan<long> samples, Device device)
     {

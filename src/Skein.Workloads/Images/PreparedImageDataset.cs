@@ -9,8 +9,8 @@ internal sealed class PreparedImageDataset(PreparedImages all, LabeledImages ima
 {
     public override int Count => images.Classes.Count;
 
-    internal override Division? Division { get; } = all.Owners is { } ranks
-        ? Division.OfOwners(images.Scanned.Select(static image => image.Entry.Owner), ranks.Rank, ranks.Size)
+    internal override RowPartition? RowPartition { get; } = all.Owners is { } ranks
+        ? RowPartition.OfOwners(images.Scanned.Select(static image => image.Entry.Owner), ranks.Rank, ranks.Size)
         : null;
 
     public override bool HasCases => images.Scanned is [{ Entry.Case: not null }, ..];

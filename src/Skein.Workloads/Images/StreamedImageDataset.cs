@@ -12,7 +12,7 @@ internal sealed class StreamedImageDataset(StreamedImages all, StreamedSplit spl
 {
     public override int Count { get; } = checked((int)split.Images.Count);
 
-    internal override Division? Division { get; } =
+    internal override RowPartition? RowPartition { get; } =
         split.Images is { Owners.Size: > 1 } share ? new(share.Starts, share.Owners.Rank) : null;
 
     internal override Exception? DeferredError => split.Damaged?.Error;

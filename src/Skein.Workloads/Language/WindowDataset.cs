@@ -30,7 +30,7 @@ internal sealed class WindowDataset(CorpusSplit split) : TokenDataset(split)
     {
         int context = windows.Longest - 1;
         int stride = (int)SampleChecksum.ChooseStride((long)windows.Count * context * sizeof(long));
-        (int first, int count) = Division.Even(((windows.Count - 1) / stride) + 1, group.Rank, group.Size).RangeOf(group.Rank);
+        (int first, int count) = RowPartition.Even(((windows.Count - 1) / stride) + 1, group.Rank, group.Size).RangeOf(group.Rank);
         var tokens = new long[context + 1];
         uint features = 0, labels = 0;
         for (int row = first; row < first + count; row++)

@@ -40,7 +40,7 @@ internal sealed class FetchedDataset : Dataset<(Tensor Features, Tensor Labels)>
 
     public override (Tensor Features, Tensor Labels) Gather(ReadOnlySpan<long> samples, Device device)
     {
-        Division division = source.Division!;
+        RowPartition division = source.RowPartition!;
         long[][] wanted = division.GroupByOwner(samples.ToArray());
         if (source is TokenDataset tokens)
         {
@@ -58,7 +58,7 @@ internal sealed class FetchedDataset : Dataset<(Tensor Features, Tensor Labels)>
     protected internal override Dataset<(Tensor Features, Tensor Labels)> ForEpoch(long seed, int epoch) =>
         new FetchedDataset(source.ForEpoch(seed, epoch), links);
 
-    private sealed class FetchedRows(Division division, long[][] wanted, byte[][] replies) : IBorrowedRows
+    private sealed class FetchedRows(RowPartition division, long[][] wanted, byte[][] replies) : IBorrowedRows
     {
         public bool IsEmpty => wanted.All(static ofRank => ofRank.Length == 0);
 

@@ -54,7 +54,7 @@ internal sealed class RowDealer(Dataset<(Tensor Features, Tensor Labels)> rows, 
 
     private void Transfer(DealtRows? previous, DealtRows next)
     {
-        RowSpan[] ranges = [.. Enumerable.Range(0, peers.Size).Select(rows.Division!.RangeOf)];
+        RowSpan[] ranges = [.. Enumerable.Range(0, peers.Size).Select(rows.RowPartition!.RangeOf)];
         int longest = ranges.Max(static range => range.Count);
         int roundRows = Math.Max(1, RoundBytes / rowBytes);
         for (int done = 0; done < longest; done += roundRows)
@@ -107,7 +107,7 @@ internal sealed class RowDealer(Dataset<(Tensor Features, Tensor Labels)> rows, 
         : Dataset<(Tensor Features, Tensor Labels)>
     {
         private readonly TensorRows collator = new(all);
-        private readonly int rank = all.Division!.Rank;
+        private readonly int rank = all.RowPartition!.Rank;
 
         public RowDeal Deal => deal;
 
@@ -116,7 +116,7 @@ internal sealed class RowDealer(Dataset<(Tensor Features, Tensor Labels)> rows, 
 
         public override int Count => all.Count;
 
-        internal override Division? Division { get; } = all.Division;
+        internal override RowPartition? RowPartition { get; } = all.RowPartition;
 
         public bool Holds(int row) => deal.FindRank(row) == rank;
 

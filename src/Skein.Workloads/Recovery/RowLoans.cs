@@ -20,9 +20,9 @@ internal sealed class RowLoans(Dataset<(Tensor Features, Tensor Labels)> rows, R
     public static bool CanMove(Dataset<(Tensor Features, Tensor Labels)> rows)
     {
         // The tensors of tokens differ in length, and are many times larger than their cache entries.
-        if (rows is TokenDataset || rows.Division is not { } division) return false;
+        if (rows is TokenDataset || rows.RowPartition is not { } division) return false;
         bool allHaveRows = Enumerable.Range(0, division.Ranks).All(rank => division.RangeOf(rank).Count > 0);
-        bool isFixed = rows is DividedDataset<(Tensor, Tensor)> || ReferenceEquals(rows.ForEpoch(0, 0), rows);
+        bool isFixed = rows is PartitionedDataset<(Tensor, Tensor)> || ReferenceEquals(rows.ForEpoch(0, 0), rows);
         return allHaveRows && (isFixed || rows is IMovableRows);
     }
 
@@ -33,7 +33,7 @@ internal sealed class RowLoans(Dataset<(Tensor Features, Tensor Labels)> rows, R
     /// <returns>The data to train on; null, with the previous result intact, if a rank has no room.</returns>
     public Dataset<(Tensor Features, Tensor Labels)>? Move(BatchPartition shares)
     {
-        (RowSpan kept, RowSpan[] wanted) = Plan(rows.Division!, shares);
+        (RowSpan kept, RowSpan[] wanted) = Plan(rows.RowPartition!, shares);
         IMovableRows source = IMovableRows.Of(rows);
         int rowBytes = source.MeasureRow();
         BorrowedRows? previous = borrowed;
@@ -61,7 +61,7 @@ internal sealed class RowLoans(Dataset<(Tensor Features, Tensor Labels)> rows, R
     public void Dispose() => borrowed?.Dispose();
 
     /// <summary>Returns the rows that this rank keeps and borrows. They depend on the shares alone, so a replay finds the same.</summary>
-    private static (RowSpan Kept, RowSpan[] Borrowed) Plan(Division division, BatchPartition shares)
+    private static (RowSpan Kept, RowSpan[] Borrowed) Plan(RowPartition division, BatchPartition shares)
     {
         IReadOnlyList<int> targets = shares.ScaleTo((int)division.Starts[^1]).Counts;
         List<RowSpan> spare = [];
@@ -96,7 +96,7 @@ internal sealed class RowLoans(Dataset<(Tensor Features, Tensor Labels)> rows, R
 
         public override int Count => source.Count;
 
-        internal override Division? Division => source.Division;
+        internal override RowPartition? RowPartition => source.RowPartition;
 
         internal override bool IsInMemory => source.IsInMemory;
 

@@ -18,7 +18,7 @@ internal static class TeamRows
     {
         using var scope = NewDisposeScope();
         ReadingGroup peers = SharedReading.Of(teams.Everyone);
-        var division = Division.Even(rows.Count, peers.Rank % teams.Size, teams.Size);
+        var division = RowPartition.Even(rows.Count, peers.Rank % teams.Size, teams.Size);
         int receivers = teamCount * teams.Size;
         var wanted = new (int First, int Count)[peers.Size];
         for (int rank = 0; rank < receivers; rank++) wanted[rank] = division.RangeOf(rank % teams.Size);
@@ -27,14 +27,14 @@ internal static class TeamRows
         int held = wanted[peers.Rank].Count;
         Tensor[] copies = [empty([held, .. features.shape[1..]], features.dtype), empty([held, .. labels.shape[1..]], labels.dtype)];
         int roundRows = Math.Max(1, RoundBytes / teamCount / features.bytes.Length);
-        int longest = Enumerable.Range(0, peers.Size).Max(rank => rows.Division!.RangeOf(rank).Count);
+        int longest = Enumerable.Range(0, peers.Size).Max(rank => rows.RowPartition!.RangeOf(rank).Count);
         for (int done = 0; done < longest; done += roundRows) CopyRound(rows, peers, wanted, (done, roundRows), copies);
 
         if (peers.Rank >= receivers) return null;
         InMemoryDataset? own = held == 0 ? null : new(copies[0], copies[1]) { Checksum = rows.Checksum, Order = rows.Shuffle };
         Dataset<(Tensor Features, Tensor Labels)> copy = teams.Size == 1
             ? own!
-            : new DividedDataset<(Tensor, Tensor)>(own, division) { Checksum = rows.Checksum, Order = rows.Shuffle };
+            : new PartitionedDataset<(Tensor, Tensor)>(own, division) { Checksum = rows.Checksum, Order = rows.Shuffle };
         copy.PreprocessingDigest = rows.PreprocessingDigest;
         return copy;
     }
@@ -51,7 +51,7 @@ internal static class TeamRows
 
         Dataset<(Tensor Features, Tensor Labels)>? Copy(Dataset<(Tensor Features, Tensor Labels)> rows)
         {
-            if (rows.Division is null) return rows;
+            if (rows.RowPartition is null) return rows;
             if (known.TryGetValue(rows, out var earlier)) return earlier;
             var copy = rows.CopyTo(teams, teamCount: 1);
             if (copy is IDisposable owned) copies.Add(owned);
@@ -84,7 +84,7 @@ internal static class TeamRows
 
         (int First, int Count) FindSent(int rank)
         {
-            (int first, int count) = rows.Division!.RangeOf(rank);
+            (int first, int count) = rows.RowPartition!.RangeOf(rank);
             return (first + stretch.First, Math.Clamp(count - stretch.First, 0, stretch.Count));
         }
     }

@@ -36,7 +36,7 @@ internal sealed class SegmentationDataset(
 
     public override int Count => store.Count;
 
-    internal override Division? Division { get; } = owners is null ? null : Divide(store.Count, owners);
+    internal override RowPartition? RowPartition { get; } = owners is null ? null : Divide(store.Count, owners);
 
     private long? EpochSeed { get; init; }
 
@@ -71,8 +71,8 @@ internal sealed class SegmentationDataset(
     protected internal override EpochOrder? Shuffle(long seed, int epoch) =>
         IsLarge ? BlockShuffle.Even(Count, rowBytes: int.MaxValue, seed, epoch) : null;
 
-    private static Division Divide(int count, ReadingGroup ranks) =>
-        Division.OfOwners(Enumerable.Range(0, count).Select(slice => (int)((long)slice * ranks.Size / count)), ranks.Rank, ranks.Size);
+    private static RowPartition Divide(int count, ReadingGroup ranks) =>
+        RowPartition.OfOwners(Enumerable.Range(0, count).Select(slice => (int)((long)slice * ranks.Size / count)), ranks.Rank, ranks.Size);
 
     /// <summary>Returns the place of the marked pixel at a quantile of all, as fractions of the sides; null if there is none.</summary>
     private static Vector2? FindMarked(ReadOnlySpan<byte> mask, ImageShape shape, double quantile)

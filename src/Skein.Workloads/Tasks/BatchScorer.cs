@@ -32,7 +32,7 @@ internal sealed class BatchScorer(nn.Module<Tensor, Tensor> model, ReadingGroup 
             rows is InMemoryDataset { Lengths: { } lengths } ? [.. Enumerable.Range(0, rows.Count).OrderBy(i => lengths[i])] : null;
         (int first, int count) = rows.Owned;
         int[] starts = [.. Enumerable.Range(0, (int)((count + size - 1L) / size)).Select(batch => batch * size)];
-        return (rows.Division is null ? peers.ShareOf(starts) : starts).Select(start =>
+        return (rows.RowPartition is null ? peers.ShareOf(starts) : starts).Select(start =>
             Enumerable.Range(first + start, Math.Min(size, count - start)).Select(i => (long)(order?[i] ?? i)).ToArray());
     }
 

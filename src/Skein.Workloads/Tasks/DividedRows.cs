@@ -9,22 +9,22 @@ internal static class DividedRows
 {
     /// <summary>Returns the rows that this rank works on: its own, or else an even share.</summary>
     public static (int First, int Count) ShareOf<T>(this Dataset<T> rows, ReadingGroup peers) =>
-        rows.Division is null ? Division.Even(rows.Count, peers.Rank, peers.Size).RangeOf(peers.Rank) : rows.Owned;
+        rows.RowPartition is null ? RowPartition.Even(rows.Count, peers.Rank, peers.Size).RangeOf(peers.Rank) : rows.Owned;
 
     /// <summary>Returns the ranks whose owned rows add up to the dataset.</summary>
     public static ReadingGroup OwnersAmong<T>(this Dataset<T> rows, ReadingGroup peers) =>
-        rows.Division is null ? ReadingGroup.Alone : peers;
+        rows.RowPartition is null ? ReadingGroup.Alone : peers;
 
     /// <summary>Returns the subset for which each rank names some of the rows that it owns. Collective.</summary>
-    public static Dataset<T> Keep<T>(this Dataset<T> rows, long[] own, ReadingGroup peers) => rows.Division is null
+    public static Dataset<T> Keep<T>(this Dataset<T> rows, long[] own, ReadingGroup peers) => rows.RowPartition is null
         ? rows.Subset(own)
-        : new DividedDataset<T>(own.Length == 0 ? null : rows.Subset(own), new(peers.Starts(own.Length), peers.Rank));
+        : new PartitionedDataset<T>(own.Length == 0 ? null : rows.Subset(own), new(peers.Starts(own.Length), peers.Rank));
 
     /// <summary>Returns the same rows, one or more, on the CPU of every rank. Collective.</summary>
     public static (Tensor Features, Tensor Labels) Collect(
         this Dataset<(Tensor Features, Tensor Labels)> rows, long[] indices, ReadingGroup peers)
     {
-        if (rows.Division is null) return rows.Gather(indices, CPU);
+        if (rows.RowPartition is null) return rows.Gather(indices, CPU);
         using var scope = NewDisposeScope();
         (int first, int count) = rows.Owned;
         long[] places = [.. Enumerable.Range(0, indices.Length).Where(at => indices[at] >= first && indices[at] < first + count)];

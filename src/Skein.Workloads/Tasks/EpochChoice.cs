@@ -68,9 +68,9 @@ internal sealed class EpochChoice : IValidationMetric
         }
 
         bool crossFits = data is { TestsOnValidation: true, Options.Rules.CrossFitsEpoch: true, Task.Traits.Metrics: [] }
-            && (rows.Division is null || splits.CrossFitsDividedRows) && rows.Count <= Math.Min(MaxRows, MaxOutputs / target.Width);
+            && (rows.RowPartition is null || splits.CrossFitsDividedRows) && rows.Count <= Math.Min(MaxRows, MaxOutputs / target.Width);
         RowKeys? keys = crossFits ? splits.Split?.Of(RowRole.Test) : null;
-        if (rows.Division is not null) keys = keys?.Gathered();
+        if (rows.RowPartition is not null) keys = keys?.Gathered();
         if (crossFits && keys?.IsLarge != true) return new(splits, new(keys?.Blocks(), ReadingGroup.Alone));
         return target.Metric is null ? null : new(splits, null);
     }

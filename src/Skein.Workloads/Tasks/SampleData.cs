@@ -60,7 +60,7 @@ internal abstract class SampleData(LearningTask task, TaskOptions options) : Tas
         // Only the rows of a table are cheap to read again.
         var heldOut = !IsTable ? [] : new[] { Splits!.Test, Splits.Validation?.Data ?? Splits.Test }.Except([Splits.Train]);
         // Divided rows were compared as files.
-        heldOut = heldOut.Where(static rows => rows.Division is null);
+        heldOut = heldOut.Where(static rows => rows.RowPartition is null);
         foreach (var (rows, batch) in from rows in heldOut from batch in BatchScorer.Share(rows, ReadingGroup.Alone) select (rows, batch))
         {
             using var scope = NewDisposeScope();

@@ -110,7 +110,7 @@ internal sealed record TokenizedTexts(CorpusSplit[] Splits, SplitKeys Keys, long
             read = read.Of([.. areChosen.Select(static isChosen => isChosen ? RowRole.Test : RowRole.LeftOut)], RowRole.Test);
         }
 
-        Division? division = split.Division;
+        RowPartition? division = split.Division;
         RowKeys moved = new RowPlacement(split.Count, division).Move(read, group);
         return moved with { Group = division is null ? ReadingGroup.Alone : group };
     }

@@ -196,7 +196,7 @@ internal sealed unsafe class Booster(BoosterPlan plan, TreeNetwork network) : ID
     private void Read(Share share, TreeRows rows, nint bins)
     {
         // LightGBM needs rows on every rank. Its own objectives and its sampling also take each rank's rows for typical ones.
-        bool isDealt = share == training && rows.Data.Division is not null && !(rows.IsBalanced && plan.Settings.IsInvariant);
+        bool isDealt = share == training && rows.Data.RowPartition is not null && !(rows.IsBalanced && plan.Settings.IsInvariant);
         IEnumerable<long> own = isDealt ? rows.StretchesOf(network.Rank, network.Size) : rows.ShareOf(network.Rank, network.Size);
         (TreeModel model, int count, int done) = (plan.Model, own.Count(), 0);
         if (count == 0) return;

@@ -91,7 +91,7 @@ internal sealed class LocalBoosters : IRoundSource
             if (plan.Bins is null) _ = LightGbm.FreeDataset(bins);
         }
 
-        InMemoryDataset? CollectUnlessShared(TreeRows? rows) => isShared || rows?.Data.Division is null ? null : rows.Collect(peers);
+        InMemoryDataset? CollectUnlessShared(TreeRows? rows) => isShared || rows?.Data.RowPartition is null ? null : rows.Collect(peers);
     }
 
     private static bool AgreeToDivideRows(ProcessGroup group)

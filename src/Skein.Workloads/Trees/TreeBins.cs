@@ -18,7 +18,7 @@ internal static unsafe class TreeBins
         int count = plan.Model.Features.Count;
         int rows = Math.Min(plan.Training.PooledCount, CountWantedRows(count, plan.Settings));
         IEnumerable<long> sample = plan.Training.Spread(plan.Sites is null ? rows : plan.Training.Count);
-        long[] own = plan.Training.Data.Division is null ? plan.Peers.ShareOf([.. sample]) : [.. sample.Where(plan.Training.Owns)];
+        long[] own = plan.Training.Data.RowPartition is null ? plan.Peers.ShareOf([.. sample]) : [.. sample.Where(plan.Training.Owns)];
         var filled = new int[count];
         int[]? groups = plan.Training.Groups is null ? null : new int[checked(own.Length * count)];
         float[] read = plan.Peers.Together(() => ReadColumns(plan, own, filled, groups));

@@ -31,10 +31,10 @@ internal sealed record TreeRows(Dataset<(Tensor Features, Tensor Labels)> Data, 
     public int? MinimumGroups { get; init; }
 
     /// <summary>The positions that this rank can read.</summary>
-    public (int First, int Count) Owned => Data.Division is null ? (0, Count) : Data.Owned;
+    public (int First, int Count) Owned => Data.RowPartition is null ? (0, Count) : Data.Owned;
 
     /// <summary>Whether every rank owns rows, and none far more than its share.</summary>
-    public bool IsBalanced => Data.Division is { } division && Enumerable.Range(0, division.Ranks)
+    public bool IsBalanced => Data.RowPartition is { } division && Enumerable.Range(0, division.Ranks)
         .All(rank => division.RangeOf(rank).Count is > 0 and var own && own <= LargestShare * Count / division.Ranks);
 
     /// <summary>Limits a regression's labels to its target's range, so that a few extreme ones do not decide a model.</summary>
@@ -57,7 +57,7 @@ internal sealed record TreeRows(Dataset<(Tensor Features, Tensor Labels)> Data, 
     /// Returns the positions of a rank's rows: those that it owns, or else stretches from all over the table, so that a sorted one is
     /// shared fairly.
     /// </summary>
-    public IEnumerable<long> ShareOf(int rank, int ranks) => Data.Division is null
+    public IEnumerable<long> ShareOf(int rank, int ranks) => Data.RowPartition is null
         ? StretchesOf(rank, ranks)
         : Enumerable.InfiniteSequence<long>(Owned.First, 1).Take(Owned.Count);
 
@@ -73,7 +73,7 @@ internal sealed record TreeRows(Dataset<(Tensor Features, Tensor Labels)> Data, 
 
     /// <summary>Returns the subset for which each rank names some of the positions that it owns. Collective.</summary>
     public TreeRows Keep(long[] own, ReadingGroup peers) =>
-        Data.Division is null ? this with { Indices = InData(own) } : new(Data.Keep(own, peers));
+        Data.RowPartition is null ? this with { Indices = InData(own) } : new(Data.Keep(own, peers));
 
     /// <summary>Returns the subset that a condition on the index among the owned rows selects. Collective.</summary>
     public TreeRows Where(Func<int, bool> keeps, ReadingGroup peers)
@@ -94,7 +94,7 @@ internal sealed record TreeRows(Dataset<(Tensor Features, Tensor Labels)> Data, 
     /// <returns>Null on a rank outside those teams, unless every rank has all rows.</returns>
     public TreeRows? CopyTo(FitTeams teams, int teamCount, List<IDisposable> copies)
     {
-        if (Data.Division is null) return this;
+        if (Data.RowPartition is null) return this;
         if (Data.CopyTo(teams, teamCount) is not { } copy) return null;
         copies.Add((IDisposable)copy);
         return this with { Data = copy };

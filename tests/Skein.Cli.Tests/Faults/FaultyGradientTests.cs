@@ -100,7 +100,7 @@ public sealed class FaultyGradientTests : IDisposable
 
     private void TrainOnCorpus(ProcessGroup group, bool isSorted, double factor)
     {
-        var division = new Division([0, 1000, 2000, 3000], group.Rank);
+        var division = new RowPartition([0, 1000, 2000, 3000], group.Rank);
         var tokens = new RandomTokens(vocabulary: isSorted && group.Rank == 2 ? 10 : 20);
         var data = new WindowDataset(new CorpusSplit(tokens, 3000, division, static sample => [new TokenRange(8 * sample, 8)])
         {

@@ -46,14 +46,14 @@ public sealed class StreamedImagesTests : IDisposable
             {
                 ImageData data = Open(path, Streamed with { Group = group });
                 Assert.Equal(alone.Training.Checksum, data.Training.Checksum);
-                Assert.Equal(data.Training.Division is null, data.Findings.Any(static one => one.Code == "undivided-rows"));
+                Assert.Equal(data.Training.RowPartition is null, data.Findings.Any(static one => one.Code == "undivided-rows"));
                 Assert.Equal(alone.Preprocessing.ToJson().ToJsonString(), data.Preprocessing.ToJson().ToJsonString());
-                return (Batches: ReadEpoch(data), HeldOut: ReadAll(data, data.Validation), data.Training.Division);
+                return (Batches: ReadEpoch(data), HeldOut: ReadAll(data, data.Validation), data.Training.RowPartition);
             });
 
             // One shard is not worth dealing, so the sampler divides each batch.
             bool isOneShard = extension != "" && sizes.Length == 1;
-            Assert.Equal(isOneShard, ranks[0].Division is null);
+            Assert.Equal(isOneShard, ranks[0].RowPartition is null);
             if (isOneShard) ranks = ranks[^1..];
             Assert.Equal(heldOut, ranks.SelectMany(static rank => rank.HeldOut));
             Assert.All(expected, (batch, step) => Assert.Equal(batch.Order(), ranks.SelectMany(rank => rank.Batches[step]).Order()));
@@ -123,7 +123,7 @@ public sealed class StreamedImagesTests : IDisposable
     {
         string path = SaveShards("set", [700, 700, 700, 700], TestShards.Encode);
         ImageData[] ranks = ThreadGroup.Run(4, group => Open(path, Streamed with { Group = group, NormalizesBatches = true }));
-        Assert.All(ranks, static rank => Assert.Null(rank.Training.Division));
+        Assert.All(ranks, static rank => Assert.Null(rank.Training.RowPartition));
         Assert.Equal(Classes, ReadEpoch(ranks[3])[0][..(Batch / 4)].Select(LabelOf).Distinct().Count());
     }
 
@@ -247,14 +247,14 @@ public sealed class StreamedImagesTests : IDisposable
         ImageData lossy = ThreadGroup.Run(2, group => Open($"{root}/set", Streamed with { Group = group, NeedsAlikeShares = true }))[0];
 
         bool areAlike = difference is null;
-        Assert.NotNull(exact.Training.Division);
+        Assert.NotNull(exact.Training.RowPartition);
         Assert.Equal(areAlike, exact.Training.HasRepresentativeShards);
-        Assert.Equal(areAlike, lossy.Training.Division is not null);
+        Assert.Equal(areAlike, lossy.Training.RowPartition is not null);
         Assert.Equal(!areAlike, lossy.Findings.Any(notice => notice.Text.Contains($"differ in {difference}", StringComparison.Ordinal)));
         Assert.Equal(exact.Training.Checksum, lossy.Training.Checksum);
 
         ImageData normed = ThreadGroup.Run(2, group => Open($"{root}/set", Streamed with { Group = group, NormalizesBatches = true }))[0];
-        Assert.Equal(difference is null or "size", normed.Training.Division is not null);
+        Assert.Equal(difference is null or "size", normed.Training.RowPartition is not null);
     }
 
     [Fact]

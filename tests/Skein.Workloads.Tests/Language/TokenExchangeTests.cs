@@ -36,7 +36,7 @@ public sealed class TokenExchangeTests
         FetchedDatasetTests.AssertSameBatches(
             group, CreateDataset(kind, null), CreateDataset(kind, new([0, 50, 50, Samples], group.Rank))));
 
-    private static TokenDataset CreateDataset(string kind, Division? division)
+    private static TokenDataset CreateDataset(string kind, RowPartition? division)
     {
         var split = new CorpusSplit(new Positions(division?.RangeOf(division.Rank) ?? (0, Samples)), Samples, division, FindSequences)
         {
@@ -70,7 +70,7 @@ public sealed class TokenExchangeTests
         {
             Strategy = strategy,
             BatchSize = Batch,
-            Mixing = data.Division is null ? null : new() { Exchange = new TokenExchange(data, peers) { Capacity = 4 * Batch } },
+            Mixing = data.RowPartition is null ? null : new() { Exchange = new TokenExchange(data, peers) { Capacity = 4 * Batch } },
         };
         trainer.Core.CallsCollectives = false;
         trainer.FitAsync(data, 2, CancellationToken.None).Block();

@@ -287,7 +287,7 @@ public sealed class DividedTableTests : IDisposable
     {
         TaskData data = new TableNetworkTask().Prepare(options);
         data.LoadAsync(CancellationToken.None).AsTask().GetAwaiter().GetResult();
-        Assert.Equal(options.Group.Size, data.Splits!.Train.Division?.Ranks ?? 1);
+        Assert.Equal(options.Group.Size, data.Splits!.Train.RowPartition?.Ranks ?? 1);
         return data;
     }
 

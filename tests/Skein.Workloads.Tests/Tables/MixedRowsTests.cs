@@ -67,15 +67,15 @@ public sealed class MixedRowsTests : IDisposable
 
         object? Deal(ReadingGroup peers)
         {
-            using DividedDataset<(Tensor, Tensor)> rows = CreateRows(peers);
+            using PartitionedDataset<(Tensor, Tensor)> rows = CreateRows(peers);
             using var dealer = new RowDealer(rows, peers, peers.Rank == 1 ? file : folder);
             return dealer.Deal(BatchPartition.CreateEqual(Batch, 2, 1));
         }
     }
 
-    private static DividedDataset<(Tensor, Tensor)> CreateRows(ReadingGroup peers)
+    private static PartitionedDataset<(Tensor, Tensor)> CreateRows(ReadingGroup peers)
     {
-        var division = Division.Even(Rows, peers.Rank, peers.Size);
+        var division = RowPartition.Even(Rows, peers.Rank, peers.Size);
         (int first, int count) = division.RangeOf(peers.Rank);
         Tensor numbers = arange(first, first + count);
         return new(new InMemoryDataset(numbers.to(float32).unsqueeze(1), numbers), division);
@@ -85,7 +85,7 @@ public sealed class MixedRowsTests : IDisposable
         Ranks.Run(ranks, TransportKind.InProcess, group =>
         {
             ReadingGroup peers = SharedReading.Of(group);
-            using DividedDataset<(Tensor, Tensor)> rows = CreateRows(peers);
+            using PartitionedDataset<(Tensor, Tensor)> rows = CreateRows(peers);
             using var dealer = new RowDealer(rows, peers, folder) { RoundBytes = 600 };
             using var loans = new RowLoans(rows, peers, folder);
             using var model = nn.Linear(1, 1);

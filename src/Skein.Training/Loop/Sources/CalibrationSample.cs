@@ -20,7 +20,7 @@ internal static class CalibrationSample
         int workers = trainer.Strategy.Workers;
         int localBatch = Math.Max(MinBatchSize, trainer.BatchSize / (workers * trainer.GradientAccumulation));
         // If the dataset is sharded, the sampler yields global batches, and a worker reads the samples that are in its shard.
-        DistributedSampler sampler = data.Division is null
+        DistributedSampler sampler = data.RowPartition is null
             ? new(data.Count, localBatch * workers, worker, workers, trainer.Seed)
             : new(data.Count, localBatch * workers, rank: 0, worldSize: 1, trainer.Seed);
         // Always the first epoch's order, so that a resumed fit measures on the same samples.

@@ -95,7 +95,7 @@ internal sealed class IndexedSource<TBatch>(Trainer<TBatch> trainer, Dataset<TBa
     {
         State.Checkpoints.RecordOrder(() => SampleOrder.Of(data, sampleCount, trainer.Seed, trainer.Shuffle));
         // If the dataset is sharded (it has a Division), the sampler yields global batches, and each rank reads the samples in its shard.
-        sampler = data.Division is null ? CreateSampler(sampleCount, strategy.Rank, strategy.WorldSize) : CreateSampler(sampleCount, 0, 1);
+        sampler = data.RowPartition is null ? CreateSampler(sampleCount, strategy.Rank, strategy.WorldSize) : CreateSampler(sampleCount, 0, 1);
         fixedPartition = CreateFixedPartition();
 
         // If the data has changed, the epoch may have fewer steps than were trained. The epoch is then over, unless the earlier batches
@@ -109,7 +109,7 @@ internal sealed class IndexedSource<TBatch>(Trainer<TBatch> trainer, Dataset<TBa
         jobSteps = (long)start.Rank.Epoch * sampler.BatchesPerEpoch;
         long? limit = FindStepLimit(epochs);
         long maxSteps = IsElastic ? SharedSetup.BroadcastStepLimit(strategy, limit) : limit ?? long.MaxValue;
-        if (strategy.Queue is { } queue && data.Division is null) BeginWorkSharing(queue, epochs);
+        if (strategy.Queue is { } queue && data.RowPartition is null) BeginWorkSharing(queue, epochs);
 
         long planned = (long)epochs * sampler.BatchesPerEpoch;
         long done = start.Rank.TotalSteps - start.Fit.TotalSteps;
@@ -243,7 +243,7 @@ internal sealed class IndexedSource<TBatch>(Trainer<TBatch> trainer, Dataset<TBa
         var device = State.Device;
         Dataset<TBatch> epochData = placement.LocalData.ForEpoch(trainer.Seed, sampler.Epoch);
         // If the dataset is sharded, the shards already determine each rank's samples.
-        BatchPartition? batchPartition = data.Division is null ? balancer.Partition : null;
+        BatchPartition? batchPartition = data.RowPartition is null ? balancer.Partition : null;
         int prefetch = ChoosePrefetch(device);
         IEnumerable<SampleRange> ranges = strategy.AssignSamples(sampler).Skip(State.Position.Step);
         if (placement.FetchesSteps) return placement.FetchSteps(order, ranges).SelectMany(steps => ReadAhead.Of(steps, prefetch, watch));

@@ -25,16 +25,16 @@ internal sealed class SamplePlacement<TBatch>(Trainer<TBatch> trainer, Dataset<T
     public Dataset<TBatch> LocalData => movedData ?? data;
 
     /// <summary>Whether every rank can have representative data when it takes local steps.</summary>
-    public bool CanMix => data.Division is null || data.HasRepresentativeShards || mixing is not null;
+    public bool CanMix => data.RowPartition is null || data.HasRepresentativeShards || mixing is not null;
 
     /// <summary>Whether every rank has representative data now.</summary>
-    public bool HasAlikeSamples => data.Division is null || data.HasRepresentativeShards || isMixed || FetchesSteps || areRangesAlike == true;
+    public bool HasAlikeSamples => data.RowPartition is null || data.HasRepresentativeShards || isMixed || FetchesSteps || areRangesAlike == true;
 
     /// <summary>Whether the samples can move to match unequal local batch sizes.</summary>
     public bool CanBalance => !MovesRows || trainer.MoveRows is not null;
 
     /// <summary>Whether a change of the placement sends all rows for the rest of the fit at once.</summary>
-    public bool MovesRows => data.Division is not null && mixing?.Exchange is null;
+    public bool MovesRows => data.RowPartition is not null && mixing?.Exchange is null;
 
     /// <summary>
     /// Whether the mixing must start or stop, so that the next step needs <see cref="Update"/> even with the same batch sizes.

@@ -54,10 +54,10 @@ internal sealed record CorpusOptions
     }
 
     /// <summary>Returns the ranks' ranges of a split; null if each holds all samples.</summary>
-    public Division? Divide(int count, bool isLarge, bool isTest)
+    public RowPartition? Divide(int count, bool isLarge, bool isTest)
     {
         bool divides = isLarge && MayDivide && Group.Size > 1 && count > 0 && !(isTest && NeedsAllTestSamples);
-        return divides ? Division.Even(count, Group.Rank, Group.Size) : null;
+        return divides ? RowPartition.Even(count, Group.Rank, Group.Size) : null;
     }
 
     /// <summary>Tokenizes items on all <see cref="Threads"/>, and returns the results in their order.</summary>

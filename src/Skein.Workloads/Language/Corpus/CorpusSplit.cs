@@ -18,7 +18,7 @@ namespace Skein.Workloads.Language;
 /// <param name="Count">The number of samples on all ranks.</param>
 /// <param name="Division">The samples of each rank; null if every rank holds all.</param>
 /// <param name="RangesOf">Returns the sequences of a sample that this rank holds: one, unless the sample is a packed row.</param>
-internal sealed record CorpusSplit(TokenSource Corpus, int Count, Division? Division, Func<long, TokenRange[]> RangesOf)
+internal sealed record CorpusSplit(TokenSource Corpus, int Count, RowPartition? Division, Func<long, TokenRange[]> RangesOf)
 {
     /// <summary>Whether the corpus is so large that ranks may divide it, which changes the order of an epoch.</summary>
     public required bool IsLarge { get; init; }
@@ -35,7 +35,7 @@ internal sealed record CorpusSplit(TokenSource Corpus, int Count, Division? Divi
     public required uint Checksum { get; init; }
 
     /// <summary>Returns the samples that a rank holds. One that owns none has another rank's, for dummy passes.</summary>
-    public static (int First, int Count) FindHeld(int count, Division? division, int rank) =>
+    public static (int First, int Count) FindHeld(int count, RowPartition? division, int rank) =>
         division?.RangeOf(rank) is var (first, owned) ? (first, Math.Max(1, owned)) : (0, count);
 
     /// <exception cref="InvalidDataException">A dataset cannot index so many samples.</exception>
@@ -59,7 +59,7 @@ internal sealed record CorpusSplit(TokenSource Corpus, int Count, Division? Divi
     /// <summary>Returns this rank's part of work on at most so many evenly spaced samples. The parts are in rank order.</summary>
     public IEnumerable<long> ListShare(int max, ReadingGroup group)
     {
-        (int first, int count) = (Division ?? Division.Even(Count, group.Rank, group.Size)).RangeOf(group.Rank);
+        (int first, int count) = (Division ?? RowPartition.Even(Count, group.Rank, group.Size)).RangeOf(group.Rank);
         var chosen = new EvenSample(Count, Math.Min(Count, max));
         return Enumerable.Range(first, count).Select(static sample => (long)sample).Where(chosen.Contains);
     }
@@ -100,7 +100,7 @@ internal abstract class TokenDataset : Dataset<(Tensor Features, Tensor Labels)>
 
     public override int Count => Split.Count;
 
-    internal override Division? Division => Split.Division;
+    internal override RowPartition? RowPartition => Split.Division;
 
     public CorpusSplit Split { get; private set; }
 

@@ -52,7 +52,7 @@ internal sealed class SequenceIndex(IndexedSequence[] sequences, CorpusOptions o
     {
         long[] starts = Group.Starts(Count);
         int count = CorpusSplit.CheckCount(starts[^1]);
-        Division? division = options.Divide(count, isLarge, isTest);
+        RowPartition? division = options.Divide(count, isLarge, isTest);
         int[]? ownOffsets = AddUp(RowSizes);
         IndexedSequence[] held = Send(sequences, rank => FindSequences(FindRowsFor(rank), ownOffsets));
         int[]? offsets = RowSizes is null ? null : AddUp(Send(RowSizes, FindRowsFor));

@@ -17,7 +17,7 @@ internal sealed class TokenExchange(TokenDataset data, ReadingGroup peers) : ISa
 
     public Dataset<(Tensor Features, Tensor Labels)> Fetch(long[] samples)
     {
-        long[][] wanted = data.Division!.GroupByOwner(samples);
+        long[][] wanted = data.RowPartition!.GroupByOwner(samples);
         long[][] requests = peers.Exchange(wanted);
         int[][] replies = peers.Exchange(Array.ConvertAll(requests, request => Pack(data, request)));
         return Unpack(data, wanted, replies);

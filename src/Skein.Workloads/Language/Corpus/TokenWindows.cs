@@ -27,7 +27,7 @@ internal sealed record TokenWindows(TextSelection Text, int Context, bool KeepsR
     {
         EvenSample chosen = scored ?? new(CorpusSplit.CheckCount(Count), Count);
         int count = CorpusSplit.CheckCount(chosen.Count);
-        Division? division = options.Divide(count, isLarge, isTest: scored is not null);
+        RowPartition? division = options.Divide(count, isLarge, isTest: scored is not null);
         (int first, int held) = CorpusSplit.FindHeld(count, division, options.Group.Rank);
         Text.Hold(Find(first).Start, Find(first + held - 1).End);
         return new(Text, count, division, sample => [Find(sample)])

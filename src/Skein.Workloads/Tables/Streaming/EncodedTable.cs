@@ -209,7 +209,7 @@ internal sealed class EncodedTable
                 : new InMemoryDataset(memory[split].Features, memory[split].Labels) { Checksum = checksum, Order = order };
             return rows.Division is null
                 ? own
-                : new DividedDataset<(Tensor, Tensor)>(own, rows.Division) { Checksum = checksum, Order = order };
+                : new PartitionedDataset<(Tensor, Tensor)>(own, rows.Division) { Checksum = checksum, Order = order };
         }
     }
 

@@ -10,7 +10,7 @@ namespace Skein.Workloads.Tables;
 /// </summary>
 /// <param name="Count">The number of rows on all ranks.</param>
 /// <param name="Division">The ranges; null if every rank holds all rows.</param>
-internal sealed record RowPlacement(int Count, Division? Division)
+internal sealed record RowPlacement(int Count, RowPartition? Division)
 {
     /// <summary>The number of rows that this rank holds.</summary>
     public int Held => HeldBy(Division?.Rank ?? 0).Count;
@@ -31,7 +31,7 @@ internal sealed record RowPlacement(int Count, Division? Division)
     /// <summary>Places splits of given sizes.</summary>
     public static RowPlacement[] Of(int[] counts, bool isLarge, ReadingGroup group)
     {
-        return Array.ConvertAll(counts, rows => new RowPlacement(rows, Divides(rows) ? Division.Even(rows, group.Rank, group.Size) : null));
+        return Array.ConvertAll(counts, rows => new RowPlacement(rows, Divides(rows) ? RowPartition.Even(rows, group.Rank, group.Size) : null));
 
         bool Divides(int rows) => group.Size > 1 && rows > 0 && (isLarge || rows > TablePlan.SmallTableRows);
     }

@@ -5,15 +5,15 @@ namespace Skein.Training.Data;
 /// <summary>Assigns a dataset's samples to the ranks, in consecutive ranges.</summary>
 /// <param name="Starts">The index of each rank's first sample, followed by the number of all.</param>
 /// <param name="Rank">This rank.</param>
-internal sealed record Division(long[] Starts, int Rank)
+internal sealed record RowPartition(long[] Starts, int Rank)
 {
     public int Ranks => Starts.Length - 1;
 
-    public static Division Even(int count, int rank, int ranks) =>
+    public static RowPartition Even(int count, int rank, int ranks) =>
         new([.. Enumerable.Range(0, ranks + 1).Select(one => (long)count * one / ranks)], rank);
 
     /// <summary>Returns the division of samples that are in the order of their owners, given each one's owner.</summary>
-    public static Division OfOwners(IEnumerable<int> owners, int rank, int ranks)
+    public static RowPartition OfOwners(IEnumerable<int> owners, int rank, int ranks)
     {
         var starts = new long[ranks + 1];
         foreach (int owner in owners) starts[owner + 1]++;
@@ -41,7 +41,7 @@ internal sealed record Division(long[] Starts, int Rank)
     }
 
     /// <summary>Returns the division of a subset, whose indices ascend.</summary>
-    public Division Among(long[] indices) =>
+    public RowPartition Among(long[] indices) =>
         new(Array.ConvertAll(Starts, start => Array.BinarySearch(indices, start) is var at && at < 0 ? ~(long)at : at), Rank);
 }
 
@@ -52,15 +52,15 @@ internal sealed record Division(long[] Starts, int Rank)
 /// <param name="own">
 /// This rank's samples, which this object owns. If the range is empty: null, or any one sample for the dummy passes of a sharded model.
 /// </param>
-/// <param name="division">The ranges.</param>
-internal sealed class DividedDataset<TBatch>(Dataset<TBatch>? own, Division division) : Dataset<TBatch>, IDisposable
+/// <param name="partition">The ranges.</param>
+internal sealed class PartitionedDataset<TBatch>(Dataset<TBatch>? own, RowPartition partition) : Dataset<TBatch>, IDisposable
 {
-    public override int Count { get; } = checked((int)division.Starts[^1]);
+    public override int Count { get; } = checked((int)partition.Starts[^1]);
 
     /// <inheritdoc cref="InMemoryDataset.Order"/>
     public Func<long, int, EpochOrder?>? Order { get; init; }
 
-    internal override Division Division => division;
+    internal override RowPartition RowPartition => partition;
 
     internal override bool IsInMemory => own?.IsInMemory != false;
 
@@ -72,7 +72,7 @@ internal sealed class DividedDataset<TBatch>(Dataset<TBatch>? own, Division divi
         if (own is null || samples.ContainsAnyExceptInRange(first, first + own.Count - 1L))
         {
             throw new InvalidOperationException(
-                $"rank {division.Rank} was asked for a sample of another rank; it holds {count} of {Count} samples, from index {first}");
+                $"rank {partition.Rank} was asked for a sample of another rank; it holds {count} of {Count} samples, from index {first}");
         }
 
         var local = new long[samples.Length];
@@ -85,5 +85,5 @@ internal sealed class DividedDataset<TBatch>(Dataset<TBatch>? own, Division divi
     protected internal override EpochOrder? Shuffle(long seed, int epoch) => Order?.Invoke(seed, epoch);
 
     protected internal override Dataset<TBatch> ForEpoch(long seed, int epoch) =>
-        new DividedDataset<TBatch>(own?.ForEpoch(seed, epoch), division);
+        new PartitionedDataset<TBatch>(own?.ForEpoch(seed, epoch), partition);
 }
