@@ -186,7 +186,7 @@ public sealed partial class RankMembership : IAsyncDisposable
     }
 
     /// <summary>Enters an elastic job's next generation, and becomes one of its ranks.</summary>
-    internal async Task<(Generation Generation, ElasticRendezvous Meeting)> JoinGenerationAsync(CancellationToken cancellationToken)
+    internal async Task<(Generation Generation, ElasticRendezvous Rendezvous)> JoinGenerationAsync(CancellationToken cancellationToken)
     {
         var rendezvous = new ElasticRendezvous(this, Heartbeat!);
         Generation generation = await rendezvous.JoinAsync(cancellationToken).ConfigureAwait(false);

@@ -15,7 +15,7 @@ internal sealed class ChunkQueue
     private readonly int chunksPerStep;
     private readonly long[] next;
     private long highestStep;
-    private long meetingStep = -1;
+    private long barrierStep = -1;
 
     /// <param name="workers">The number of workers at the start. Further ones may take chunks that are not pinned.</param>
     /// <param name="isPinned">Whether worker w gets part w of every step, instead of the next free chunk.</param>
@@ -31,7 +31,7 @@ internal sealed class ChunkQueue
     {
         if (!held.TryGetValue(worker, out Queue<long>? local)) held[worker] = local = new();
         while (local.Count > 0 && local.Peek() < request.FirstUnfinished) local.Dequeue();
-        if (request.WantsMeeting && meetingStep < request.Step) meetingStep = highestStep;
+        if (request.WantsBarrier && barrierStep < request.Step) barrierStep = highestStep;
 
         int lane = worker % next.Length;
         long chunk = next[lane];
@@ -42,7 +42,7 @@ internal sealed class ChunkQueue
     }
 
     /// <summary>Returns the job's progress, as a grant of this chunk. A lost worker's chunks stay held, for a resume to train.</summary>
-    public ChunkGrant Describe(long chunk) => new(chunk, meetingStep, [.. next], [.. held.Values.SelectMany(static chunks => chunks)]);
+    public ChunkGrant Describe(long chunk) => new(chunk, barrierStep, [.. next], [.. held.Values.SelectMany(static chunks => chunks)]);
 
     /// <summary>Removes the chunks before a step that workers other than the living ones hold, for the caller to train.</summary>
     /// <returns>Those chunks, and whether such workers also hold later ones.</returns>
@@ -64,15 +64,15 @@ internal sealed class ChunkQueue
 /// <summary>A worker's request for its next chunk.</summary>
 /// <param name="Step">The step that the worker has not ended yet.</param>
 /// <param name="FirstUnfinished">The worker has trained all of its chunks below this one.</param>
-/// <param name="WantsMeeting">Whether the worker has a request for all workers, such as to save or stop.</param>
-internal readonly record struct ChunkRequest(long Step, long FirstUnfinished, bool WantsMeeting);
+/// <param name="WantsBarrier">Whether the worker has a request for all workers, such as to save or stop.</param>
+internal readonly record struct ChunkRequest(long Step, long FirstUnfinished, bool WantsBarrier);
 
 /// <summary>A worker's next chunk, and the job's progress at that moment.</summary>
 /// <param name="Chunk">The chunk.</param>
-/// <param name="MeetingStep">The latest step after which the workers agree on their requests; -1 for none.</param>
+/// <param name="BarrierStep">The latest step after which the workers agree on their requests; -1 for none.</param>
 /// <param name="Next">The first chunk that has not been handed out; for pinned chunks, that of each worker.</param>
 /// <param name="Held">The chunks that have been handed out, and are not known to be trained.</param>
-internal sealed record ChunkGrant(long Chunk, long MeetingStep, long[] Next, long[] Held)
+internal sealed record ChunkGrant(long Chunk, long BarrierStep, long[] Next, long[] Held)
 {
     public bool IsTrained(long chunk) => chunk < Next[chunk % Next.Length] && !Held.Contains(chunk);
 }

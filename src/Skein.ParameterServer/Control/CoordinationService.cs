@@ -83,7 +83,7 @@ internal sealed class CoordinationService(CoordinatorState state) : Protocol.Coo
             return Task.FromResult(new Protocol.TakeChunkReply
             {
                 Chunk = grant.Chunk,
-                MeetingStep = grant.MeetingStep,
+                MeetingStep = grant.BarrierStep,
                 Next = { grant.Next },
                 Held = { grant.Held },
             });

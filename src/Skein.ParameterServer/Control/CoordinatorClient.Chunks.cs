@@ -16,7 +16,7 @@ public sealed partial class CoordinatorClient
             IsPinned = isPinned,
             Step = asked.Step,
             FirstUnfinished = asked.FirstUnfinished,
-            WantsMeeting = asked.WantsMeeting,
+            WantsMeeting = asked.WantsBarrier,
             Count = count,
         };
         Protocol.TakeChunkReply reply = await CallAsync(calls.TakeChunkAsync, request, CancellationToken.None).ConfigureAwait(false);

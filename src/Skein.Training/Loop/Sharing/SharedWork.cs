@@ -47,7 +47,7 @@ internal sealed class SharedWork(TrainerState state, IStepQueue queue, int epoch
     /// <summary>
     /// Whether the workers all-reduce their requests to stop or save after the current step. Valid once the step's chunks are trained.
     /// </summary>
-    public bool IsNegotiationStep => grant?.MeetingStep == Step;
+    public bool IsNegotiationStep => grant?.BarrierStep == Step;
 
     /// <summary>Whether this rank has joined after the fit's first step.</summary>
     public bool HasJoinedLate { get; private set; }

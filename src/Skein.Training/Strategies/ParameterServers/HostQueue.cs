@@ -25,12 +25,12 @@ internal sealed class HostQueue(ProcessGroup world, ProcessGroup host, IStepQueu
 
     public ChunkGrant Take(ChunkRequest request)
     {
-        bool anyRankWantsToSynchronize = !ValueCollectives.AllTrue(host, !request.WantsMeeting);
-        ChunkGrant? grant = leader?.Take(request with { WantsMeeting = anyRankWantsToSynchronize });
-        Span<long> numbers = [grant?.Chunk ?? 0, grant?.MeetingStep ?? 0];
+        bool anyRankWantsToSynchronize = !ValueCollectives.AllTrue(host, !request.WantsBarrier);
+        ChunkGrant? grant = leader?.Take(request with { WantsBarrier = anyRankWantsToSynchronize });
+        Span<long> numbers = [grant?.Chunk ?? 0, grant?.BarrierStep ?? 0];
         host.Broadcast(numbers);
         // Only the first rank can save alone, so the others need not know which chunks are trained.
-        return grant ?? new ChunkGrant(Chunk: numbers[0], MeetingStep: numbers[1], Next: [0], Held: []);
+        return grant ?? new ChunkGrant(Chunk: numbers[0], BarrierStep: numbers[1], Next: [0], Held: []);
     }
 
     public ChunkGrant? Salvage() => leader?.Salvage();

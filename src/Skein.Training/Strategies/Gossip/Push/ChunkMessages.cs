@@ -9,23 +9,23 @@ namespace Skein.Training;
 /// </summary>
 internal static class ChunkMessages
 {
-    public static byte[] Encode(ChunkRequest request) => ToBytes([request.Step, request.FirstUnfinished, request.WantsMeeting ? 1 : 0]);
+    public static byte[] Encode(ChunkRequest request) => ToBytes([request.Step, request.FirstUnfinished, request.WantsBarrier ? 1 : 0]);
 
     public static byte[] Encode(ChunkGrant grant) =>
-        ToBytes([grant.Chunk, grant.MeetingStep, grant.Next.Length, .. grant.Next, .. grant.Held]);
+        ToBytes([grant.Chunk, grant.BarrierStep, grant.Next.Length, .. grant.Next, .. grant.Held]);
 
     /// <exception cref="InvalidDataException">The message is malformed.</exception>
     public static ChunkRequest ReadRequest(ReadOnlySpan<byte> message) => MemoryMarshal.Cast<byte, long>(message) switch
     {
-        [>= 0 and long step, >= 0 and long firstUnfinished, long wantsMeeting] => new(step, firstUnfinished, wantsMeeting != 0),
+        [>= 0 and long step, >= 0 and long firstUnfinished, long wantsBarrier] => new(step, firstUnfinished, wantsBarrier != 0),
         _ => throw new InvalidDataException($"received a malformed request for work of {message.Length} bytes"),
     };
 
     /// <exception cref="InvalidDataException">The message is malformed.</exception>
     public static ChunkGrant ReadGrant(ReadOnlySpan<byte> message) => MemoryMarshal.Cast<byte, long>(message) switch
     {
-        [>= 0 and long chunk, long meetingStep, > 0 and long nextLength, .. var chunks] when nextLength <= chunks.Length =>
-            new(chunk, meetingStep, [.. chunks[..(int)nextLength]], [.. chunks[(int)nextLength..]]),
+        [>= 0 and long chunk, long barrierStep, > 0 and long nextLength, .. var chunks] when nextLength <= chunks.Length =>
+            new(chunk, barrierStep, [.. chunks[..(int)nextLength]], [.. chunks[(int)nextLength..]]),
         _ => throw new InvalidDataException($"rank 0 sent a malformed grant of work of {message.Length} bytes"),
     };
 

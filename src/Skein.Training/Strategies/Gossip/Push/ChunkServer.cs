@@ -49,7 +49,7 @@ internal sealed class ChunkServer(int[] ranks, bool isPinned)
     private ChunkGrant RelativeTo(long firstStep, ChunkGrant grant)
     {
         long firstChunk = firstStep * ranks.Length;
-        return new(grant.Chunk - firstChunk, grant.MeetingStep - firstStep, Shift(grant.Next), Shift(grant.Held));
+        return new(grant.Chunk - firstChunk, grant.BarrierStep - firstStep, Shift(grant.Next), Shift(grant.Held));
 
         long[] Shift(long[] chunks) => [.. chunks.Select(chunk => chunk - firstChunk)];
     }
