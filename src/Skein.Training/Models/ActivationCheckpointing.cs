@@ -96,7 +96,7 @@ public static class ActivationCheckpointing
             [.. blocks.DistinctBy(static block => block.Module).Where(static block => !Recomputes(block.Module))];
         foreach ((string name, nn.Module module) in added)
         {
-            if (ModuleCalls.AreTold(module) && !ModuleCalls.HasOutputHooks(module)) continue;
+            if (ModuleCalls.CanBeHooked(module) && !ModuleCalls.HasOutputHooks(module)) continue;
             throw new ArgumentException(
                 $"the module '{name}' cannot be recomputed, because it has no call() or already has forward hooks: select another module, "
                 + "or enable activation checkpointing before attaching a strategy and registering hooks",
@@ -115,7 +115,7 @@ public static class ActivationCheckpointing
         {
             // LibTorch's composite layers, such as TransformerEncoderLayer, show only their parameters.
             bool hasLayers = child.children().Any() || child.parameters().Count() > 2;
-            bool isBlock = hasLayers && ModuleCalls.AreTold(child) && (parent is Sequential || !caller.Bypasses(child));
+            bool isBlock = hasLayers && ModuleCalls.CanBeHooked(child) && (parent is Sequential || !caller.Bypasses(child));
             ModuleCode code = child is System.Collections.IEnumerable ? caller : ModuleCode.OfForward(child);
             (string, nn.Module)[] inner = isList && isBlock ? [] : [.. FindBlocks(child, $"{prefix}{name}.", code)];
             if (isBlock && inner.Length < 2) yield return (prefix + name, child);

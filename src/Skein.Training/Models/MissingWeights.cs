@@ -43,7 +43,7 @@ internal static class MissingWeights
         Action? unhook = null;
         foreach ((string prefix, nn.Module module) in model.named_modules().Append(("", model)))
         {
-            if (!ModuleCalls.AreTold(module) || !module.parameters(recurse: false).Any() || !guards(module)) continue;
+            if (!ModuleCalls.CanBeHooked(module) || !module.parameters(recurse: false).Any() || !guards(module)) continue;
             (string name, Tensor largest) = module.named_parameters(recurse: false).MaxBy(static entry => entry.parameter.numel());
             string message = explain(prefix.Length == 0 ? name : $"{prefix}.{name}");
             unhook += ModuleCalls.Observe(module, () =>

@@ -17,7 +17,7 @@ internal static class ModuleCalls
     /// <summary>
     /// Tells whether a module is one that is called; others hold modules, or have a forward that is a method like any other.
     /// </summary>
-    public static bool AreTold(nn.Module module) => HookableOf(module) is not null;
+    public static bool CanBeHooked(nn.Module module) => HookableOf(module) is not null;
 
     /// <summary>Hooks a module of which calls are told.</summary>
     /// <param name="module">The module.</param>
@@ -78,7 +78,7 @@ internal static class ModuleCalls
         Action? unhook = null;
         foreach (var (name, module) in model.named_modules().Append((modelName, model)).DistinctBy(static entry => entry.Item2))
         {
-            if (!AreTold(module)) continue;
+            if (!CanBeHooked(module)) continue;
             bool isLeaf = !module.children().Any();
             unhook += Hook(module, inputs => before(inputs, name, isLeaf), output =>
             {

@@ -58,7 +58,7 @@ internal sealed class ModuleCode
         MethodInfo[] overloads = [.. inner.Module.GetType().GetMethods().Where(static method => method.Name == "call")];
         if (Array.TrueForAll(overloads, RunsHooks)) return inner;
         (string Name, nn.Module Module) caller = model.named_modules()
-            .Where(outer => ModuleCalls.AreTold(outer.module) && inner.Name.StartsWith($"{outer.name}.", StringComparison.Ordinal))
+            .Where(outer => ModuleCalls.CanBeHooked(outer.module) && inner.Name.StartsWith($"{outer.name}.", StringComparison.Ordinal))
             .LastOrDefault(("", model));
         bool skipsHooks = OfAllMethods(caller.Module).used.OfType<MethodInfo>()
             .Any(method => overloads.Any(method.HasSameMetadataDefinitionAs) && !RunsHooks(method));

@@ -61,7 +61,7 @@ internal static class UnitFinder
         return parent.named_children().Where(static child => CountBytes(child.module) >= MinBlockBytes).SelectMany(child =>
         {
             string name = prefix.Length == 0 ? child.name : $"{prefix}.{child.name}";
-            bool isUnit = ModuleCalls.AreTold(child.module) && !callers.Any(code => code.Bypasses(child.module));
+            bool isUnit = ModuleCalls.CanBeHooked(child.module) && !callers.Any(code => code.Bypasses(child.module));
             return isUnit
                 ? Split(name, child.module, callers, modelBytes).Prepend((name, child.module))
                 : FindBlocks(name, child.module, [.. callers, ModuleCode.OfAllMethods(child.module)], modelBytes);

@@ -32,13 +32,13 @@ internal sealed partial class UnitPasses
         if (!arbitrates)
         {
             // The model calls its units in order, but the program could still bypass it; see DetectDirectCall.
-            if (!ModuleCalls.AreTold(model) || uses.All(use => use.Module == model)) return;
+            if (!ModuleCalls.CanBeHooked(model) || uses.All(use => use.Module == model)) return;
             isInModel = false;
             unhook += ModuleCalls.Observe(model, () => isInModel = true, () => isInModel = false);
             return;
         }
 
-        foreach (nn.Module router in routers.Where(ModuleCalls.AreTold))
+        foreach (nn.Module router in routers.Where(ModuleCalls.CanBeHooked))
         {
             unhook += new UnitHooks
             {

@@ -59,7 +59,7 @@ internal sealed partial class UnitPasses : IDisposable
         if (hooksUnits && backend.Group.WorldSize > 1) HookRouters(model);
         if (hooksUnits) return;
 
-        if (ModuleCalls.AreTold(model)) unhook += ModuleCalls.Hook(model, static _ => { }, HookCustomBackward);
+        if (ModuleCalls.CanBeHooked(model)) unhook += ModuleCalls.Hook(model, static _ => { }, HookCustomBackward);
         if (!overlaps || units.Count == 1) return;
         IReadOnlyList<NamedParameter>[] buckets = [.. units.Reverse().Select(static unit => unit.Parameters.Reverse().ToArray())];
         observer = new BackwardObserver(model, buckets, call => failure.Run(() => ReduceCompleteUnits(call)));

@@ -26,7 +26,7 @@ internal sealed record UnitPlan(string Name, IReadOnlyList<nn.Module> Modules, I
         (string Name, nn.Module Module)[] chosen = [.. options.Units is { } units ? Choose(model, units) : LayersOf(model)];
         Dictionary<Parameter, List<int>> owners = FindOwners(chosen);
         // A model that is never called may be run by one rank alone, and an ILayeredModel has named its units.
-        bool splits = findsBlocks && options.Units is null && ModuleCalls.AreTold(model) && model is not ILayeredModel;
+        bool splits = findsBlocks && options.Units is null && ModuleCalls.CanBeHooked(model) && model is not ILayeredModel;
         (string, nn.Module)[] splittable = model is Sequential ? chosen : [("", model)];
         Dictionary<Tensor, (string Name, nn.Module Module)> blocks = UnitFinder.Find(model, splits ? splittable : []);
 
@@ -46,7 +46,7 @@ internal sealed record UnitPlan(string Name, IReadOnlyList<nn.Module> Modules, I
             string name = string.Join(" and ", modules.Select(static entry => entry.Name));
             UnitPlan unit = modules.Length > 0
                 ? new UnitPlan(name, [.. modules.Select(static entry => entry.Module)], parameters)
-                : new UnitPlan("the model", ModuleCalls.AreTold(model) ? [model] : [], parameters);
+                : new UnitPlan("the model", ModuleCalls.CanBeHooked(model) ? [model] : [], parameters);
             if (!blocks.TryGetValue(first, out (string Name, nn.Module Module) block)) return unit;
             return unit with { Name = block.Name, Modules = [block.Module], Outer = unit.Modules };
         }
@@ -81,7 +81,7 @@ internal sealed record UnitPlan(string Name, IReadOnlyList<nn.Module> Modules, I
         var owners = new Dictionary<Parameter, List<int>>(ModelParameters.Identity);
         for (int i = 0; i < chosen.Length; i++)
         {
-            if (!ModuleCalls.AreTold(chosen[i].Module))
+            if (!ModuleCalls.CanBeHooked(chosen[i].Module))
             {
                 throw new NotSupportedException(
                     $"module '{chosen[i].Name}' is a {chosen[i].Module.GetType().Name}, which is never called as a module, so it cannot be "
