@@ -53,7 +53,9 @@ internal sealed class TestScope
     {
         if (patternsByFilter.Count == 0) return true;
         IEnumerable<string> files = Directory.EnumerateFiles(Repository.PathOf($"tests/{folder}"), "*.cs", SearchOption.AllDirectories);
-        string sources = string.Join('\n', files.Select(File.ReadAllText));
+        // Some tests are in files that every project compiles.
+        IEnumerable<string> shared = Directory.EnumerateFiles(Repository.PathOf("tests"), "*.cs");
+        string sources = string.Join('\n', files.Concat(shared).Select(File.ReadAllText));
         return patternsByFilter.Values.All(patterns => patterns.Exists(pattern => ContainsWords(sources, pattern)));
     }
 
