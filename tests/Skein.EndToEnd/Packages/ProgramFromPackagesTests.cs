@@ -70,7 +70,7 @@ public sealed class ProgramFromPackagesTests(PackageFeed feed) : IClassFixture<I
         Assert.EndsWith("Interactive", alone, StringComparison.Ordinal);
 
         // Started by hand or by another's launcher, ranks divide the cores too.
-        int share = Math.Max(1, Environment.ProcessorCount / 2);
+        int share = Math.Max(1, Core.Platform.PhysicalCores.Usable / 2);
         string rank = await SumAsync("sums", ("RANK", "0"), ("WORLD_SIZE", "2"), ("LOCAL_RANK", "0"), ("LOCAL_WORLD_SIZE", "2"));
         Assert.Equal(string.Create(CultureInfo.InvariantCulture, $"sum 3, threads {share}, Batch"), rank);
 
