@@ -155,7 +155,9 @@ internal sealed class CheckpointFolder(CheckpointStorage storage)
         return steps.Length > 0 && steps.All(step => TryRead(step) is { IsAutomatic: true });
     }
 
-    /// <summary>Returns whether there are only automatic checkpoints, which a new run may replace.</summary>
+    /// <summary>
+    /// Returns whether a new run may replace the checkpoints: all are automatic, and the latest is optional or ends a finished run.
+    /// </summary>
     public bool AreReplaceable()
     {
         if (!AreAllAutomatic()) return false;

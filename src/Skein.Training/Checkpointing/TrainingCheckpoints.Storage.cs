@@ -41,7 +41,7 @@ public sealed partial class TrainingCheckpoints
     }
 
     /// <summary>
-    /// Lets a new run supersede an earlier run's automatic checkpoints. Call it before the first step, once nothing can refuse the job.
+    /// Lets a new run supersede an earlier run's replaceable checkpoints. Call it before the first step, once nothing can refuse the job.
     /// </summary>
     internal void ReplaceEarlierRun(TrainingPosition start)
     {
