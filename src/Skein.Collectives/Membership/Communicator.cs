@@ -291,7 +291,11 @@ internal sealed partial class Communicator : IAsyncDisposable
         AppDomain.CurrentDomain.UnhandledException -= RecordUnhandledException;
         Recorder.Leave();
         // The remaining ranks of an elastic job still read its keys, and a store that the caller supplied may serve other groups.
-        if (Store is RedisStore redis && Options is { Elastic: null, Store: null }) await redis.RemoveLocalKeysAsync().ConfigureAwait(false);
+        if (Store is RedisStore redis && Options is { Elastic: null, Store: null })
+        {
+            await redis.RemoveLocalKeysAsync().ConfigureAwait(false);
+        }
+
         await membership.DisposeAsync().ConfigureAwait(false);
         acceptor.Dispose();
     }

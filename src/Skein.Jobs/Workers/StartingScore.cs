@@ -67,7 +67,7 @@ internal sealed class StartingScore(
         }
 
         string[] own = answering is null ? [] : data.BaseComparison!.Answer(answering);
-        IReadOnlyList<string[]> ofRanks = ValueCollectives.AllGather(fit.Strategy.Others.Groups, own).AllTrue;
+        IReadOnlyList<string[]> ofRanks = ValueCollectives.AllGather(fit.Strategy.Others.Groups, own).Values;
         string joined = string.Concat(ofRanks.SelectMany(static texts => texts).Select(static text => text.Replace('\0', ' ') + '\0'));
         answers.bytes.Fill(Padding);
         Encoding.UTF8.GetBytes(joined, answers.bytes);

@@ -214,7 +214,11 @@ internal sealed class WorkerJob : IAsyncDisposable
     private async Task<RunResult?> MeasureAsync(Worker worker, IWorkerFit fit)
     {
         RunResult? result = await fit.MeasureAsync(watch.Token);
-        if (worker.Team is null) watch = supervisor.DisposeWithGeneration(await FitWatch.StartAsync(worker, supervisor.Control, isWaiting: false, Token));
+        if (worker.Team is null)
+        {
+            watch = supervisor.DisposeWithGeneration(await FitWatch.StartAsync(worker, supervisor.Control, isWaiting: false, Token));
+        }
+
         watch.EndFit();
         if (worker.Everyone is { WorldSize: > 1 } everyone) NoticeLog.Record(everyone.GatherObjects(NoticeLog.All).SelectMany(all => all));
         return result;

@@ -78,61 +78,89 @@ public sealed partial record CheckpointIndex
     public required IReadOnlyList<SavedTensor> Tensors { get; init; }
 
     /// <summary>The inputs of the order of samples; null for streams, custom loops and checkpoints that do not record them.</summary>
-    [JsonInclude, JsonPropertyName("sample_order"), JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
+    [JsonInclude]
+    [JsonPropertyName("sample_order")]
+    [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
     internal SampleOrder? Order { get; init; }
 
     /// <summary>The version of the rules that split and preprocessed the data (<see cref="CheckpointNote.DataRules"/>).</summary>
-    [JsonInclude, JsonPropertyName("data_rules"), JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
+    [JsonInclude]
+    [JsonPropertyName("data_rules")]
+    [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
     internal int? DataRules { get; init; }
 
     /// <summary>The version of the Delta Lake table that the job read (<see cref="CheckpointNote.DataVersion"/>).</summary>
-    [JsonInclude, JsonPropertyName("data_version"), JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
+    [JsonInclude]
+    [JsonPropertyName("data_version")]
+    [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
     internal long? DataVersion { get; init; }
 
     /// <summary>What is needed to load the checkpoint as a model (<see cref="CheckpointNote.ModelOutline"/>).</summary>
-    [JsonInclude, JsonPropertyName("model_outline"), JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
+    [JsonInclude]
+    [JsonPropertyName("model_outline")]
+    [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
     internal string? ModelOutline { get; init; }
 
     /// <summary>The job's options that shape the model, by flag; null for a program's trainer, and for earlier releases.</summary>
-    [JsonInclude, JsonPropertyName("options"), JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
+    [JsonInclude]
+    [JsonPropertyName("options")]
+    [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
     internal IReadOnlyDictionary<string, string>? Options { get; init; }
 
     /// <summary>The values that Skein chose for the job; null for a program's trainer, and for earlier releases.</summary>
-    [JsonInclude, JsonPropertyName("resolved"), JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
+    [JsonInclude]
+    [JsonPropertyName("resolved")]
+    [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
     internal string? Resolved { get; init; }
 
     /// <summary>Whether the default interval, a preemption or a failure caused the checkpoint, so that Skein may delete it.</summary>
-    [JsonInclude, JsonPropertyName("automatic"), JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingDefault)]
+    [JsonInclude]
+    [JsonPropertyName("automatic")]
+    [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingDefault)]
     internal bool IsAutomatic { get; init; }
 
     /// <summary>Whether <see cref="CheckpointOptions.IsIntervalOptional"/> caused the checkpoint, so that it blocks no new run.</summary>
-    [JsonInclude, JsonPropertyName("optional"), JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingDefault)]
+    [JsonInclude]
+    [JsonPropertyName("optional")]
+    [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingDefault)]
     internal bool IsOptional { get; init; }
 
     /// <summary>Whether the weights are NaN or infinite.</summary>
-    [JsonInclude, JsonPropertyName("non_finite"), JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingDefault)]
+    [JsonInclude]
+    [JsonPropertyName("non_finite")]
+    [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingDefault)]
     internal bool IsNonFinite { get; init; }
 
     /// <summary>Whether the learning rate begins its final decay here, which makes it the best start of a longer run.</summary>
-    [JsonInclude, JsonPropertyName("precedes_decay"), JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingDefault)]
+    [JsonInclude]
+    [JsonPropertyName("precedes_decay")]
+    [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingDefault)]
     internal bool PrecedesDecay { get; init; }
 
     /// <summary>The training time that has led to the checkpoint, over all attempts; 0 if it is not known.</summary>
-    [JsonInclude, JsonPropertyName("trained_seconds"), JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingDefault)]
+    [JsonInclude]
+    [JsonPropertyName("trained_seconds")]
+    [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingDefault)]
     internal double TrainedSeconds { get; init; }
 
     /// <summary>The ranges of steps that the run skips (<see cref="ICheckpointedJob.SkipSteps"/>).</summary>
-    [JsonInclude, JsonPropertyName("skip_steps"), JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
+    [JsonInclude]
+    [JsonPropertyName("skip_steps")]
+    [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
     internal string? SkipSteps { get; init; }
 
     /// <summary>
     /// The tag of the per-rank state on the hosts' disks (<see cref="HostCopies"/>); null if the checkpoint holds that state itself.
     /// </summary>
-    [JsonInclude, JsonPropertyName("rank_state"), JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
+    [JsonInclude]
+    [JsonPropertyName("rank_state")]
+    [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
     internal string? RankState { get; init; }
 
     /// <summary>The facts about a custom loop that calls <see cref="TrainingCheckpoints"/> itself; null if there are none.</summary>
-    [JsonInclude, JsonPropertyName("custom_loop"), JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
+    [JsonInclude]
+    [JsonPropertyName("custom_loop")]
+    [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
     internal CustomLoopNote? CustomLoop { get; init; }
 
     /// <summary>The total size of <see cref="Files"/>.</summary>
@@ -291,7 +319,9 @@ public sealed record SavedTensor(
     public long Bytes => SafeTensorsHeader.Bytes(Shape, Type)!.Value;
 
     /// <summary>The stored form of <see cref="PackedSlices"/>; null in an index that has been read.</summary>
-    [JsonInclude, JsonPropertyName("packed_slices"), JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
+    [JsonInclude]
+    [JsonPropertyName("packed_slices")]
+    [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
     internal byte[]? Packed { get; init; }
 
     /// <summary>The parsed <see cref="Rule"/>.</summary>
@@ -361,7 +391,9 @@ public sealed record SavedTensor(
 public sealed record SavedSlice(string File, string Key, IReadOnlyList<long> Offset, IReadOnlyList<long> Shape, uint Crc32c, int Copy = 0)
 {
     /// <summary>The <see cref="BlockChecksums"/>, which verify a range of the slice; null if the slice is one block.</summary>
-    [JsonInclude, JsonPropertyName("crc32c_of_blocks"), JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
+    [JsonInclude]
+    [JsonPropertyName("crc32c_of_blocks")]
+    [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
     internal IReadOnlyList<uint>? Crc32cOfBlocks { get; init; }
 
     /// <summary>Returns the key of a tensor's n-th slice within one file, counted from 1.</summary>

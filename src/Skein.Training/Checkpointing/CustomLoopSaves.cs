@@ -69,7 +69,7 @@ internal sealed class CustomLoopSaves(Strategy strategy, IReadOnlyList<ProcessGr
         long step = hasTrained ? Math.Max(previous.Step + 1, stepOffset + CompletedSteps) : ChooseStepWithoutTraining(previous, given);
         // Ranks that step independently may have counted differently.
         if (strategy.Traits.StepsInLockstep) return step;
-        return ValueCollectives.AllGather(groups, step).AllTrue.Max();
+        return ValueCollectives.AllGather(groups, step).Values.Max();
     }
 
     private static long ChooseStepWithoutTraining(SavePoint previous, TrainingPosition given)

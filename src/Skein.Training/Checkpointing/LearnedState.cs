@@ -87,7 +87,7 @@ internal static class LearnedState
     public static void RequireFullModel(TrainingState state, IReadOnlyList<StateTensor> parts, Strategy strategy)
     {
         StateTensor? missing = parts.FirstOrDefault(part => part.Kind == "model" && !state.Covers(part));
-        IReadOnlyList<string?> missingByRank = ValueCollectives.AllGather(strategy.Others.Groups, missing?.Parameter).AllTrue;
+        IReadOnlyList<string?> missingByRank = ValueCollectives.AllGather(strategy.Others.Groups, missing?.Parameter).Values;
         if (missingByRank.OfType<string>().FirstOrDefault() is not { } lost) return;
         throw new InvalidDataException(
             $"values of '{lost}' were lost with the ranks that held them, and there is no checkpoint: "

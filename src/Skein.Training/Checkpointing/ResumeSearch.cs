@@ -45,7 +45,7 @@ internal sealed class ResumeSearch(CheckpointOptions options, Strategy strategy,
             (int chooser, bool isChooser) = relay is null ? (0, strategy.IsMain) : FindHolder(prefersLatest, below);
             (Checkpoint? local, long choice) = isChooser ? Choose(prefersLatest, below, order) : (null, None);
             if (relay is null) choice = strategy.Others.BroadcastFromFirst(choice);
-            else choice = ValueCollectives.AllGather(groups, choice).AllTrue[chooser];
+            else choice = ValueCollectives.AllGather(groups, choice).Values[chooser];
             if (choice == None) return null;
 
             long step = choice >> FlagBits;
@@ -65,7 +65,7 @@ internal sealed class ResumeSearch(CheckpointOptions options, Strategy strategy,
     private bool PrefersLatest()
     {
         if (relay is null) return strategy.IsMain && resumeChoice.PrefersLatest();
-        return ValueCollectives.AllGather(groups, resumeChoice.PrefersLatest()).AllTrue.Contains(true);
+        return ValueCollectives.AllGather(groups, resumeChoice.PrefersLatest()).Values.Contains(true);
     }
 
     private (Checkpoint? Checkpoint, long Choice) Choose(bool prefersLatest, long below, SampleOrder? order)
@@ -155,7 +155,7 @@ internal sealed class ResumeSearch(CheckpointOptions options, Strategy strategy,
         bool reads = strategy.IsMain || groups.Length > 0;
         (int rank, IReadOnlyList<bool> readers) = ValueCollectives.AllGather(groups, reads);
         string local = reads ? checkpoint.FindDamage(rank, readers.Count) ?? "" : "";
-        string? damage = ValueCollectives.AllGather(groups, local).AllTrue.FirstOrDefault(static message => message.Length > 0);
+        string? damage = ValueCollectives.AllGather(groups, local).Values.FirstOrDefault(static message => message.Length > 0);
         if (damage is not null) WarnOfFallback(damage);
         return strategy.Others.BroadcastFromFirst(damage is null ? 1 : 0) == 1;
     }

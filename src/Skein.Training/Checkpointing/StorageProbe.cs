@@ -18,10 +18,10 @@ internal static class StorageProbe
 
         // Every rank writes and none lists, because NFS answers both listings and known misses from its cache.
         bool hasWritten = Succeeds(() => storage.Write(folder, localFile, new MemoryStream([1])));
-        bool hasFirstWritten = ValueCollectives.AllGather(groups, hasWritten).AllTrue[0];
+        bool hasFirstWritten = ValueCollectives.AllGather(groups, hasWritten).Values[0];
         // A folder that cannot be written is reported by the lock, or by the first checkpoint.
         bool seesFirstFile = !hasFirstWritten || Succeeds(() => storage.ReadAll(folder, "0", 1));
-        bool isShared = !ValueCollectives.AllGather(groups, seesFirstFile).AllTrue.Contains(false);
+        bool isShared = !ValueCollectives.AllGather(groups, seesFirstFile).Values.Contains(false);
 
         Succeeds(() => storage.Delete(folder, [localFile]));
         // This gather is a barrier: if the job is refused next, every rank must already have deleted its probe.

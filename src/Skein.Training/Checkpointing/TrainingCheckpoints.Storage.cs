@@ -84,7 +84,7 @@ public sealed partial class TrainingCheckpoints
         long localStep = 0;
         if (ReadsStorage) localStep = options.Job is null ? folder.CompletedSteps().FirstOrDefault() : folder.FindProtectedStep();
         if (relay is null) return localStep;
-        return ValueCollectives.AllGather(groups, localStep).AllTrue.Max();
+        return ValueCollectives.AllGather(groups, localStep).Values.Max();
     }
 
     /// <summary>Locks the storage on the first rank, which may take many seconds in an object store.</summary>

@@ -76,7 +76,8 @@ internal sealed class SharedSamples<TBatch>(
     public int? MaxLocalBatch { get; init; }
 
     public override int MaxMicroBatches(int ranks) =>
-        Math.Min(accumulation, MaxLocalBatch ?? DistributedSampler.Split(share.GlobalBatchSize, data.RowPartition is null ? ranks : 1, 0).Count);
+        Math.Min(
+            accumulation, MaxLocalBatch ?? DistributedSampler.Split(share.GlobalBatchSize, data.RowPartition is null ? ranks : 1, 0).Count);
 
     public override int SizeOf(int index) => index < MicroBatches ? Slice(index).Count : 1;
 

@@ -157,7 +157,7 @@ internal sealed class FitState(
     {
         if (!mustFail) return;
         trainer.Checkpoints.Current?.Wait();
-        IReadOnlyList<string> messages = ValueCollectives.AllGather(Strategy.Others.Groups, DeferredError?.Message ?? "").AllTrue;
+        IReadOnlyList<string> messages = ValueCollectives.AllGather(Strategy.Others.Groups, DeferredError?.Message ?? "").Values;
         string remoteMessage = messages.FirstOrDefault(static message => message != "") ?? "another rank has met a damaged sample";
         throw DeferredError ?? BadSample.CreateError(remoteMessage);
     }

@@ -241,7 +241,8 @@ internal sealed class TrainerState
         IReadOnlyList<StateTensor> parts = ListRestorableState(state);
         if (Membership is null) return parts;
         // A logical AND over all ranks.
-        bool isComplete = Strategy.Others.Groups.Aggregate(parts.All(state.Covers), static (all, group) => ValueCollectives.AllTrue(group, all));
+        bool isComplete = Strategy.Others.Groups
+            .Aggregate(parts.All(state.Covers), static (all, group) => ValueCollectives.AllTrue(group, all));
         if (isComplete) return parts;
 
         if (Checkpoints.Current is not null) Checkpoints.ResumeFromLatest();

@@ -26,7 +26,9 @@ internal sealed class MasterWeights : IDisposable
     /// </summary>
     public IReadOnlyList<Parameter> Of(IReadOnlyList<Parameter> parameters) => [.. parameters.Select(Follow)];
 
-    /// <summary>Returns the parameter that has the gradient of <paramref name="parameter"/> after <see cref="MoveGradientsFromModel"/>.</summary>
+    /// <summary>
+    /// Returns the parameter that has the gradient of <paramref name="parameter"/> after <see cref="MoveGradientsFromModel"/>.
+    /// </summary>
     public Parameter Of(Parameter parameter) => masters.GetValueOrDefault(parameter, parameter);
 
     /// <summary>The copies take what the program has written to the parameters since <see cref="CopyToModel"/>, as by clamping.</summary>

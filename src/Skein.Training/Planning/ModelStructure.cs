@@ -25,7 +25,10 @@ internal sealed record ModelStructure(bool[]? TrainedLayers, IReadOnlyList<Tenso
             ModuleTree.IsLayered(model) ? [.. ModuleTree.LayersOf(model).Select(static entry => ModuleTree.IsTrained(entry.Layer))] : null;
         if (plan is null) return new(trained, TensorLimits: null);
         (string, nn.Module, TensorParallelRule)[] matches = TensorShardedModel.Match(model, plan);
-        return new(trained, TensorProbe.ListLimits(matches)) { CoversParameters = TensorShardedModel.FindUncovered(model, matches) is null };
+        return new(trained, TensorProbe.ListLimits(matches))
+        {
+            CoversParameters = TensorShardedModel.FindUncovered(model, matches) is null,
+        };
     }
 
     /// <summary>Returns the reason why a pipeline cannot run the model, or null.</summary>

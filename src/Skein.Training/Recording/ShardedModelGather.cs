@@ -19,7 +19,7 @@ internal sealed class ShardedModelGather : ITrainerCallback
     public static void Run(FitContext fit, TrainingReport report, Action<IEnumerable<(string Name, Tensor Value)>>? save)
     {
         if (!fit.Strategy.ShardsParameters || report.End == FitEnd.Cancellation) return;
-        if (!ValueCollectives.AllGather(fit.Strategy.Others.Groups, save is not null).AllTrue.Contains(true)) return;
+        if (!ValueCollectives.AllGather(fit.Strategy.Others.Groups, save is not null).Values.Contains(true)) return;
         using IEnumerator<(string Name, Tensor Value)> state = fit.Strategy.FullState(fit.Model).GetEnumerator();
         save?.Invoke(Remaining());
         // The other ranks gather every tensor, even if this one could not write the file.

@@ -53,7 +53,7 @@ internal sealed class FrozenBase
         }
 
         // Replicas hold the same parts, which count once.
-        ulong values = ValueCollectives.AllGather(groups, own).AllTrue.SelectMany(static parts => parts)
+        ulong values = ValueCollectives.AllGather(groups, own).Values.SelectMany(static parts => parts)
             .DistinctBy(static part => (part.Name, part.First)).Aggregate(0UL, static (sum, part) => sum + part.Hash);
         string scales =
             string.Join(' ', Lora.Adapters(model).Select(static one => one.Adapter.Scale.ToString(CultureInfo.InvariantCulture)));

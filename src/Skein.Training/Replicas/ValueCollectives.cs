@@ -2,46 +2,46 @@ using Skein.Collectives;
 
 namespace Skein.Training;
 
-/// <summary>The agreement among the ranks of a group.</summary>
+/// <summary>Collectives on flags and small values instead of tensors. Every rank of the group must make the same call.</summary>
 internal static class ValueCollectives
 {
-    /// <summary>Tells whether all ranks say yes. Collective.</summary>
+    /// <summary>Returns whether the flag is true on every rank.</summary>
     public static bool AllTrue(ProcessGroup group, bool local)
     {
-        Span<int> all = [local ? 1 : 0];
-        group.AllReduce(all, ReduceOperation.Min);
-        return all[0] != 0;
+        Span<int> flag = [local ? 1 : 0];
+        group.AllReduce(flag, ReduceOperation.Min);
+        return flag[0] != 0;
     }
 
-    /// <summary>Tells of each question whether some rank says yes. Collective.</summary>
-    /// <param name="group">The ranks.</param>
-    /// <param name="local">As many on each.</param>
+    /// <summary>Returns, for each flag, whether it is true on any rank. All ranks pass the same number of flags.</summary>
     public static bool[] AnyTrue(ProcessGroup group, bool[] local)
     {
-        int[] all = Array.ConvertAll(local, static value => value ? 1 : 0);
-        group.AllReduce(all.AsSpan(), ReduceOperation.Max);
-        return Array.ConvertAll(all, static value => value != 0);
+        int[] flags = Array.ConvertAll(local, static value => value ? 1 : 0);
+        group.AllReduce(flags.AsSpan(), ReduceOperation.Max);
+        return Array.ConvertAll(flags, static value => value != 0);
     }
 
-    /// <summary>All ranks' values, where each is in one group of each kind, as in a mesh. Collective.</summary>
-    /// <returns>The values in an order that all ranks have in common, and this rank's place in it.</returns>
-    public static (int Rank, IReadOnlyList<T> AllTrue) AllGather<T>(IEnumerable<ProcessGroup> groups, T local)
+    /// <summary>All-gathers one value from each rank of a mesh, given this rank's group on each axis.</summary>
+    /// <returns>This rank's position among the values, and the values, in the same order on every rank.</returns>
+    public static (int Rank, IReadOnlyList<T> Values) AllGather<T>(IEnumerable<ProcessGroup> groups, T local)
     {
-        (int rank, IReadOnlyList<T> all) = (0, [local]);
+        int rank = 0;
+        IReadOnlyList<T> values = [local];
         foreach (ProcessGroup group in groups)
         {
-            rank += group.Rank * all.Count;
-            all = [.. group.GatherObjects(all).SelectMany(static part => part)];
+            rank += group.Rank * values.Count;
+            values = [.. group.GatherObjects(values).SelectMany(static part => part)];
         }
 
-        return (rank, all);
+        return (rank, values);
     }
 
-    /// <summary>The mean of the ranks' losses and weights, and whether any wants to stop. Collective.</summary>
+    /// <summary>Returns the mean of the ranks' losses and weights, and whether any rank wants to stop.</summary>
     public static StepOutcome Average(ProcessGroup group, StepOutcome local)
     {
-        Span<float> scalars = [local.Loss, local.Weight, local.Stop ? 1 : 0];
-        group.AllReduce(scalars, ReduceOperation.Average);
-        return new StepOutcome(scalars[0], scalars[2] > 0, scalars[1]);
+        const int Loss = 0, Weight = 1, Stop = 2;
+        Span<float> means = [local.Loss, local.Weight, local.Stop ? 1 : 0];
+        group.AllReduce(means, ReduceOperation.Average);
+        return new StepOutcome(means[Loss], means[Stop] > 0, means[Weight]);
     }
 }

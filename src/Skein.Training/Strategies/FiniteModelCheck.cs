@@ -44,7 +44,11 @@ internal sealed class FiniteModelCheck(Strategy strategy, nn.Module model)
     private void ThrowIfAny(string? fault)
     {
         // Every rank must throw if any shard has a fault. Equal replicas find the same fault without communicating.
-        if (strategy.ShardsParameters) fault = ValueCollectives.AllGather(strategy.Others.Groups, fault).AllTrue.OfType<string>().FirstOrDefault();
+        if (strategy.ShardsParameters)
+        {
+            fault = ValueCollectives.AllGather(strategy.Others.Groups, fault).Values.OfType<string>().FirstOrDefault();
+        }
+
         if (fault is not null) throw new Core.DivergenceException(fault);
     }
 

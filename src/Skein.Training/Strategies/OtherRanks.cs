@@ -80,9 +80,10 @@ internal sealed class RanksOfGroups(IReadOnlyList<ProcessGroup> groups, IOtherRa
     {
         // The other ranks contribute the smallest value, so the maximum is that of the first rank.
         bool isFirst = groups.All(static group => group.Rank == 0);
-        return ValueCollectives.AllGather(groups, isFirst ? local : long.MinValue).AllTrue.Max();
+        return ValueCollectives.AllGather(groups, isFirst ? local : long.MinValue).Values.Max();
     }
 
     public ControlRequests AllReduceRequests(ControlRequests local) =>
-        ValueCollectives.AllGather(groups, (long)local).AllTrue.Aggregate(local, static (union, requests) => union | (ControlRequests)requests);
+        ValueCollectives.AllGather(groups, (long)local).Values
+            .Aggregate(local, static (union, requests) => union | (ControlRequests)requests);
 }

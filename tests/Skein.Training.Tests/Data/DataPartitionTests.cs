@@ -141,7 +141,8 @@ public class DataPartitionTests
     public void Labels_that_are_no_classes_are_refused()
     {
         using var data = new InMemoryDataset(zeros(10, 2), zeros(10, 1));
-        string message = Assert.Throws<InvalidOperationException>(() => FixedPartition.Of(new DirichletPartition(1), data, 0, 2, 0)).Message;
+        string message =
+            Assert.Throws<InvalidOperationException>(() => FixedPartition.Of(new DirichletPartition(1), data, 0, 2, 0)).Message;
         MessageAssert.Names("dirichlet:1…Float32 [10, 1]…Int64", message);
     }
 }

@@ -207,7 +207,8 @@ public sealed class GpuMuonTests : IDisposable
         strategy.Step(optimizer);
         RunBackward();
         strategy.Layout.BeginCustomStep();
-        check(() => strategy.Run(new TrainingStep(optimizer, parameters, 1, stop: false) { BeforeUpdate = _ => beforeUpdate() }), parameters);
+        check(
+            () => strategy.Run(new TrainingStep(optimizer, parameters, 1, stop: false) { BeforeUpdate = _ => beforeUpdate() }), parameters);
 
         void RunBackward()
         {

@@ -190,7 +190,8 @@ public sealed class DistributedMuonTests
             }
 
             float[] ReadState() =>
-                [.. LearnedState.ListParts(strategy, model, optimizer).SelectMany(static part => part.Value.to(float32).data<float>().ToArray())];
+                [.. LearnedState.ListParts(strategy, model, optimizer)
+                    .SelectMany(static part => part.Value.to(float32).data<float>().ToArray())];
         });
     }
 

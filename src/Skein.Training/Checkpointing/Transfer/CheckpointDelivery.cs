@@ -27,7 +27,7 @@ internal sealed class CheckpointDelivery(ProcessGroup[] groups, int holder, Stra
     {
         byte[] indexBytes = BroadcastIndex(local?.Index.Write() ?? []);
         Checkpoint checkpoint = local ?? new(storage, CheckpointIndex.Read(indexBytes, $"the checkpoint of rank {holder}"));
-        IReadOnlyList<int> copies = ValueCollectives.AllGather(groups, strategy.Rank).AllTrue;
+        IReadOnlyList<int> copies = ValueCollectives.AllGather(groups, strategy.Rank).Values;
         ILookup<int, int> ranksByCopy = Enumerable.Range(0, copies.Count).ToLookup(rank => copies[rank]);
         // Tiny per-rank state, such as a random generator, is forwarded. It is not worth a connection from the holder to every rank.
         bool isDirect = checkpoint.Index.Bytes > 2 * checkpoint.Index.Tensors.Sum(static tensor => (double)tensor.Bytes);
@@ -48,13 +48,13 @@ internal sealed class CheckpointDelivery(ProcessGroup[] groups, int holder, Stra
             received.Add((tensor.Name, localParts));
         }
 
-        damage = ValueCollectives.AllGather(groups, damage).AllTrue[holder];
+        damage = ValueCollectives.AllGather(groups, damage).Values[holder];
         return (checkpoint.ReplaceParts(received), damage);
     }
 
     private byte[] BroadcastIndex(byte[] indexBytes)
     {
-        int length = ValueCollectives.AllGather(groups, indexBytes.Length).AllTrue[holder];
+        int length = ValueCollectives.AllGather(groups, indexBytes.Length).Values[holder];
         Array.Resize(ref indexBytes, length);
         foreach (StateMessages.Peer root in routes.ListRoots(holder)) root.Group.Broadcast(indexBytes.AsSpan(), root.Rank);
         return indexBytes;

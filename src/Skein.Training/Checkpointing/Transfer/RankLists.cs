@@ -17,7 +17,7 @@ internal static class RankLists
         ulong hash = Fingerprint.Of(packed, 0);
         (int rank, IReadOnlyList<ulong> hashes) = ValueCollectives.AllGather(groups, hash);
         bool isRepeated = hashes.Take(rank).Contains(hash);
-        IReadOnlyList<byte[]> sent = ValueCollectives.AllGather(groups, isRepeated ? [] : packed).AllTrue;
+        IReadOnlyList<byte[]> sent = ValueCollectives.AllGather(groups, isRepeated ? [] : packed).Values;
 
         Dictionary<string, T> items = [];
         Dictionary<ulong, T[]> lists = [];

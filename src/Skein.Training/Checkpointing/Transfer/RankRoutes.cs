@@ -5,7 +5,8 @@ namespace Skein.Training.Checkpointing;
 
 /// <summary>
 /// Routes messages between any two ranks of a device mesh, which has one process group for each axis but none for all ranks. A message
-/// moves along one axis after the other. Ranks are numbered as in <see cref="ValueCollectives.AllGather"/>, with the first axis varying fastest.
+/// moves along one axis after the other. Ranks are numbered as in <see cref="ValueCollectives.AllGather"/>, with the first axis varying
+/// fastest.
 /// </summary>
 /// <param name="groups">This rank's process groups, one for each axis.</param>
 internal sealed class RankRoutes(ProcessGroup[] groups)

@@ -106,7 +106,7 @@ internal sealed class CheckpointCallback(TrainerState state) : ITrainerCallback
         {
             string[] localNames =
                 [.. fit.Strategy.LearnedHolders(fit.Model).SelectMany(static holder => holder.Pieces).Select(static piece => piece.Name)];
-            sharded.UnionWith(ValueCollectives.AllGather(fit.Strategy.Others.Groups, localNames).AllTrue.SelectMany(static names => names));
+            sharded.UnionWith(ValueCollectives.AllGather(fit.Strategy.Others.Groups, localNames).Values.SelectMany(static names => names));
         }
 
         Emergency = new EmergencyCheckpoint(Options!, Current.CreateIndex, sharded);
@@ -193,7 +193,8 @@ internal sealed class CheckpointCallback(TrainerState state) : ITrainerCallback
         Current!.Wait();
         if (Total is { Written: 0, ResumedFrom: null }) return false;
         // A logical AND over all ranks. Without a process group, only the first rank saves.
-        return fit.Strategy.Others.Groups.Aggregate(Current.HasOutlastedInterval, static (all, group) => ValueCollectives.AllTrue(group, all));
+        return fit.Strategy.Others.Groups
+            .Aggregate(Current.HasOutlastedInterval, static (all, group) => ValueCollectives.AllTrue(group, all));
     }
 
     private string? FindRollbackAdvice()

@@ -25,7 +25,7 @@ internal static class ReplicaCheck
         ProcessGroup[] groups = [.. strategy.Others.Groups.Where(static group => group.WorldSize > 1)];
         foreach (ProcessGroup group in groups) hasReplicas |= Compare(group, localHashes, ref mismatch);
         // In a device mesh, only the ranks that hold the same part of the model have seen the mismatch.
-        if (groups.Length > 1) mismatch = ValueCollectives.AllGather(groups, mismatch).AllTrue.OfType<Mismatch>().FirstOrDefault();
+        if (groups.Length > 1) mismatch = ValueCollectives.AllGather(groups, mismatch).Values.OfType<Mismatch>().FirstOrDefault();
         if (mismatch is not null)
         {
             var error = new ReplicaMismatchException(step, mismatch.Name, [.. mismatch.Ranks.Zip(mismatch.Hashes)]);

@@ -94,8 +94,11 @@ internal sealed class IndexedSource<TBatch>(Trainer<TBatch> trainer, Dataset<TBa
     public override FitProgress Start(int epochs)
     {
         State.Checkpoints.RecordOrder(() => SampleOrder.Of(data, sampleCount, trainer.Seed, trainer.Shuffle));
-        // If the dataset is sharded (it has a Division), the sampler yields global batches, and each rank reads the samples in its shard.
-        sampler = data.RowPartition is null ? CreateSampler(sampleCount, strategy.Rank, strategy.WorldSize) : CreateSampler(sampleCount, 0, 1);
+        // If the dataset is sharded (it has a RowPartition), the sampler yields global batches, and each rank reads the samples in its
+        // shard.
+        sampler = data.RowPartition is null
+            ? CreateSampler(sampleCount, strategy.Rank, strategy.WorldSize)
+            : CreateSampler(sampleCount, 0, 1);
         fixedPartition = CreateFixedPartition();
 
         // If the data has changed, the epoch may have fewer steps than were trained. The epoch is then over, unless the earlier batches
@@ -177,7 +180,8 @@ internal sealed class IndexedSource<TBatch>(Trainer<TBatch> trainer, Dataset<TBa
     private FixedPartition? CreateFixedPartition()
     {
         if (data.IsOfThisRank) return FixedPartition.Of(data.Count, strategy.Rank, trainer.Seed);
-        return trainer.Partition is { } partition ? FixedPartition.Of(partition, data, strategy.Rank, strategy.WorldSize, trainer.Seed) : null;
+        if (trainer.Partition is not { } partition) return null;
+        return FixedPartition.Of(partition, data, strategy.Rank, strategy.WorldSize, trainer.Seed);
     }
 
     private void OpenBalancer()

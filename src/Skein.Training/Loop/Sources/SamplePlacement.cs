@@ -3,9 +3,9 @@ using Skein.Training.Data;
 namespace Skein.Training;
 
 /// <summary>
-/// Decides which rank holds each sample of a sharded dataset (one with a <c>Division</c>) during a fit. Each rank starts with a contiguous
-/// range. Samples move to other ranks for two reasons: the balancer changes the local batch sizes, or the ranks take local steps and need
-/// their samples <em>mixed</em>, so that each rank's data is representative of the dataset.
+/// Decides which rank holds each sample of a sharded dataset (one with a <c>RowPartition</c>) during a fit. Each rank starts with a
+/// contiguous range. Samples move to other ranks for two reasons: the balancer changes the local batch sizes, or the ranks take local steps
+/// and need their samples <em>mixed</em>, so that each rank's data is representative of the dataset.
 /// </summary>
 /// <remarks>
 /// Samples move in one of two ways: all at once for the rest of the fit (<see cref="MovesRows"/>), or a few steps at a time
@@ -28,7 +28,8 @@ internal sealed class SamplePlacement<TBatch>(Trainer<TBatch> trainer, Dataset<T
     public bool CanMix => data.RowPartition is null || data.HasRepresentativeShards || mixing is not null;
 
     /// <summary>Whether every rank has representative data now.</summary>
-    public bool HasAlikeSamples => data.RowPartition is null || data.HasRepresentativeShards || isMixed || FetchesSteps || areRangesAlike == true;
+    public bool HasAlikeSamples =>
+        data.RowPartition is null || data.HasRepresentativeShards || isMixed || FetchesSteps || areRangesAlike == true;
 
     /// <summary>Whether the samples can move to match unequal local batch sizes.</summary>
     public bool CanBalance => !MovesRows || trainer.MoveRows is not null;

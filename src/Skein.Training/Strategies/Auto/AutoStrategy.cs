@@ -87,7 +87,8 @@ public sealed class AutoStrategy : GroupStrategy, IChoosesMethod, IDeclaresTrait
 
     bool IChoosesMethod.IsLocal => Method.IsLocal;
 
-    StrategyTraits IDeclaresTraits.Traits => AddGroupState(DeclaredTraits.Auto) with { UnsynchronizedSteps = inner?.Traits.UnsynchronizedSteps ?? 0 };
+    StrategyTraits IDeclaresTraits.Traits =>
+        AddGroupState(DeclaredTraits.Auto) with { UnsynchronizedSteps = inner?.Traits.UnsynchronizedSteps ?? 0 };
 
     /// <inheritdoc/>
     public override IEnumerable<StateTensor> State(nn.Module model) =>

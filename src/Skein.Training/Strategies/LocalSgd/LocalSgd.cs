@@ -67,8 +67,11 @@ public sealed class LocalSgd : GroupStrategy, IDeclaresTraits
     public CompressionStatistics CompressionStatistics =>
         CompressedAverage.Sum([.. outer.Fragments.Select(static fragment => fragment.Compressed).OfType<CompressedAverage>()]);
 
-    StrategyTraits IDeclaresTraits.Traits =>
-        AddGroupState(DeclaredTraits.LocalSgd) with { AveragesEveryStep = averagesEveryStep, UnsynchronizedSteps = outer.UnsynchronizedSteps };
+    StrategyTraits IDeclaresTraits.Traits => AddGroupState(DeclaredTraits.LocalSgd) with
+    {
+        AveragesEveryStep = averagesEveryStep,
+        UnsynchronizedSteps = outer.UnsynchronizedSteps,
+    };
 
     /// <summary>
     /// Records the current parameters as the baseline for the next synchronization. If the set of trainable parameters has changed, the

@@ -41,7 +41,8 @@ internal sealed class OutsideUses(ProcessGroup group, IReadOnlyList<ShardedUnit>
             if (first < 0) return null;
 
             ShardedUnit culprit = units[first];
-            bool[] isRead = ValueCollectives.AnyTrue(group, [.. culprit.Parameters.Select((_, index) => isCausedHere & IsRead(culprit, index))]);
+            bool[] isReadHere = [.. culprit.Parameters.Select((_, index) => isCausedHere & IsRead(culprit, index))];
+            bool[] isRead = ValueCollectives.AnyTrue(group, isReadHere);
             return [.. culprit.Parameters.Where((_, index) => isRead[index])];
         }
         finally

@@ -61,7 +61,8 @@ public sealed class TensorParallel : ModelParallelStrategy, IModelLayout, IDecla
 
     void IModelLayout.ReadMissingAsNaN(bool isAllowed) => Inner.Layout.ReadMissingAsNaN(isAllowed);
 
-    void IModelLayout.ExplainNonFinite(Func<bool> isFinite) => Inner.Layout.ExplainNonFinite(() => ValueCollectives.AllTrue(Group, isFinite()));
+    void IModelLayout.ExplainNonFinite(Func<bool> isFinite) =>
+        Inner.Layout.ExplainNonFinite(() => ValueCollectives.AllTrue(Group, isFinite()));
 
     StrategyTraits IDeclaresTraits.Traits => AddState(DeclaredTraits.ForTensorParallel(Inner.Traits, Group.WorldSize)) with
     {

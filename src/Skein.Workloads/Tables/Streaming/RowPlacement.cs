@@ -31,7 +31,8 @@ internal sealed record RowPlacement(int Count, RowPartition? Division)
     /// <summary>Places splits of given sizes.</summary>
     public static RowPlacement[] Of(int[] counts, bool isLarge, ReadingGroup group)
     {
-        return Array.ConvertAll(counts, rows => new RowPlacement(rows, Divides(rows) ? RowPartition.Even(rows, group.Rank, group.Size) : null));
+        return Array.ConvertAll(
+            counts, rows => new RowPlacement(rows, Divides(rows) ? RowPartition.Even(rows, group.Rank, group.Size) : null));
 
         bool Divides(int rows) => group.Size > 1 && rows > 0 && (isLarge || rows > TablePlan.SmallTableRows);
     }

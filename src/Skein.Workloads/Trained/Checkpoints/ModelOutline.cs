@@ -35,7 +35,11 @@ internal sealed record ModelOutline
     /// <summary>Outlines a network in training, without its description and its job.</summary>
     public static ModelOutline Of(nn.Module model, LoraOptions? lora, bool isBFloat16)
     {
-        if (RemoteEmbedding.FindAll(model) is not []) return new() { Obstacle = "parameter servers store only parts of its embedding tables" };
+        if (RemoteEmbedding.FindAll(model) is not [])
+        {
+            return new() { Obstacle = "parameter servers store only parts of its embedding tables" };
+        }
+
         PretrainedModel? source = PretrainedModel.SourceOf(model);
         if (lora is null) return new() { Config = source?.ConfigJson.Fields, Files = source?.SmallFiles.ToDictionary() ?? [] };
         return source is { IsUntrained: false }

@@ -11,9 +11,11 @@ public sealed class GossipFuzzTests
     private const int Mutants = 1000;
 
     private static readonly byte[] Share = FinalAverage.EncodeContribution([1, 2, 3], 0.5);
+    private static readonly byte[] Result = FinalAverage.EncodeResult([FinalAverage.OfSlice([Share, Share], 3)]);
+    private static readonly byte[] Frame = PeerExchange.EncodeFrame(1, 2, 3, [4, 5, 6]);
 
     [Fact]
-    public void Meeting_frames() => Fuzz.Run([PeerExchange.EncodeFrame(1, 2, 3, [4, 5, 6])[FrameWriter.PrefixLength..]], Mutants, static bytes =>
+    public void Peer_frames() => Fuzz.Run([Frame[FrameWriter.PrefixLength..]], Mutants, static bytes =>
     {
         (byte kind, long number, long incarnation, byte[] content) = PeerExchange.DecodeFrame(bytes);
         Assert.Equal(bytes, PeerExchange.EncodeFrame(kind, number, incarnation, content)[FrameWriter.PrefixLength..]);
@@ -33,7 +35,7 @@ public sealed class GossipFuzzTests
         Assert.Equal([0, 2], FinalAverage.OfSlice([Share, null, bytes], 3).Participants));
 
     [Fact]
-    public void Final_averages() => Fuzz.Run([FinalAverage.EncodeResult([FinalAverage.OfSlice([Share, Share], 3)])], Mutants, static bytes =>
+    public void Final_averages() => Fuzz.Run([Result], Mutants, static bytes =>
     {
         FinalAverage average = FinalAverage.DecodeResult(bytes, parameters: 3, peers: 2);
         Assert.Equal(3, average.Mean.Length);

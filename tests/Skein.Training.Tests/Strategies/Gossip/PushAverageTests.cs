@@ -34,7 +34,8 @@ public sealed class PushAverageTests
     public void A_rank_that_is_lost_between_slices_leaves_each_a_mean()
     {
         byte[] share = FinalAverage.EncodeContribution([2], 1);
-        FinalAverage[] slices = [FinalAverage.OfSlice([share, FinalAverage.EncodeContribution([18], 3)], 1), FinalAverage.OfSlice([share, null], 1)];
+        FinalAverage[] slices =
+            [FinalAverage.OfSlice([share, FinalAverage.EncodeContribution([18], 3)], 1), FinalAverage.OfSlice([share, null], 1)];
 
         FinalAverage average = FinalAverage.DecodeResult(FinalAverage.EncodeResult(slices), parameters: 2, peers: 2);
 
@@ -87,7 +88,8 @@ public sealed class PushAverageTests
         });
     }
 
-    private static Task<T[]> MeetAsync<T>(TimeSpan timeout, Func<PushNetwork, PeerExchange, Task<T>> body) => Peers.Run(World, async place =>
+    private static Task<T[]> MeetAsync<T>(
+        TimeSpan timeout, Func<PushNetwork, PeerExchange, Task<T>> body) => Peers.Run(World, async place =>
     {
         await using var network = new PushNetwork(await RankMembership.JoinAsync(place with { Timeout = timeout }));
         int longest = FinalAverage.MaximumLength(Parameters, World);
