@@ -178,7 +178,8 @@ as_user() {
         run)
             # One MSBuild process, which ends with its command.
             export MSBUILDDISABLENODEREUSE=1 DOTNET_PROCESSOR_COUNT=${DOTNET_PROCESSOR_COUNT:-1}
-            WINEPATH="C:\\users\\$account\\.dotnet\\tools" exec_windows cmd /c "${@:2}"
+            # The compiler's server outlives the command, and Wine lets it inherit stderr, which would keep the caller's pipe open.
+            WINEPATH="C:\\users\\$account\\.dotnet\\tools" exec_windows cmd /c "${@:2}" '2>&1' 2>/dev/null
             ;;
         stop) stop_server ;;
         *) show_usage ;;
