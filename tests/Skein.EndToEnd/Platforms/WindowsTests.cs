@@ -106,6 +106,26 @@ public sealed class WindowsTests(Wine wine) : IClassFixture<Wine>, IDisposable
         TrainingResult.AssertSameLosses(runs[0].Losses(), runs[1].Losses());
     }
 
+    [Fact]
+    public async Task A_job_with_a_node_on_each_system_ends_with_the_losses_of_one_process()
+    {
+        const string Train = "train digits --max-steps 5 --json";
+        string launch = $"launch -n 1 --nodes 2 --rendezvous 127.0.0.1:{LoopbackPorts.Free()}";
+        (string, string?)[] job = [("SKEIN_JOB_SECRET", SkeinProcess.Secret(1)), ("SKEIN_ENCRYPTION", "on")];
+        string tool = Repository.PathOf("artifacts/wine/skein/skein.exe");
+        string[] onWindows = [.. $"{launch} --node-rank 1 --".Split(' '), $"Z:{tool}", .. Train.Split(' ')];
+        string[] onLinux = [.. $"{launch} --node-rank 0 -- dotnet".Split(' '), SkeinProcess.Program, .. Train.Split(' ')];
+
+        await using SkeinProcess windows = await wine.StartAsync(folder, "skein", job, onWindows);
+        await using SkeinProcess linux = SkeinProcess.StartIn(folder, "dotnet", job, [SkeinProcess.Program, .. onLinux]);
+
+        int[] codes = [await linux.ExitAsync(), await windows.ExitAsync()];
+        Assert.True(codes is [0, 0], string.Join('\n', [.. linux.Errors, .. windows.Errors]));
+        JsonElement together = TrainingResult.Parse(linux.Output[^1]["[0] ".Length..]);
+        Assert.Equal(2, together.GetProperty("world_size").GetInt32());
+        TrainingResult.AssertSameLosses(Last(await OnLinuxAsync(Train)).Losses(), together.Losses());
+    }
+
     // Divided rows would leave a booster without any in some of these leaves, and LightGBM would crash.
     [Theory]
     [InlineData("train penguins.csv")]
