@@ -26,6 +26,7 @@ internal static unsafe class Bruck
         var withinHost = new BruckExchange(links, layout.Local, buffer, starts);
 
         withinHost.ReduceScatter(call);
+        // A host with more ranks than the smallest host has ranks without a slice, which skip phase 2.
         if (layout.LocalRank < slices)
         {
             if (isShort) HalvingDoublingAllReduce.RunRecursiveDoubling(links, call, buffer, layout.Counterparts, layout.Sizes);
@@ -43,7 +44,8 @@ internal static unsafe class Bruck
         byte* copy = links.Workspace(starts[^1]);
         BasicCollectives.Copy(copy, call.Input, starts[^1]);
 
-        // In one exchange among all ranks, every rank of a host would send its whole input over the host's link.
+        // With several ranks on a host, one exchange among all ranks would send each rank's whole input over the host's link. The
+        // all-reduce sends less, because it first reduces within the host.
         if (layout.IsFlat) new BruckExchange(links, layout.Counterparts, copy, starts).ReduceScatter(call);
         else AllReduce(links, call, copy, layout);
         BasicCollectives.Copy(call.Output, copy + starts[links.Rank], starts[links.Rank + 1] - starts[links.Rank]);

@@ -8,8 +8,8 @@ namespace Skein.Collectives.Rendezvous;
 /// 2002, "On the quality of service of failure detectors"). Thread-safe.
 /// </summary>
 /// <remarks>
-/// A worker is dropped after missing heartbeats for 1/150 of <c>SKEIN_TIMEOUT_SECONDS</c>, clamped to 1–10 seconds. If its heartbeats were
-/// regular and no other worker is missing, the limit is four times its longest recent interval, half a second in a small job.
+/// The result is four times the longest recent gap between heartbeats, about half a second in a small job. Peers apply it only if no other
+/// worker is missing. Otherwise they wait for the <em>silence timeout</em>: 1/150 of <c>SKEIN_TIMEOUT_SECONDS</c>, clamped to 1–10 seconds.
 /// </remarks>
 internal sealed class AdaptiveTimeout
 {

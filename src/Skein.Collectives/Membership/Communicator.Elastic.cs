@@ -2,7 +2,11 @@ using Skein.Collectives.Rendezvous;
 
 namespace Skein.Collectives;
 
-/// <content>The parts for elastic jobs: joining the next generation, and watching for lost ranks and for new processes.</content>
+/// <content>
+/// Supports elastic jobs, whose ranks may fail or join. Each <em>generation</em>, a period with one fixed set of ranks, has a new
+/// communicator. <see cref="JoinElasticAsync"/> creates it, and <see cref="WatchAsync"/> then reads the heartbeats in the rendezvous store,
+/// to find lost ranks and new processes.
+/// </content>
 internal sealed partial class Communicator
 {
     private readonly CancellationTokenSource watchEnd = new();
@@ -11,7 +15,9 @@ internal sealed partial class Communicator
     /// <summary>Whether new processes wait to join the job. Only rank 0 checks this.</summary>
     public bool HasNewcomers => watch?.HasNewcomers == true;
 
-    /// <summary>Tells the launchers whether this process holds the job's latest state.</summary>
+    /// <summary>
+    /// Records in the store whether this process holds the latest training state. A launcher reads that before its node leaves the job.
+    /// </summary>
     public Task ReportStateAsync(bool isHeld) => Options.Elastic is null || Store is null
         ? Task.CompletedTask
         : Roster.ReportStateAsync(Store, membership.JobName, Processes[Rank], isHeld);
@@ -28,6 +34,10 @@ internal sealed partial class Communicator
         if (Options.Ports is not null && membership.Listener is { } listener) await listener.DisposeAsync().ConfigureAwait(false);
     }
 
+    /// <summary>
+    /// Waits for the next generation's rendezvous, which assigns this process its rank, and connects the failure detector, which rank 0
+    /// hosts.
+    /// </summary>
     private static async Task<Communicator> JoinElasticAsync(RankMembership membership, CancellationToken cancellationToken)
     {
         (Generation generation, ElasticRendezvous rendezvous) =
@@ -58,7 +68,7 @@ internal sealed partial class Communicator
         }
     }
 
-    /// <summary>Fails the job as soon as the heartbeats show that a rank is lost.</summary>
+    /// <summary>Fails this generation's collectives as soon as the heartbeats show that a rank is lost.</summary>
     private async Task WatchAsync(ElasticRendezvous rendezvous)
     {
         watch = new GenerationWatch(rendezvous, membership.Heartbeat!, Options.Clock);

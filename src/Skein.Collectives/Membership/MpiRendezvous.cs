@@ -14,7 +14,10 @@ internal static class MpiRendezvous
     private const int HeaderBytes = 3;
     private const int MessageBytes = 512;
 
-    /// <summary>Returns whether the job uses this rendezvous. The result is the same on all ranks.</summary>
+    /// <summary>
+    /// Returns whether the job uses this rendezvous: it runs under MPI, nothing else provides a store, and the store's port or the secret
+    /// is missing. The result is the same on all ranks.
+    /// </summary>
     public static bool Applies(ProcessGroupOptions options) =>
         options is { WorldSize: > 1, RedisStore: null, StoreHostedByLauncher: false }
         && (options.MasterPort == 0

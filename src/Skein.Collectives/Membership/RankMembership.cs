@@ -110,7 +110,7 @@ public sealed partial class RankMembership : IAsyncDisposable
         if (options is { WorldSize: 1, Elastic: null }) return membership;
         try
         {
-            await membership.OpenAsync(cancellationToken).ConfigureAwait(false);
+            await membership.ConnectAndListenAsync(cancellationToken).ConfigureAwait(false);
             return membership;
         }
         catch
@@ -185,7 +185,7 @@ public sealed partial class RankMembership : IAsyncDisposable
         }
     }
 
-    /// <summary>Enters an elastic job's next generation, and becomes one of its ranks.</summary>
+    /// <summary>Enters an elastic job's next generation (a period with one set of ranks), and adopts the rank that it assigns.</summary>
     internal async Task<(Generation Generation, ElasticRendezvous Rendezvous)> JoinGenerationAsync(CancellationToken cancellationToken)
     {
         var rendezvous = new ElasticRendezvous(this, Heartbeat!);
@@ -233,7 +233,7 @@ public sealed partial class RankMembership : IAsyncDisposable
         if (server is not null) await server.DisposeAsync().ConfigureAwait(false);
     }
 
-    private async Task OpenAsync(CancellationToken cancellationToken)
+    private async Task ConnectAndListenAsync(CancellationToken cancellationToken)
     {
         if (Node.Ports?.FindShortage(Options.LocalWorldSize, "one for each of its ranks") is { } shortage)
         {

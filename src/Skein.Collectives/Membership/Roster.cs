@@ -8,6 +8,17 @@ namespace Skein.Collectives.Rendezvous;
 /// Tracks in the rendezvous store which processes have joined a job or exited, for launchers and coordinators. If a join races with an exit
 /// report, the first write wins.
 /// </summary>
+/// <remarks>
+/// The methods form two groups:
+/// <list type="bullet">
+/// <item>In a job of fixed size, each rank has one entry, which says either "joined" (<see cref="EnterAsync"/>) or "exited before joining"
+/// (<see cref="ReportGoneAsync"/>). <see cref="AwaitAsync"/> and <see cref="HasJoinedAsync"/> read it, so that nobody waits for a rank that
+/// will never come.</item>
+/// <item>In an elastic job, ranks are renumbered whenever the members change. A process is therefore identified by the fixed number that
+/// its launcher gave it, and by its restart count. Launchers record each start (<see cref="CountStartAsync"/>) and exit
+/// (<see cref="ReportEndedAsync"/>).</item>
+/// </list>
+/// </remarks>
 [EditorBrowsable(EditorBrowsableState.Never)]
 public static class Roster
 {
@@ -64,6 +75,13 @@ public static class Roster
         return Generation.AwaitEntryAsync(store, jobId, rank, timeout, cancellationToken);
     }
 
+    /// <summary>Returns whether <paramref name="rank"/> has joined the job.</summary>
+    public static Task<bool> HasJoinedAsync(Store store, string jobId, int rank, CancellationToken cancellationToken = default)
+    {
+        ArgumentNullException.ThrowIfNull(store);
+        return Generation.HasEnteredAsync(store, jobId, rank, cancellationToken);
+    }
+
     /// <summary>Reports that a process of an elastic job has exited, so that no rank waits for it.</summary>
     /// <param name="store">The job's store.</param>
     /// <param name="jobId">The job's name.</param>
@@ -100,6 +118,7 @@ public static class Roster
         Store store, string jobId, CancellationToken cancellationToken = default)
     {
         ArgumentNullException.ThrowIfNull(store);
+        // A generation, a period with one set of ranks, lists its ranks only when its rendezvous is complete. Find the latest such list.
         long current = await Generation.ReadCurrentNumberAsync(store, jobId, cancellationToken).ConfigureAwait(false);
         for (long number = current; number >= 0; number--)
         {
@@ -115,13 +134,6 @@ public static class Roster
     internal static bool HasEnded(string? text, int restarts) =>
         text is not null && long.Parse(text, CultureInfo.InvariantCulture) >= restarts;
 
-    /// <summary>Returns whether <paramref name="rank"/> has joined the job.</summary>
-    public static Task<bool> HasJoinedAsync(Store store, string jobId, int rank, CancellationToken cancellationToken = default)
-    {
-        ArgumentNullException.ThrowIfNull(store);
-        return Generation.HasEnteredAsync(store, jobId, rank, cancellationToken);
-    }
-
     /// <summary>Records whether a process holds the job's latest state. One that never reports is assumed to hold it.</summary>
     internal static Task ReportStateAsync(Store store, string jobId, int process, bool isHeld) =>
         store.SetAsync(StateKey(jobId, process), Encoding.UTF8.GetBytes(isHeld ? HeldState : "lacking"));
@@ -134,6 +146,7 @@ public static class Roster
         return states.Any(static state => state is null or HeldState);
     }
 
+    /// <summary>Returns the key whose value is the restart count with which a process has last exited.</summary>
     internal static string EndedKey(string jobId, int process) => string.Create(CultureInfo.InvariantCulture, $"{jobId}/ended/{process}");
 
     private static string StateKey(string jobId, int process) => string.Create(CultureInfo.InvariantCulture, $"{jobId}/state/{process}");

@@ -33,6 +33,7 @@ internal static class ClientSampler
         return DropOut(ref random, drawn, dropout);
     }
 
+    /// <summary>Decides which clients drop out, and continues the random stream with which the caller has sampled them.</summary>
     public static List<(int Client, bool DropsOut)> DropOut(ref SplitMix64 random, IReadOnlyCollection<int> drawn, double dropout)
     {
         var selected = new List<(int, bool)>(drawn.Count);

@@ -5,7 +5,10 @@ namespace Skein.Training.Checkpointing;
 /// checksums verify the blocks between them, so a rank that needs only a range of a slice reads and verifies little more than that range.
 /// The last checksum is that of the full slice.
 /// </summary>
-/// <remarks>Above 32 ranks, per-rank copies and slices of less than 1/32 of their tensor have one checksum, and are read in full.</remarks>
+/// <remarks>
+/// In a job of more than 32 ranks, two kinds of slices store only their last checksum, and are read in full: a rank's copy of per-rank
+/// state, and a slice of less than 1/32 of its tensor.
+/// </remarks>
 internal static class BlockChecksums
 {
     public const int MaxBlocks = 32;

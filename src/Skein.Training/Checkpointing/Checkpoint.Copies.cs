@@ -19,6 +19,8 @@ public sealed partial class Checkpoint
         ArgumentNullException.ThrowIfNull(storage);
         ArgumentOutOfRangeException.ThrowIfLessThan(ranks, 1);
         bool isSameWorldSize = ranks == Index.World.Size;
+        // A part is one rank's shard or copy of a tensor. List the parts of each new rank's file; Write then reads their values one at a
+        // time.
         List<PartMetadata>[] partsByRank = [.. Enumerable.Range(0, ranks).Select(static _ => new List<PartMetadata>())];
         foreach (SavedTensor tensor in Index.Tensors)
         {
@@ -27,6 +29,7 @@ public sealed partial class Checkpoint
             int copies = isSameWorldSize ? tensor.Copies : 1;
             for (int copy = 0; copy < copies; copy++)
             {
+                // A sharded tensor is split anew, a per-rank copy stays with its rank, and any other tensor is replicated.
                 if (tensor.Rule == "sharded" && tensor.Shape.Count > 0) ShardAcrossRanks(tensor);
                 else if (copies > 1) partsByRank[copy % ranks].Add(DescribePart(tensor, TensorSlice.Whole(tensor.Shape), copy, copies));
                 else foreach (List<PartMetadata> parts in partsByRank) parts.Add(DescribePart(tensor, TensorSlice.Whole(tensor.Shape)));

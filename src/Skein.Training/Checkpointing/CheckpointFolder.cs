@@ -12,13 +12,20 @@ namespace Skein.Training.Checkpointing;
 /// deletes old ones. Thread-safe.
 /// </summary>
 /// <remarks>
-/// Each rank writes one file, <c>part-RANK-of-SIZE-TAG.safetensors</c>, and <c>index.json</c> is written last. If several ranks saved a
-/// step alone after a failure, its folder may also hold parts that its index does not name.
-/// Marker files stand beside the index: <c>attempts</c> counts the jobs that crashed after resuming, <c>superseded</c> marks a damaged or
-/// rolled-back checkpoint, and <c>finished</c> marks a finished run's last one. An automatic checkpoint is one that no user has asked for.
-/// Until a run on a folder of data has finished, <c>data-files.json</c> lists the files that it began with. If the storage has no
+/// Each rank writes one file, <c>part-RANK-of-SIZE-TAG.safetensors</c> (<see cref="WritePart"/>). <see cref="Commit"/> then writes
+/// <c>index.json</c>, which lists those files. If several ranks saved a step alone after a failure, its folder may also hold files that the
+/// index does not list. A checkpoint is:
+/// <list type="bullet">
+/// <item><em>completed</em> once it has an index, and <em>intact</em> if all listed files also have their recorded lengths;</item>
+/// <item><em>superseded</em> if it is damaged, or a rollback or a new run has left it behind, so that a resume skips it;</item>
+/// <item><em>automatic</em> if no user has asked for it, and <em>optional</em> if only the default interval of a job on one host caused
+/// it.</item>
+/// </list>
+/// Three <em>marker</em> files may stand beside the index: <c>superseded</c>; <c>attempts</c>, which counts the jobs that crashed after
+/// resuming from it; and <c>finished</c>, on a finished run's last checkpoint. <em>Rotation</em> deletes old checkpoints after a save.
+/// <para>Until a run on a folder of data has finished, <c>data-files.json</c> lists the files that it began with. If the storage has no
 /// checkpoint yet, <c>--resume</c> starts from step 0. If it holds weight files instead, such as <c>.pt</c> files, <c>--resume</c> stops
-/// with an error.
+/// with an error.</para>
 /// </remarks>
 /// <param name="storage">The storage that holds the checkpoints.</param>
 internal sealed class CheckpointFolder(CheckpointStorage storage)
@@ -38,7 +45,7 @@ internal sealed class CheckpointFolder(CheckpointStorage storage)
     private const string FinishedMarker = "finished";
     private const int MaxMarkerBytes = 64;
 
-    // After this many jobs have crashed before writing a further checkpoint, the one they resumed from is the suspect.
+    // If this many jobs resume from a checkpoint and crash before they save another, that checkpoint may be the cause, and is skipped.
     private const int MaxAttempts = 2;
 
     private CheckpointRetention? retention;
@@ -53,6 +60,8 @@ internal sealed class CheckpointFolder(CheckpointStorage storage)
     public IEnumerable<long> CompletedSteps() => Steps().Where(IsCompleted);
 
     public bool IsCompleted(long step) => storage.Files(NameOf(step)).ContainsKey(CheckpointIndex.FileName);
+
+    public bool IsSuperseded(long step) => storage.Files(NameOf(step)).ContainsKey(SupersededMarker);
 
     /// <summary>Returns the last completed step, and a superseded one only if there is no other; null if there is none.</summary>
     public long? FindLatestStep() =>
@@ -112,7 +121,7 @@ internal sealed class CheckpointFolder(CheckpointStorage storage)
     /// <returns>Null if there is none.</returns>
     public CheckpointIndex? FindLatestIntact(Action<string> onSkipped, long below = long.MaxValue)
     {
-        CheckpointIndex? suspect = null;
+        CheckpointIndex? crashProne = null;
         CheckpointIndex? nonFinite = null;
         // A checkpoint that a crash left without its index is not worth a warning.
         foreach (long step in CompletedSteps().Where(step => step < below && !IsSuperseded(step)))
@@ -128,7 +137,7 @@ internal sealed class CheckpointFolder(CheckpointStorage storage)
                 }
 
                 if (ReadCrashCount(step) < MaxAttempts) return index;
-                suspect ??= index;
+                crashProne ??= index;
                 onSkipped($"{storage.Name}/{NameOf(step)} is skipped: the last {MaxAttempts} jobs that resumed from it crashed");
             }
             catch (InvalidDataException error) when (!StoredFormat.IsNewer(error))
@@ -137,8 +146,8 @@ internal sealed class CheckpointFolder(CheckpointStorage storage)
             }
         }
 
-        // A suspect or non-finite checkpoint is still better than starting from step 0.
-        return suspect ?? nonFinite;
+        // A checkpoint that was skipped for crashes or for its weights is still better than starting from step 0.
+        return crashProne ?? nonFinite;
     }
 
     /// <summary>Tells whether a step has an intact checkpoint that belongs to the current run.</summary>
@@ -205,7 +214,7 @@ internal sealed class CheckpointFolder(CheckpointStorage storage)
     /// <summary>Writes one rank's file of a checkpoint.</summary>
     public void WritePart(long step, string file, Stream content)
     {
-        // The checkpoint replaces a link of its name, and leaves the link's target alone.
+        // If the step's folder is a symbolic link, the checkpoint replaces the link, and leaves its target alone.
         storage.Unlink(NameOf(step));
         storage.Write(NameOf(step), file, content);
     }
@@ -232,7 +241,7 @@ internal sealed class CheckpointFolder(CheckpointStorage storage)
 
     /// <summary>Writes every rank's file and the index from this one process.</summary>
     /// <param name="baseIndex">The index without files and tensors.</param>
-    /// <param name="partsByRank">The parts for each rank's file.</param>
+    /// <param name="partsByRank">The tensor shards and copies for each rank's file.</param>
     /// <param name="valueOf">Returns the values of a part, by rank and position in that rank's list.</param>
     /// <param name="hasConcurrentWriters">Whether other processes may be writing the same step. The last index then wins.</param>
     public CheckpointIndex WriteAll(
@@ -287,6 +296,14 @@ internal sealed class CheckpointFolder(CheckpointStorage storage)
         }
     }
 
+    public void Delete(long step)
+    {
+        storage.Unlink(NameOf(step));
+        // The index goes first, so that a crash cannot leave something that looks complete.
+        storage.Delete(NameOf(step), [CheckpointIndex.FileName]);
+        storage.Delete(NameOf(step), [.. storage.Files(NameOf(step)).Keys]);
+    }
+
     /// <summary>Deletes the automatic checkpoints that a rollback or a new run has superseded.</summary>
     public void DeleteSuperseded()
     {
@@ -319,14 +336,14 @@ internal sealed class CheckpointFolder(CheckpointStorage storage)
     /// <summary>Records that the job which resumed from a checkpoint ended without a crash.</summary>
     public void ClearCrashes(long step) => DeleteMarker(step, AttemptsMarker);
 
-    /// <summary>Makes a checkpoint the latest for <see cref="FindLatestIntact"/>, without deleting the later ones.</summary>
+    /// <summary>Makes a checkpoint the latest for <see cref="FindLatestIntact"/>, by superseding the later ones.</summary>
     /// <returns>The later steps.</returns>
     public long[] RollBackTo(long step)
     {
         long[] later = [.. CompletedSteps().Where(candidate => candidate > step && !IsSuperseded(candidate)).Order()];
         // The marker names the rollback's first and last step, which tell it apart from other rollbacks.
         foreach (long candidate in later) WriteMarker(candidate, SupersededMarker, $"{NameOf(step)}\n{NameOf(later[^1])}\n");
-        RestoreHistory(step);
+        ReviveEarlierSteps(step);
         foreach (string marker in (string[])[SupersededMarker, FinishedMarker, AttemptsMarker]) DeleteMarker(step, marker);
         return later;
     }
@@ -344,10 +361,11 @@ internal sealed class CheckpointFolder(CheckpointStorage storage)
         }
     }
 
-    public bool IsSuperseded(long step) => storage.Files(NameOf(step)).ContainsKey(SupersededMarker);
-
-    /// <summary>Restores the earlier checkpoints that the same rollback superseded, which rotation would otherwise delete.</summary>
-    private void RestoreHistory(long step)
+    /// <summary>
+    /// If an earlier rollback has superseded this step, also revives the steps before it that the same rollback superseded. They are this
+    /// step's history, which rotation would otherwise delete. For example, after a rollback from 400 to 100, a return to 300 revives 200.
+    /// </summary>
+    private void ReviveEarlierSteps(long step)
     {
         string cause = ReadMarker(step, SupersededMarker);
         bool wasRolledBack = cause.StartsWith(Prefix, StringComparison.Ordinal);
@@ -385,13 +403,5 @@ internal sealed class CheckpointFolder(CheckpointStorage storage)
     private void DeleteMarker(long step, string marker)
     {
         if (!storage.IsLink(NameOf(step)) && storage.Files(NameOf(step)).ContainsKey(marker)) storage.Delete(NameOf(step), [marker]);
-    }
-
-    public void Delete(long step)
-    {
-        storage.Unlink(NameOf(step));
-        // The index goes first, so that a crash cannot leave something that looks complete.
-        storage.Delete(NameOf(step), [CheckpointIndex.FileName]);
-        storage.Delete(NameOf(step), [.. storage.Files(NameOf(step)).Keys]);
     }
 }

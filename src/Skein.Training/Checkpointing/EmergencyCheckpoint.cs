@@ -6,29 +6,40 @@ namespace Skein.Training.Checkpointing;
 
 /// <summary>Writes a checkpoint from one process's memory, for a job that must stop when its ranks can no longer save together.</summary>
 /// <remarks>
-/// The survivors of an elastic job combine their state and rebuild lost shards from the in-memory backups, and one of them writes. They
-/// also save during a recovery, unless shards are missing or the network has diverged.
-/// After a signal, a worker with the full model saves alone if a rank dies or freezes. Saving needs no data: a worker of <c>skein train</c>
-/// that is still reading a second after the signal saves alone too. A SIGTERM before training has started exits with 130.
-/// A checkpoint that one rank writes lacks the other ranks' random generators and compression residuals. After a crash, a lossy strategy
-/// repeats the work that it had not shared, such as a round of local SGD. With streams, in an elastic job or after an earlier SIGTERM, it
-/// may skip the lost worker's part instead.
-/// A failed job that is not elastic reports its lost steps instead of saving in three cases: a sharded model has lost a part;
+/// An instance is created while the job is healthy, so that a save needs only the state. The survivors of an elastic job first combine
+/// their state and rebuild lost shards from the in-memory backups, and one of them calls <see cref="Write(TrainingState, RankFiles)"/>. A
+/// survivor that cannot coordinate with the others calls <see cref="WriteAlone"/>. Both write nothing if a needed tensor lacks a shard, or
+/// if the storage already has an equally good checkpoint.
+/// <para>A checkpoint that one rank writes lacks the other ranks' random generators and compression residuals. After a crash, a lossy
+/// strategy repeats the work that it had not shared, such as a round of local SGD. With streams, in an elastic job or after an earlier
+/// SIGTERM, it may skip the lost worker's part instead.</para>
+/// <para>The callers decide when to save:</para>
+/// <list type="bullet">
+/// <item>After a signal, a worker with the full model saves alone if a rank dies or freezes. So does a worker of <c>skein train</c> that is
+/// still reading data a second after the signal. A SIGTERM before training has started exits with 130.</item>
+/// <item>Elastic survivors also save during a recovery, unless shards are missing or the model has diverged.</item>
+/// <item>A failed job that is not elastic saves, except in three cases, where it reports its lost steps: a sharded model has lost a part;
 /// <c>--checkpoint-every</c> has already saved a checkpoint, which resumes bit for bit; or <c>--verify-replicas</c> has not yet checked the
-/// last step. With ZeRO stage 1 or 2 and no checkpoint yet, a survivor saves the weights without the optimizer's state and the best epoch,
-/// unless it was gathering an update.
-/// After a failure during scoring, the survivors save the finished fit, or in an elastic job store the model themselves.
+/// last step.</item>
+/// <item>With ZeRO stage 1 or 2 and no checkpoint yet, a survivor saves the weights without the optimizer's state and the best epoch,
+/// unless it was gathering an update.</item>
+/// <item>After a failure during scoring, the survivors save the finished fit, or in an elastic job store the model themselves.</item>
+/// </list>
 /// </remarks>
 /// <param name="Options">The job's checkpoint settings.</param>
 /// <param name="CreateIndex">Returns the index, without tensors, for a position.</param>
-/// <param name="Parameters">The names of the parameters that ranks hold in shards; a whole pipeline stage may be gone unnoticed.</param>
+/// <param name="Parameters">
+/// The names of all ranks' sharded parameters. Without them, the loss of a whole pipeline stage would go unnoticed.
+/// </param>
 internal sealed record EmergencyCheckpoint(
     CheckpointOptions Options, Func<TrainingPosition, CheckpointIndex> CreateIndex, IReadOnlyCollection<string> Parameters)
 {
     /// <summary>The names of the tensors that ranks exchange, but that a checkpoint does not store.</summary>
     public IReadOnlyCollection<string> Unstored { get; init; } = [];
 
-    /// <summary>Sends the index's metadata to new ranks, so that they can save before they have read the data. Collective.</summary>
+    /// <summary>
+    /// Gives an instance to new ranks, so that they can save before they have read the data, and returns this rank's. Collective.
+    /// </summary>
     /// <param name="group">The process group.</param>
     /// <param name="local">This rank's instance, or null.</param>
     /// <param name="options">The checkpoint options of a rank without an instance; null if they are not known yet.</param>
@@ -49,7 +60,9 @@ internal sealed record EmergencyCheckpoint(
     /// <summary>Returns the training position that is recorded in a state.</summary>
     public static TrainingPosition PositionOf(TrainingState state) => TrainingPosition.OfNumbers(state.Numbers("position"));
 
-    /// <summary>Writes the state for all survivors.</summary>
+    /// <summary>
+    /// Writes the state for all survivors. <paramref name="copies"/> supplies the other ranks' per-rank state, such as their residuals.
+    /// </summary>
     /// <returns>The step that is saved; null, after a warning, if the state is incomplete or the storage fails.</returns>
     public long? Write(TrainingState state, RankFiles? copies = null) => Write(state, PositionOf(state), acceptsLaterStep: false, copies);
 
@@ -60,15 +73,16 @@ internal sealed record EmergencyCheckpoint(
     private long? Write(TrainingState state, TrainingPosition position, bool acceptsLaterStep, RankFiles? copies = null)
     {
         CheckpointIndex baseIndex = CreateIndex(position) with { IsAutomatic = Options.IsAutomatic };
-        state = DropLostExpendables(state);
+        state = DropLostOptionalTensors(state);
         if (FindIncompleteTensor(state) is { } name)
         {
             Options.Warn($"the checkpoint of step {baseIndex.Step} was not written: no surviving rank has all of '{name}'");
             return null;
         }
 
-        // A growing tensor, such as the loss history, may be one entry longer on some survivors. The first survivor's part counts, as in a
-        // restore from memory. Likewise, the mean of per-rank copies is preferred to the few copies that this rank has.
+        // The state may hold several survivors' versions of a tensor, and only those that match the first are saved, as in a restore from
+        // memory. Shapes differ if a growing tensor, such as the loss history, is one entry longer on some survivors. Copy counts differ if
+        // the state has both the mean of per-rank copies, which comes first, and a few of those copies.
         StateTensor[] parts =
         [
             .. state.InMemory.Where(part => !Unstored.Contains(part.Name))
@@ -99,7 +113,7 @@ internal sealed record EmergencyCheckpoint(
         HashSet<string> fetched = [.. files.SelectMany(static file => file).Select(static part => part.Name)];
         StateTensor[] local = Array.FindAll(parts, part => !fetched.Contains(part.Name));
         files[0] = [.. local.Select(PartMetadata.Of), .. files[0]];
-        // Even beside a chosen writer, a survivor that tires of waiting saves the same step alone.
+        // Even if the survivors have chosen one writer, another may time out waiting for it, and save the same step alone.
         return folder.WriteAll(baseIndex, files, ValueOf, hasConcurrentWriters: true);
 
         // The first file starts with this rank's parts. All other values are fetched from the ranks that hold them.
@@ -137,7 +151,7 @@ internal sealed record EmergencyCheckpoint(
         ?? state.Names.FirstOrDefault(name => !IsComplete(state[name]));
 
     /// <summary>Removes the incomplete tensors that a resume can do without.</summary>
-    private static TrainingState DropLostExpendables(TrainingState state)
+    private static TrainingState DropLostOptionalTensors(TrainingState state)
     {
         StateTensor[] retained = [.. state.InMemory.Where(part => !part.IsExpendable || IsComplete(state[part.Name]))];
         return new([retained]);

@@ -2,7 +2,8 @@ namespace Skein.Training.Checkpointing;
 
 /// <summary>
 /// Records in a run's storage how a job starts: by rolling back to an earlier checkpoint, by continuing from the latest one, or by starting
-/// a new run. Only one rank uses it.
+/// a new run. A rollback or a new run <em>supersedes</em> checkpoints: they stay in the storage, but a resume skips them. Only one rank
+/// uses this class.
 /// </summary>
 /// <remarks>
 /// With <c>--resume</c>, a repeated rollback command continues from its latest checkpoint. It may count as a new rollback if

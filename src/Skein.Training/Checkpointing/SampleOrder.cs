@@ -9,8 +9,17 @@ namespace Skein.Training.Checkpointing;
 /// once any of them changes.
 /// </summary>
 /// <remarks>
+/// A resume compares the current order with the checkpoint's:
+/// <list type="bullet">
+/// <item><see cref="CheckPreprocessing"/> refuses other preprocessing, because the weights would misread the features.</item>
+/// <item><see cref="CheckRows"/> also refuses other rows, if the job continues the same run.</item>
+/// <item><see cref="CreateWarning"/> reports any other change.</item>
+/// </list>
+/// The first two apply only to data with a <see cref="Preprocessing"/> digest, such as the files that <c>skein train</c> reads.
+/// <para>
 /// Changed data is detected by checksum for an <c>InMemoryDataset</c>, which samples evenly spaced rows above 64 MiB, and by the sample
 /// count for other datasets.
+/// </para>
 /// </remarks>
 /// <param name="Seed">The trainer's seed.</param>
 /// <param name="Shuffle">Whether epochs are shuffled.</param>
@@ -33,15 +42,16 @@ internal sealed record SampleOrder(long Seed, bool Shuffle, int Samples, uint? F
     public void CheckPreprocessing(Checkpoint checkpoint)
     {
         if (Preprocessing is null || checkpoint.Index.Order is not { } saved || saved.Preprocessing == Preprocessing) return;
-        // Equal data checksums prove equal preprocessing. A checkpoint with neither a digest nor a checksum is compared by seed and count.
-        bool isSame = saved.Fingerprint is null ? saved.Preprocessing is null && Seed == saved.Seed : Fingerprint == saved.Fingerprint;
-        if (isSame && Samples == saved.Samples) return;
+        // The digests differ, or the checkpoint has none. The preprocessing is fitted to the data, so equal data checksums still prove it
+        // equal. For a checkpoint with neither a digest nor a checksum, the seed and the sample count must do.
+        bool isSameData = saved.Fingerprint is null ? saved.Preprocessing is null && Seed == saved.Seed : Fingerprint == saved.Fingerprint;
+        if (isSameData && Samples == saved.Samples) return;
         throw RefusedResume.CreateError(
             $"{checkpoint.Name} was trained with other preprocessing, so its weights would misread this data: resume with the same data, "
             + "seed and data options, or train on new data with --init-from RUN_DIR");
     }
 
-    /// <summary>Throws if a run would continue on other rows of a user's files, and so end with a model of the earlier ones.</summary>
+    /// <summary>Throws if the rows differ from the checkpoint's, because the run would end with a model of the earlier rows.</summary>
     /// <exception cref="InvalidDataException">The rows have changed.</exception>
     public void CheckRows(Checkpoint checkpoint)
     {

@@ -8,7 +8,8 @@ namespace Skein.Training.Checkpointing;
 
 /// <summary>
 /// The staging buffer of an asynchronous save: one rank's safetensors file, byte for byte, in host memory. Training waits only until its
-/// tensors are copied here. The next checkpoint with the same plan reuses the memory. Not thread-safe.
+/// tensors are copied here. The next checkpoint reuses the memory if its <see cref="CheckpointPlan"/>, which assigns tensor slices to
+/// files, is the same. Not thread-safe.
 /// </summary>
 internal sealed unsafe class StagedFile : IDisposable
 {
@@ -69,7 +70,10 @@ internal sealed unsafe class StagedFile : IDisposable
         return [.. checksums];
     }
 
-    /// <summary>Returns whether any parameter, buffer or row of an embedding table is NaN, or infinite without being a mask.</summary>
+    /// <summary>
+    /// Returns whether any parameter, buffer or row of an embedding table is NaN or infinite. Infinity is allowed in a tensor that may be a
+    /// mask, such as an attention mask.
+    /// </summary>
     /// <param name="mustBeFinite">The names of the tensors that are known not to be masks; null if none is.</param>
     public bool HasNonFiniteWeights(IReadOnlySet<string>? mustBeFinite)
     {

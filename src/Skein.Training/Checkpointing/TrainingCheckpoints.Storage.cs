@@ -1,11 +1,19 @@
 namespace Skein.Training.Checkpointing;
 
 /// <content>
-/// Claims the storage for a job: checks its contents, finds out whether all hosts share it, and locks it against other jobs.
+/// Claims the storage for a job, before the first step:
+/// <list type="number">
+/// <item><see cref="CheckStorageContents"/> refuses a folder in which a resume would miss saved work.</item>
+/// <item><see cref="CreateRelayIfUnshared"/> finds out whether all hosts see the same storage.</item>
+/// <item><see cref="AcquireLock"/> locks it against other jobs.</item>
+/// <item><see cref="OpenForFit"/> refuses to mix a new run with an earlier run's checkpoints. A <c>skein train</c> job (one with
+/// <c>options.Job</c>) may instead replace checkpoints that no user has asked for; see <see cref="ReplaceEarlierRun"/>.</item>
+/// </list>
+/// A <em>successor</em> is a fit that continues an elastic job after a membership change, so that the storage is already the job's.
 /// </content>
 public sealed partial class TrainingCheckpoints
 {
-    // Shorter than any job's timeout.
+    // How often the first rank tells the others that it is still waiting for the lock. Shorter than any job's timeout.
     private static readonly TimeSpan HeartbeatInterval = TimeSpan.FromSeconds(0.5);
     private static readonly TimeSpan MaxLockWait = TimeSpan.FromMinutes(2);
 
@@ -41,10 +49,12 @@ public sealed partial class TrainingCheckpoints
     }
 
     /// <summary>
-    /// Lets a new run supersede an earlier run's replaceable checkpoints. Call it before the first step, once nothing can refuse the job.
+    /// Lets a new run supersede an earlier run's replaceable checkpoints, so that a resume skips them. Call it before the first step, once
+    /// nothing can refuse the job.
     /// </summary>
     internal void ReplaceEarlierRun(TrainingPosition start)
     {
+        // A run is new if it has not resumed from this storage, and has not trained since it began or loaded another run's checkpoint.
         bool isNewRun = resumedStepInStorage is null && start.TotalSteps == (ResumedFrom ?? 0);
         if (options.Job is null || !isNewRun || !ReadsStorage || !folder.AreReplaceable()) return;
         // The earlier run may still be training.
@@ -112,6 +122,7 @@ public sealed partial class TrainingCheckpoints
         }
     }
 
+    /// <summary>Waits for the lock that was requested in the background.</summary>
     private void AwaitLock()
     {
         if (!storageLock.Wait(MaxLockWait)) throw new IOException($"the lock of {options.Storage.Name} could not be taken in time");

@@ -11,6 +11,7 @@ namespace Skein.Training.Compression;
 /// <param name="averages">The compressor of each gradient bucket.</param>
 internal sealed class CompressionAudit(ProcessGroup group, CompressedAverage[] averages)
 {
+    // Only the job's rank 0 checks, so the other ranks are done from the start.
     private bool isDone = group.Members[group.Rank] != 0;
 
     /// <summary>

@@ -11,13 +11,20 @@ namespace Skein.Training;
 /// <c>DistributedSampler</c> defines the global batches. For each batch, a temporary loader reads only this rank's samples, with the
 /// threads, collate function and batch lifetime of the program's loader.
 /// </summary>
+/// <remarks>
+/// For each iteration, the loop calls <see cref="MoveTo"/> to select the global batch, <see cref="BeginBatch"/> for its size, and
+/// <see cref="Read"/> for this rank's slice of it. Their <see cref="LoopLevel"/> is the loop's progress: the index of the batch, and the
+/// number of samples before it.
+/// </remarks>
 internal sealed class LoaderSource<TSample, TBatch>(LoopBatches batches, DataLoader<TSample, TBatch> loader)
     : LoopBatchSource<TBatch>(batches)
 {
     private DistributedSampler? sampler;
+    // The samples that the loader's own sampler selects, and whether it shuffles them.
     private LoaderOrder order;
+    // Owns the current batch, which must stay valid until the next move.
     private IEnumerator<TBatch>? enumerator;
-    private bool isCompared;
+    private bool hasBegunFirstBatch;
 
     // A hash of the pass's sample count, order and seed.
     private long fingerprint;
@@ -48,16 +55,19 @@ internal sealed class LoaderSource<TSample, TBatch>(LoopBatches batches, DataLoa
 
     protected override int BeginBatch(LoopLevel level)
     {
-        if (!isCompared && level.Index == 0) CompareLoaderWithOtherRanks();
-        isCompared = true;
+        if (!hasBegunFirstBatch && level.Index == 0) CompareLoaderWithOtherRanks();
+        hasBegunFirstBatch = true;
         return sampler!.GlobalBatchSize(batchIndex);
     }
 
     protected override TBatch Read(int start, BatchSizes sizes)
     {
+        // A rank without samples reads one as a dummy, so that it runs the same code as the other ranks.
         long[] indices = sampler!.LocalIndices(batchIndex).Slice(start, Math.Max(1, sizes.Local)).ToArray();
+        // If the loader's sampler selects a subset, the indices so far are positions in that subset.
         if (order.Indices is { } selected) indices = Array.ConvertAll(indices, position => selected[position]);
         enumerator = CreateLocalLoader(indices).GetEnumerator();
+        // The first batch shows whether several threads draw random numbers, as for augmentation, which a resume could not repeat.
         bool checksGenerator = batchIndex == 0 && loader.num_workers > 1 && Job.Generation.IsRestorable;
         using Tensor? rngBefore = checksGenerator ? random.get_rng_state() : null;
         enumerator.MoveNext();
@@ -90,10 +100,12 @@ internal sealed class LoaderSource<TSample, TBatch>(LoopBatches batches, DataLoa
         return Job.Models.All[0].Parameters is [{ device_type: DeviceType.CUDA } first, ..] ? first.device : loader.Device;
     }
 
+    /// <summary>Creates the sampler of this pass's global batches; null if the pass has no batch.</summary>
     private DistributedSampler? CreateSampler()
     {
         int count = checked((int)loader.dataset.Count);
         const string remedy = "let it draw a limited number of samples from torch's own generator, as with torch.multinomial";
+        // The loader's sampler is enumerated several times. A random one must select the same samples each time, and on every rank.
         order = LoaderSampler.ReadOrder(loader.sampler, count, rewind: () => Job.Position.SeedCommonAt(-1), remedy);
         count = order.Indices?.Length ?? count;
         if (loader.drop_last && count < loader.batch_size) return null;

@@ -4,18 +4,26 @@ using Skein.Training.Telemetry;
 namespace Skein.Training;
 
 /// <summary>
-/// Implements the enumerations <c>Epochs</c>, <c>Steps</c> and <c>Batches</c> of <see cref="DistributedLoop"/>. The program's loop body
-/// runs at the <c>yield return</c> in <see cref="Run"/>. At the <em>boundary</em> before each iteration, this class:
+/// Implements the enumerations <c>Epochs</c>, <c>Steps</c> and <c>Batches</c> of <see cref="DistributedLoop"/>, over which a custom
+/// training loop runs its <c>foreach</c> statements. The program's loop body runs at the <c>yield return</c> in <see cref="Run"/>. At the
+/// <em>boundary</em> before each iteration, this class:
 /// <list type="number">
 /// <item>Recovers if an elastic job has lost a rank, which may rewind the loop; see <see cref="LoopRecovery"/>.</item>
 /// <item>Ends the loop if another rank has left it with <c>break</c>.</item>
-/// <item>Moves the source to the next item.</item>
+/// <item>Moves the source of the items to the next epoch, step or batch.</item>
 /// <item>Synchronizes with the other ranks, and saves checkpoints; see <see cref="LoopBoundaries"/>.</item>
 /// </list>
 /// </summary>
 /// <remarks>
-/// After a restore, the program <em>fast-forwards</em>: it skips loops that are already trained, and jumps to the iteration of the
-/// <em>target</em>, the position at which the state was saved.
+/// <list type="bullet">
+/// <item>A <em>level</em> is the progress of one of the nested loops, and the <em>position</em> is that of all of them, such as "epoch 3,
+/// batch 17". The <em>logical time</em> counts the boundaries that this rank has crossed.</item>
+/// <item>Before each collective, the ranks <em>negotiate</em>: they all-gather proposals that name their next operations. That is how they
+/// learn of another rank's <c>break</c>, which is then <em>pending</em> until they have left that loop too.</item>
+/// <item>After a restore, the program <em>fast-forwards</em>: it skips the loops that are already trained, and jumps to the iteration of
+/// the <em>target</em>, the position at which the state was saved.</item>
+/// <item>The <em>resume point</em> is the latest boundary from which the program could resume.</item>
+/// </list>
 /// </remarks>
 internal sealed class LoopIterations(LoopJob job, LoopNegotiator negotiator, LoopRecovery recovery, LoopSteps steps)
 {
@@ -27,6 +35,7 @@ internal sealed class LoopIterations(LoopJob job, LoopNegotiator negotiator, Loo
     {
         recovery.EnsureAttached();
         LoopLevel level = position.EnterLoop(kind);
+        // A fast-forward skips a loop that had ended before the save, and jumps ahead in the loop that contains the target.
         if (!job.IsRecovering && position.IsAlreadyTrained(level))
         {
             if (level is { Kind: LoopKind.Batches, Depth: 1 })
@@ -76,20 +85,26 @@ internal sealed class LoopIterations(LoopJob job, LoopNegotiator negotiator, Loo
         {
             try
             {
+                // 1. Recover.
                 if (job.IsRecovering && !recovery.TryRewind(level))
                 {
-                    // The program must leave this loop. It still gets one iteration, without effect, so that its sums are not empty.
+                    // The target is outside this loop, so the program must leave it. A loop that has not iterated yet still gets one
+                    // iteration, without effect, so that the program's sums over it are not empty.
                     return !level.HasIterated && source.MoveTo(level);
                 }
 
+                // 2. Follow another rank's break.
                 if (negotiator.PendingBreak is not null) return ApplyBreak(level);
+                // 3. Move to the next item.
                 job.Generation.State!.Clock.Enter(StepPhase.Data);
                 bool hasNext = level.Index != LoopPosition.AfterBreak && source.MoveTo(level);
                 job.Generation.State.Clock.Enter(StepPhase.Other);
 
+                // 4. Synchronize and save, unless the program is only passing through on its way to a target in an inner loop.
                 bool isTargetInsideIteration = position.IsFastForwarding && !recovery.TryEndFastForward(level, hasNext);
                 if (!isTargetInsideIteration) boundaries.Run(level, hasNext);
                 if (negotiator.PendingBreak is not null) return ApplyBreak(level);
+                // The ranks have paused at this boundary to admit new ranks, and must form a new process group.
                 if (job.MustRegroup) continue;
 
                 AdvanceLogicalTime();
@@ -130,6 +145,7 @@ internal sealed class LoopIterations(LoopJob job, LoopNegotiator negotiator, Loo
             try
             {
                 if (job.IsRecovering) recovery.RecoverDuringBreak();
+                // If another rank's break is selected instead, the negotiator has already made that one pending.
                 if (negotiator.Negotiate(new LoopProposal(LoopOperation.Break, level.Depth))) negotiator.PendingBreak = negotiator.Selected;
                 ApplyBreak(level);
                 return;
@@ -148,7 +164,7 @@ internal sealed class LoopIterations(LoopJob job, LoopNegotiator negotiator, Loo
     private bool ApplyBreak(LoopLevel level)
     {
         LoopProposal pendingBreak = negotiator.PendingBreak!.Value;
-        // The break stays pending until the program reaches the boundary of the loop that it names.
+        // The subject is the depth of the loop that was left. Loops inside it just end, and the break stays pending.
         if (level.Depth > pendingBreak.Subject) return false;
         if (negotiator.Proposals[0].Operation != LoopOperation.Break && level.HasTrained)
         {
@@ -157,14 +173,17 @@ internal sealed class LoopIterations(LoopJob job, LoopNegotiator negotiator, Loo
                 + "where one process would, decide by a value from Step, Mean or Sum");
         }
 
+        // The ranks may have been in different iterations. All move to the same position, just after the loop.
         negotiator.PendingBreak = null;
         position.LogicalTime = pendingBreak.LogicalTime + 1;
         level.MoveTo(LoopPosition.AfterBreak, samples: 0);
         if (position.IsFastForwarding && position.LeadsToTarget(level)) recovery.TryEndFastForward(level, hasNext: false);
+        // If all ranks end the loop together, they finish its training as they would after its last iteration.
         negotiator.Negotiate(new LoopProposal(LoopOperation.EndLoop, Subject: level.Depth));
         if (negotiator.IsUnanimous && !position.IsFastForwarding) boundaries.CompleteTraining(level);
 
-        // No checkpoint is written here: a resume repeats the last iterations, and then decides again whether to stop.
+        // After an outermost loop, an in-memory snapshot keeps a later failure from rolling back into that loop. No checkpoint is written
+        // here: a resume repeats the last iterations, and then decides again whether to stop.
         if (job.Generation.IsRestorable && level.HasTrained && level.Depth == 1 && negotiator.IsUnanimous)
         {
             job.Generation.UpdateResumePoint();
@@ -186,11 +205,15 @@ internal sealed class LoopIterations(LoopJob job, LoopNegotiator negotiator, Loo
         if (job.HasEnded) return;
         job.Generation.IsAtResumePoint = false;
         position.ExitLoop(level);
+        // The time of an evaluation must not count towards the next step.
         if (!level.HasTrained) job.Generation.State?.Clock.ReadAndReset();
+        // The code after the loop gets the same random numbers whether the loop ran or was skipped. The key differs for each loop of the
+        // enclosing iteration, whose start has used key 0.
         SeedGenerator(isLocal: false, key: -1 - level.Ordinal);
     }
 
-    // Until they have their slices of a batch, the ranks must act like one process, and so draw the same random numbers.
+    // Seeds torch's generator from the position. Inside a batch, each rank gets different numbers, as for dropout. Elsewhere the ranks must
+    // act like one process, and so draw the same numbers.
     private void SeedGenerator(bool isLocal, long key)
     {
         if (isLocal || position.BatchSizes is not null) position.SeedLocal(job.Group.Rank, key);

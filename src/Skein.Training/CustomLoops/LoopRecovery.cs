@@ -12,8 +12,17 @@ namespace Skein.Training;
 /// </list>
 /// </summary>
 /// <remarks>
+/// <see cref="LoopIterations"/> calls this class at the <em>boundaries</em> between iterations, with the <em>level</em>, the progress of
+/// the loop in question. A survivor recovers in three steps:
+/// <list type="number">
+/// <item><see cref="Regroup"/> forms a new process group with the other survivors, and learns the target.</item>
+/// <item><see cref="Attach"/> attaches the models to new strategies, and restores the state. A restarted process begins here.</item>
+/// <item><see cref="EndFastForward"/> waits at the target for the other ranks, and training continues.</item>
+/// </list>
+/// <para>
 /// Some of the program's code runs on the way to the target, and may change the state. The state is therefore restored a second time when
 /// the program reaches the target.
+/// </para>
 /// </remarks>
 internal sealed class LoopRecovery(LoopJob job, LoopNegotiator negotiator)
 {
@@ -30,6 +39,7 @@ internal sealed class LoopRecovery(LoopJob job, LoopNegotiator negotiator)
             try
             {
                 if (job.MustRegroup) Regroup();
+                // The program is past a loop that it cannot enter again, so only the state can be restored.
                 if (job.IsUnwinding && position.LogicalTime > 0) RestoreWithoutRewinding(restoresTime: false);
                 else Attach();
                 job.IsUnwinding = false;
@@ -56,6 +66,7 @@ internal sealed class LoopRecovery(LoopJob job, LoopNegotiator negotiator)
         }
         else if (position.IsFastForwarding)
         {
+            // The target is in another loop. The program gets there by leaving this one, unless the target is in an earlier outermost loop.
             if (level.Depth > 1 || position.PrecedesTarget(level)) return false;
             ContinueOutermostLoop(level);
         }
@@ -89,8 +100,10 @@ internal sealed class LoopRecovery(LoopJob job, LoopNegotiator negotiator)
                 + "do not let a variable that is missing from ExtraState decide whether one runs"));
         }
 
+        // A loop that does not contain the target, such as an evaluation on the way, runs as usual.
         if (!position.LeadsToTarget(level)) return true;
         if (hasNext && !position.HoldsTarget(level)) return false;
+        // A resume in the middle of a pass over the data is exact only if the samples have the same order as before.
         bool isWithinPass = position.HoldsTarget(level) && level.Index is > 0 and < LoopPosition.AfterBreak;
         if (isWithinPass && position.TargetFingerprint != level.Fingerprint)
         {
@@ -111,6 +124,10 @@ internal sealed class LoopRecovery(LoopJob job, LoopNegotiator negotiator)
             + "training depends on, as in loop.ExtraState.Register(() => count)");
     }
 
+    /// <summary>
+    /// Returns whether a loop contains the target and may jump to it. An evaluation that has begun may not, because its partial sums are in
+    /// the program's variables.
+    /// </summary>
     private bool CanRewind(LoopLevel level) =>
         position.LeadsToTarget(level) && (level.HasTrained || level.Kind == LoopKind.Epochs || level.Index == 0);
 
@@ -151,9 +168,12 @@ internal sealed class LoopRecovery(LoopJob job, LoopNegotiator negotiator)
         foreach ((LoopOptimizer optimizer, double[] values) in job.Models.Optimizers.Zip(schedules)) optimizer.Schedule.Write(values);
     }
 
+    /// <summary>Waits until all ranks are at the target, restores the state again, and starts the callbacks. Collective.</summary>
+    /// <param name="restoresTime">Whether the count of crossed boundaries, by which ranks compare their progress, is restored too.</param>
     private void EndFastForward(bool restoresTime)
     {
         negotiator.Negotiate(LoopOperation.AwaitFastForward);
+        // No program code runs on the way to a target in the program's first loop.
         if (!position.IsTargetInFirstLoop) job.Generation.RestoreAgain();
         position.EndFastForward(restoresTime);
         job.Generation.Start();

@@ -11,7 +11,8 @@ namespace Skein.Training.Elastic;
 /// Each rank's buffer is split into B = <see cref="Blocks"/> blocks. The stripe that starts at rank s has B data members, block b of rank s
 /// + b, and then <see cref="Losses"/> Reed-Solomon parity members, on the ranks that follow. Ranks wrap around. Any B members determine the
 /// others.
-/// One stripe starts at each rank, so all ranks send and store equally much. With B = 1, parity is a plain copy.
+/// One stripe starts at each rank, so all ranks send and store equally much. With B = 1, parity is a plain copy. For example, with 3 ranks,
+/// B = 2 and one loss, the stripe that starts at rank 0 has block 0 of rank 0, block 1 of rank 1, and their parity on rank 2.
 /// </remarks>
 internal sealed unsafe class Stripes
 {

@@ -7,8 +7,12 @@ namespace Skein.Training;
 /// ranks. Requests may come from any thread.
 /// </summary>
 /// <remarks>
-/// A <em>supervisor</em> runs the fits of an elastic or launched job. Its control outlives the fits, so that no request is lost between two
-/// fits.
+/// A signal handler or the program calls <see cref="RequestCheckpoint"/>, or cancels the fit's token. The training loop polls
+/// <see cref="Read"/> before each step. If any rank has a request, all ranks call <see cref="AllReduceRequests"/> after that step, and act
+/// on the result together.
+/// <para>The other properties describe a stop that is under way. They are shared by the trainer, the <see cref="StopDeadline"/> that limits
+/// the wait for other ranks, and the <em>supervisor</em>, which runs the fits of an elastic or launched job and decides on its last
+/// checkpoint. A supervisor's instance outlives the fits, so that no request is lost between two of them.</para>
 /// </remarks>
 internal sealed class FitControl
 {
@@ -16,7 +20,8 @@ internal sealed class FitControl
     private volatile bool isSavingToStop;
 
     /// <summary>
-    /// For a nested fit, the control of the enclosing job, which holds the checkpoint request; null for the job's main fit.
+    /// For a nested fit, such as a cross-validation fold, the control of the enclosing job, which holds the checkpoint request; null for
+    /// the job's main fit.
     /// </summary>
     public FitControl? Parent { get; init; }
 
@@ -67,10 +72,6 @@ internal sealed class FitControl
 
     public void RequestCheckpoint() => IsCheckpointRequested = true;
 
-    /// <summary>Returns whether the fit is stopping and must save first.</summary>
-    public bool SavesOnStop(CancellationToken cancellationToken) =>
-        IsSavingToStop || Read(cancellationToken).HasFlag(ControlRequests.Cancel | ControlRequests.Save);
-
     /// <summary>Returns this rank's requests to cancel and to save.</summary>
     public ControlRequests Read(CancellationToken cancellationToken)
     {
@@ -79,6 +80,10 @@ internal sealed class FitControl
         bool saves = IsCheckpointRequested || (isCancelled && IsTerminated());
         return (isCancelled ? ControlRequests.Cancel : ControlRequests.None) | (saves ? ControlRequests.Save : ControlRequests.None);
     }
+
+    /// <summary>Returns whether the fit is stopping and must save first.</summary>
+    public bool SavesOnStop(CancellationToken cancellationToken) =>
+        IsSavingToStop || Read(cancellationToken).HasFlag(ControlRequests.Cancel | ControlRequests.Save);
 
     /// <summary>Returns the union of all ranks' requests, and consumes this rank's request for a checkpoint. Collective.</summary>
     public ControlRequests AllReduceRequests(IOtherRanks others, ControlRequests local)
@@ -93,6 +98,7 @@ internal sealed class FitControl
         }
         catch (SkeinException) when (saves)
         {
+            // If a rank has failed, the request must survive for the save that follows the failure.
             IsCheckpointRequested = true;
             throw;
         }

@@ -10,6 +10,15 @@ namespace Skein.Training;
 /// The state of one fit, which the training loop and its callbacks share. It also synchronizes the ranks' requests to stop, save or resize,
 /// so that all ranks act on a request after the same step.
 /// </summary>
+/// <remarks>
+/// Requests are rare, so they are synchronized in two stages:
+/// <list type="number">
+/// <item>Before each step, the loop calls <see cref="ReadLocalRequests"/>. The step's all-reduce carries only one <em>stop flag</em>, which
+/// says whether any rank has a request.</item>
+/// <item>If that flag is set, all ranks call <see cref="SynchronizeRequests"/>, which all-reduces the requests themselves, and sets
+/// <see cref="End"/>, <see cref="IsSaveDue"/> and <see cref="IsResizing"/>.</item>
+/// </list>
+/// </remarks>
 internal sealed class FitState(
     TrainerState trainer, int epochs, FitProgress progress, FitTally tally, StepClock clock, CancellationToken cancellationToken)
     : FitContext
@@ -62,7 +71,10 @@ internal sealed class FitState(
     /// <summary>Whether all ranks save a checkpoint at the next step boundary.</summary>
     public bool IsSaveDue { get; set; }
 
-    /// <summary>This rank's <see cref="Data.Dataset{TBatch}.DeferredError"/> as of the current step.</summary>
+    /// <summary>
+    /// An error in this rank's data, such as a damaged sample, that is thrown only after all ranks have saved a checkpoint; see
+    /// <see cref="Data.Dataset{TBatch}.DeferredError"/>.
+    /// </summary>
     public Exception? DeferredError { get; set; }
 
     /// <summary>Whether the fit pauses so that the ranks can re-form their process group with new ranks.</summary>
@@ -112,7 +124,7 @@ internal sealed class FitState(
     public void Plan(int allEpochs, long? steps) => plan = (allEpochs, steps);
 
     /// <summary>
-    /// Returns this rank's requests. A step's all-reduce carries only one flag, which says whether any rank has a request.
+    /// Returns this rank's requests, including a save that is due by the clock. Without checkpoints, it never requests a save.
     /// </summary>
     public ControlRequests ReadLocalRequests()
     {
@@ -124,13 +136,14 @@ internal sealed class FitState(
         return checkpoints.IsDue ? requests | ControlRequests.Save : requests;
     }
 
-    /// <summary>All-reduces and applies the ranks' requests, after a step whose request flag was set. Collective.</summary>
+    /// <summary>All-reduces and applies the ranks' requests, after a step whose stop flag was set. Collective.</summary>
     public void SynchronizeRequests()
     {
         ControlRequests local = ReadLocalRequests();
         ControlRequests combined = trainer.Control.AllReduceRequests(Strategy.Others, local);
+        // Whether the workers train asynchronously from a queue of samples, and may join or leave meanwhile.
         bool isElastic = Strategy.Queue?.Elastic is not null;
-        // An elastic asynchronous job does not relay the cancellation of a worker that it can continue without.
+        // If such a job can continue without this worker, its cancellation is missing from the result, and only this worker stops.
         if (isElastic && local.HasFlag(ControlRequests.Cancel) && !combined.HasFlag(ControlRequests.Cancel))
         {
             trainer.Control.HasLeftJob = true;
@@ -140,11 +153,11 @@ internal sealed class FitState(
 
         IsSaveDue = combined.HasFlag(ControlRequests.Save);
         hasNewcomers = combined.HasFlag(ControlRequests.Resize);
-        // Parameter servers do not relay this request.
+        // The local error counts too, because parameter servers do not pass this request on.
         mustFail = combined.HasFlag(ControlRequests.Fail) || DeferredError is not null;
         if (combined.HasFlag(ControlRequests.Cancel)) End = FitEnd.Cancellation;
         else if (combined.HasFlag(ControlRequests.Finish)) End = FitEnd.Requested;
-        // Some strategies relay the flag but not the request. Without checkpoints or resizing, it can only mean a stop.
+        // Some strategies pass on only the stop flag, not the requests. Without checkpoints or resizing, the flag can only mean a stop.
         else if (trainer.Checkpoints.Current is null && trainer.Membership is null && !isElastic) End = FitEnd.Cancellation;
         else Strategy.ClearStopRequest();
     }
@@ -170,6 +183,7 @@ internal sealed class FitState(
     [
         .. tally.State(),
         .. Evaluations is null ? [] : (IEnumerable<StateTensor>)[Evaluations.State(), .. ConsensusModel!.State()],
+        // A fit that a callback has stopped stays stopped after a resume, unless the number of epochs has changed.
         .. End == FitEnd.Requested ? [StateTensor.OfNumbers(StateKinds.Stopped, [Epochs])] : (StateTensor[])[],
     ];
 

@@ -8,12 +8,22 @@ namespace Skein.Training;
 /// Points a trainer's optimizer at the tensors that this rank updates: the model's parameters, or their shards. Those tensors may change
 /// between fits. The user supplies either an optimizer or a factory that creates one.
 /// </summary>
+/// <remarks>
+/// Before each fit, the trainer calls <see cref="PrepareToShard"/>, attaches the model to its strategy, and calls <see cref="Bind"/>. There
+/// are three cases:
+/// <list type="bullet">
+/// <item>A factory is called once, with the tensors that the strategy trains. Later fits add newly unfrozen parameters to that
+/// optimizer.</item>
+/// <item>The user's optimizer is used as it is, if the strategy does not shard the parameters.</item>
+/// <item>Otherwise the user's optimizer is wrapped in a factory that moves it to the shards, and the first case applies.</item>
+/// </list>
+/// </remarks>
 /// <param name="optimizer">The user's optimizer over the model's parameters; null with a factory.</param>
 /// <param name="factory">Creates the optimizer over the tensors to update; null if the user has supplied an optimizer.</param>
 internal sealed class OptimizerBinding(optim.Optimizer? optimizer, Func<OptimizedParameters, optim.Optimizer>? factory)
 {
-    // The tensors that the optimizer may hold.
-    private readonly HashSet<Parameter> known = new(ModelParameters.Identity);
+    // The tensors that the optimizer may hold: those of this fit and of all earlier fits.
+    private readonly HashSet<Parameter> allowedParameters = new(ModelParameters.Identity);
 
     // Moves the user's optimizer from the parameters to their shards. The next Bind uses it as the factory.
     private Func<OptimizedParameters, optim.Optimizer>? shardingFactory;
@@ -47,6 +57,7 @@ internal sealed class OptimizerBinding(optim.Optimizer? optimizer, Func<Optimize
             Current = null;
         }
 
+        // 1. Create the optimizer, or add the tensors that are new since the last fit.
         Parameter[] trained = ModelParameters.Trainable(model);
         if (trained.Length == 0 && !ModuleTree.OfType<RemoteEmbedding>(model).Any())
         {
@@ -60,9 +71,10 @@ internal sealed class OptimizerBinding(optim.Optimizer? optimizer, Func<Optimize
         IReadOnlyList<Parameter> optimized = fromStrategy is null ? trained : [.. fromStrategy];
         if (fromStrategy is not null && !isNew)
         {
-            OptimizerParameters.Add(Current, [.. optimized.Where(parameter => !known.Contains(parameter))], fromStrategy);
+            OptimizerParameters.Add(Current, [.. optimized.Where(parameter => !allowedParameters.Contains(parameter))], fromStrategy);
         }
 
+        // 2. Check that it holds only tensors that the strategy trains, and that the strategy can run it.
         if (factory is null && OptimizerParameters.HasDisposed(Current))
         {
             throw new InvalidOperationException(
@@ -71,9 +83,9 @@ internal sealed class OptimizerBinding(optim.Optimizer? optimizer, Func<Optimize
         }
 
         Optimized = optimized;
-        known.UnionWith(factory is null ? model.parameters() : optimized);
+        allowedParameters.UnionWith(factory is null ? model.parameters() : optimized);
         IReadOnlySet<Parameter> updated = OptimizerParameters.Distinct(Current);
-        if (updated.FirstOrDefault(parameter => !known.Contains(parameter)) is { } foreign)
+        if (updated.FirstOrDefault(parameter => !allowedParameters.Contains(parameter)) is { } foreign)
         {
             throw new InvalidOperationException(
                 $"the optimizer holds a parameter of shape [{string.Join(", ", foreign.shape)}] that the strategy does not train: create "

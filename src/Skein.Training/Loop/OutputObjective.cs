@@ -7,6 +7,10 @@ namespace Skein.Training;
 /// The objective of the non-generic <see cref="Trainer"/>: <c>loss(model(features), labels)</c>. It also measures the accuracy of a
 /// classifier.
 /// </summary>
+/// <remarks>
+/// A model that ends in <see cref="ChunkedCrossEntropy"/> computes the loss inside its last layer. If <see cref="OffersLabels"/>, the
+/// labels are therefore <em>offered</em> to that layer for the duration of the forward pass.
+/// </remarks>
 internal sealed class OutputObjective(nn.Module<Tensor, Tensor> model, Objective loss) : Objective<(Tensor Features, Tensor Labels)>
 {
     // The loss as this rank must compute it, which differs from the user's loss if the strategy shards the outputs.

@@ -3,9 +3,17 @@ using Skein.Training.Checkpointing;
 namespace Skein.Training;
 
 /// <summary>
-/// Saves a checkpoint on cancellation in the two cases where the training loop cannot: after the fit has ended, and after a rank has
-/// failed.
+/// Saves a checkpoint when a job is told to stop, as by SIGTERM, in the two cases where the training loop cannot:
+/// <list type="bullet">
+/// <item><see cref="SaveTogether"/>: the fit has ended, and the ranks are evaluating or predicting.</item>
+/// <item><see cref="SaveAlone"/>: another rank has failed, or has not stopped within the time that <see cref="StartDeadline"/>
+/// allows.</item>
+/// </list>
 /// </summary>
+/// <remarks>
+/// An elastic or launched job has a <em>supervisor</em>, which runs its fits and decides on its last checkpoint. Where the supervisor
+/// saves, this class does not.
+/// </remarks>
 internal static class Preemption
 {
     /// <summary>
@@ -18,12 +26,13 @@ internal static class Preemption
         CheckpointCallback checkpoints = state.Checkpoints;
         FitControl control = state.Control;
         bool isRequested = control.Read(cancellationToken).HasFlag(ControlRequests.Save);
+        // No fit with checkpoints has run, so there is nothing to save.
         if (checkpoints.Emergency is null || !state.HasState) return new(message, cancellationToken);
         if (state.AllReduceMax(isRequested ? 1 : 0) == 0) return new(message, cancellationToken);
 
         control.IsSavingToStop = true;
         control.IsCheckpointRequested = false;
-        // The job's supervisor may be saving this state already.
+        // The supervisor has a copy of the finished fit's state, and may be saving it already.
         if (control.IsStateHeld) return new(message, cancellationToken);
         checkpoints.SaveBetweenFits();
         // Without a process group, only the first rank writes. The all-reduce keeps the other ranks from exiting before it has finished.
@@ -43,7 +52,9 @@ internal static class Preemption
         CheckpointCallback checkpoints = state.Checkpoints;
         if (state.Strategy.Queue is { LeavesLastSaveToOthers: true }) return null;
         bool isRequested = !state.Control.IsSupervised && state.Control.SavesOnStop(cancellationToken);
+        // With parameter servers, the state must first be fetched from the servers.
         if (isRequested) state.Salvage(cause);
+        // Only a rank with the full, unsharded state can save alone.
         if (!isRequested || !state.HasReplica || checkpoints.Emergency is not { } emergency) return null;
         checkpoints.Current!.Wait();
         // If several ranks have survived, only the rank that gets the lock writes.
@@ -58,6 +69,7 @@ internal static class Preemption
     {
         return state.Control.IsSupervised ? null : new StopDeadline(state.Control, FindSoloSave, cancellationToken);
 
+        // The deadline may abort the process group only if this rank could then save alone.
         SoloSave? FindSoloSave() =>
             state is { HasReplica: true, Checkpoints.Emergency: not null, Strategy.Others.Groups: [var group, ..] }
                 ? new(group.Communicator, HasFullState: true)

@@ -8,8 +8,14 @@ namespace Skein.Training;
 /// process group, so that this rank stops waiting and saves a checkpoint alone, as it would after a peer has died.
 /// </summary>
 /// <remarks>
-/// The watchdog acts after each quarter of the period. The ranks have half of the period to stop at a common step. A joint save that has
-/// begun is faster than a save by one rank, so it is aborted only if a process has not answered a ping for a quarter of the period.
+/// The watchdog pings the other processes at the start of each quarter of the period, and acts at its end:
+/// <list type="bullet">
+/// <item>After every quarter, it declares the processes lost that have not answered.</item>
+/// <item>From half of the period on, a rank with the full state aborts the process group, and saves alone. It does not if the ranks have
+/// begun to save together, which is faster.</item>
+/// <item>Waits outside a process group, as for parameter servers, have no pings. They are aborted after half of the period, or after three
+/// quarters if the ranks have begun to save together.</item>
+/// </list>
 /// </remarks>
 internal sealed class StopDeadline : IDisposable
 {
@@ -27,6 +33,7 @@ internal sealed class StopDeadline : IDisposable
     {
         this.control = control;
         this.findSave = findSave;
+        // The shorter of the job's and the launcher's periods applies. Without either, there is no deadline.
         TimeSpan?[] periods = [(control.Parent ?? control).Grace, LauncherGrace.Read()];
         if (periods.Min() is not { } grace) return;
         registration = cancellationToken.Register(() =>
@@ -52,10 +59,11 @@ internal sealed class StopDeadline : IDisposable
             Communicator? communicator = findSave()?.Communicator;
             Action? dropSilentRanks = communicator?.PingPeers();
             await Task.Delay(grace / Quarters, cancellationToken).ConfigureAwait(false);
-            // Outside a process group there are no pings, so a joint save gets one more quarter instead.
+            // Abort the waits outside a process group.
             bool isOverdue = quarter >= (Quarters / 2) + (control.IsSavingToStop ? 1 : 0);
             Action<string>? abandon = control.Abandon + control.AbandonData;
             if (isOverdue) abandon?.Invoke($"the workers had not all stopped in time for --grace {grace.TotalSeconds:0.###}");
+            // The pings are void if the ranks have formed a new process group meanwhile.
             if (findSave() is not { } save || save.Communicator != communicator) continue;
 
             dropSilentRanks?.Invoke();

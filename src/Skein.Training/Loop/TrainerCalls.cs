@@ -27,6 +27,9 @@ internal sealed class TrainerCalls(TrainerState state)
         return Run("train", body, cancellationToken);
     }
 
+    /// <summary>
+    /// Runs any call on a new thread with the given name. With the launcher's checkpoints, a stop signal saves and cancels the call.
+    /// </summary>
     public Task<T> Run<T>(string name, Func<CancellationToken, T> body, CancellationToken cancellationToken)
     {
         if (!usesLauncher) return Start(cancellationToken);

@@ -47,6 +47,7 @@ internal static class DeclaredTraits
         ScoresTogether = true,
     };
 
+    // Local SGD on serverless functions: the job as a whole, and below it one invocation of a function.
     public static StrategyTraits Functions => LocalSteps with { PreparesDataOnWorkers = false };
 
     public static StrategyTraits FunctionInvocation => Independent with { HasRunDirectory = false, CanValidate = false };

@@ -7,6 +7,11 @@ namespace Skein.Training;
 /// Measures the norm of this rank's gradient before the all-reduce, in a few of a trainer's steps. Only these norms can reveal a faulty
 /// machine, because the average gives every replica the same error. Not thread-safe.
 /// </summary>
+/// <remarks>
+/// A strategy calls <see cref="Measure"/> after its backward passes. One that reduces gradients during those passes instead calls
+/// <see cref="Begin"/>, then <see cref="Add"/> before each reduction, and then <see cref="End"/>. The trainer reads the result after the
+/// step.
+/// </remarks>
 internal sealed class LocalGradientNorm
 {
     // A measurement takes a pass over the gradients, and makes the host wait for a GPU. A short run on the CPU gets more of them.

@@ -7,7 +7,8 @@ namespace Skein.Training;
 
 /// <summary>
 /// Base class for strategies that partition the model across ranks. An inner strategy synchronizes each partition with its data-parallel
-/// replicas, treating the partition as its model.
+/// replicas, treating the partition as its model. <see cref="Rank"/> and <see cref="WorldSize"/> are those of the inner strategy, so they
+/// count model replicas, not processes.
 /// </summary>
 [EditorBrowsable(EditorBrowsableState.Never)]
 public abstract partial class ModelParallelStrategy : IDeclaresTraits

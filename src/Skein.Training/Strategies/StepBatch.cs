@@ -9,6 +9,14 @@ using static TorchSharp.torch;
 namespace Skein.Training;
 
 /// <summary>This rank's part of one global batch, as micro-batches that a <see cref="Strategy"/> runs one after the other.</summary>
+/// <remarks>
+/// Most strategies call <see cref="RunBackward"/>, which accumulates the gradients of all micro-batches. Each loss is weighted by its
+/// micro-batch's fraction of the global batch, so the sum over all ranks is the gradient of the global mean loss. A pipeline instead reads
+/// each <see cref="MicroBatch"/>, and runs the model itself.
+/// <para>A <em>pass</em> is the forward and backward computation of one micro-batch. If the model or the loss calls collectives, as
+/// <c>SyncBatchNorm</c> does, all ranks must run equally many passes, so a rank with fewer micro-batches adds <em>dummy</em> passes of
+/// weight 0. A rank that has had no sample yet runs a <em>trial</em> forward pass to find out whether it must.</para>
+/// </remarks>
 [EditorBrowsable(EditorBrowsableState.Never)]
 public abstract class StepBatch
 {
@@ -33,58 +41,6 @@ public abstract class StepBatch
 
     /// <summary>The learning rate of this step, for strategies whose optimizer runs in another process.</summary>
     public double LearningRate { get; internal set; }
-
-    /// <summary>The parameters that get gradients.</summary>
-    internal IReadOnlyList<Parameter> Trained { get; init; } = [];
-
-    /// <summary>The index of the micro-batch that is being run.</summary>
-    internal int CurrentMicroBatch { get; private set; }
-
-    /// <summary>The number of ranks whose passes can call collectives together.</summary>
-    internal int JointRanks { get; init; } = 1;
-
-    /// <summary>Whether the model or the loss calls collectives.</summary>
-    internal PassCollectives Collectives { get; } = new();
-
-    /// <summary>Whether this rank can read a sample for a dummy micro-batch.</summary>
-    internal abstract bool HasDummy { get; }
-
-    /// <inheritdoc cref="Strategy.KeepsSparseGradients"/>
-    internal bool KeepsSparseGradients { get; init; }
-
-    /// <summary>The dataset indices of the current micro-batch's samples; empty if the data has no indices.</summary>
-    internal abstract ReadOnlySpan<long> CurrentSamples { get; }
-
-    /// <summary>Finds the source of NaN or infinite values; null without anomaly detection.</summary>
-    internal AnomalyWatch? Anomalies { get; set; }
-
-    /// <summary>Records the time of the passes; null if they are not timed.</summary>
-    internal StepClock? Clock { get; init; }
-
-    /// <summary>The type and device of autocast in the forward passes; null without mixed precision.</summary>
-    internal (ScalarType Type, DeviceType Device)? Precision { get; init; }
-
-    /// <summary>Scales the loss before each backward pass; null unless training in float16.</summary>
-    internal LossScaler? Scaler { get; init; }
-
-    /// <summary>The factor that the <see cref="Scaler"/> gives this step's gradients; 1 without one.</summary>
-    internal double LossFactor => Scaler?.FindFactor(IsSum) ?? 1;
-
-    /// <summary>Called with each micro-batch's loss once the host has read it, before the update.</summary>
-    internal Action<double>? LossRead { get; init; }
-
-    /// <summary>True if this rank wants the training to end after this step.</summary>
-    public bool StopRequested => Requests != ControlRequests.None;
-
-    /// <summary>This rank's requests to all ranks.</summary>
-    internal ControlRequests Requests { get; set; }
-
-    /// <summary>
-    /// Returns the fraction of the global batch in micro-batch <paramref name="index"/>, which is the weight of its mean loss. An index of
-    /// <see cref="MicroBatches"/> or more returns 0: it denotes a dummy micro-batch, which a rank runs only to take part in the other
-    /// ranks' collectives.
-    /// </summary>
-    public double Share(int index) => index < MicroBatches ? (double)SizeOf(index) / GlobalSize : 0;
 
     /// <summary>
     /// The total weight of this step's micro-batches so far, times the scale, divided by <see cref="GlobalSize"/>. A micro-batch's weight
@@ -131,7 +87,7 @@ public abstract class StepBatch
     /// The tensor to run backward from, and its value; both are 0 for a dummy micro-batch. The value of a loss on a GPU is 0 here, and is
     /// returned later by <see cref="ReadLosses"/>.
     /// </returns>
-    /// <exception cref="InvalidOperationException">The loss is a mean over labels of which none counts.</exception>
+    /// <exception cref="InvalidOperationException">The loss is a mean, and all labels are ignored.</exception>
     internal (Tensor Part, double Value) Part(Tensor output, Tensor labels, int index, double scale) =>
         Part(LossOf(output, labels), index, scale);
 
@@ -158,8 +114,130 @@ public abstract class StepBatch
         return (scaledFactor == 1 ? term.Loss : term.Loss * scaledFactor, factor * value);
     }
 
+    /// <summary>The parameters that get gradients.</summary>
+    internal IReadOnlyList<Parameter> Trained { get; init; } = [];
+
+    /// <summary>The index of the micro-batch that is being run.</summary>
+    internal int CurrentMicroBatch { get; private set; }
+
+    /// <summary>The number of ranks whose passes can call collectives together.</summary>
+    internal int JointRanks { get; init; } = 1;
+
+    /// <summary>Whether the model or the loss calls collectives.</summary>
+    internal PassCollectives Collectives { get; } = new();
+
+    /// <summary>Whether this rank can read a sample for a dummy micro-batch.</summary>
+    internal abstract bool HasDummy { get; }
+
+    /// <inheritdoc cref="Strategy.KeepsSparseGradients"/>
+    internal bool KeepsSparseGradients { get; init; }
+
+    /// <summary>The dataset indices of the current micro-batch's samples; empty if the data has no indices.</summary>
+    internal abstract ReadOnlySpan<long> CurrentSamples { get; }
+
+    /// <summary>Finds the source of NaN or infinite values; null without anomaly detection.</summary>
+    internal AnomalyWatch? Anomalies { get; set; }
+
+    /// <summary>Records the time of the passes; null if they are not timed.</summary>
+    internal StepClock? Clock { get; init; }
+
+    /// <summary>The type and device of autocast in the forward passes; null without mixed precision.</summary>
+    internal (ScalarType Type, DeviceType Device)? Precision { get; init; }
+
+    /// <summary>Scales the loss before each backward pass; null unless training in float16.</summary>
+    internal LossScaler? Scaler { get; init; }
+
+    /// <summary>The factor that the <see cref="Scaler"/> gives this step's gradients; 1 without one.</summary>
+    internal double LossFactor => Scaler?.FindFactor(IsSum) ?? 1;
+
+    /// <summary>Called with each micro-batch's loss once the host has read it, before the update.</summary>
+    internal Action<double>? LossRead { get; init; }
+
+    /// <summary>The factor by which the passes are artificially slowed down, to simulate a straggler.</summary>
+    internal double Slowdown { get; set; } = 1;
+
+    /// <summary>Whether this rank's losses in this step were all finite.</summary>
+    internal bool LocalLossIsFinite { get; private set; } = true;
+
+    /// <summary>The mean loss of this rank's samples in this step, by their weights; null where it has computed none.</summary>
+    internal double? LocalLoss => localWeight > 0 ? localLossSum / localWeight : null;
+
+    /// <summary>The norm of the local gradient. The innermost strategy, which exchanges the gradients, measures it.</summary>
+    internal LocalGradientNorm LocalNorm { get; } = new();
+
+    /// <summary>True if this rank wants the training to end after this step.</summary>
+    public bool StopRequested => Requests != ControlRequests.None;
+
+    /// <summary>This rank's requests to stop, save or resize, which all ranks act on after the step.</summary>
+    internal ControlRequests Requests { get; set; }
+
+    /// <summary>
+    /// Runs the forward and backward passes of each micro-batch in turn. The accumulated gradient is that of this rank's contribution to
+    /// the global mean loss, multiplied by <paramref name="scale"/>.
+    /// </summary>
+    /// <param name="scale">The factor by which each micro-batch's loss is multiplied, besides its fraction of the global batch.</param>
+    /// <param name="backward">Runs the backward pass for a loss; its second argument is true for the step's last pass.</param>
+    /// <param name="passes">The minimum number of passes; extra passes use dummy micro-batches of weight 0.</param>
+    /// <returns><paramref name="scale"/> times this rank's part of the global mean loss.</returns>
+    public float RunBackward(double scale, Action<Tensor, bool> backward, int passes = 0)
+    {
+        ArgumentNullException.ThrowIfNull(backward);
+        long begin = Stopwatch.GetTimestamp();
+        double total = 0;
+        for (int i = 0; i < Math.Max(passes, CountPasses()); i++)
+        {
+            using DisposeScope scope = NewDisposeScope();
+            using PassCollectives.Scope pass = BeginPass(i);
+            Clock?.Enter(StepPhase.Forward);
+            bool isTrial = Math.Max(passes, MicroBatches) == 0 && Collectives.AreCalled is null;
+            LossTerm term = Forward(i, isTrial);
+            // Counted again, because the forward pass may have shown whether dummy passes are needed.
+            int count = Math.Max(passes, CountPasses());
+            if (count == 0) break;
+            (Tensor part, double value) = Part(term, i, scale);
+            Clock?.Enter(StepPhase.Backward);
+            backward(part, i == count - 1);
+            total += value;
+        }
+
+        if (!KeepsSparseGradients) DenseGradients.Make(Trained);
+        total += ReadLosses();
+        if (Slowdown > 1) Thread.Sleep(Stopwatch.GetElapsedTime(begin) * (Slowdown - 1));
+        Clock?.Enter(StepPhase.Other);
+        return (float)total;
+    }
+
+    // A trial that finds no collective restores the random generator, because a resumed fit runs a trial where an uninterrupted fit does
+    // not.
+    private LossTerm Forward(int index, bool isTrial)
+    {
+        using Tensor? generator = isTrial ? random.get_rng_state() : null;
+        using Autocast? precision = BeginForward();
+        LossTerm term = Run(index);
+        Collectives.AreCalled ??= false;
+        if (generator is not null && Collectives.AreCalled == false) DeviceGenerator.RestoreAll(generator);
+        return term;
+    }
+
+    /// <summary>Returns the number of passes: one per micro-batch, and dummy passes if other ranks may wait in a collective.</summary>
+    internal int CountPasses()
+    {
+        if (JointRanks == 1) return MicroBatches;
+        if (Collectives.AreCalled == true) return MaxMicroBatches(JointRanks);
+        // AreCalled is null until this rank has run a pass.
+        bool needsTrial = Collectives.AreCalled is null && HasDummy && !OffersLabels;
+        return needsTrial ? Math.Max(1, MicroBatches) : MicroBatches;
+    }
+
+    /// <summary>
+    /// Returns the fraction of the global batch in micro-batch <paramref name="index"/>, which is the weight of its mean loss. An index of
+    /// <see cref="MicroBatches"/> or more returns 0: it denotes a dummy micro-batch, which a rank runs only to take part in the other
+    /// ranks' collectives.
+    /// </summary>
+    public double Share(int index) => index < MicroBatches ? (double)SizeOf(index) / GlobalSize : 0;
+
     /// <summary>Returns the sum of the losses that are still on a GPU. The host waits once, after all passes are queued.</summary>
-    /// <exception cref="InvalidOperationException">A loss is a mean over labels of which none counts.</exception>
+    /// <exception cref="InvalidOperationException">A loss is a mean, and all its labels are ignored.</exception>
     internal double ReadLosses()
     {
         if (unreadLosses.Count == 0) return 0;
@@ -201,80 +279,11 @@ public abstract class StepBatch
         return Collectives.Begin(isDummy: index >= MicroBatches);
     }
 
-    /// <summary>Returns the number of passes: one per micro-batch, and dummy passes if other ranks may wait in a collective.</summary>
-    internal int CountPasses()
-    {
-        if (JointRanks == 1) return MicroBatches;
-        if (Collectives.AreCalled == true) return MaxMicroBatches(JointRanks);
-        // A rank that has had no sample yet runs a trial forward pass, to find out whether the model calls collectives.
-        bool needsTrial = Collectives.AreCalled is null && HasDummy && !OffersLabels;
-        return needsTrial ? Math.Max(1, MicroBatches) : MicroBatches;
-    }
-
     /// <summary>Opens the scope of a forward pass and its loss; null without mixed precision.</summary>
     internal Autocast? BeginForward() => Precision is { } precision ? new Autocast(precision.Type, precision.Device) : null;
 
     /// <summary>Returns this rank's loss, weight and stop request, which the strategy then all-reduces.</summary>
     internal StepOutcome Outcome(float loss) => new(loss, StopRequested, (float)Weight);
-
-    /// <summary>
-    /// Runs the forward and backward passes of each micro-batch in turn. The accumulated gradient is that of this rank's contribution to
-    /// the global mean loss, multiplied by <paramref name="scale"/>.
-    /// </summary>
-    /// <param name="scale">The factor by which each micro-batch's loss is multiplied, besides its fraction of the global batch.</param>
-    /// <param name="backward">Runs the backward pass for a loss; its second argument is true for the step's last pass.</param>
-    /// <param name="passes">The minimum number of passes; extra passes use dummy micro-batches of weight 0.</param>
-    /// <returns><paramref name="scale"/> times this rank's part of the global mean loss.</returns>
-    public float RunBackward(double scale, Action<Tensor, bool> backward, int passes = 0)
-    {
-        ArgumentNullException.ThrowIfNull(backward);
-        long begin = Stopwatch.GetTimestamp();
-        double total = 0;
-        for (int i = 0; i < Math.Max(passes, CountPasses()); i++)
-        {
-            using DisposeScope scope = NewDisposeScope();
-            using PassCollectives.Scope pass = BeginPass(i);
-            Clock?.Enter(StepPhase.Forward);
-            bool isTrial = Math.Max(passes, MicroBatches) == 0 && Collectives.AreCalled is null;
-            LossTerm term = Forward(i, isTrial);
-            // Counted again, because the forward pass may have shown whether dummy passes are needed.
-            int count = Math.Max(passes, CountPasses());
-            if (count == 0) break;
-            (Tensor part, double value) = Part(term, i, scale);
-            Clock?.Enter(StepPhase.Backward);
-            backward(part, i == count - 1);
-            total += value;
-        }
-
-        if (!KeepsSparseGradients) DenseGradients.Make(Trained);
-        total += ReadLosses();
-        if (Slowdown > 1) Thread.Sleep(Stopwatch.GetElapsedTime(begin) * (Slowdown - 1));
-        Clock?.Enter(StepPhase.Other);
-        return (float)total;
-    }
-
-    // A trial that finds no collective must not use up random numbers, because a resumed fit makes it where an uninterrupted one does not.
-    private LossTerm Forward(int index, bool isTrial)
-    {
-        using Tensor? generator = isTrial ? random.get_rng_state() : null;
-        using Autocast? precision = BeginForward();
-        LossTerm term = Run(index);
-        Collectives.AreCalled ??= false;
-        if (generator is not null && Collectives.AreCalled == false) DeviceGenerator.RestoreAll(generator);
-        return term;
-    }
-
-    /// <summary>The factor by which the passes are artificially slowed down, to simulate a straggler.</summary>
-    internal double Slowdown { get; set; } = 1;
-
-    /// <summary>Whether this rank's losses in this step were all finite.</summary>
-    internal bool LocalLossIsFinite { get; private set; } = true;
-
-    /// <summary>The mean loss of this rank's samples in this step, by their weights; null where it has computed none.</summary>
-    internal double? LocalLoss => localWeight > 0 ? localLossSum / localWeight : null;
-
-    /// <summary>The norm of the local gradient. The innermost strategy, which exchanges the gradients, measures it.</summary>
-    internal LocalGradientNorm LocalNorm { get; } = new();
 
     /// <summary>Resets the losses and weights of the last step.</summary>
     internal void Restart()

@@ -5,8 +5,8 @@ using Skein.Collectives;
 namespace Skein.Training.Checkpointing;
 
 /// <content>
-/// Reads and writes small objects at the top level of the prefix, such as lock files. These calls have separate time limits, and do not
-/// check the lock.
+/// Reads and writes small objects, such as lock files, directly under the key prefix that holds a run's checkpoints. Each call takes its
+/// own time limits, and does not check that the job holds the <see cref="BucketLock"/>.
 /// </content>
 internal abstract partial class Bucket
 {
@@ -61,6 +61,7 @@ internal abstract partial class Bucket
             if (Find(file, limits)?.Version != version) return false;
         }
 
+        // The service cannot evaluate the condition, so write without one.
         Put(file, content, limits);
         return true;
     }

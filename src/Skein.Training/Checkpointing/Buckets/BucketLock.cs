@@ -10,8 +10,16 @@ namespace Skein.Training.Checkpointing;
 /// same moment may both be refused. Thread-safe.
 /// </summary>
 /// <remarks>
+/// To acquire the lock, a job:
+/// <list type="number">
+/// <item>Writes its lock object, and lists those of other jobs, its <em>rivals</em>.</item>
+/// <item>Deletes the objects that have missed four heartbeats, and holds the lock if no rival remains.</item>
+/// <item>Otherwise waits for about one heartbeat. It gives up if a rival has appeared or sent a heartbeat, and else repeats step 2.</item>
+/// </list>
+/// <para>
 /// Heartbeats are conditional writes where the service has them, so a late one cannot revive a lock that another job has taken over. The
 /// processes of a job can share the lock: each writes a separate object, whose name includes the job's.
+/// </para>
 /// </remarks>
 /// <param name="storage">The prefix to lock.</param>
 /// <param name="heartbeatInterval">The time between heartbeats.</param>
@@ -89,7 +97,7 @@ internal sealed class BucketLock(Bucket storage, TimeSpan heartbeatInterval, str
         lock (gate)
         {
             if (isDisposed) return;
-            // The next write reports a failure.
+            // If the renewal fails, Confirm reports that before the next write to the storage.
             IgnoreErrors(() => TryRenew(storage.Timeouts.Brief));
             // The timer is restarted only now: heartbeats that queued behind a slow one would use up the threads that its response needs.
             timer!.Change(heartbeatInterval, Timeout.InfiniteTimeSpan);
@@ -102,6 +110,7 @@ internal sealed class BucketLock(Bucket storage, TimeSpan heartbeatInterval, str
         if (storage.Find(file, limits) is not { } listed) return false;
         long now = Stopwatch.GetTimestamp();
         // The time limit is short: without conditional writes, a very late heartbeat could revive a lock that has been taken over.
+        // Only this holder writes the object, so a conflict on an object that still exists came from one of its own attempts.
         bool isRenewed = storage.TryReplace(file, holderName, listed.Version, limits.Brief) || storage.Find(file, limits) is not null;
         if (isRenewed) lastHeartbeat = now;
         return isRenewed;

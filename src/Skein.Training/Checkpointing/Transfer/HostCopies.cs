@@ -4,14 +4,18 @@ using Skein.Collectives;
 namespace Skein.Training.Checkpointing;
 
 /// <summary>
-/// Stores per-rank state, such as compression residuals, on each host's disk, for large jobs without shared storage. The checkpoint on the
-/// first rank has only the reduction of that state (such as its mean), so no rank's traffic grows with the number of hosts. That checkpoint
-/// can be resumed alone, and resumes exactly if the hosts still have their copies.
+/// Stores per-rank state on each host's disk, for jobs of more than eight ranks without shared storage. <em>Per-rank state</em> is a tensor
+/// of which each rank has a different <em>copy</em>, such as a compression residual. Sending all copies to rank 0, which writes the
+/// checkpoint of such a job, would make its traffic grow with the number of hosts.
 /// </summary>
 /// <remarks>
-/// Without shared storage, rank 0 stores full checkpoints, and on a resume the host with the latest one sends it to the others. Above eight
-/// ranks, each host stores its ranks' state in folders <c>rank-state-STEP-TAG-RANK</c>, in the format of a checkpoint. The same hosts
-/// resume exactly, in any order. If one host's disk is gone, all ranks continue from the mean, with a warning.
+/// <list type="bullet">
+/// <item>To save, <see cref="SplitOffRankState"/> puts only the copies' reduction, such as their mean, into the checkpoint. Each rank
+/// writes its copy to a local folder <c>rank-state-STEP-TAG-RANK</c>, in the format of a checkpoint. The random <em>tag</em> is also in the
+/// checkpoint's index, and tells these folders from those of another save of the same step.</item>
+/// <item>To resume, <see cref="AddRankState"/> finds the folders, and sends each copy to its rank. The same hosts thus resume exactly, in
+/// any order. If one host's disk is gone, all ranks continue from the mean, with a warning.</item>
+/// </list>
 /// Each save deletes the folders whose checkpoint is gone, so the last ones stay after a run. <c>skein checkpoint verify</c> also checks
 /// the copies on the checkpoint's host, and <c>reshard</c> writes only the mean.
 /// </remarks>
@@ -30,6 +34,60 @@ internal sealed class HostCopies(ProcessGroup group, CheckpointStorage storage, 
     {
         ProcessGroup[] groups = [.. strategy.Others.Groups.Where(static group => group.WorldSize > 1)];
         return groups is [{ WorldSize: > MaxRelayedRanks } all] && !strategy.ShardsParameters ? new(all, storage, warn) : null;
+    }
+
+    /// <summary>
+    /// Replaces the per-rank state in a checkpoint's parts by its reduction. Returns null if that state is small. Collective.
+    /// </summary>
+    /// <param name="parts">This rank's shards and copies of all state tensors.</param>
+    /// <param name="baseIndex">The index without files and tensors.</param>
+    public SplitState? SplitOffRankState(IReadOnlyList<StateTensor> parts, CheckpointIndex baseIndex)
+    {
+        // A copy is large if it has one element for each element of a parameter.
+        bool hasLargeCopies = parts.Any(static part => part.Placement.IsRankCopy && part.FollowsParameter);
+        if (!ValueCollectives.AllTrue(group, hasLargeCopies)) return null;
+
+        RankProposal[] proposals = group.GatherObjects(new RankProposal($"{Guid.NewGuid():N}"[..8], ListSteps()));
+        baseIndex = baseIndex with { RankState = proposals[0].Tag };
+        // Copies are retained for every step that any host has, because an earlier attempt's first rank may have been on another host.
+        bool areStepsKnown = proposals.All(static proposal => proposal.Steps is not null);
+        long[]? steps = areStepsKnown ? [baseIndex.Step, .. proposals.SelectMany(static rank => rank.Steps!).Distinct()] : null;
+        StateTensor[] local = [.. parts.Where(static part => part.Placement.IsRankCopy).Select(static part => part.Copy())];
+        var copies = RankCopies.AllGather(group, local);
+        List<StateTensor> reduced = copies.Reduce(except: [], needsValues: static rank => rank == 0);
+        IEnumerable<StateTensor> common = parts.Where(static part => !part.Placement.IsRankCopy);
+        StateTensor[] checkpointParts = [.. common, .. group.Rank == 0 ? reduced : []];
+        return new(checkpointParts, baseIndex, reduced, WriteLocal: () => Write(local, baseIndex, steps));
+    }
+
+    /// <summary>Adds this rank's per-rank state to a checkpoint, if the hosts still have that of all ranks. Collective.</summary>
+    public Checkpoint AddRankState(Checkpoint checkpoint)
+    {
+        CheckpointIndex index = checkpoint.Index;
+        if (index.RankState is null || index.World.Size != group.WorldSize) return checkpoint;
+        // 1. Each copy is read by a rank whose host has its folder.
+        int[] readers = ChooseReaders(index);
+        List<StateTensor> read = [];
+        int lost = Array.IndexOf(readers, -1);
+        string? problem = lost >= 0 ? $"no host has {storage.Name}/{FolderOf(index, lost)}" : null;
+        for (int owner = 0; owner < readers.Length && problem is null; owner++)
+        {
+            if (readers[owner] == group.Rank) problem = Read(FolderOf(index, owner), read);
+        }
+
+        // 2. If any copy is missing or damaged, no rank uses its copy.
+        problem = group.GatherObjects(problem).OfType<string>().FirstOrDefault();
+        if (problem is not null && group.Rank == 0)
+        {
+            warn($"{problem}; all ranks continue from the mean of their state, so the result differs slightly from an uninterrupted run");
+        }
+
+        // 3. The readers send each copy to the rank that saved it.
+        List<StateTensor> local = [];
+        if (problem is null) local = RankCopies.AllGather(group, read).Redistribute(backups: 0);
+        StateMemory.Release(read, local);
+        return checkpoint.ReplaceParts(local.GroupBy(static part => part.Parameter, (name, parts) =>
+            (name, checkpoint.State[name].Concat(parts.Select(static part => new PartInMemory(part))))));
     }
 
     /// <summary>Deletes a host's copies of all steps but the given ones.</summary>
@@ -52,56 +110,6 @@ internal sealed class HostCopies(ProcessGroup group, CheckpointStorage storage, 
             .Where(folder => storage.Files(folder).ContainsKey(CheckpointIndex.FileName));
     }
 
-    /// <summary>
-    /// Replaces the per-rank state in a checkpoint's parts by its reduction. Returns null if that state is small. Collective.
-    /// </summary>
-    /// <param name="parts">All of this rank's parts.</param>
-    /// <param name="baseIndex">The index without files and tensors.</param>
-    public SplitState? SplitOffRankState(IReadOnlyList<StateTensor> parts, CheckpointIndex baseIndex)
-    {
-        bool hasLargeCopies = parts.Any(static part => part.Placement.IsRankCopy && part.FollowsParameter);
-        if (!ValueCollectives.AllTrue(group, hasLargeCopies)) return null;
-
-        RankProposal[] proposals = group.GatherObjects(new RankProposal($"{Guid.NewGuid():N}"[..8], ListSteps()));
-        baseIndex = baseIndex with { RankState = proposals[0].Tag };
-        // Copies are retained for every step that any host has, because an earlier attempt's first rank may have been on another host.
-        bool areStepsKnown = proposals.All(static proposal => proposal.Steps is not null);
-        long[]? steps = areStepsKnown ? [baseIndex.Step, .. proposals.SelectMany(static rank => rank.Steps!).Distinct()] : null;
-        StateTensor[] local = [.. parts.Where(static part => part.Placement.IsRankCopy).Select(static part => part.Copy())];
-        var copies = RankCopies.AllGather(group, local);
-        List<StateTensor> reduced = copies.Reduce(except: [], needsValues: static rank => rank == 0);
-        IEnumerable<StateTensor> common = parts.Where(static part => !part.Placement.IsRankCopy);
-        StateTensor[] checkpointParts = [.. common, .. group.Rank == 0 ? reduced : []];
-        return new(checkpointParts, baseIndex, reduced, WriteLocal: () => Write(local, baseIndex, steps));
-    }
-
-    /// <summary>Adds this rank's per-rank state to a checkpoint, if the hosts still have that of all ranks. Collective.</summary>
-    public Checkpoint AddRankState(Checkpoint checkpoint)
-    {
-        CheckpointIndex index = checkpoint.Index;
-        if (index.RankState is null || index.World.Size != group.WorldSize) return checkpoint;
-        int[] readers = ChooseReaders(index);
-        List<StateTensor> read = [];
-        int lost = Array.IndexOf(readers, -1);
-        string? problem = lost >= 0 ? $"no host has {storage.Name}/{FolderOf(index, lost)}" : null;
-        for (int owner = 0; owner < readers.Length && problem is null; owner++)
-        {
-            if (readers[owner] == group.Rank) problem = Read(FolderOf(index, owner), read);
-        }
-
-        problem = group.GatherObjects(problem).OfType<string>().FirstOrDefault();
-        if (problem is not null && group.Rank == 0)
-        {
-            warn($"{problem}; all ranks continue from the mean of their state, so the result differs slightly from an uninterrupted run");
-        }
-
-        List<StateTensor> local = [];
-        if (problem is null) local = RankCopies.AllGather(group, read).Redistribute(backups: 0);
-        StateMemory.Release(read, local);
-        return checkpoint.ReplaceParts(local.GroupBy(static part => part.Parameter, (name, parts) =>
-            (name, checkpoint.State[name].Concat(parts.Select(static part => new PartInMemory(part))))));
-    }
-
     private static string PrefixOf(long step) => string.Create(CultureInfo.InvariantCulture, $"{Prefix}{step:D8}-");
 
     private static string PrefixOf(CheckpointIndex index) => $"{PrefixOf(index.Step)}{index.RankState}-";
@@ -121,7 +129,10 @@ internal sealed class HostCopies(ProcessGroup group, CheckpointStorage storage, 
         }
     }
 
-    /// <summary>Returns the rank that reads each copy, or -1. Hosts may have other ranks than when they saved. Collective.</summary>
+    /// <summary>
+    /// Returns, for each rank's copy, the rank that reads it; -1 if no host has it. A rank may be on another host than when it saved.
+    /// Collective.
+    /// </summary>
     private int[] ChooseReaders(CheckpointIndex index)
     {
         HashSet<string> folders = [.. storage.Folders()];
@@ -139,7 +150,10 @@ internal sealed class HostCopies(ProcessGroup group, CheckpointStorage storage, 
         return readers;
     }
 
-    /// <summary>Reads a copy's parts, each with its full name as its parameter. Returns the reason if that fails.</summary>
+    /// <summary>
+    /// Adds the tensors in a folder to <paramref name="parts"/>, each with its name in the checkpoint as its
+    /// <see cref="StateTensor.Parameter"/>. Returns the reason for a failure, or null.
+    /// </summary>
     private string? Read(string folder, List<StateTensor> parts)
     {
         try
@@ -158,6 +172,9 @@ internal sealed class HostCopies(ProcessGroup group, CheckpointStorage storage, 
         }
     }
 
+    /// <summary>
+    /// Writes this rank's copy, disposes its tensors, and deletes the host's obsolete copies. A failure is only a warning.
+    /// </summary>
     private void Write(StateTensor[] parts, CheckpointIndex baseIndex, long[]? retainedSteps)
     {
         var plan = CheckpointPlan.Create([Array.ConvertAll(parts, PartMetadata.Of)]);

@@ -6,8 +6,12 @@ namespace Skein.Training;
 /// Proposes a partition of the global batch into local batches from the ranks' measured speeds, and predicts the time that it would save.
 /// </summary>
 /// <remarks>
+/// The speeds come from a <em>window</em> of recent steps, which has three consecutive <em>parts</em>. Only a gain in every part counts, so
+/// that a temporary slowdown changes nothing.
+/// <para>
 /// The prediction assumes that a rank's time is proportional to its local batch size. A step also has a fixed cost, so each proposal moves
 /// too few samples rather than too many, and later reviews close the gap.
+/// </para>
 /// </remarks>
 /// <param name="summaries">
 /// For each rank, its seconds per sample in each part of the <see cref="SpeedWindow"/>, followed by its seconds per step.
@@ -17,7 +21,7 @@ internal sealed class SpeedReview(double[][] summaries)
     // The equal partition is preferred unless it is slower than the best partition by more than this factor.
     private const double MaxEqualSlowdown = 1.03;
 
-    // The fraction by which the times of equal machines may differ in one window.
+    // The relative difference in speed that equal machines may show in one window.
     private const double Noise = 0.15;
 
     /// <summary>The slowest rank's median step time, including communication.</summary>

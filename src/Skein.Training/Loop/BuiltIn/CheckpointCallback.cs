@@ -13,16 +13,19 @@ namespace Skein.Training;
 /// and writing. One instance serves all fits of the trainer.
 /// </summary>
 /// <remarks>
-/// A <em>milestone</em> is a checkpoint from which a longer run could continue: the last checkpoint before the learning rate's final decay,
-/// or that of the last step. A run saves milestones only if it has lasted longer than the checkpoint interval.
+/// In each fit, <see cref="Open"/> claims the storage and resumes, <see cref="OnStepBoundary"/> saves if the step count or some rank's
+/// request calls for it, and <see cref="SaveFinal"/> saves the last step. All ranks save together.
+/// <para>A run with automatic checkpoints (<see cref="CheckpointOptions.RetainsHistory"/>) also saves <em>milestones</em>, from which a
+/// longer run could continue: one before the learning rate's final decay, and one at the last step. It does so only if it has lasted longer
+/// than the checkpoint interval.</para>
 /// </remarks>
 internal sealed class CheckpointCallback(TrainerState state) : ITrainerCallback
 {
-    // The options of a parameter-server job that uses an earlier release's API. They apply only if the trainer has no options.
-    private CheckpointOptions? releasedJobOptions;
+    // Older programs configure checkpoints on their parameter-server job. Those options apply only if the trainer has none.
+    private CheckpointOptions? legacyJobOptions;
 
     /// <summary>The effective settings; null for no checkpoints.</summary>
-    public CheckpointOptions? Options { get => (releasedJobOptions ??= ReleasedCheckpoints.OfJob(state.Strategy, field)) ?? field; set; }
+    public CheckpointOptions? Options { get => (legacyJobOptions ??= ReleasedCheckpoints.OfJob(state.Strategy, field)) ?? field; set; }
 
     /// <summary>The checkpoint storage of the running fit, or of the last fit; null without checkpoints.</summary>
     public TrainingCheckpoints? Current { get; private set; }
@@ -45,6 +48,7 @@ internal sealed class CheckpointCallback(TrainerState state) : ITrainerCallback
     /// <summary>The checkpoint statistics of all fits so far.</summary>
     public CheckpointTotals Total => Current?.AddTo(EarlierTotal) ?? EarlierTotal;
 
+    // Whether this fit continues an elastic job after a membership change.
     private bool IsLaterGeneration => state.Membership is { IsFirstGeneration: false };
 
     /// <summary>Opens the storage for a fit, which must dispose it, and looks for a checkpoint to resume from. Collective.</summary>
@@ -93,6 +97,7 @@ internal sealed class CheckpointCallback(TrainerState state) : ITrainerCallback
         }
     }
 
+    /// <summary>Prepares for a stop or a failure, after which this rank may have to save without the others.</summary>
     public void OnFitStart(FitContext fit)
     {
         ResumedIndex = null;
@@ -112,6 +117,7 @@ internal sealed class CheckpointCallback(TrainerState state) : ITrainerCallback
         Emergency = new EmergencyCheckpoint(Options!, Current.CreateIndex, sharded);
     }
 
+    /// <summary>Requests the milestone before the learning rate's final decay.</summary>
     public void OnStepStart(FitContext fit)
     {
         if (Current is null || Options is not { RetainsHistory: true } options) return;
@@ -129,6 +135,7 @@ internal sealed class CheckpointCallback(TrainerState state) : ITrainerCallback
         running.IsSaveDue = false;
     }
 
+    /// <summary>Names a checkpoint to roll back to after a divergence, or counts a crash against the resumed checkpoint.</summary>
     public void OnFitInterrupted(FitContext fit, Exception? exception)
     {
         // These public exceptions report a refused update. Their messages must not change, so the advice goes into a warning.
@@ -145,7 +152,10 @@ internal sealed class CheckpointCallback(TrainerState state) : ITrainerCallback
     public DivergenceException? AddRollbackAdvice(DivergenceException error) =>
         FindRollbackAdvice() is { } advice ? new($"{error.Message[DivergenceException.Prefix.Length..]}; {advice}") : null;
 
-    /// <summary>Saves the fit's last step if that is due, and waits for the storage. Collective.</summary>
+    /// <summary>
+    /// Saves the fit's last step if that is due, and waits for the storage. A cancelled fit saves if any rank has requested it, and any
+    /// other fit if it saves by step count or the step is a milestone. Collective.
+    /// </summary>
     public void SaveFinal(FitState fit)
     {
         if (Current is null) return;

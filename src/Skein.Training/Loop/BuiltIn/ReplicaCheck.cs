@@ -14,7 +14,7 @@ internal static class ReplicaCheck
     /// <param name="strategy">The strategy, which supplies the process groups.</param>
     /// <param name="parts">This rank's slices of the parameters and of the optimizer state.</param>
     /// <param name="step">The number of completed steps, for the error message.</param>
-    /// <returns>False if there are several ranks, but they keep no identical replicas.</returns>
+    /// <returns>Whether the check applies. False if there are several ranks, but they keep no identical replicas to compare.</returns>
     /// <exception cref="ReplicaMismatchException">A tensor differs between ranks.</exception>
     public static bool Run(Strategy strategy, IEnumerable<StateTensor> parts, long step)
     {

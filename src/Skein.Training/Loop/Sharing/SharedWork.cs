@@ -15,14 +15,23 @@ namespace Skein.Training;
 /// <param name="batchSize">The global batch size.</param>
 /// <param name="isPinned">Whether each worker trains exactly one fixed chunk of every step.</param>
 /// <remarks>
+/// For example, with 3 workers, chunks 3 to 5 are step 1's batch. A fast worker may train two of them, and a slow worker none. A
+/// <em>worker</em> is one rank, or several consecutive ranks that split each chunk. The queue answers each request with a <em>grant</em>:
+/// the next chunk, and the chunks that are <em>held</em>, that is, handed out but not yet reported as trained.
+/// <para><see cref="AcquireChunks"/> feeds the data reader, which may run ahead of the training. <see cref="BeginChunk"/> and
+/// <see cref="FinishChunk"/> enclose the training of each chunk. After a failure, <see cref="Rewind"/> finds the step to resume
+/// from.</para>
+/// <para>
 /// Every rank passes through every global step, and trains the chunks of that step that it has acquired, which may be none. Schedules,
 /// validations, checkpoints and callbacks therefore count global steps, as in synchronous training.
+/// </para>
 /// </remarks>
 internal sealed class SharedWork(TrainerState state, IStepQueue queue, int epochLength, int batchSize, bool isPinned)
 {
-    // Larger than the number of chunks that a worker reserves at once.
-    private const int MaxUnreported = 64;
+    // The capacity of recentlyTrained. Larger than the number of chunks that a worker reserves at once.
+    private const int MaxRecentlyTrained = 64;
 
+    // The position at the start of the fit, from which steps and chunks are counted.
     private readonly TrainingPosition origin = state.Position;
     private readonly StepPositions positions = new(state.Position, epochLength, batchSize);
 
@@ -30,7 +39,7 @@ internal sealed class SharedWork(TrainerState state, IStepQueue queue, int epoch
     private readonly Queue<long> unfinished = new();
 
     // The latest chunks that this rank has trained, which the queue may still list as held.
-    private readonly Queue<long> unreported = new();
+    private readonly Queue<long> recentlyTrained = new();
 
     // A chunk that is acquired but not yet read, as before its epoch has begun on this rank. Worker w starts with chunk w.
     private long? nextChunk = queue.Worker < queue.Workers ? queue.Worker : null;
@@ -39,6 +48,7 @@ internal sealed class SharedWork(TrainerState state, IStepQueue queue, int epoch
     private ChunkGrant? grant;
     private long lastBarrierStep;
     private long trainedChunks;
+    // The value of trainedChunks at the last AverageLoss.
     private long averagedChunks;
 
     /// <summary>Whether the next chunk to train belongs to the current step.</summary>
@@ -76,6 +86,7 @@ internal sealed class SharedWork(TrainerState state, IStepQueue queue, int epoch
             nextChunk = null;
 
             SampleRange range = FindSampleRange(chunk);
+            // The user may skip steps, and a resumed run skips the samples that were trained beyond its checkpoint's step (see Rewind).
             if (IsSkipped(chunk) || state.Strategy.TrainedAhead.Covers(state.Position.Epoch, range))
             {
                 // The chunk is not trained. It still needs an empty step if it is the worker's first, in which a strategy may synchronize,
@@ -101,8 +112,8 @@ internal sealed class SharedWork(TrainerState state, IStepQueue queue, int epoch
     /// <summary>Records that the oldest chunk from <see cref="AcquireChunks"/> is trained.</summary>
     public void FinishChunk()
     {
-        if (unreported.Count == MaxUnreported) unreported.Dequeue();
-        unreported.Enqueue(unfinished.Dequeue());
+        if (recentlyTrained.Count == MaxRecentlyTrained) recentlyTrained.Dequeue();
+        recentlyTrained.Enqueue(unfinished.Dequeue());
         trainedChunks++;
     }
 
@@ -153,8 +164,9 @@ internal sealed class SharedWork(TrainerState state, IStepQueue queue, int epoch
         // A slow rank's latest grant may be many steps old, so fetch the queue's current state.
         if (cause is SkeinException && state.Checkpoints.Current is not null) grant = queue.Salvage() ?? grant;
         if (grant is null) return;
-        // A chunk that is still held after a barrier belongs to a worker that the job has continued without.
-        long[] held = [.. grant.Held.Except(unreported).Where(chunk => chunk / queue.Workers >= lastBarrierStep)];
+        // Find the oldest chunk that is held or not yet handed out. Two kinds of held chunks do not count: those that this rank has trained
+        // since, and those from before the last barrier, whose worker the job has continued without.
+        long[] held = [.. grant.Held.Except(recentlyTrained).Where(chunk => chunk / queue.Workers >= lastBarrierStep)];
         ChunkGrant known = grant with { Held = held };
         long firstUnfinished = known.Held.Concat(known.Next).Min();
         long step = Math.Clamp(firstUnfinished / queue.Workers, lastBarrierStep, Step);

@@ -36,7 +36,9 @@ public sealed class AutoStrategy : GroupStrategy, IChoosesMethod, IDeclaresTrait
     private const string StateKind = "auto.method", LossyStepsKind = "auto.lossy-steps";
 
     private nn.Module model = null!;
+    // The DataParallel or LocalSgd that runs the steps with the current method. It is replaced when the method changes.
     private GroupStrategy? inner;
+    // Selects the method from the measured steps and links; null on one host.
     private SyncChooser? chooser;
     private TimeSpan copyTimeOfEarlierMethods;
     private long steps;

@@ -13,7 +13,9 @@ namespace Skein.Training;
 /// </summary>
 /// <remarks>
 /// A round is a sequence of steps that the workers take without communicating. The model is the workers' mean only after a round's last
-/// step, so a round must end wherever the model is evaluated or saved. Requests to stop or save take effect there.
+/// step, so a round must end wherever the model is evaluated or saved. Requests to stop or save take effect there. The outer optimizer
+/// works on <em>fragments</em>, groups of parameters that are synchronized together. A parameter's <em>anchor</em> is its value at its last
+/// synchronization.
 /// </remarks>
 [EditorBrowsable(EditorBrowsableState.Never)]
 public sealed class LocalSgdDriver : GroupStrategy, IDeclaresTraits

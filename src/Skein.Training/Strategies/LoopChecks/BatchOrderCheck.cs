@@ -4,14 +4,19 @@ using static TorchSharp.torch;
 namespace Skein.Training;
 
 /// <summary>
-/// Detects a custom loop whose ranks shuffle the same dataset differently before they call <c>Strategy.PartOf</c>, so that their local
-/// batches overlap. It compares hashes of each rank's samples with rank 0's. Thread-safe.
+/// Detects a custom loop whose ranks shuffle the same dataset differently. <c>Strategy.PartOf</c> returns a rank's slice of a global batch,
+/// so all ranks must pass it the same batch; otherwise their slices overlap. Thread-safe.
 /// </summary>
 /// <remarks>
-/// Unequal batches prove nothing: a rank may rightly draw its own noise, augment at random, or sample with replacement. The evidence is
-/// that many of a rank's samples are at other places in rank 0's batches, while neither rank repeats its own samples. Noise is never found
-/// on another rank, and sampling with replacement repeats about as many samples as it finds. Samples that are augmented at random before
-/// <c>PartOf</c> cannot be recognized.
+/// <see cref="Record"/> hashes each sample that is passed to <c>PartOf</c> in the first steps, and <see cref="FindDifferentOrders"/>
+/// compares this rank's sequence of hashes with rank 0's. Unequal sequences prove nothing, so it counts two things:
+/// <list type="bullet">
+/// <item>A sample has <em>moved</em> if rank 0 has it at another place. If rank 0 has a, b, c, then c, b, a has two moved samples.</item>
+/// <item>A <em>repeat</em> is a sample that occurs again in the same rank's sequence.</item>
+/// </list>
+/// Different shuffles give many moved samples and no repeats. Legitimate differences do not: a rank's own noise is never found on rank 0,
+/// and sampling with replacement gives about as many repeats as moved samples. Samples that are augmented at random before <c>PartOf</c>
+/// cannot be recognized.
 /// </remarks>
 internal sealed class BatchOrderCheck(Strategy strategy)
 {
@@ -20,14 +25,15 @@ internal sealed class BatchOrderCheck(Strategy strategy)
 
     private const int MaxCallsPerStep = 4;
 
-    // Two orders of a million samples have about 64 of this many in common.
+    // Enough for large datasets: two shuffles of a million samples have about 64 of their first 8192 in common.
     private const int MaxSamplesPerCall = 8192;
 
-    // Sampling with replacement passes both limits in about one of 100,000 comparisons.
+    // The orders differ if at least MinMoved samples have moved, and MovedPerRepeat for each repeat. Sampling with replacement passes both
+    // limits in about one of 100,000 comparisons.
     private const int MinMoved = 24;
     private const int MovedPerRepeat = 8;
 
-    // A broadcast batch starts with its call site's three numbers and its number of samples.
+    // In the broadcast, each batch has a header: the three fields of its CallSite, and its number of samples.
     private const int StepField = 0, CallField = 1, CallsField = 2, LengthField = 3, HeaderLength = 4;
 
     private readonly Lock gate = new();
@@ -82,7 +88,7 @@ internal sealed class BatchOrderCheck(Strategy strategy)
         if (isDone) return false;
         Dictionary<CallSite, double[]> rank0Batches = BroadcastBatches();
         if (rank0Batches.Count == 0) return false;
-        // A later epoch repeats the samples, so the first steps must also be compared on their own.
+        // A second epoch repeats the samples, which would hide the evidence. So the first 1, 2, 4, … steps are each compared.
         bool differs = Enumerable.Range(0, int.Log2(LastStep) + 1).Any(power => DiffersFrom(rank0Batches, firstSteps: 1 << power));
         Span<double> differing = [differs ? 1 : 0];
         strategy.Sum(differing);
@@ -92,6 +98,10 @@ internal sealed class BatchOrderCheck(Strategy strategy)
 
     private static int CountRepeats(double[] samples) => samples.Length - samples.Distinct().Count();
 
+    /// <summary>
+    /// Compares the first steps. A step may call <c>PartOf</c> several times, as for features and labels, so the steps' first calls form
+    /// one sequence, their second calls another, and so on.
+    /// </summary>
     private bool DiffersFrom(Dictionary<CallSite, double[]> rank0Batches, int firstSteps)
     {
         bool differs = false;

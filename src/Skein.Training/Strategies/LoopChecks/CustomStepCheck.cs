@@ -6,8 +6,13 @@ using static TorchSharp.torch;
 namespace Skein.Training;
 
 /// <summary>
-/// Watches a custom training loop's calls of <c>Strategy.Step</c> for mistakes that give a wrong model: unequal replicas, unequal batch
-/// orders, and clipping before the all-reduce. It only warns, and reads tensors only in the first steps and at powers of two.
+/// Warns about mistakes in a custom training loop that silently give a wrong model. <c>Strategy.Step</c> calls <see cref="BeforeStep"/> and
+/// <see cref="AfterStep"/>. To stay cheap, each check runs only in a few steps:
+/// <list type="bullet">
+/// <item>Unequal parameters on the ranks: in the first step after the model is attached.</item>
+/// <item>Gradient clipping before the all-reduce: in the first eight steps, and then at powers of two.</item>
+/// <item>Batches in different orders (<see cref="BatchOrderCheck"/>): at powers of two up to step 256, and when the loop completes.</item>
+/// </list>
 /// </summary>
 internal sealed class CustomStepCheck(Strategy strategy)
 {
@@ -28,9 +33,12 @@ internal sealed class CustomStepCheck(Strategy strategy)
 
     private bool SynchronizesEveryStep => strategy.WorldSize > 1 && strategy.Traits.StepsInLockstep;
 
-    // A custom strategy may still be using its process group after a step.
+    // Whether a collective is safe right after a step. It is not with a user's strategy, which may still be using its process group.
     private bool ComparesAfterSteps => SynchronizesEveryStep && strategy.Traits.AllReducesLoss;
 
+    /// <summary>
+    /// Returns the record of an optimizer's learning rates, with which checkpoints detect a schedule that restarts on a resume.
+    /// </summary>
     public RateHistory RatesOf(optim.Optimizer optimizer) => rates.GetOrCreateValue(optimizer);
 
     public void OnAttach() => isNewlyAttached = true;
@@ -64,10 +72,13 @@ internal sealed class CustomStepCheck(Strategy strategy)
         parameterHash = null;
     }
 
-    /// <summary>Compares the batches that have not been compared between steps. Collective.</summary>
+    /// <summary>
+    /// Compares the batch orders when the loop completes, unless <see cref="AfterStep"/> has already covered all recorded steps.
+    /// Collective.
+    /// </summary>
     public void OnComplete()
     {
-        // Backup workers, servers and pushing peers need not end together.
+        // The ranks of backup workers, parameter servers and push gossip need not end together, so they cannot run a collective here.
         if (strategy is not GroupStrategy { JointRanks: > 1 }) return;
         bool hasCompared = ComparesAfterSteps && (CompletedSteps is 0 or >= BatchOrderCheck.LastStep || long.IsPow2(CompletedSteps));
         if (!hasCompared) CompareBatches();
@@ -113,6 +124,7 @@ internal sealed class CustomStepCheck(Strategy strategy)
     {
         const string ByValue = nameof(nn.utils.clip_grad_value_);
         const string ByNorm = nameof(nn.utils.clip_grad_norm_);
+        // Calls are found by inspecting the loop's code, once. Clipping by norm also shows in the gradients, unless they are sharded.
         bool isFirst = CompletedSteps == 0;
         if (isFirst && LocalClippingCheck.IsCalledBeforeStep(ByValue)) return ($"the loop calls {ByValue} on the gradients", "maxValue");
         if (strategy.Layout.OptimizesPieces)

@@ -42,7 +42,7 @@ internal sealed class OptimizerCheck(Strategy strategy)
     /// <summary>Checks an optimizer, unless it has passed before.</summary>
     /// <param name="optimizer">The optimizer, over the tensors that this rank updates.</param>
     /// <param name="model">The attached model.</param>
-    /// <param name="isRedirected">Whether it was created over the model's whole parameters.</param>
+    /// <param name="isRedirected">Whether it was created over the model's unsharded parameters, and moved to the shards afterwards.</param>
     /// <exception cref="NotSupportedException">The strategy cannot run the optimizer.</exception>
     public void Run(optim.Optimizer optimizer, nn.Module model, bool isRedirected)
     {

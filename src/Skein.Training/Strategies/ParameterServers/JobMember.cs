@@ -9,6 +9,12 @@ namespace Skein.Training;
 /// A worker's membership in a parameter-server job: its rank, its small collectives, and whether it leaves cleanly or as a failure. The
 /// workers have no process group, so the collectives go through the job's coordinator. Not thread-safe.
 /// </summary>
+/// <remarks>
+/// The coordinator offers two primitives, both by key: a sum over the workers, and a value that one worker stores (<c>KeepAsync</c>) and
+/// the others wait for (<c>FetchAsync</c>). All-reduces and barriers use the first; broadcasts and comparisons use the second.
+/// <para>In an elastic job, workers may join and leave. <see cref="Id"/> then stays fixed, while <see cref="Rank"/> is renumbered. A worker
+/// is <em>dispensable</em> if the job can continue without it.</para>
+/// </remarks>
 internal sealed class JobMember(CoordinatorClient coordinator, JobSettings settings) : IOtherRanks, IAsyncDisposable
 {
     private const ControlRequests SaveAndStop = ControlRequests.Save | ControlRequests.Cancel;
@@ -52,8 +58,8 @@ internal sealed class JobMember(CoordinatorClient coordinator, JobSettings setti
     public bool SynchronizesRequests { get; set; }
 
     /// <summary>
-    /// Whether an indispensable worker has asked all workers to save and stop. It is for workers whose steps do not synchronize. The first
-    /// call starts to listen for that request.
+    /// Whether some worker has been told to stop, as by SIGTERM, and has asked all workers to save and stop. Asynchronous workers without a
+    /// common step poll this. The first call starts to listen for the request.
     /// </summary>
     public bool IsPreempted =>
         !settings.Elastic && (preemption ??= WaitForPreemptionAsync()) is { IsCompletedSuccessfully: true, Result: true };
@@ -93,8 +99,8 @@ internal sealed class JobMember(CoordinatorClient coordinator, JobSettings setti
     public long BroadcastFromFirst(long local) => Broadcast($"of-first-{broadcasts++}", local);
 
     /// <summary>
-    /// Waits until worker 0 has sent the parameter groups' settings to the servers. This has its own counter, because an extra worker may
-    /// take no step in a training run.
+    /// Waits until worker 0 has sent each parameter's <em>rule</em>, its learning-rate factor and weight decay, to the servers. This
+    /// broadcast has a separate counter, because a worker that joined late may take no step in a fit, and so skip it.
     /// </summary>
     public void AwaitRules() => Broadcast($"rules-{ruleUpdates++}", 0);
 
@@ -111,6 +117,7 @@ internal sealed class JobMember(CoordinatorClient coordinator, JobSettings setti
         // A worker that an elastic job can do without leaves alone when it is cancelled, and does not cancel the others.
         bool mayLeaveAlone = IsDispensable && local.HasFlag(ControlRequests.Cancel);
         if (mayLeaveAlone) local &= ~ControlRequests.Cancel;
+        // The sum of each flag serves as its logical OR.
         IReadOnlyList<double> totals = AllReduce(
             [(int)(local & ControlRequests.Cancel), (int)(local & ControlRequests.Save), (int)(local & ControlRequests.Finish)]).Sums;
         (bool cancels, bool saves, bool finishes) = (totals[0] > 0, totals[1] > 0, totals[2] > 0);
@@ -125,6 +132,7 @@ internal sealed class JobMember(CoordinatorClient coordinator, JobSettings setti
 
     public void ReportProgress() => coordinator.ReportProgress();
 
+    /// <summary>Aborts this worker's waits, because the workers have not all stopped in time.</summary>
     public void Abandon(string reason)
     {
         if (disposed) return;

@@ -13,51 +13,62 @@ namespace Skein.Training;
 /// the servers accumulate each global batch from whichever pushes come first.
 /// </summary>
 /// <remarks>
+/// In each step, a worker computes its gradients, pushes them to the servers, and pulls the updated parameters. Each server holds one shard
+/// of the parameters, and a <em>coordinator</em> tracks the job's processes. The consistency is <c>bsp</c> (bulk-synchronous), <c>ssp</c>
+/// (bounded staleness) or <c>async</c>.
+/// <para>
 /// The optimizer runs on the servers. The <see cref="Trainer"/>'s optimizer must match it (see <see cref="JobOptimizer"/>) and supplies the
 /// learning rate. Disposing leaves the job cleanly, unless a fit or another call failed or was cancelled, in which case this worker counts
 /// as failed. Not thread-safe.
-/// <para>With <c>bsp</c>, servers sum the gradients in rank order and apply one update. Workers start their first step together,
-/// except that with <c>--balance</c>, or if they share an asynchronous fit across hosts, each starts once it and worker 0 are ready. If a
-/// process exits before joining, its launcher fails the job at once, unless it is a worker that <c>--balance</c> can do without.</para>
-/// <para>Each worker has one authenticated TCP stream per shard, and control traffic uses gRPC. A push is a 72-byte header and raw
-/// little-endian FP32 values, applied only once complete. A pull returns what has changed, so frozen parameters are transferred only once.
-/// The servers apply momentum even when pushes are compressed.</para>
+/// </para>
+/// <para><b>Synchronous steps.</b> With <c>bsp</c>, servers sum the gradients in rank order and apply one update. Workers start their first
+/// step together, except that with <c>--balance</c>, or if they share an asynchronous fit across hosts, each starts once it and worker 0
+/// are ready. If a process exits before joining, its launcher fails the job at once, unless it is a worker that <c>--balance</c> can do
+/// without.</para>
+/// <para><b>Transport.</b> Each worker has one authenticated TCP stream per shard, and control traffic uses gRPC. A push is a 72-byte
+/// header and raw little-endian FP32 values, applied only once complete. A pull returns what has changed, so frozen parameters are
+/// transferred only once. The servers apply momentum even when pushes are compressed.</para>
 /// <para>
-/// The trainer's optimizer must cover all trainable parameters, and the servers update them with PyTorch's formulas. A LoRA base stays on
-/// the workers, which must all load the same one. Worker 0 supplies the initial parameters and buffers. If it changes parameters between
-/// two fits, they replace those on the servers, which keep their optimizer state. The workers' data, seed and batch size are compared
-/// before the first step, and all must make the same fit and evaluation calls.
+/// <b>Requirements.</b> The trainer's optimizer must cover all trainable parameters, and the servers update them with PyTorch's formulas. A
+/// LoRA base stays on the workers, which must all load the same one. Worker 0 supplies the initial parameters and buffers. If it changes
+/// parameters between two fits, they replace those on the servers, which keep their optimizer state. The workers' data, seed and batch size
+/// are compared before the first step, and all must make the same fit and evaluation calls.
 /// </para>
 /// <para>
-/// With <c>async</c>, workers take chunks of 1/N of a batch from the coordinator, up to eight at once, for about 0.25 s of work. Steps and
-/// schedules count the job's global batches. A step in which a worker has no samples repeats its last loss. Shares stay equal with
-/// <c>ssp</c>, <c>--balance false</c>, a partition or per-rank datasets, and a save or stop then waits for the slowest worker. With a
-/// stream or a custom loop, each worker counts its own steps, and a checkpoint has worker 0's position.
+/// <b>Asynchronous steps.</b> With <c>async</c>, workers take chunks of 1/N of a batch from the coordinator, up to eight at once, for about
+/// 0.25 s of work. Steps and schedules count the job's global batches. A step in which a worker has no samples repeats its last loss. All
+/// workers train equally many samples with <c>ssp</c>, <c>--balance false</c>, a partition or per-rank datasets, and a save or stop then
+/// waits for the slowest worker. With a stream or a custom loop, each worker counts its own steps, and a checkpoint has worker 0's
+/// position.
 /// </para>
 /// <para>
-/// Staleness is the number of other pushes between a worker's pull and its push. With <c>ssp</c>, it is the worker's lead over the slowest
-/// one, in steps. With several servers, clipping by norm costs <c>bsp</c> a second round trip, and in the other modes each server estimates
-/// the norm from its own part. One compression method applies to all pushes: <c>fp16</c>, <c>bf16</c>, <c>int8</c>, <c>qsgd</c>,
-/// <c>topk</c>, <c>randomk</c> or <c>signsgd</c>. Pulls and embedding rows are not compressed, so the traffic at best halves.
+/// <b>Staleness, clipping and compression.</b> Staleness is the number of other pushes between a worker's pull and its push. With
+/// <c>ssp</c>, it is the worker's lead over the slowest one, in steps. With several servers, clipping by norm costs <c>bsp</c> a second
+/// round trip, and in the other modes each server estimates the norm from its own part. One compression method applies to all pushes:
+/// <c>fp16</c>, <c>bf16</c>, <c>int8</c>, <c>qsgd</c>, <c>topk</c>, <c>randomk</c> or <c>signsgd</c>. Pulls and embedding rows are not
+/// compressed, so the traffic at best halves.
 /// </para>
 /// <para>
-/// A backup takes over without lost or repeated updates, but gets no new backup. Unless it has diverged, a failing job saves the servers'
-/// state, or a worker's parameters if a server is gone. That checkpoint is at the first unfinished step, and lists the samples trained
-/// beyond it. A resume on several <c>ssp</c> or <c>async</c> workers repeats only the chunks that the saving worker did not know to be
-/// trained. Checkpoints keep only worker 0's compression residuals.
+/// <b>Failures.</b> A backup server takes over from a failed one without lost or repeated updates, but gets no new backup. Unless it has
+/// diverged, a failing job saves the servers' state, or a worker's parameters if a server is gone. That checkpoint is at the first
+/// unfinished step, and lists the samples trained beyond it. A resume on several <c>ssp</c> or <c>async</c> workers repeats only the chunks
+/// that the saving worker did not know to be trained. Checkpoints keep only worker 0's compression residuals.
 /// </para>
 /// <para>
-/// The model's buffers may take at most 2.14 GB. A worker fails after waiting <c>SKEIN_TIMEOUT_SECONDS</c> plus 10 seconds for a stalled
-/// server.
+/// <b>Limits.</b> The model's buffers may take at most 2.14 GB. A worker fails after waiting <c>SKEIN_TIMEOUT_SECONDS</c> plus 10 seconds
+/// for a stalled server.
 /// </para>
 /// </remarks>
 public sealed partial class ParameterServerStrategy : Strategy, IServedModel, IDeclaresTraits
 {
     private readonly ParameterServerOptions options;
     private readonly CoordinatorClient coordinator;
+    // This worker's rank, and its small collectives through the coordinator.
     private readonly JobMember member;
     private readonly TimeSpan timeout;
+    // This worker's copy of the servers' parameters, and its connections to the servers.
     private readonly ServedParameters served;
+    // Support for workers that join and leave, and the queue from which a trainer takes its samples; each null if the job has none.
     private readonly ElasticWork? elastic;
     private readonly CoordinatorQueue? queue;
     private nn.Module? model;
@@ -71,7 +82,7 @@ public sealed partial class ParameterServerStrategy : Strategy, IServedModel, ID
     private int fits;
     private StepOutcome lastOutcome;
 
-    // Whether the servers expect pushes from this worker, which they do from BeginFit until Finish.
+    // Whether the servers expect pushes from this worker, from BeginFit until Finish. Unlike IsFitting, this includes custom loops.
     private bool isPushing;
 
     private ParameterServerStrategy(ParameterServerOptions options, CoordinatorClient coordinator)
@@ -160,7 +171,7 @@ public sealed partial class ParameterServerStrategy : Strategy, IServedModel, ID
     protected internal override FitStart StartFit(TrainingPosition at, DistributedSampler sampler)
     {
         IsFitting = true;
-        // An extra worker may get no chunk, and so take no step.
+        // Step also calls BeginFit, but a worker that joined late may get no samples, and so take no step.
         if (Settings.Elastic) BeginFit();
         return new FitStart(at, at);
     }

@@ -67,6 +67,7 @@ internal sealed class UnservedState : IDisposable
     /// <exception cref="ParameterServerException">This worker's layout differs from that of the first worker.</exception>
     public void BroadcastIfDifferent(Func<double[], SumResult> allReduce)
     {
+        // Compare the digests with one sum, of their words and of those words' squares; see AreEqual.
         double[] words = [.. SplitIntoWords(layoutDigest, sizeof(ushort)), .. SplitIntoWords(digest, sizeof(ushort))];
         SumResult all = allReduce([.. words, .. words.Select(static word => word * word)]);
         int first = all.Workers[0], count = all.Workers.Count;

@@ -3,11 +3,19 @@ using static TorchSharp.torch;
 
 namespace Skein.Training;
 
-/// <summary>The local, unsharded gradients of a sharding unit's parameters, before they are reduce-scattered.</summary>
+/// <summary>
+/// The local, unsharded gradients of a sharding unit, which is a group of parameters that ZeRO shards as one flat buffer. After the
+/// backward pass, <see cref="CopyTo"/> packs them for the reduce-scatter, and <see cref="Drop"/> frees them.
+/// </summary>
 /// <remarks>
-/// A reduced gradient is in the shards, out of reach of <c>model.zero_grad()</c>. To detect that call, a custom loop's parameters get a
-/// <em>marker</em> as their gradient: a sparse tensor with one row of zeros. Autograd can add to a marker, and <c>zero_grad</c> removes or
-/// empties it.
+/// The reduced gradient is then in the shards, out of reach of a custom loop's <c>model.zero_grad()</c>. To detect that call:
+/// <list type="number">
+/// <item><see cref="AddMarkers"/> gives each parameter a <em>marker</em> as its gradient: a sparse tensor with one row of zeros, which
+/// takes almost no memory, and to which autograd can add.</item>
+/// <item><c>zero_grad</c> removes or empties the marker. <see cref="IsCleared"/> reports that, so that the caller can clear the shard's
+/// gradient too.</item>
+/// <item><see cref="RemoveMarkers"/> removes the remaining markers before the gradients are used.</item>
+/// </list>
 /// </remarks>
 internal sealed class UnitGradients(UnitLayout layout, IReadOnlyList<NamedParameter> parameters)
 {
@@ -25,7 +33,8 @@ internal sealed class UnitGradients(UnitLayout layout, IReadOnlyList<NamedParame
     public IReadOnlyList<bool> Used => isUsed;
 
     /// <summary>
-    /// Fills the input of a reduce-scatter: for each rank in turn, the gradients that fall in the same range of that rank's shard.
+    /// Fills the input of a reduce-scatter that covers the elements from <paramref name="start"/> to <paramref name="end"/> of every shard.
+    /// The input has that range of shard 0, then that of shard 1, and so on.
     /// </summary>
     /// <param name="target">The float32 input, [ranks · (end - start)].</param>
     /// <param name="start">The offset of the range in each shard.</param>
@@ -95,7 +104,7 @@ internal sealed class UnitGradients(UnitLayout layout, IReadOnlyList<NamedParame
         }
     }
 
-    /// <summary>Removes the markers, and leaves the gradients that have been added to some.</summary>
+    /// <summary>Removes the markers. A marker to which autograd has added is a real gradient, and stays.</summary>
     public void RemoveMarkers()
     {
         foreach ((int index, (_, Parameter parameter)) in parameters.Index())

@@ -6,7 +6,11 @@ using static TorchSharp.torch;
 
 namespace Skein.Training;
 
-/// <content>The trainer's interfaces to the other ranks and to the work queue, implemented as rounds through rank 0.</content>
+/// <content>
+/// The two interfaces through which a trainer coordinates the ranks: <see cref="Peers"/> for its small collectives, and
+/// <see cref="StepQueue"/> for its samples. Both use <em>rounds</em>, in which each rank sends a message to rank 0 and waits for its
+/// answer. A <em>rejoining</em> rank has restarted during a fit, and skips the rounds that the others ran at the fit's start.
+/// </content>
 public sealed partial class GossipPush
 {
     /// <summary>The trainer's control collectives, such as the decision to save or stop.</summary>
@@ -46,10 +50,12 @@ public sealed partial class GossipPush
 
     /// <summary>
     /// Takes chunks, which are parts of global batches, from the queue on rank 0. The queue's workers are the ranks that were alive at the
-    /// start of the training run.
+    /// start of the training run. Rank 0 calls the queue directly, and the other ranks send it requests through a
+    /// <see cref="ChunkClient"/>.
     /// </summary>
     private sealed class StepQueue(GossipPush push) : IStepQueue
     {
+        // How often rank 0 sends the queue's progress to all ranks, any of which may have to save the job after a failure.
         private const int StepsBetweenReports = 4;
 
         private ChunkClient? chunkClient;
@@ -81,10 +87,11 @@ public sealed partial class GossipPush
         public void Begin(bool isPinned)
         {
             reportedStep = 0;
+            // Rank 0 creates the queue. From then on, a rank may also push between its steps, to pass on the weight that it receives.
             if (!push.isRejoining) push.peerExchange!.RunRound("the start of a fit", [], StartServer);
             push.mixer!.AllowRelays();
             if (push.peerExchange is not PeerExchangeClient client) return;
-            // Rank 0 has answered the previous run's requests before that round, so all stale grants have arrived.
+            // Discard the chunks granted in the previous run. All have arrived, because rank 0 sent them before its answer to the round.
             client.DiscardGrants();
             chunkClient = new ChunkClient(client);
 
@@ -117,18 +124,20 @@ public sealed partial class GossipPush
             push.mixer!.AllowRelays();
         }
 
+        /// <summary>After a failure, sets the model to this rank's x / w for a last checkpoint, and returns the queue's progress.</summary>
         public ChunkGrant? Salvage()
         {
             if (!push.isTraining) return null;
             ChunkGrant? progress =
                 push.peerExchange is PeerExchangeClient client ? client.LatestProgress : push.server!.Chunks!.DescribeProgress(0);
-            // An interrupted average has removed all push-sum weight, and has left the last estimate in local.
-            if (push.mixer!.Sum.Weight > 0) push.mixer.Sum.ComputeEstimate(push.local);
-            push.parameters!.Write(push.local);
+            // If an exact average was interrupted, w is 0, and the estimate already holds the last x / w.
+            if (push.mixer!.Sum.Weight > 0) push.mixer.Sum.ComputeEstimate(push.estimate);
+            push.parameters!.Write(push.estimate);
             push.CopyMastersToModel();
             return progress;
         }
 
+        /// <summary>Broadcasts rank 0's best model if any rank has rejoined, and so may have missed it. Collective.</summary>
         public void UpdateRejoinedRanks()
         {
             Tensor[] tensors = ModelHandshake.ListTensors(push.model!);
@@ -137,7 +146,7 @@ public sealed partial class GossipPush
             if (values.Length > 0) TensorBytes.Write(tensors, values);
         }
 
-        // No rank can have completed a collective after this step, because rank 0 has not finished the step.
+        // Admits restarted ranks at rank 0's current step. They miss no later collective, because none can complete without rank 0.
         private void AdmitRestartedRanks(long step) => push.server!.AdmitRestartedRanks((peer, fingerprint) =>
         {
             push.server.Chunks!.Rejoin(peer, step);

@@ -18,6 +18,8 @@ namespace Skein.Training;
 /// Under a <see cref="Trainer"/>, each rank takes its next part of a global batch from a queue on rank 0, so faster ranks train more, and
 /// steps and schedules count the whole job's batches. A step's loss covers only this rank's samples, before the update. Checkpoints hold
 /// the mean model and rank 0's optimizer. Use one instance per process. Not deterministic. Not thread-safe.
+/// <para>The ranks have no process group. Their collectives are <em>rounds</em>, in which each rank sends a message to rank 0 and waits for
+/// its answer.</para>
 /// <para>The weight w starts at 1. A rank skips sending while its previous message is in flight or w is below 0.4, and sends between its
 /// steps when w reaches 1.5. While w is below 1, it defers a part of each update until more weight arrives; in the paper, such a rank takes
 /// oversized steps. An undelivered message returns to its sender, so Σx and Σw are conserved, and the mean model is Σx / Σw.</para>
@@ -40,6 +42,7 @@ public sealed partial class GossipPush : Strategy
     private readonly GossipOptions options;
     private nn.Module? model;
     private FlatParameters? parameters;
+    // Holds x and w (mixer.Sum), and exchanges them with the peers.
     private PushMixer? mixer;
 
     // Collectives through rank 0. On rank 0, server is the same object; on the other ranks, server is null.
@@ -47,8 +50,8 @@ public sealed partial class GossipPush : Strategy
     private PeerExchangeServer? server;
     private ModelBroadcast? broadcast;
 
-    // Flat vectors of the model's size: the parameters x / w, and the optimizer's update.
-    private float[] local = [];
+    // Flat vectors of the model's size: this rank's parameters x / w, and the optimizer's latest update.
+    private float[] estimate = [];
     private float[] change = [];
 
     // The ranks that were alive at the latest synchronization, and at the start of the latest fit.
@@ -58,8 +61,10 @@ public sealed partial class GossipPush : Strategy
 
     // The job's step at which this rank has begun the latest fit.
     private long firstStep;
+    // Whether this rank has restarted and rank 0 has admitted it to the running fit, but it has not stepped yet.
     private bool isRejoining;
     private bool isCustomLoop;
+    // Whether this rank has stepped since the last exact average.
     private bool hasUpdates;
     private volatile bool isTraining;
 
@@ -136,7 +141,7 @@ public sealed partial class GossipPush : Strategy
 
         VectorLimit.CheckTrainable(model, "push gossip", VectorLimit.MaxLength / sizeof(float));
         parameters = new FlatParameters(model, OptimizedOf);
-        local = parameters.NewVector();
+        estimate = parameters.NewVector();
         change = parameters.NewVector();
         mixer = new PushMixer(network, options, parameters.Length);
         int maxMessageLength = Math.Max(mixer.MaximumLength, ModelHandshake.MaximumLength(model));
@@ -145,8 +150,8 @@ public sealed partial class GossipPush : Strategy
         peerExchange = server ?? (PeerExchange)PeerExchangeClient.JoinAsync(network, maxMessageLength, CancellationToken.None).Block();
         broadcast = new ModelBroadcast(network, peerExchange);
         (firstStep, double weight) = ModelHandshake.Join(peerExchange, broadcast, model);
-        parameters.Read(local);
-        mixer.Sum.Reset(local, weight);
+        parameters.Read(estimate);
+        mixer.Sum.Reset(estimate, weight);
         // The other ranks wait for an admitted rank at the end of the fit, even if no step is left for it.
         if (firstStep > 0) isTraining = isRejoining = true;
         this.model = model;
@@ -183,6 +188,8 @@ public sealed partial class GossipPush : Strategy
         isRejoining = false;
         isCustomLoop = step.Batch is null;
         peerExchange!.ThrowIfLost();
+        // A trainer takes its samples from rank 0's queue, which also brings the ranks to a common step to save or stop. Without the queue,
+        // such requests are sent to all ranks at once.
         bool usesQueue = !isCustomLoop && !peerExchange.SetupsDiffer;
         if (step.StopRequested && !usesQueue) peerExchange.Request(step.Batch?.Requests ?? ControlRequests.Cancel);
 
@@ -204,15 +211,16 @@ public sealed partial class GossipPush : Strategy
     /// <summary>Runs the optimizer, adds its update to x, pushes half of x and w to a peer, and sets the parameters to x / w.</summary>
     private void UpdateAndPush(TrainingStep step)
     {
-        using (TimeCommunication()) parameters!.Read(local);
+        // The optimizer changes the model in place, so its update is the difference between the parameters after and before.
+        using (TimeCommunication()) parameters!.Read(estimate);
         step.Update(lastOutcome);
 
         using var timer = TimeCommunication();
         parameters.Read(change);
-        TensorPrimitives.Subtract(change, local, change);
-        mixer!.Mix(change, local);
+        TensorPrimitives.Subtract(change, estimate, change);
+        mixer!.Mix(change, estimate);
         hasUpdates = true;
-        parameters.Write(local);
+        parameters.Write(estimate);
         CopyMastersToModel();
     }
 
@@ -230,6 +238,7 @@ public sealed partial class GossipPush : Strategy
     private void AdmitRestartedRanks(long step) =>
         server!.AdmitRestartedRanks((peer, fingerprint) => AnswerRejoinRequest(peer, fingerprint, step));
 
+    /// <summary>Makes rank 0 refuse restarted ranks from now on.</summary>
     private void EndAdmission()
     {
         isRejoining = false;
@@ -242,18 +251,18 @@ public sealed partial class GossipPush : Strategy
     {
         using var timer = TimeCommunication();
         if (!TryAverage()) return;
-        parameters!.Write(local);
+        parameters!.Write(estimate);
         CopyMastersToModel();
     }
 
     /// <summary>
-    /// Leaves the ranks' mean in <see cref="local"/>. Returns false if no rank has stepped since the last average. Collective.
+    /// Leaves the ranks' mean in <see cref="estimate"/>. Returns false if no rank has stepped since the last average. Collective.
     /// </summary>
     private bool TryAverage()
     {
         int anyRankHasUpdates = peerExchange!.AllReduceFlags("a pause of training", hasUpdates ? 1 : 0);
         if (anyRankHasUpdates == 0) return false;
-        FinalAverage average = mixer!.Average(peerExchange, broadcast!, local);
+        FinalAverage average = mixer!.Average(peerExchange, broadcast!, estimate);
         ConsensusDistance = average.Distance;
         Weight = average.Weight;
         aliveRanks = average.Participants;
@@ -350,8 +359,8 @@ public sealed partial class GossipPush : Strategy
         }
 
         if (isTraining) return;
-        parameters.Read(local);
-        mixer!.Sum.Reset(local);
+        parameters.Read(estimate);
+        mixer!.Sum.Reset(estimate);
     }
 
     private (byte[] Answer, bool Admitted) AnswerRejoinRequest(int peer, byte[] fingerprint, long step)
