@@ -9,8 +9,7 @@ namespace Skein.Collectives;
 /// calibration (<c>skein bench --calibrate</c>), because measuring at every start would change the rounding from run to run.
 /// </summary>
 /// <remarks>
-/// If every job timed the algorithms, two runs of one command could pick different ones and end with different parameters. Calibration
-/// saves its measured choices in the user's cache.
+/// Calibration saves its measured choices in the user's cache.
 /// <para>
 /// By default, ranks that all share memory use <c>direct</c>, and five or more other ranks use <c>bruck</c>. So do three hosts, for buffers
 /// above 16 KiB and up to 544 KiB. Otherwise, three or four ranks of which some share memory use <c>halving-doubling</c> up to 16 KiB, and
@@ -25,10 +24,11 @@ public sealed partial class AlgorithmTable
 
     private static readonly StoredFormat Format = new("skein-algorithms", 1);
 
-    private readonly (long UpToBytes, AllReduceAlgorithm Algorithm)[] rows;
+    // Ranges of buffer sizes, in ascending order, each with its algorithm.
+    private readonly (long UpToBytes, AllReduceAlgorithm Algorithm)[] ranges;
 
-    private AlgorithmTable(IEnumerable<(long UpToBytes, AllReduceAlgorithm Algorithm)> rows) =>
-        this.rows = [.. rows.OrderBy(row => row.UpToBytes)];
+    private AlgorithmTable(IEnumerable<(long UpToBytes, AllReduceAlgorithm Algorithm)> ranges) =>
+        this.ranges = [.. ranges.OrderBy(range => range.UpToBytes)];
 
     /// <summary>The path of the user's calibration file, which has one row for each transport and world size.</summary>
     internal static string FilePath => System.IO.Path.Combine(
@@ -37,12 +37,12 @@ public sealed partial class AlgorithmTable
     /// <summary>Returns the all-reduce algorithm to use when each rank's buffer has a size of <paramref name="bytes"/> bytes.</summary>
     public AllReduceAlgorithm Choose(long bytes)
     {
-        foreach ((long upTo, AllReduceAlgorithm algorithm) in rows)
+        foreach ((long upTo, AllReduceAlgorithm algorithm) in ranges)
         {
             if (bytes <= upTo) return algorithm;
         }
 
-        return rows[^1].Algorithm;
+        return ranges[^1].Algorithm;
     }
 
     /// <summary>Returns the table for a transport and world size that were never calibrated.</summary>
@@ -57,7 +57,7 @@ public sealed partial class AlgorithmTable
         [
             (HalvingDoublingAllReduce.MaxRecursiveDoublingBytes, AllReduceAlgorithm.HalvingDoubling),
             (BruckExchange.MaxSingleStepBytes, AllReduceAlgorithm.Bruck),
-            ringTable.rows[^1],
+            ringTable.ranges[^1],
         ]);
     }
 

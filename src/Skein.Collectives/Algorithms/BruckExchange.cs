@@ -10,6 +10,11 @@ namespace Skein.Collectives.Algorithms;
 /// member i - d. The same steps in reverse, adding instead of copying, are the reduce-scatter. For any N, a member sends as many parts as
 /// in a ring.
 /// </summary>
+/// <remarks>
+/// With five members, member 4 sends part 4 to member 0, then parts 3 and 4 to member 1, and then part 4 to member 3. The last step sends
+/// only the N - d parts that the receiver still lacks. A step's parts form one <em>message</em>, which the transport delivers in
+/// <em>pieces</em> of a fixed size.
+/// </remarks>
 /// <param name="links">This rank's connections to its peers.</param>
 /// <param name="members">The participating ranks. Indices of members and parts wrap around, modulo N.</param>
 /// <param name="buffer">The parts of all members, one after another.</param>
@@ -25,6 +30,8 @@ internal readonly unsafe ref struct BruckExchange(Links links, int[] members, by
     public const int MaxSingleStepBytes = 544 << 10;
 
     private readonly ReadOnlySpan<nint> starts = starts;
+
+    // This rank's index among the members.
     private readonly int local = Array.IndexOf(members, links.Rank);
 
     private bool UsesSingleStep => members.Length == 3 && starts[^1] <= MaxSingleStepBytes;
@@ -161,29 +168,35 @@ internal readonly unsafe ref struct BruckExchange(Links links, int[] members, by
         }
     }
 
+    /// <summary>
+    /// Returns the stream of a message. For a reduction, every piece is received at the start of the scratch memory (<c>Wraps</c>), and
+    /// must be added before the next one arrives.
+    /// </summary>
     private Links.Stream Open(Message message, bool reduces) =>
         new(message.Peer, reduces ? links.Scratch : buffer + message.Start, message.Length) { Wraps = reduces };
 
     /// <summary>
-    /// Adds a received piece to the buffer. It goes part by part, because the parts may be sums over different numbers of ranks.
+    /// Adds a received piece to the buffer. It goes part by part, because an average needs the number of ranks in both partial sums, and
+    /// that number differs between the parts.
     /// </summary>
     private void Accumulate(Reduction step, nint pieceStart, nint pieceEnd)
     {
-        for (int back = 0; back < step.Distance; back++)
+        for (int placesAfterOwner = 0; placesAfterOwner < step.Distance; placesAfterOwner++)
         {
-            int part = Wrap(local - back);
+            int part = Wrap(local - placesAfterOwner);
             nint start = Math.Max(pieceStart, starts[part]);
             nint end = Math.Min(pieceEnd, starts[part + 1]);
             if (start >= end) continue;
-            int localRanks = CountRanks(step, part, back);
-            int arrivingRanks = CountRanks(step, part, back + step.Distance);
+            int localRanks = CountRanks(step, part, placesAfterOwner);
+            // The sender is one distance further from the owner than this member.
+            int arrivingRanks = CountRanks(step, part, placesAfterOwner + step.Distance);
             links.Accumulate(step.Call, buffer + start, links.Scratch + (start - pieceStart), end - start, localRanks, arrivingRanks);
         }
     }
 
     /// <summary>
     /// Counts the ranks in the partial sum of a part, as held by the member that is <paramref name="places"/> places after the part's
-    /// owner.
+    /// owner. The earlier steps had the distances 2d, 4d, …, so that member has summed itself and every 2d-th member after it.
     /// </summary>
     private int CountRanks(Reduction step, int part, int places)
     {

@@ -91,18 +91,21 @@ public sealed record CheckpointOptions(CheckpointStorage Storage)
     internal bool IsPeriodic => EverySteps is not null || (Interval is not null && !IsIntervalOptional);
 
     /// <summary>
-    /// Whether <see cref="Interval"/> is the default of a job on one host. Most of these are short, so the storage is locked only for the
-    /// first checkpoint, and a failure to lock it is only a warning.
+    /// Whether <see cref="Interval"/> is only the default of a job on one host, which nobody has asked for. Most such jobs end before their
+    /// first checkpoint, so the storage is locked only when that is due, and a failure to lock it is only a warning.
     /// </summary>
     internal bool IsIntervalOptional { get; init; }
 
     /// <summary>
-    /// Whether <see cref="Interval"/> and <see cref="Keep"/> are defaults. The checkpoints of the interval, of a stop and of a failure may
-    /// then be deleted, while rotation spares every checkpoint that a user has asked for.
+    /// Whether <see cref="Interval"/> and <see cref="Keep"/> are defaults. The checkpoints that the interval, a stop or a failure causes
+    /// are then <em>automatic</em>: Skein may delete them, unlike those that a user has asked for.
     /// </summary>
     internal bool IsAutomatic { get; init; }
 
-    /// <summary>Whether old checkpoints thin out with age, and a run that outlasts the interval saves its milestones.</summary>
+    /// <summary>
+    /// Whether the job keeps a history of automatic checkpoints, with wider gaps between older ones. A run that outlasts the interval then
+    /// also saves at <see cref="DecayStart"/> and after its last step, so that it can be extended.
+    /// </summary>
     internal bool RetainsHistory => IsAutomatic && Interval is not null && EverySteps is null;
 
     /// <summary>Whether even a short fit saves its last step, so that it can be extended.</summary>
@@ -111,10 +114,16 @@ public sealed record CheckpointOptions(CheckpointStorage Storage)
     /// <summary>The number of samples after which the learning rate begins its final decay; null if it has no such point.</summary>
     internal long? DecayStart { get; init; }
 
-    /// <summary>The job's settings as text. If they have changed, going back to the same step counts as a new rollback.</summary>
+    /// <summary>
+    /// The job's settings as text, which are recorded with a rollback (a <see cref="ResumeFrom"/> that names an earlier checkpoint of the
+    /// same run). A restarted job repeats the rollback only if they have changed.
+    /// </summary>
     internal string RollbackSettings { get; init; } = "";
 
-    /// <summary>Returns whether the job continues the finished run that wrote a checkpoint; null if it resumes any.</summary>
+    /// <summary>
+    /// Given an automatic checkpoint of a finished run, returns whether this job continues that run, and so may resume from it. If null,
+    /// every job does.
+    /// </summary>
     internal Func<CheckpointIndex, bool>? ContinuesFinishedRun { get; init; }
 
     /// <summary>Whether the storage is locked against other jobs. A subfolder that only one job can name needs no lock.</summary>

@@ -4,20 +4,29 @@ using System.Globalization;
 namespace Skein.Training.Checkpointing;
 
 /// <summary>
-/// A tensor's slices in the binary form of a large index. They are decoded on every enumeration and not cached, so that a million slices
-/// take only a few bytes of memory each.
+/// The list of a tensor's slices, in the compact binary form that a large checkpoint's <c>index.json</c> uses instead of JSON. A slice
+/// (<see cref="SavedSlice"/>) records where one rectangular part of the tensor is stored. Enumerating decodes the slices without caching
+/// them, so that a million slices take only a few bytes of memory each. <see cref="Count"/> and the indexer do cache them.
 /// </summary>
 /// <remarks>
-/// The index holds the records in Base64, as <c>packed_slices</c>. Numbers are unsigned LEB128, and a checksum has four bytes,
-/// little-endian. A record starts with its count of checksums, from 1 to 32. Then come the file's position in <c>files</c>, from 0; a
-/// number K, where the key is <c>NAME</c> for 1 and otherwise <c>NAME#K</c>; the copy; the offset; the shape; and the checksums. A record
-/// that starts with 0 has only one checksum. Its slice is like the one before it, but in the next file and of the next copy.
+/// The index holds one record for each slice, in Base64, as <c>packed_slices</c>. Numbers are unsigned LEB128, and a checksum has four
+/// bytes, little-endian. A full record has these fields:
+/// <list type="number">
+/// <item>The number of checksums, from 1 to 32.</item>
+/// <item>The file's position in the index's <c>files</c>, from 0.</item>
+/// <item>A number K for the slice's key in that file, which is the tensor's <c>NAME</c> for 1, and otherwise <c>NAME#K</c>.</item>
+/// <item>The number of the copy, for state of which every rank has its own copy.</item>
+/// <item>The offset and then the shape, each with one number per dimension.</item>
+/// <item>The checksums.</item>
+/// </list>
+/// Those copies mostly differ only in their file, so they have a short record: 0, followed by one checksum. Its slice is like the previous
+/// one, but in the next file and of the next copy.
 /// </remarks>
 /// <param name="tensor">The tensor with the <see cref="SavedTensor.Packed"/> bytes.</param>
 /// <param name="files">The index's files, in order.</param>
 internal sealed class PackedSlices(SavedTensor tensor, string[] files) : IReadOnlyList<SavedSlice>
 {
-    // A record that starts with this value repeats the previous slice, but in the next file and for the next copy.
+    // The first number of a short record.
     private const int NextCopy = 0;
 
     public int Count => Decoded.Length;
@@ -63,11 +72,11 @@ internal sealed class PackedSlices(SavedTensor tensor, string[] files) : IReadOn
 
     private static void WriteSlice(BinaryWriter writer, string name, SavedSlice slice, int file)
     {
-        IReadOnlyList<uint> sums = slice.Crc32cOfBlocks ?? [slice.Crc32c];
-        int key = slice.Key == name ? 1 : int.Parse(slice.Key.AsSpan(name.Length + 1), CultureInfo.InvariantCulture);
-        long[] numbers = [sums.Count, file, key, slice.Copy, .. slice.Offset, .. slice.Shape];
+        IReadOnlyList<uint> checksums = slice.Crc32cOfBlocks ?? [slice.Crc32c];
+        int keyNumber = slice.Key == name ? 1 : int.Parse(slice.Key.AsSpan(name.Length + 1), CultureInfo.InvariantCulture);
+        long[] numbers = [checksums.Count, file, keyNumber, slice.Copy, .. slice.Offset, .. slice.Shape];
         foreach (long number in numbers) writer.Write7BitEncodedInt64(number);
-        foreach (uint sum in sums) writer.Write(sum);
+        foreach (uint checksum in checksums) writer.Write(checksum);
     }
 
     private IEnumerable<SavedSlice> Decode()
@@ -99,9 +108,9 @@ internal sealed class PackedSlices(SavedTensor tensor, string[] files) : IReadOn
         int copy = reader.Read7BitEncodedInt();
         long[] offset = ReadDimensions(reader);
         long[] shape = ReadDimensions(reader);
-        var sums = new uint[blocks];
-        for (int block = 0; block < blocks; block++) sums[block] = reader.ReadUInt32();
-        return new(file, key, offset, shape, sums[^1], copy) { Crc32cOfBlocks = blocks > 1 ? sums : null };
+        var checksums = new uint[blocks];
+        for (int block = 0; block < blocks; block++) checksums[block] = reader.ReadUInt32();
+        return new(file, key, offset, shape, checksums[^1], copy) { Crc32cOfBlocks = blocks > 1 ? checksums : null };
     }
 
     private long[] ReadDimensions(BinaryReader reader)

@@ -53,7 +53,10 @@ internal sealed record PartMetadata(
     [JsonIgnore]
     public bool IsRankCopy => Rule != StateRule.Placed && Copies > 1;
 
-    /// <summary>Renumbers a per-rank copy. Ranks describe theirs as copy 0, which makes their descriptions equal.</summary>
+    /// <summary>
+    /// Adds an offset to the number of a per-rank copy. Each rank renumbers its copy to 0 before it sends its descriptions, so that all
+    /// ranks' lists are equal, and need to be sent only once. The receivers shift the numbers back.
+    /// </summary>
     public PartMetadata ShiftCopy(int distance) =>
         IsRankCopy ? new(Name, Type, Rule, Copy + distance, Copies, Shape, Starts, Lengths, First, Count) : this;
 

@@ -4,15 +4,19 @@ namespace Skein.Training.Checkpointing;
 /// Describes which state a resume restores and which it drops, if the checkpoint comes from another world size or strategy.
 /// </summary>
 /// <remarks>
-/// With another world size, weights, optimizer state and the trained rows of the servers' embedding tables are resharded. Per-rank
+/// The restore itself is done elsewhere, by these rules:
+/// <list type="bullet">
+/// <item>The data position, schedulers, loss history, evaluations and best model are always restored.</item>
+/// <item>With another world size, weights, optimizer state and the trained rows of the servers' embedding tables are resharded. Per-rank
 /// parameters and compression residuals are averaged, and new ranks copy rank 0's batch norm statistics. Random generators and the public
-/// copies of compressed gossip are reset. Another strategy also drops the residuals, the anchor and outer momentum of local SGD, and the
-/// servers' embedding tables. It initializes any optimizer state that is missing. The data position, schedulers, loss history, evaluations
-/// and best model are always restored.
-/// Push gossip resumes from the ranks' mean model and rank 0's optimizer, or after a failure from one survivor's state. Strategies that
-/// cannot run Muon refuse its checkpoints. With parameter servers, worker 0 saves and loads the servers' state, so that state and the
-/// trained embedding rows must fit into its memory. Such a job resumes with any number of servers. If it is balanced, SIGTERM to a worker
-/// other than 0 saves, and stops only that worker.
+/// copies of compressed gossip are reset.</item>
+/// <item>Another strategy also drops the residuals, the anchor and outer momentum of local SGD, and the servers' embedding tables. It
+/// initializes any optimizer state that is missing. Strategies that cannot run Muon refuse its checkpoints.</item>
+/// <item>Push gossip resumes from the ranks' mean model and rank 0's optimizer, or after a failure from one survivor's state.</item>
+/// <item>With parameter servers, worker 0 saves and loads the servers' state, so that state and the trained embedding rows must fit into
+/// its memory. Such a job resumes with any number of servers. If it is balanced, SIGTERM to a worker other than 0 saves, and stops only
+/// that worker.</item>
+/// </list>
 /// </remarks>
 internal static class ResumeNotice
 {

@@ -10,12 +10,18 @@ namespace Skein.Training.Checkpointing;
 internal sealed record ResumePoint(Checkpoint Checkpoint, bool IsNamed, bool IsFinished);
 
 /// <summary>
-/// Finds the checkpoint to resume from. One rank chooses it and tells the others, because they may see a shared folder a little later. The
-/// ranks then verify it together. If the hosts share no storage, the rank that has the checkpoint sends it to the others.
+/// Finds the checkpoint from which all ranks resume:
+/// <list type="number">
+/// <item>One rank, the <em>chooser</em>, picks the run's latest checkpoint or the one that <c>--resume-from</c> names.</item>
+/// <item>It sends its choice to the other ranks, because they may see a shared folder a little later, and so would choose another.</item>
+/// <item>With shared storage, the ranks verify the checkpoint together. Otherwise the chooser sends it to them.</item>
+/// <item>If the checkpoint is damaged, the search repeats among the earlier ones.</item>
+/// </list>
+/// The chooser is rank 0 or, if the hosts share no storage, the rank whose disk has the latest checkpoint.
 /// </summary>
 /// <remarks>
-/// The search falls back to an older checkpoint if the latest is damaged or has non-finite weights, or if two jobs have crashed after
-/// resuming from it. With both <c>--resume</c> and <c>--resume-from</c>, the run's latest checkpoint is preferred to one from elsewhere.
+/// A checkpoint is also skipped if it has non-finite weights, or if two jobs have crashed after resuming from it. With both <c>--resume</c>
+/// and <c>--resume-from</c>, the run's latest checkpoint is preferred to one from elsewhere.
 /// </remarks>
 /// <param name="options">The run's options.</param>
 /// <param name="strategy">The strategy that trains the model.</param>
@@ -23,7 +29,8 @@ internal sealed record ResumePoint(Checkpoint Checkpoint, bool IsNamed, bool IsF
 /// <param name="relay">The relay between the hosts' disks; null if all ranks see the same storage.</param>
 internal sealed class ResumeSearch(CheckpointOptions options, Strategy strategy, ProcessGroup[] groups, FileRelay? relay)
 {
-    // A choice travels as one number: the step, shifted left by FlagBits, and these flags. None means that there is no checkpoint.
+    // A choice travels as one number: the step, shifted left by FlagBits, and flags. Named and Finished are those of ResumePoint, and
+    // HasEarlier means that there is an earlier checkpoint to fall back to. None means that there is no checkpoint at all.
     private const long None = -1, Named = 1, Finished = 2, HasEarlier = 4;
     private const int FlagBits = 3;
 
@@ -42,7 +49,7 @@ internal sealed class ResumeSearch(CheckpointOptions options, Strategy strategy,
         long below = long.MaxValue;
         while (true)
         {
-            (int chooser, bool isChooser) = relay is null ? (0, strategy.IsMain) : FindHolder(prefersLatest, below);
+            (int chooser, bool isChooser) = relay is null ? (0, strategy.IsMain) : FindChooser(prefersLatest, below);
             (Checkpoint? local, long choice) = isChooser ? Choose(prefersLatest, below, order) : (null, None);
             if (relay is null) choice = strategy.Others.BroadcastFromFirst(choice);
             else choice = ValueCollectives.AllGather(groups, choice).Values[chooser];
@@ -53,21 +60,26 @@ internal sealed class ResumeSearch(CheckpointOptions options, Strategy strategy,
             bool hasEarlier = (choice & HasEarlier) != 0;
             Checkpoint? prepared = relay is null
                 ? PrepareFromSharedStorage(local ?? Open(step, isNamed), hasEarlier)
-                : ReceiveFromHolder(chooser, local, hasEarlier);
+                : ReceiveFromChooser(chooser, local, hasEarlier);
             if (prepared is not null) return new(prepared, isNamed, IsFinished: (choice & Finished) != 0);
 
+            // Mark the damaged checkpoint, so that later resumes skip it too.
             if (isChooser) folder.Supersede(step);
             below = step;
         }
     }
 
-    // With shared storage, only the first rank's answer is used. Otherwise any host may have the record of a rollback.
+    /// <summary>
+    /// Returns whether the run's latest checkpoint takes precedence over a named one, as it does when a restarted job has already rolled
+    /// back to the named one. Without shared storage, any host may have the record of that rollback.
+    /// </summary>
     private bool PrefersLatest()
     {
         if (relay is null) return strategy.IsMain && resumeChoice.PrefersLatest();
         return ValueCollectives.AllGather(groups, resumeChoice.PrefersLatest()).Values.Contains(true);
     }
 
+    /// <summary>Runs on the chooser. Returns a checkpoint, and the number that describes this choice to the other ranks.</summary>
     private (Checkpoint? Checkpoint, long Choice) Choose(bool prefersLatest, long below, SampleOrder? order)
     {
         if (prefersLatest && resumeChoice.FindLatest(options.Warn, below) is { } latest)
@@ -87,15 +99,17 @@ internal sealed class ResumeSearch(CheckpointOptions options, Strategy strategy,
         isNamed ? options.ResumeFrom!.Open(step) : new Checkpoint(options.Storage, folder.Read(step));
 
     /// <summary>
-    /// Returns whether changed data starts a new run, instead of resuming a finished one. A command that runs daily finds its own finished
-    /// run, whose checkpoints would otherwise refuse every later day's data.
+    /// Returns whether the data has changed since a run finished, so that a new run starts instead of resuming it. A command that runs
+    /// daily finds the previous day's finished run, whose checkpoints would otherwise refuse the new data.
     /// </summary>
     private bool TryStartNewRun(CheckpointIndex finished, SampleOrder? order)
     {
+        // Case 1: the job does not extend the run, and no user has asked for the run's checkpoints. A new run supersedes them when it
+        // starts, so they need not be deleted here.
         bool isOnlyAutomatic = options.ResumeFrom is null && options.Job?.Extends(finished) == false && folder.AreAllAutomatic();
-        // The new run supersedes these automatic checkpoints when it starts.
         if (isOnlyAutomatic) return finished.Order is { } earlier && order?.DescribeChangeSince(earlier) is not null;
 
+        // Case 2: the job repeats the finished run's command, and the rows have changed.
         if (options.Job?.Repeats(finished) != true || order?.DescribeChangedRows(finished) is not { } change) return false;
         folder.DeleteAll();
         options.Warn($"{change} since the run in {options.Storage.Name} finished, so a new run starts and replaces its checkpoints");
@@ -110,10 +124,10 @@ internal sealed class ResumeSearch(CheckpointOptions options, Strategy strategy,
         return groups is [var group] && !strategy.ShardsParameters ? AverageCopies(checkpoint, group) : checkpoint;
     }
 
-    /// <summary>Sends one rank's checkpoint to the others. Returns null to fall back to an earlier one.</summary>
-    private Checkpoint? ReceiveFromHolder(int holder, Checkpoint? local, bool hasEarlier)
+    /// <summary>Sends the chooser's checkpoint to the other ranks. Returns null to fall back to an earlier one.</summary>
+    private Checkpoint? ReceiveFromChooser(int chooser, Checkpoint? local, bool hasEarlier)
     {
-        (Checkpoint checkpoint, string? damage) = new CheckpointDelivery(groups, holder, strategy).Run(local, options.Storage);
+        (Checkpoint checkpoint, string? damage) = new CheckpointDelivery(groups, chooser, strategy).Run(local, options.Storage);
         if (damage is null) return checkpoint;
         if (!hasEarlier) throw new InvalidDataException(damage);
         WarnOfFallback(damage);
@@ -121,7 +135,8 @@ internal sealed class ResumeSearch(CheckpointOptions options, Strategy strategy,
     }
 
     /// <summary>
-    /// Averages the per-rank copies of another world size collectively, so that each copy is read by one rank instead of all.
+    /// If the world size has changed, replaces the saved ranks' copies of a tensor such as a compression residual by their mean. The ranks
+    /// compute it together, so that each copy is read by one rank instead of by all. Collective.
     /// </summary>
     private static Checkpoint AverageCopies(Checkpoint checkpoint, ProcessGroup group)
     {
@@ -161,11 +176,11 @@ internal sealed class ResumeSearch(CheckpointOptions options, Strategy strategy,
     }
 
     /// <summary>Returns the rank whose disk has the latest checkpoint, since rank 0 may have moved to another host. Collective.</summary>
-    private (int Rank, bool IsThis) FindHolder(bool prefersLatest, long below)
+    private (int Rank, bool IsThis) FindChooser(bool prefersLatest, long below)
     {
         long localStep = prefersLatest ? resumeChoice.FindLatest(static _ => { }, below)?.Step ?? -1 : -1;
         (int rank, IReadOnlyList<long> steps) = ValueCollectives.AllGather(groups, localStep);
-        int holder = steps.Index().MaxBy(static step => step.Item).Index;
-        return (holder, holder == rank);
+        int chooser = steps.Index().MaxBy(static step => step.Item).Index;
+        return (chooser, chooser == rank);
     }
 }

@@ -9,13 +9,18 @@ namespace Skein.Training;
 /// <item>Captures an elastic job's rollback snapshot, saves a checkpoint, and handles requests to stop or resize, if those are due.</item>
 /// </list>
 /// </summary>
-/// <remarks>A <em>major</em> boundary is the start or end of a loop, or any boundary between epochs. There all ranks negotiate.</remarks>
+/// <remarks>
+/// To <em>negotiate</em> is to all-gather each rank's next operation and its requests; see <see cref="LoopNegotiator"/>. The ranks always
+/// do so at a <em>major</em> boundary: the start or end of a loop, or any boundary between epochs. While a restored program
+/// <em>fast-forwards</em> through its loops to the saved position, a boundary only negotiates.
+/// </remarks>
 internal sealed class LoopBoundaries(LoopJob job, LoopNegotiator negotiator, LoopSteps steps)
 {
     private readonly ReplicaWatch replicas = new(job, negotiator);
 
     private LoopGeneration Generation => job.Generation;
 
+    /// <summary>Whether a request, a checkpoint or a rollback snapshot is waiting for this boundary.</summary>
     private bool IsWorkDue => negotiator.Requests != ControlRequests.None || Generation.IsSaveDue || IsSnapshotDue;
 
     private bool IsSnapshotDue => Generation.Snapshots is { } snapshots
@@ -32,11 +37,12 @@ internal sealed class LoopBoundaries(LoopJob job, LoopNegotiator negotiator, Loo
         replicas.Synchronize(level, isMajor);
         if (!hasNext) CompleteTraining(level);
 
-        // A saved state would lose accumulated gradients.
+        // Nothing is saved during gradient accumulation, because a saved state would lose the accumulated gradients.
         if (!Generation.IsRestorable || AnyRankHasGradients()) return;
         bool isCancelled = negotiator.Requests.HasFlag(ControlRequests.Cancel);
+        // A boundary inside an evaluation is not resumable. But the evaluation may outlast the grace period of a stop signal, so a stop
+        // saves the last resume point at once, provided that the weights have not changed since.
         if (isResumable) SaveState(level, hasNext, isMajor);
-        // An evaluation may outlast the grace period of a stop signal, so save the resume point before the evaluation now.
         else if (isCancelled && Generation.WeightsMatchResumePoint) Generation.SaveAndHandleRequests(hasRequests: true);
     }
 
@@ -52,20 +58,24 @@ internal sealed class LoopBoundaries(LoopJob job, LoopNegotiator negotiator, Loo
     }
 
     /// <summary>
-    /// Updates the resume point, and negotiates if necessary. Returns whether all ranks have negotiated this boundary. Collective.
+    /// Updates the resume point, and negotiates if necessary. Returns true if all ranks have negotiated this same boundary. Returns false
+    /// if no negotiation was needed, or if another rank is elsewhere or has left the loop with <c>break</c>. Collective.
     /// </summary>
     private bool TryNegotiate(LoopLevel level, bool hasNext, bool isMajor, bool isResumable)
     {
         bool comparesWeights = isMajor || replicas.IsDue(level);
         LoopOperation operation = hasNext ? LoopOperation.NextIteration : LoopOperation.EndLoop;
-        // A round may make this rank shadow a step that it had skipped, so each round looks at the state again.
+        // If this rank has skipped a step, the other ranks' proposal of that step wins the round. This rank then joins the step's
+        // collectives without data, which changes the state, and proposes the boundary again in another round.
         while (true)
         {
             bool hasWork = Generation.IsRestorable && (isMajor || IsWorkDue);
             // Looking for gradients visits every parameter, so it is skipped if a step has just cleared them and no work is due.
             bool hasGradients = (hasWork || (isResumable && !steps.HasSteppedAll)) && job.Models.HaveGradients;
             if (isResumable && !hasGradients) Generation.UpdateResumePoint();
-            // A rank that has skipped a step always negotiates here, which matches the other ranks' negotiation of that step.
+
+            // The usual case costs no communication: this iteration's step has already negotiated, and nothing is due. A rank that has
+            // skipped the step always negotiates here, which matches the other ranks' negotiation of that step.
             if (steps.HasSteppedAll && !comparesWeights && !hasWork) return false;
 
             uint checksum = comparesWeights ? replicas.ComputeChecksum() : 0;
@@ -95,7 +105,8 @@ internal sealed class LoopBoundaries(LoopJob job, LoopNegotiator negotiator, Loo
         if (isMajor || IsSnapshotDue) Generation.Snapshots?.Capture(job.Position.LogicalTime, waits: isMajor);
         negotiator.IsSnapshotRequested = false;
 
-        // A resume from the end of an inner loop would run that loop empty, and a resume from the start of an evaluation would skip it.
+        // A checkpoint is allowed between epochs and between training iterations, and at the end of an outermost loop. A resume from the
+        // end of an inner loop would run that loop empty, and a resume from the start of an evaluation would skip it.
         bool endsOutermostLoop = !hasNext && level.Depth == 1;
         bool allowsCheckpoint = (level.HasTrained || level.Kind == LoopKind.Epochs) && (hasNext || endsOutermostLoop);
         // A request to save can wait for a better boundary, but a request to stop or resize cannot.

@@ -12,6 +12,13 @@ namespace Skein.Training;
 /// job's <see cref="Supervisor"/> the state that survives a failure.
 /// </summary>
 /// <remarks>
+/// The supervisor runs in a background task, and waits in <see cref="RunAsync"/> while the program's thread takes these steps:
+/// <list type="number">
+/// <item><see cref="Attach"/> restores the saved state, if there is one.</item>
+/// <item>A restored program <em>fast-forwards</em>: it runs from its top, and skips its loops up to the saved position.</item>
+/// <item><see cref="Start"/> begins the training. Between iterations, <see cref="LoopBoundaries"/> then saves and handles requests.</item>
+/// <item><see cref="End"/> returns control to the supervisor, which may <see cref="Capture"/> the state for the next generation.</item>
+/// </list>
 /// A program can resume only between two iterations. The latest such boundary is the <em>resume point</em>, which records the loop position
 /// and the learning-rate schedules. Until the next update, the resume point and the live weights together are a state that can be saved.
 /// The first model lives in a <see cref="TrainerState"/>, so checkpoints have the same names and formats as a trainer's.
@@ -23,6 +30,7 @@ namespace Skein.Training;
 internal sealed class LoopGeneration(
     LoopJob job, ProcessGroup group, Func<ProcessGroup, Strategy> createStrategy, TaskCompletionSource<LoopGeneration> started) : IFit
 {
+    // The names of the resume point's two tensors in a saved state.
     private const string PositionKind = StateKinds.Loop;
     private const string SchedulesKind = $"{StateKinds.Loop}.schedules";
 
@@ -31,7 +39,11 @@ internal sealed class LoopGeneration(
     private CancellationToken cancellationToken;
     private TrainerState? trainerState;
     private ResumePoint? resumePoint;
+
+    // The step count when a checkpoint was last considered.
     private long savedSteps;
+
+    // Whether the job ends with this generation.
     private bool isLast = true;
 
     public ProcessGroup Group => group;
@@ -100,6 +112,7 @@ internal sealed class LoopGeneration(
         if (trainerState.Resumed is { } saved) RestoreLoop(saved);
         else StartWithoutState();
 
+        // The callbacks for checkpoints and membership changes are those of a trainer, and so need a trainer's view of a fit.
         var tally = new FitTally(Strategy, isSum: false);
         State = new FitState(trainerState, epochs: 1, default, tally, new StepClock(Strategy), cancellationToken)
         {
@@ -225,7 +238,10 @@ internal sealed class LoopGeneration(
         return state;
     }
 
-    // The position and the schedules vary in length, so they are not listed as targets of a restore: RestoreLoop reads them.
+    /// <summary>
+    /// Lists the loop's state beyond that of a trainer: the tensors to save or, given a saved state, the tensors that receive it. The
+    /// resume point is listed only for saving. It varies in length, so <see cref="RestoreLoop"/> reads it instead.
+    /// </summary>
     private IEnumerable<StateTensor> ListAddedState(TrainingState? saved)
     {
         IEnumerable<StateTensor> learned = job.Models.ListAddedState(saved);
@@ -234,6 +250,7 @@ internal sealed class LoopGeneration(
         return [.. learned, StateTensor.OfNumbers(PositionKind, resumePoint.Position), StateTensor.OfNumbers(SchedulesKind, schedules)];
     }
 
+    /// <summary>Restores the learning-rate schedules, and makes the saved position the target of the fast-forward.</summary>
     private void RestoreLoop(TrainingState saved)
     {
         long[] position = saved.Numbers(PositionKind);
@@ -251,6 +268,7 @@ internal sealed class LoopGeneration(
         WeightsMatchResumePoint = true;
     }
 
+    /// <summary>Starts from step 0, with rank 0's seed on all ranks. Collective.</summary>
     private void StartWithoutState()
     {
         job.Models.CheckWeightsPresent();

@@ -57,8 +57,9 @@ internal sealed class LoopLevel(LoopLevel? parent, LoopKind kind)
     public BatchSizes? BatchSizes { get; set; }
 
     /// <summary>
-    /// Whether a restarted program can resume just before iteration <see cref="Index"/>. It cannot resume within an evaluation, whose sums
-    /// are in the program's variables, nor at a loop inside a step, which may depend on a counter there.
+    /// Whether a restarted program can resume just before iteration <see cref="Index"/>. It cannot resume within an evaluation, because the
+    /// sums so far are in the program's variables, which are not saved. Nor can it resume at the start of a loop inside a step, because
+    /// such a variable may decide whether that loop runs.
     /// </summary>
     public bool IsResumable => HasTrained || kind == LoopKind.Epochs || (Index == 0 && IsOutsideSteps);
 

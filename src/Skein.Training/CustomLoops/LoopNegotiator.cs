@@ -119,7 +119,7 @@ internal sealed class LoopNegotiator(LoopJob job)
 
     private LoopProposal AddStatus(LoopProposal local) => local with
     {
-        // A rank that waits for the others to fast-forward is selected last.
+        // After a restore, the ranks fast-forward their loops to the saved position. A rank that has arrived is selected last.
         LogicalTime = local.Operation == LoopOperation.AwaitFastForward ? long.MaxValue : job.Position.LogicalTime,
         LearningRatesHash = job.Models.HashLearningRates(),
         SkippedSteps = skippedSteps,

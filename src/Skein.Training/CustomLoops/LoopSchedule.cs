@@ -22,10 +22,12 @@ internal sealed class LoopSchedule
 
     private readonly optim.Optimizer optimizer;
     private readonly bool hasScheduler;
+
+    // A getter and a setter for each number of the state, and the values that they had when the program created the loop.
     private readonly List<Setting> settings;
     private readonly double[] initial;
 
-    // The learning rate of the run's first step.
+    // The learning rate of the run's first step. It is saved with the other numbers, so that a resumed run knows it too.
     private double firstRate = double.NaN;
 
     // The learning rate that a restore has set; null once the first step after the restore has run.
@@ -62,18 +64,18 @@ internal sealed class LoopSchedule
     public double[] Save() => [.. initial, .. Read()];
 
     /// <summary>
-    /// Restores only the values that had changed during the saved run. The other values come from the program, which the user may have
-    /// edited since.
+    /// Restores the result of <see cref="Save"/>, but only the values that had changed during the saved run. The other values come from the
+    /// program, which the user may have edited since: a new weight decay applies, while a decayed learning rate continues.
     /// </summary>
     public void Restore(ReadOnlySpan<double> saved, Action<string> warn)
     {
         double[] values = [.. initial];
         for (int i = 0; i < values.Length; i++)
         {
-            double savedFirst = saved[i], savedLast = saved[values.Length + i];
-            if (savedFirst.Equals(savedLast)) continue;
-            values[i] = savedLast;
-            if (!savedFirst.Equals(initial[i])) warn("the program's learning rate or schedule has changed, but the checkpoint's continues");
+            double savedStart = saved[i], savedEnd = saved[values.Length + i];
+            if (savedStart.Equals(savedEnd)) continue;
+            values[i] = savedEnd;
+            if (!savedStart.Equals(initial[i])) warn("the program's learning rate or schedule has changed, but the checkpoint's continues");
         }
 
         Write(values);
@@ -81,14 +83,17 @@ internal sealed class LoopSchedule
     }
 
     /// <summary>
-    /// Called before each step. Warns if the first step after a restore suggests that a schedule that the program implements itself has
-    /// started again from its beginning.
+    /// Called before each step. At the first step after a restore, warns if the program seems to compute the learning rate from a counter
+    /// or scheduler that is not saved, and that therefore starts from its beginning again.
     /// </summary>
     public void WarnIfRestarted(Action<string> warn)
     {
         if (double.IsNaN(firstRate)) firstRate = Rate;
         if (restoredRate is not { } restored) return;
         restoredRate = null;
+
+        // Either the program has already set the first rate again, or it has set no rate yet, and the loop knows no scheduler that would
+        // explain why the restored rate differs from the first.
         bool hasRestarted = Rate == firstRate;
         bool mayRestart = !hasScheduler && Rate == restored;
         if (restored == firstRate || !(hasRestarted || mayRestart)) return;
@@ -100,6 +105,9 @@ internal sealed class LoopSchedule
         () => Convert.ToDouble(read(), CultureInfo.InvariantCulture),
         value => write(Convert.ChangeType(value, type, CultureInfo.InvariantCulture)));
 
+    /// <summary>
+    /// Adds a setting for every number in a scheduler's fields, including those of its base classes and nested schedulers.
+    /// </summary>
     private void AddFields(LRScheduler scheduler, HashSet<LRScheduler> seen)
     {
         if (!seen.Add(scheduler)) return;

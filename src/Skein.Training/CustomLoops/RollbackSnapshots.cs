@@ -14,8 +14,8 @@ namespace Skein.Training;
 /// </param>
 internal sealed class RollbackSnapshots(TrainerState state, StateMirror? mirror) : IDisposable
 {
-    // Copies may take 2% of the training time, like a mirror's backups. A copy of up to a millisecond counts as free, so that a small model
-    // is copied in every step, and repeats only one step after a failure.
+    // The time between two local copies is 50 times as long as a copy takes, so that copies cost 2% of the training time. The first
+    // millisecond counts as free, so that a small model is copied in every step, and repeats only one step after a failure.
     private const int IntervalFactor = 50;
     private static readonly TimeSpan FreeDuration = TimeSpan.FromMilliseconds(1);
 

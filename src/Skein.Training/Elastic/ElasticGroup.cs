@@ -29,10 +29,15 @@ public sealed class ElasticGroup : IAsyncDisposable
     private readonly double[] initialRates;
     private readonly LoopProgress progress = new();
     private ProcessGroup group;
+
+    // Copies the optimizer's hyperparameters from one rank to all others in every step; null until this rank has been through a recovery or
+    // has joined a running job.
     private OptimizerSettings? settings;
+
+    // The scheduler of UseScheduler; null without one.
     private Schedules? schedules;
 
-    // The job's steps that this process's loop has run. A rank that joined late has missed the others.
+    // The number of the job's steps that this process has run. A rank that joined late has missed the others, and so has its scheduler.
     private long localSteps;
 
     // Whether this rank's learning rate had to be corrected, which shows that its loop has a scheduler that is behind.
@@ -114,18 +119,21 @@ public sealed class ElasticGroup : IAsyncDisposable
         bool mustRegroup;
         try
         {
-            bool areSettingsEqual = TrySynchronizeSettings();
+            bool isSynchronized = TrySynchronizeHyperparameters();
+            // Only rank 0 watches for new ranks. The step's stop flag tells the others, so that all regroup after the same step.
             bool hasNewcomers = Strategy.Step(optimizer, weight, stop: group.HasNewcomers);
-            mustRegroup = hasNewcomers || !areSettingsEqual;
+            mustRegroup = hasNewcomers || !isSynchronized;
             Steps++;
             progress.EndStep(group);
         }
         catch (PeerLostException) when (Strategy.IsConsistent)
         {
+            // This rank is not partway through an update, so its state is still valid.
             mustRegroup = true;
         }
 
         if (mustRegroup) Regroup(stepsBefore);
+        // Regrouping also advances Steps if another survivor has completed the step that failed here.
         if (Steps > stepsBefore) localSteps++;
         schedules?.AdvanceTo(optimizer, new TrainingPosition { TotalSteps = Steps });
     }
@@ -171,7 +179,8 @@ public sealed class ElasticGroup : IAsyncDisposable
         await group.DisposeAsync().ConfigureAwait(false);
     }
 
-    private bool TrySynchronizeSettings()
+    /// <summary>Gives all ranks the same learning rate and other hyperparameters. Returns false if a rank was lost. Collective.</summary>
+    private bool TrySynchronizeHyperparameters()
     {
         try
         {
@@ -185,6 +194,7 @@ public sealed class ElasticGroup : IAsyncDisposable
         }
     }
 
+    /// <summary>Lists the state that survives a membership change: the model, the optimizer and the step count.</summary>
     private IEnumerable<StateTensor> ListLearnedParts(TrainingState? saved = null) =>
     [
         .. LearnedState.ListParts(Strategy, model, optimizer, saved),
@@ -194,7 +204,7 @@ public sealed class ElasticGroup : IAsyncDisposable
     /// <summary>Creates the strategy for a new set of ranks, and gives all of them the state of the most advanced one.</summary>
     /// <param name="learned">This rank's state; empty if it is new.</param>
     /// <param name="stepsBefore">
-    /// The job's steps at the start of the running <see cref="Step"/>. If they have grown, the loop counts one more.
+    /// The value of <see cref="Steps"/> when the current call of <see cref="Step"/> began; <c>long.MaxValue</c> outside such a call.
     /// </param>
     private Strategy StartGeneration(IReadOnlyList<StateTensor> learned, long stepsBefore)
     {
@@ -211,14 +221,17 @@ public sealed class ElasticGroup : IAsyncDisposable
         LoopProgress.CheckStart(group, strategy, hasState: state is not null);
         if (state is null) return strategy;
         LearnedState.Restore(state, [.. ListLearnedParts(state)], strategy, model);
-        long missed = Steps - localSteps - (Steps > stepsBefore ? 1 : 0);
-        settings = new OptimizerSettings(group, optimizer, missed);
+
+        // The rank that has missed the fewest steps has the most accurate scheduler, and becomes the leader whose hyperparameters all ranks
+        // use. A step that the current call has completed is not in localSteps yet, but was not missed.
+        long missedSteps = Steps - localSteps - (Steps > stepsBefore ? 1 : 0);
+        settings = new OptimizerSettings(group, optimizer, missedSteps);
         settings.Synchronize();
         if (settings.IsLeader && hadDifferentRates && schedules is null)
         {
             hadDifferentRates = false;
             Core.HostProcess.WriteLine(
-                $"elastic: the learning rate now follows a rank whose scheduler has missed {missed} steps: "
+                $"elastic: the learning rate now follows a rank whose scheduler has missed {missedSteps} steps: "
                 + $"use {nameof(ElasticGroup)}.{nameof(UseScheduler)}, or compute the rate from {nameof(Steps)}");
         }
 

@@ -9,7 +9,8 @@ namespace Skein.Training.Elastic;
 /// </summary>
 internal sealed class LoopProgress
 {
-    // The processes that have started a loop. One that trains several models in turn rightly starts each from step 0.
+    // The processes that have already created an ElasticGroup. Only the first is checked, because a process that trains several models in
+    // turn starts each from step 0 without having lost anything.
     private static readonly ConcurrentDictionary<(string Job, int Process, int Restarts), bool> Joined = new();
 
     private long recordedGeneration = -1;

@@ -6,20 +6,31 @@ namespace Skein.Training.Elastic;
 
 /// <summary>Runs one rank's training through rank failures and joins, like Horovod's <c>elastic.run</c>.</summary>
 /// <remarks>
-/// A generation is a period with one set of ranks. In each, the supervisor takes these steps:
-/// 1. Rendezvous with the other ranks in a new process group.
-/// 2. Exchange the surviving state, so that all ranks continue from the same step.
-/// 3. Run a fit until it completes, a rank fails, or new ranks wait to join.
-/// 4. Copy the fit's state to host memory for the next generation.
-/// A job that is not elastic has one generation. Whatever ends the job, the supervisor decides on a last checkpoint.
+/// A <em>generation</em> is a period with one set of ranks, and a <em>fit</em> is this rank's training run during one generation. In each
+/// generation, <see cref="RunAsync"/> takes these steps:
+/// <list type="number">
+/// <item>Rendezvous with the other ranks in a new process group.</item>
+/// <item>Exchange the surviving state, so that all ranks continue from the same step.</item>
+/// <item>Call the job, which passes a fit to <see cref="FitAsync"/>. It runs until it completes, a rank fails, or new ranks wait.</item>
+/// <item>Copy the fit's state to host memory for the next generation.</item>
+/// </list>
+/// Sharded state survives a failure in a <em>mirror</em>, a backup in other ranks' memory. A job that is not elastic has one generation. If
+/// a signal or an error ends either kind of job, <see cref="SaveLastAsync"/> decides on a last checkpoint.
 /// </remarks>
 internal sealed partial class Supervisor : IAsyncDisposable
 {
     private readonly ProcessGroupOptions? groupOptions;
+
+    // Holds the full state while no step changes it, as during a rendezvous or after the fit. Any thread can then save it alone.
     private readonly IdleState idleState = new();
+
+    // The state that this rank carries from one generation to the next, and its mirror.
     private readonly RetainedState retained;
+
+    // The objects to dispose when the generation ends, and the disposals of earlier process groups, which run in the background.
     private readonly Stack<IAsyncDisposable> resources = [];
     private Task groupDisposals = Task.CompletedTask;
+
     private IFit? fit;
 
     // Whether the current fit's state has already been copied for the next generation.
@@ -63,7 +74,7 @@ internal sealed partial class Supervisor : IAsyncDisposable
     /// <param name="cancellationToken">Stops the job, after saving if the control says so.</param>
     public async Task RunAsync(Func<Task<bool>> runGeneration, CancellationToken cancellationToken)
     {
-        using var deadline = new StopDeadline(Control, FindLoneSave, cancellationToken);
+        using var deadline = new StopDeadline(Control, FindSoloSave, cancellationToken);
         try
         {
             await RunGenerationsAsync(runGeneration, cancellationToken).ConfigureAwait(false);
@@ -130,6 +141,8 @@ internal sealed partial class Supervisor : IAsyncDisposable
             {
                 await JoinAsync(failure, cancellationToken).ConfigureAwait(false);
                 if (await runGeneration().ConfigureAwait(false)) return;
+
+                // The ranks have paused after the same step, so that new ranks can join.
                 failure = null;
                 TryCaptureState(null);
             }
@@ -142,6 +155,7 @@ internal sealed partial class Supervisor : IAsyncDisposable
         }
     }
 
+    /// <summary>Returns whether the ranks of an elastic job form a new generation after this error, instead of ending.</summary>
     private bool RegroupsAfter(Exception error, CancellationToken cancellationToken)
     {
         if (error is PeerLostException or ReplicaMismatchException) return true;
@@ -159,7 +173,8 @@ internal sealed partial class Supervisor : IAsyncDisposable
         bool usesMirror = cause is not null && retained.Mirror is not null;
         if (snapshot is null && (!usesMirror || cause is ReplicaMismatchException)) return false;
         retained.Emergency = fit.Emergency ?? retained.Emergency;
-        retained.Retain(usesMirror ? null : snapshot, cause is null ? Group!.WorldSize : null);
+        // Only after a pause are all ranks known to be alive, and so to hold the full state together.
+        retained.Retain(usesMirror ? null : snapshot, ranks: cause is null ? Group!.WorldSize : null);
         if (isModelStored) idleState.Release();
         isCaptured = true;
         return true;
@@ -185,6 +200,7 @@ internal sealed partial class Supervisor : IAsyncDisposable
         Group = newGroup;
         idleState.Rank = newGroup.Rank;
 
+        // The launchers are told which processes hold the job's latest state. One that joins a running job lacks it until the exchange.
         if (isNew && newGroup.Generation > 0) await newGroup.ReportStateAsync(isHeld: false).ConfigureAwait(false);
         bool anyRankStops = await TrainingThread.Run($"skein-meet-{newGroup.Rank}", ExchangeState).ConfigureAwait(false);
         if (anyRankStops) throw SaveAndStop(cancellationToken);
@@ -201,16 +217,19 @@ internal sealed partial class Supervisor : IAsyncDisposable
         }
     }
 
+    /// <summary>
+    /// Waits for the ranks of the next generation. A cancellation ends the wait, unless this rank must save first: it then forms a group
+    /// with the other survivors, without waiting for replacements.
+    /// </summary>
     private async Task<ProcessGroup> RendezvousAsync(SkeinException? failure, CancellationToken cancellationToken)
     {
-        using CancellationTokenSource givingUp = new(), stopping = new();
-        if (MustSave()) await stopping.CancelAsync().ConfigureAwait(false);
-        // A rank that has to save needs the other survivors, but must not wait for replacements.
-        using CancellationTokenRegistration cancelled = cancellationToken.Register(() => (MustSave() ? stopping : givingUp).Cancel());
+        using CancellationTokenSource abortWait = new(), fewerRanks = new();
+        if (MustSave()) await fewerRanks.CancelAsync().ConfigureAwait(false);
+        using CancellationTokenRegistration onStop = cancellationToken.Register(() => (MustSave() ? fewerRanks : abortWait).Cancel());
         try
         {
-            ProcessGroupOptions joinOptions = groupOptions! with { AcceptFewerRanks = stopping.Token };
-            Task<ProcessGroup> joining = ProcessGroup.InitializeAsync(joinOptions, givingUp.Token);
+            ProcessGroupOptions joinOptions = groupOptions! with { AcceptFewerRanks = fewerRanks.Token };
+            Task<ProcessGroup> joining = ProcessGroup.InitializeAsync(joinOptions, abortWait.Token);
             return await idleState.SaveWhileWaitingAsync(joining).ConfigureAwait(false);
         }
         catch (SkeinException error) when (failure is not null)
@@ -221,6 +240,9 @@ internal sealed partial class Supervisor : IAsyncDisposable
         bool MustSave() => Group is not null && Control.SavesOnStop(cancellationToken);
     }
 
+    /// <summary>
+    /// Disposes the fit and the generation's other resources, but first records what a last checkpoint needs from the fit.
+    /// </summary>
     private async Task ReleaseGenerationAsync()
     {
         RecordProgress();

@@ -15,6 +15,7 @@ internal static class SurvivingWeights
             else parts.Add(part);
         }
 
+        // The snapshot had only this rank's shards of the parameters, so they are replaced by the model's full ones.
         foreach (NamedParameter entry in ModelParameters.Of(state.Model))
         {
             bool isLearned = state.Strategy.FrozenBase?.Contains(entry.Name) != true;

@@ -8,8 +8,9 @@ using static TorchSharp.torch;
 namespace Skein.Training;
 
 /// <summary>
-/// Evaluates a trainer's model on a dataset. Each rank runs its part of the samples, and the ranks then all-reduce their totals. If the
-/// forward pass or the loss calls collectives, a rank that has run out of samples runs dummy batches.
+/// Evaluates a trainer's model on a dataset. Each rank runs its part of the samples, one batch per <em>step</em>, and the ranks then
+/// all-reduce their totals. If the forward pass or the loss calls collectives, as with ZeRO stage 3 or <c>SyncBatchNorm</c>, all ranks must
+/// run equally many steps. A rank that has run out of samples then runs dummy batches, which do not count.
 /// </summary>
 internal sealed class Evaluator<TBatch>(TrainerState state, Objective<TBatch> objective, InferenceBatches batches, int prefetch)
 {
@@ -31,7 +32,7 @@ internal sealed class Evaluator<TBatch>(TrainerState state, Objective<TBatch> ob
         Strategy.SynchronizeBuffers();
         using var modes = TrainingModes.Evaluate(state.Model);
         using var noGradient = no_grad();
-        // If the loss reads a parameter that is sharded at that moment, it gets NaN, which ExplainNonFinite diagnoses below.
+        // A parameter that the loss reads while it is sharded yields NaN instead of throwing, which would leave the other ranks waiting.
         Strategy.Layout.ReadMissingAsNaN(true);
         using var resetMissingAsNaN = new Core.OnDispose(() => Strategy.Layout.ReadMissingAsNaN(false));
         objective.Begin(Strategy);
@@ -41,9 +42,13 @@ internal sealed class Evaluator<TBatch>(TrainerState state, Objective<TBatch> ob
         IEnumerable<SampleRange> ranges = ListLocalRanges(data, counts.Max());
         int initialWorldSize = Strategy.WorldSize;
         var totals = new EvaluationTotals();
+
+        // The model and the loss can call collectives only if several ranks run their passes together, on data that is not sharded. If it
+        // is not yet known whether they do, AreCalled is null until the first pass has shown it.
         bool mayCallCollectives = Strategy.JointRanks > 1 && data.RowPartition is null;
         var collectives = new PassCollectives { AreCalled = mayCallCollectives ? state.CallsCollectives : false };
         bool mayNeedDummies = NeedsAllRanks();
+
         metric?.Begin();
         foreach (SharedSamples<TBatch> step in ReadAhead.Of(ListSteps(), data.IsInMemory ? 0 : prefetch))
         {
@@ -68,11 +73,13 @@ internal sealed class Evaluator<TBatch>(TrainerState state, Objective<TBatch> ob
                 "during it: evaluate again");
         }
 
+        // If the cause of a NaN is a parameter that was read while sharded, this throws an error that names it.
         if (!totals.IsFinite) Strategy.Layout.ExplainNonFinite(IsFirstStepFinite);
         EvaluationReport report = totals.Report();
         TrainingInstruments.Record(report);
         return report;
 
+        // Whether a pass may call collectives, so that this rank must not skip it.
         bool NeedsAllRanks() => Strategy.Layout.ForwardIsCollective || collectives.AreCalled != false;
 
         IEnumerable<SharedSamples<TBatch>> ListSteps() => ranges
@@ -85,6 +92,7 @@ internal sealed class Evaluator<TBatch>(TrainerState state, Objective<TBatch> ob
             using DisposeScope scope = NewDisposeScope();
             using PassCollectives.Scope pass = collectives.Begin(isDummy: step.Count == 0);
             objective.Measure(Strategy, step.Read(0), step.Count, sums);
+            // A collective in the pass would have set this to true.
             collectives.AreCalled ??= false;
         }
 
@@ -99,6 +107,8 @@ internal sealed class Evaluator<TBatch>(TrainerState state, Objective<TBatch> ob
     /// <summary>Returns this rank's samples for each forward pass. Collective if the ranks train asynchronously.</summary>
     private IEnumerable<SampleRange> ListLocalRanges(Dataset<TBatch> data, int maxLocalSamples)
     {
+        // If the ranks hold different samples, each evaluates those that it holds. Otherwise they split the dataset: asynchronous workers
+        // in proportion to their speed, and other ranks equally.
         bool isReplicated = data is { IsOfThisRank: false, RowPartition: null };
         if (!isReplicated) return batches.SplitLocalRange(Strategy, data.Owned, maxLocalSamples);
         (int First, int Count)? bySpeed = state.SharedWork?.PartitionBySpeed(data.Count);

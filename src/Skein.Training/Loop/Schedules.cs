@@ -23,8 +23,10 @@ internal sealed class Schedules(Func<optim.Optimizer, LRScheduler>? byStep, Func
 
     // The total steps at the end of each epoch.
     private List<long> epochEnds = [];
+
+    // The optimizer's learning rates before any scheduler changed them; null until the schedulers are first created.
     private double[]? initialRates;
-    private bool isRestored;
+    private bool mustReplay;
 
     // The position that the schedulers have been stepped to.
     private TrainingPosition current;
@@ -38,27 +40,30 @@ internal sealed class Schedules(Func<optim.Optimizer, LRScheduler>? byStep, Func
 
     public Func<optim.Optimizer, LRScheduler>? PerEpoch { get; set; } = byEpoch;
 
-    private bool WaitsForPlateau => epochScheduler is optim.lr_scheduler.impl.ReduceLROnPlateau;
+    private bool UsesPlateauScheduler => epochScheduler is optim.lr_scheduler.impl.ReduceLROnPlateau;
 
     /// <summary>
-    /// Steps the schedulers to the position at which a fit starts. After a restore, it recreates them and replays all steps.
+    /// Steps the schedulers to the position at which a fit starts. After a restore, it recreates them and replays all steps. For example,
+    /// step 7 with three steps per epoch gives these calls: step, step, step, epoch, step, step, step, epoch, step.
     /// </summary>
     public void AdvanceTo(optim.Optimizer optimizer, TrainingPosition position)
     {
         if (PerStep is null && PerEpoch is null) return;
         bool movesBack = position.TotalSteps < current.TotalSteps || position.Epoch < current.Epoch;
-        bool replays = initialRates is null || isRestored || movesBack;
+        bool replays = initialRates is null || mustReplay || movesBack;
         if (replays) CreateSchedulers(optimizer, position);
-        CompleteEpochEnds(position);
-        // The pending calls of the epoch scheduler, each with the step count at which it happened.
-        IEnumerable<(long Steps, double Value)> epochEvents = WaitsForPlateau
+        FillInEpochEnds(position);
+
+        // The pending calls of the epoch scheduler, each with the step count at which it happened. ReduceLROnPlateau has already received
+        // its metrics, unless it was just recreated.
+        IEnumerable<(long Steps, double Value)> epochEvents = UsesPlateauScheduler
             ? plateauMetrics.Where(_ => replays)
             : epochEnds.Skip(current.Epoch).Select(static steps => (steps, double.NaN));
         long done = current.TotalSteps;
         foreach ((long steps, double value) in epochEvents)
         {
             for (; done < Math.Min(steps, position.TotalSteps); done++) stepScheduler?.step();
-            if (WaitsForPlateau) epochScheduler!.step(value);
+            if (UsesPlateauScheduler) epochScheduler!.step(value);
             else epochScheduler?.step();
         }
 
@@ -67,7 +72,7 @@ internal sealed class Schedules(Func<optim.Optimizer, LRScheduler>? byStep, Func
     }
 
     /// <summary>Makes the next <see cref="AdvanceTo"/> start from the initial rates, after the current ones were overwritten.</summary>
-    public void Invalidate() => isRestored = true;
+    public void Invalidate() => mustReplay = true;
 
     /// <summary>Applies <see cref="Rate"/> for the step after <paramref name="position"/>.</summary>
     public void BeginStep(optim.Optimizer optimizer, TrainingPosition position)
@@ -81,7 +86,7 @@ internal sealed class Schedules(Func<optim.Optimizer, LRScheduler>? byStep, Func
 
     /// <summary>Returns whether a scheduler reacts to the training loss. Valid after <see cref="AdvanceTo"/>.</summary>
     public bool DependsOnTrainingLoss(bool validates) =>
-        stepScheduler is optim.lr_scheduler.impl.ReduceLROnPlateau || (WaitsForPlateau && !validates);
+        stepScheduler is optim.lr_scheduler.impl.ReduceLROnPlateau || (UsesPlateauScheduler && !validates);
 
     /// <summary>Advances the per-step scheduler after a step.</summary>
     public void EndStep(TrainingPosition position, double loss)
@@ -93,7 +98,7 @@ internal sealed class Schedules(Func<optim.Optimizer, LRScheduler>? byStep, Func
     /// <summary>Advances the per-epoch scheduler after an epoch.</summary>
     public void EndEpoch(TrainingPosition position)
     {
-        if (!WaitsForPlateau) epochScheduler?.step();
+        if (!UsesPlateauScheduler) epochScheduler?.step();
         if (epochScheduler is not null) epochEnds.Add(position.TotalSteps);
         current = position;
     }
@@ -101,7 +106,7 @@ internal sealed class Schedules(Func<optim.Optimizer, LRScheduler>? byStep, Func
     /// <summary>Passes a validation metric or an epoch's loss to <c>ReduceLROnPlateau</c>, if that is the epoch scheduler.</summary>
     public void ReportMetric(double value)
     {
-        if (!WaitsForPlateau) return;
+        if (!UsesPlateauScheduler) return;
         plateauMetrics.Add((current.TotalSteps, value));
         epochScheduler!.step(value);
     }
@@ -109,7 +114,8 @@ internal sealed class Schedules(Func<optim.Optimizer, LRScheduler>? byStep, Func
     /// <summary>Returns the history that a replay needs besides the position: the ends of the epochs, and the plateau metrics.</summary>
     public IEnumerable<StateTensor> State()
     {
-        bool interleavesSchedulers = stepScheduler is not null && !WaitsForPlateau && epochEnds.Count > 0;
+        // The ends of the epochs matter only for the order of the two schedulers' calls.
+        bool interleavesSchedulers = stepScheduler is not null && !UsesPlateauScheduler && epochEnds.Count > 0;
         if (interleavesSchedulers) yield return StateTensor.OfNumbers(EpochsKind, [.. epochEnds]);
         if (plateauMetrics.Count == 0) yield break;
         double[] numbers = [.. plateauMetrics.SelectMany(static entry => (double[])[entry.Steps, entry.Value])];
@@ -119,14 +125,17 @@ internal sealed class Schedules(Func<optim.Optimizer, LRScheduler>? byStep, Func
     /// <summary>Loads the history that <see cref="State"/> has saved, for the next <see cref="AdvanceTo"/> to replay.</summary>
     public void Restore(TrainingState saved)
     {
-        isRestored = true;
+        mustReplay = true;
         using Tensor? value = saved[StateTensor.NameOf(MetricsKind)] is [var part, ..] ? part.Read() : null;
         plateauMetrics = [.. value?.data<double>().ToArray().Chunk(2).Select(static entry => ((long)entry[0], entry[1])) ?? []];
         epochEnds = [.. saved.Numbers(EpochsKind)];
     }
 
-    // Epochs without a recorded end, as after the program has set Position, are assumed to be equally long.
-    private void CompleteEpochEnds(TrainingPosition position)
+    /// <summary>
+    /// Makes <see cref="epochEnds"/> list exactly the epochs before a position. Epochs without a recorded end, as after the program has set
+    /// the trainer's position, are assumed to be equally long.
+    /// </summary>
+    private void FillInEpochEnds(TrainingPosition position)
     {
         if (epochEnds.Count > position.Epoch) epochEnds.RemoveRange(position.Epoch, epochEnds.Count - position.Epoch);
         long from = epochEnds.LastOrDefault(), to = position.TotalSteps - position.Step;
@@ -134,13 +143,14 @@ internal sealed class Schedules(Func<optim.Optimizer, LRScheduler>? byStep, Func
         for (int i = 1; i <= unknown; i++) epochEnds.Add(from + ((to - from) * i / unknown));
     }
 
+    /// <summary>Resets the learning rates, and creates the schedulers at step 0.</summary>
     private void CreateSchedulers(optim.Optimizer optimizer, TrainingPosition position)
     {
         initialRates ??= [.. optimizer.ParamGroups.Select(static group => group.LearningRate)];
         foreach ((optim.ILearningRateController group, double rate) in optimizer.ParamGroups.Zip(initialRates)) group.LearningRate = rate;
         stepScheduler = PerStep?.Invoke(optimizer);
         epochScheduler = PerEpoch?.Invoke(optimizer);
-        (current, isRestored) = (default, false);
+        (current, mustReplay) = (default, false);
         if (stepScheduler is optim.lr_scheduler.impl.ReduceLROnPlateau)
         {
             throw new InvalidOperationException(

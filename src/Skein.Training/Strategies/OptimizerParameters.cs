@@ -67,7 +67,8 @@ internal static class OptimizerParameters
 
         var muon = optimizer as Muon;
         string[] matrixNames = [.. named.Where(entry => muon?.IsMatrix(entry.Parameter) == true).Select(static entry => entry.Name)];
-        // If one group has all trained parameters, the shards need not be split by parameter.
+        // A flat shard covers several parameters. It can stay in one piece if a single group has all trained parameters, and the optimizer
+        // is not Muon, which needs whole matrices.
         bool keepsFlatShards = muon is null && groups.Length == 1
             && named.All(entry => !entry.Parameter.requires_grad || groups[0].Names.Contains(entry.Name));
 

@@ -29,7 +29,8 @@ internal sealed class TimedChoices
     public bool IsReplaying => replayed is not null;
 
     /// <summary>
-    /// A value that its setting's owner must use without timing, wherever timing could have chosen it. Strategy checks set it.
+    /// A value that the setting's owner must use instead of timing, if timing could have chosen it; or null. The checks of a strategy set
+    /// it to test one particular choice.
     /// </summary>
     public TimedChoice? Proposal { get; set; }
 

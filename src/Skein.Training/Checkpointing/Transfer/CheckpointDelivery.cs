@@ -6,8 +6,13 @@ namespace Skein.Training.Checkpointing;
 
 /// <summary>Sends a checkpoint from the one rank that can read it to all others, for hosts that share no storage.</summary>
 /// <remarks>
-/// Tensors that all ranks have in common are broadcast. For per-rank state, such as compression residuals, every rank receives the
-/// reduction (such as the mean, see <see cref="Reshard"/>), and also its local copy if it may continue with that.
+/// The <em>holder</em> broadcasts the checkpoint's index, and then sends tensor after tensor. Every rank collects the <em>parts</em>
+/// (shards or copies of a tensor) that it receives, and so gets a checkpoint that reads from memory.
+/// <list type="bullet">
+/// <item>The parts of a sharded or replicated tensor are broadcast.</item>
+/// <item>Per-rank state, such as a compression residual, has one <em>copy</em> for each rank that saved. The holder broadcasts the value
+/// that a rank without a copy would load, such as the mean (see <see cref="Reshard"/>), and sends each copy only to its rank.</item>
+/// </list>
 /// </remarks>
 /// <param name="groups">The process groups of the ranks that train together.</param>
 /// <param name="holder">The rank that has the checkpoint.</param>
@@ -16,6 +21,8 @@ internal sealed class CheckpointDelivery(ProcessGroup[] groups, int holder, Stra
 {
     private readonly RankRoutes routes = new(groups);
     private readonly PeriodicBarrier barrier = new(groups);
+
+    // The first error that the holder has had in reading the checkpoint; null if there was none.
     private string? damage;
 
     private bool IsHolder => routes.Rank == holder;
@@ -27,9 +34,13 @@ internal sealed class CheckpointDelivery(ProcessGroup[] groups, int holder, Stra
     {
         byte[] indexBytes = BroadcastIndex(local?.Index.Write() ?? []);
         Checkpoint checkpoint = local ?? new(storage, CheckpointIndex.Read(indexBytes, $"the checkpoint of rank {holder}"));
+
+        // Several ranks need the same copy if they hold parts of one model replica.
         IReadOnlyList<int> copies = ValueCollectives.AllGather(groups, strategy.Rank).Values;
         ILookup<int, int> ranksByCopy = Enumerable.Range(0, copies.Count).ToLookup(rank => copies[rank]);
-        // Tiny per-rank state, such as a random generator, is forwarded. It is not worth a connection from the holder to every rank.
+
+        // Copies go straight to their ranks only if they make up over half of the checkpoint. Small ones, such as random generators, are
+        // not worth a connection from the holder to every rank, so other ranks forward them.
         bool isDirect = checkpoint.Index.Bytes > 2 * checkpoint.Index.Tensors.Sum(static tensor => (double)tensor.Bytes);
 
         List<(string, IEnumerable<SavedPart>)> received = [];
@@ -38,9 +49,9 @@ internal sealed class CheckpointDelivery(ProcessGroup[] groups, int holder, Stra
             IReadOnlyList<SavedPart> parts = checkpoint.State[tensor.Name];
             List<SavedPart> localParts = [];
             BroadcastCommonParts(checkpoint, tensor, parts, localParts);
-            // Averaged and dropped state continues from the local copy only if the world size is unchanged.
-            bool mayContinue = tensor.StateRule == StateRule.PerRank || tensor.Copies == strategy.WorldSize;
-            foreach (SavedPart part in parts.Where(part => mayContinue && part.Placement.IsRankCopy))
+            // Under the rules Averaged and Dropped, a rank resumes from its copy only if the world size is unchanged.
+            bool needsCopies = tensor.StateRule == StateRule.PerRank || tensor.Copies == strategy.WorldSize;
+            foreach (SavedPart part in parts.Where(part => needsCopies && part.Placement.IsRankCopy))
             {
                 foreach (int recipient in ranksByCopy[part.Placement.Index]) SendCopy(part, recipient, isDirect, localParts);
             }
@@ -60,6 +71,9 @@ internal sealed class CheckpointDelivery(ProcessGroup[] groups, int holder, Stra
         return indexBytes;
     }
 
+    /// <summary>
+    /// Broadcasts the values of a tensor that all ranks receive: its parts, or for per-rank state the stand-in for a copy.
+    /// </summary>
     private void BroadcastCommonParts(Checkpoint checkpoint, SavedTensor tensor, IReadOnlyList<SavedPart> parts, List<SavedPart> localParts)
     {
         if (!parts[0].Placement.IsRankCopy)
@@ -80,6 +94,7 @@ internal sealed class CheckpointDelivery(ProcessGroup[] groups, int holder, Stra
         }
     }
 
+    /// <summary>Sends one copy from the holder to its recipient. All ranks call this, and those on the route forward the copy.</summary>
     private void SendCopy(SavedPart part, int recipient, bool isDirect, List<SavedPart> localParts)
     {
         (StateMessages.Peer? source, StateMessages.Peer? target) = routes.FindNeighbours(holder, recipient, isDirect);
@@ -94,6 +109,7 @@ internal sealed class CheckpointDelivery(ProcessGroup[] groups, int holder, Stra
         barrier.Add(part.Placement.Slice.Count * part.Type.ElementSize());
     }
 
+    /// <summary>Returns a part's values on the holder, and a buffer of zeros to receive them in on the other ranks.</summary>
     private Tensor ReadOrAllocate(Placement placement, ScalarType type, Func<Tensor> read)
     {
         try

@@ -10,7 +10,7 @@ namespace Skein.Training.Checkpointing;
 /// </summary>
 internal static class RankLists
 {
-    /// <summary>Returns every rank's list. Equal lists travel once, and equal lists and items are the same objects. Collective.</summary>
+    /// <summary>Returns every rank's list, indexed by rank. Equal lists share one array, and equal items one object. Collective.</summary>
     public static T[][] AllGather<T>(IReadOnlyList<ProcessGroup> groups, IEnumerable<T> local)
     {
         byte[] packed = Pack(local);

@@ -2,7 +2,10 @@ using Skein.Collectives.Chaos;
 
 namespace Skein.Training;
 
-/// <summary>Injects the faults that <c>--chaos</c> plans for this process, and the emulated slowdown.</summary>
+/// <summary>
+/// Before each step, injects the faults that <c>--chaos</c> plans for this process, such as a flipped bit in a weight. It also sets the
+/// factor by which the step is slowed down to emulate a straggler: the trainer's <c>Slowdown</c> times that of the faults.
+/// </summary>
 internal sealed class FaultCallback(StepBatch batch, double slowdown) : ITrainerCallback
 {
     public void OnStepStart(FitContext fit)

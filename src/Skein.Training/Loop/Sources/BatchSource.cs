@@ -7,6 +7,11 @@ namespace Skein.Training;
 /// <see cref="IndexedSource{TBatch}"/> reads a map-style dataset, and <see cref="StreamSource{TBatch}"/> an iterable dataset. Every rank
 /// makes the same calls.
 /// </summary>
+/// <remarks>
+/// A fit calls <see cref="Open"/>, <see cref="CheckSettingsMatch"/> and <see cref="Start"/>. While <see cref="HasNextEpoch"/> is true, it
+/// enumerates <see cref="ReadEpoch"/>, and for each step calls <see cref="Train"/> or <see cref="Skip"/>, and then <see cref="Advance"/>.
+/// It ends with <see cref="Finish"/>, or <see cref="Rewind"/> after a failure, and always with <see cref="Close"/>.
+/// </remarks>
 internal abstract class BatchSource<TBatch>(TrainerState state)
 {
     /// <summary>Whether the current epoch is known to have no more steps.</summary>

@@ -14,29 +14,46 @@ namespace Skein.Training;
 /// <item>Dynamic assignment: ranks get samples on demand, and each rank counts its steps separately.</item>
 /// </list>
 /// </summary>
+/// <remarks>
+/// A dataset is <em>sharded</em> if each rank holds only some of its rows; it then has a <c>RowPartition</c>. That differs from a
+/// <see cref="BatchPartition"/>, the ranks' local batch sizes, and from <c>Trainer.Partition</c>, which fixes each rank's samples.
+/// <see cref="Start"/> plans the fit, and <see cref="ReadEpoch"/> yields its steps.
+/// </remarks>
 internal sealed class IndexedSource<TBatch>(Trainer<TBatch> trainer, Dataset<TBatch> data) : BatchSource<TBatch>(trainer.Core)
 {
     private readonly Strategy strategy = trainer.Strategy;
     private readonly BatchBalancer balancer = trainer.Core.Balancer;
-    private readonly GeneratorWatch? watch = trainer.GivenStepsAhead is null && !data.IsInMemory ? new() : null;
+
+    // Detects a dataset that draws from LibTorch's random generator, for which prefetching threads would race.
+    private readonly GeneratorWatch? rngWatch = trainer.GivenStepsAhead is null && !data.IsInMemory ? new() : null;
+
+    // Moves the rows of a sharded dataset between the ranks, as when the balancer changes the local batch sizes.
     private readonly SamplePlacement<TBatch> placement = new(trainer, data);
+
+    // The number of samples on all ranks together.
     private int sampleCount;
     private DistributedSampler sampler = null!;
 
     // The samples that this rank always trains, with per-rank datasets or Trainer.Partition; otherwise null.
     private FixedPartition? fixedPartition;
 
-    // Null without work sharing.
+    // Trains the chunks that this worker has acquired; null without work sharing.
     private ChunkedSteps<TBatch>? chunked;
 
-    // Fit is where the job started this fit. Rank is where this rank starts, which is later after a resume or a late join.
+    // start.Fit is where the job started this fit. start.Rank is where this rank starts, which is later after a resume or a late join.
     private FitStart start;
+
+    // The position after all of the fit's epochs, and the number of steps after which the fit ends even before that.
     private TrainingPosition plannedEnd;
     private long stepLimit;
 
     // With dynamic assignment, the number of global batches that all ranks together have reached.
     private long jobSteps;
+
+    // Whether ReadEpoch has yielded the epoch's last step.
     private bool isExhausted;
+
+    // Whether asynchronous workers differ in their data or settings, so that each trains its own steps instead of sharing the work.
     private bool setupsDiffer;
 
     // With dynamic assignment, a rank's number of steps in an epoch is not known in advance.
@@ -55,9 +72,10 @@ internal sealed class IndexedSource<TBatch>(Trainer<TBatch> trainer, Dataset<TBa
 
     private bool IsDynamic => strategy.AssignsSamplesDynamically;
 
+    // Whether workers may join and leave the work sharing.
     private bool IsElastic => strategy.Queue?.Elastic is not null;
 
-    // Such a fit also ends within an epoch, after as many samples as its full epochs would have.
+    // A fit that starts within an epoch also ends within one, after as many steps as its full epochs would have.
     private bool StartsMidEpoch => start.Fit.Step > 0;
 
     public override void Open()
@@ -69,6 +87,8 @@ internal sealed class IndexedSource<TBatch>(Trainer<TBatch> trainer, Dataset<TBa
         }
 
         OpenBalancer();
+
+        // Lets the search for a checkpoint notice that the data has changed since the checkpoint was saved.
         bool comparesData = data.PreprocessingDigest is not null || State.Checkpoints.Options is { Job: not null, Resume: true };
         State.Checkpoints.ExpectedOrder = comparesData ? () => SampleOrder.Of(data, data.Count, trainer.Seed, trainer.Shuffle) : null;
         if (!State.IsNew) return;
@@ -93,16 +113,16 @@ internal sealed class IndexedSource<TBatch>(Trainer<TBatch> trainer, Dataset<TBa
 
     public override FitProgress Start(int epochs)
     {
+        // 1. Create the sampler.
         State.Checkpoints.RecordOrder(() => SampleOrder.Of(data, sampleCount, trainer.Seed, trainer.Shuffle));
-        // If the dataset is sharded (it has a RowPartition), the sampler yields global batches, and each rank reads the samples in its
-        // shard.
+        // For a sharded dataset, the sampler yields whole global batches, of which each rank reads the samples in its shard.
         sampler = data.RowPartition is null
             ? CreateSampler(sampleCount, strategy.Rank, strategy.WorldSize)
             : CreateSampler(sampleCount, 0, 1);
         fixedPartition = CreateFixedPartition();
 
-        // If the data has changed, the epoch may have fewer steps than were trained. The epoch is then over, unless the earlier batches
-        // were smaller.
+        // 2. Find the first step. If the data has shrunk, the epoch may have fewer steps than were trained. The epoch is then over, unless
+        // the earlier batches were smaller, and so have not covered its samples.
         TrainingPosition position = State.Position;
         bool isOver = position.Step >= sampler.BatchesPerEpoch && (position.Samples == 0 || position.Samples >= sampler.Length);
         strategy.TrainedAhead.Expect(sampler.Length);
@@ -110,17 +130,20 @@ internal sealed class IndexedSource<TBatch>(Trainer<TBatch> trainer, Dataset<TBa
         if (State.IsContinuation) start = start with { Fit = State.NextFitStart };
         State.Position = start.Rank;
         jobSteps = (long)start.Rank.Epoch * sampler.BatchesPerEpoch;
+
+        // 3. Find the step limit, and join the work sharing, which moves a late worker's start to the other workers' step.
         long? limit = FindStepLimit(epochs);
         long maxSteps = IsElastic ? SharedSetup.BroadcastStepLimit(strategy, limit) : limit ?? long.MaxValue;
         if (strategy.Queue is { } queue && data.RowPartition is null) BeginWorkSharing(queue, epochs);
 
-        long planned = (long)epochs * sampler.BatchesPerEpoch;
-        long done = start.Rank.TotalSteps - start.Fit.TotalSteps;
-        stepLimit = Math.Min(maxSteps, StartsMidEpoch ? planned : long.MaxValue);
-        plannedEnd = start.Fit.After(planned, sampler);
-        int completedEpochs = StartsMidEpoch ? (int)(done / sampler.BatchesPerEpoch) : start.Rank.Epoch - start.Fit.Epoch;
-        // Earlier batches may have had another size.
-        long expected = StartsMidEpoch || IsDynamic ? planned : done + CountStepsLeft(epochs);
+        // 4. Count the fit's steps.
+        long fullSteps = (long)epochs * sampler.BatchesPerEpoch;
+        long doneSteps = start.Rank.TotalSteps - start.Fit.TotalSteps;
+        stepLimit = Math.Min(maxSteps, StartsMidEpoch ? fullSteps : long.MaxValue);
+        plannedEnd = start.Fit.After(fullSteps, sampler);
+        int completedEpochs = StartsMidEpoch ? (int)(doneSteps / sampler.BatchesPerEpoch) : start.Rank.Epoch - start.Fit.Epoch;
+        // The remaining steps are counted from the position, because the completed ones may have had another batch size.
+        long expected = StartsMidEpoch || IsDynamic ? fullSteps : doneSteps + CountStepsLeft(epochs);
         return new FitProgress(start.Fit.TotalSteps, completedEpochs, Math.Min(stepLimit, expected));
     }
 
@@ -135,6 +158,8 @@ internal sealed class IndexedSource<TBatch>(Trainer<TBatch> trainer, Dataset<TBa
         if (IsDynamic) sampler.SetEpoch(State.Position.Epoch);
         else sampler.GoTo(State.Position);
         EpochOrder order = CreateEpochOrder(sampler);
+
+        // Whenever the local batch sizes change or rows must move, the inner loop ends, and reading restarts at the current position.
         BatchPartition? nextPartition = ReviewPartition(fit);
         do
         {
@@ -223,6 +248,7 @@ internal sealed class IndexedSource<TBatch>(Trainer<TBatch> trainer, Dataset<TBa
 
         setupsDiffer = !SharedSetup.CompareSetups(queue, trainer, data, epochs);
         if (setupsDiffer) return;
+        // With pinned chunks, worker w trains part w of every step. Otherwise, the first worker that asks gets the next chunk.
         bool hasFixedSamples = !queue.AllowsUnequalWork || fixedPartition is not null || trainer.BatchSize < queue.Workers;
         bool isPinned = hasFixedSamples && !IsElastic;
         queue.Begin(isPinned);
@@ -233,6 +259,7 @@ internal sealed class IndexedSource<TBatch>(Trainer<TBatch> trainer, Dataset<TBa
         chunked = new ChunkedSteps<TBatch>(State.SharedWork, LocateInEpoch);
     }
 
+    /// <summary>Returns a range of any epoch's samples, for a chunk that this worker takes over from a lost worker.</summary>
     private SharedSamples<TBatch> LocateInEpoch(int epoch, SampleRange range)
     {
         DistributedSampler epochSampler = epoch == sampler.Epoch ? sampler : CreateSampler(sampleCount, strategy.Rank, strategy.WorldSize);
@@ -250,20 +277,24 @@ internal sealed class IndexedSource<TBatch>(Trainer<TBatch> trainer, Dataset<TBa
         BatchPartition? batchPartition = data.RowPartition is null ? balancer.Partition : null;
         int prefetch = ChoosePrefetch(device);
         IEnumerable<SampleRange> ranges = strategy.AssignSamples(sampler).Skip(State.Position.Step);
-        if (placement.FetchesSteps) return placement.FetchSteps(order, ranges).SelectMany(steps => ReadAhead.Of(steps, prefetch, watch));
-        if (chunked is null) return ReadAhead.Of(ranges.Select(CreateStep), prefetch, watch);
 
+        // Without work sharing, each range is one step. Rows of a sharded dataset may first have to be fetched from other ranks.
+        if (placement.FetchesSteps) return placement.FetchSteps(order, ranges).SelectMany(steps => ReadAhead.Of(steps, prefetch, rngWatch));
+        if (chunked is null) return ReadAhead.Of(ranges.Select(CreateStep), prefetch, rngWatch);
+
+        // With work sharing, the steps are empty, and only keep the count. Train reads the samples from the chunks that it acquires.
         long stepsLeft = Math.Min(sampler.BatchesPerEpoch - State.Position.Step, stepLimit - State.Fit!.Steps);
         IEnumerable<SharedSamples<TBatch>> chunks = State.SharedWork!.AcquireChunks(stepsLeft).Select(CreateStep);
         IEnumerable<SampleRange> emptyRanges = ranges.Select(static range => new SampleRange(range.Start, 0, range.GlobalBatchSize));
-        return chunked.Read(emptyRanges.Select(CreateStep), ReadAhead.Of(chunks, prefetch, watch));
+        return chunked.Read(emptyRanges.Select(CreateStep), ReadAhead.Of(chunks, prefetch, rngWatch));
 
-        SharedSamples<TBatch> CreateStep(SampleRange equal)
+        // Takes this rank's range under equal local batch sizes, and applies the balancer's sizes, if there are any.
+        SharedSamples<TBatch> CreateStep(SampleRange equalRange)
         {
             // A failed worker's samples are handed out again, which must not move the learning-rate schedules back.
-            jobSteps = Math.Max(jobSteps, ((long)sampler.Epoch * sampler.BatchesPerEpoch) + (equal.Start / trainer.BatchSize));
-            BatchPartition? stepPartition = batchPartition?.ScaleTo(equal.GlobalBatchSize);
-            SampleRange range = stepPartition?.Replace(equal, strategy.Rank) ?? equal;
+            jobSteps = Math.Max(jobSteps, ((long)sampler.Epoch * sampler.BatchesPerEpoch) + (equalRange.Start / trainer.BatchSize));
+            BatchPartition? stepPartition = batchPartition?.ScaleTo(equalRange.GlobalBatchSize);
+            SampleRange range = stepPartition?.Replace(equalRange, strategy.Rank) ?? equalRange;
             return new(epochData, device, order, range, trainer.GradientAccumulation) { MaxLocalBatch = stepPartition?.Largest };
         }
     }
@@ -278,6 +309,7 @@ internal sealed class IndexedSource<TBatch>(Trainer<TBatch> trainer, Dataset<TBa
         return needsNextBatch ? 1 : 0;
     }
 
+    /// <summary>Returns the balancer's new local batch sizes for the next step; null if they stay as they are.</summary>
     private BatchPartition? ReviewPartition(FitState fit)
     {
         // With less than half an epoch left, most rows that moved to another rank would not be read again.

@@ -21,8 +21,12 @@ internal sealed class StreamSource<TBatch>(Trainer<TBatch> trainer, IterableData
     // The latest batches, for the dummy passes of a rank whose stream has ended, and to measure batch norm statistics.
     private readonly List<ReadBatch<TBatch>> recent = [];
     private int maxRecent;
+
+    // Whether the epoch is over on all ranks, and whether this rank's stream has ended in it.
     private bool isExhausted;
     private bool hasLocalStreamEnded;
+
+    // The number of batches that each rank has consumed in this epoch, and the sum of their checksums.
     private StreamCursor cursor = null!;
 
     public override bool IsEpochComplete => isExhausted;
@@ -68,17 +72,21 @@ internal sealed class StreamSource<TBatch>(Trainer<TBatch> trainer, IterableData
                 if (isAtLimit && data.IsLive) yield break;
                 local = ReadBatches(reader, accumulation, fit.CancellationToken);
                 ReadCounts counts = AllReduceReadCounts(local, fit.CancellationToken);
-                // A cancelled read may be incomplete, so its step is trained only if a resumed fit could not read it again.
-                bool ends = counts.IsCancelled ? !MustTrain(counts) : counts.IsOver;
-                if (counts.IsCancelled && ends && !isAtLimit) fit.End = FitEnd.Cancellation;
+
+                // These batches are not trained if the epoch is over, or if a rank was cancelled, whose read may be incomplete. A live
+                // stream would lose them, so it trains them as one last step.
+                bool dropsStep = counts.IsCancelled ? !MustTrain(counts) : counts.IsOver;
+                if (counts.IsCancelled && dropsStep && !isAtLimit) fit.End = FitEnd.Cancellation;
                 isExhausted = counts.IsOver && !counts.IsCancelled;
-                if (ends || isAtLimit) yield break;
+                if (dropsStep || isAtLimit) yield break;
 
                 cursor = cursor.After(counts.Batches, counts.Checksum);
                 int maxBatches = Math.Max(1, (int)counts.Batches.Max());
                 yield return new StreamedSamples<TBatch>(local, Math.Max(1, (int)counts.Samples.Sum()), maxBatches, recent.LastOrDefault());
                 Release(local);
                 if (!counts.IsCancelled) continue;
+
+                // That was the last step of a cancelled live stream.
                 fit.End = FitEnd.Cancellation;
                 yield break;
             }
@@ -126,7 +134,10 @@ internal sealed class StreamSource<TBatch>(Trainer<TBatch> trainer, IterableData
         else strategy.LoopCheck.Warn(warning);
     }
 
-    /// <summary>Skips the batches of this epoch that were trained before the fit started. Collective.</summary>
+    /// <summary>
+    /// Skips the batches of this epoch that were trained before the fit started, and checks that they are the same batches as then. If they
+    /// are not, it warns, or throws if a new world size may be the cause. Collective.
+    /// </summary>
     private void SkipTrained(BatchReader<TBatch> reader, CancellationToken cancellationToken)
     {
         TrainingPosition position = State.Position;
@@ -147,6 +158,8 @@ internal sealed class StreamSource<TBatch>(Trainer<TBatch> trainer, IterableData
 
         ReadCounts counts = AllReduceReadCounts(skipped, 0, checksum, cancellationToken);
         cursor = cursor.After(counts.Batches, counts.Checksum);
+        // IsRoundRobin declares that batch i goes to rank i % world size. Such batches may be randomly augmented, so only their number is
+        // compared.
         bool isSame = data.IsRoundRobin ? cursor.Batches.Sum() == saved.Batches.Sum() : cursor.Checksum == saved.Checksum;
         if (counts.IsCancelled || isSame) return;
         if (data.IsRoundRobin || saved.Batches.Length == strategy.WorldSize)
@@ -194,6 +207,9 @@ internal sealed class StreamSource<TBatch>(Trainer<TBatch> trainer, IterableData
         }
     }
 
+    /// <summary>
+    /// Reads up to <paramref name="count"/> batches. With <see cref="UnevenEnds.Repeat"/>, a stream that has ended starts again.
+    /// </summary>
     private List<ReadBatch<TBatch>> ReadBatches(BatchReader<TBatch> reader, int count, CancellationToken cancellationToken)
     {
         List<ReadBatch<TBatch>> batches = reader.Take(count);
@@ -208,8 +224,9 @@ internal sealed class StreamSource<TBatch>(Trainer<TBatch> trainer, IterableData
 
     private ReadCounts AllReduceReadCounts(long batches, long samples, uint checksum, CancellationToken cancellationToken)
     {
-        // The slots: four scalars, then each rank's number of batches, then each rank's number of samples.
-        const int Senders = 0, Ended = 1, Cancelled = 2, Checksum = 3, FirstBatches = 4;
+        // The slots: the numbers of processes in all, with an ended stream and with a cancellation, and the sum of the checksums. Then come
+        // each rank's number of batches, and each rank's number of samples.
+        const int Processes = 0, Ended = 1, Cancelled = 2, Checksum = 3, FirstBatches = 4;
         int ranks = strategy.WorldSize;
         int firstSamples = FirstBatches + ranks;
         var sums = new double[firstSamples + ranks];
@@ -220,8 +237,8 @@ internal sealed class StreamSource<TBatch>(Trainer<TBatch> trainer, IterableData
         strategy.Sum(sums);
 
         // With model parallelism, all processes of one model replica have read the same batches, which must count only once.
-        double copies = sums[Senders] / ranks;
-        long[] totals = Array.ConvertAll(sums, sum => (long)(sum / copies));
+        double processesPerRank = sums[Processes] / ranks;
+        long[] totals = Array.ConvertAll(sums, sum => (long)(sum / processesPerRank));
         return new ReadCounts(
             totals[FirstBatches..firstSamples], totals[firstSamples..], unchecked((uint)totals[Checksum]),
             IsOver: data.Ends == UnevenEnds.Drop ? sums[Ended] > 0 : totals[Ended] == ranks, IsCancelled: sums[Cancelled] > 0);

@@ -46,7 +46,8 @@ internal sealed class BackwardObserver : IDisposable
             .ToLookup(static entry => entry.parameter, static entry => entry.index, ModelParameters.Identity);
         owners = [.. buckets.Select(bucket => bucket.SelectMany(entry => ownersOf[entry.Parameter]).Distinct().ToArray())];
         HashSet<int> tracked = [.. owners.SelectMany(static list => list)];
-        // A boundary is the module whose backward comes last in a bucket. The last bucket needs none: it is sent after the pass.
+        // A boundary is the module whose backward comes last in a bucket, and whose input therefore gets the BackwardNotice. The last
+        // bucket needs none: it is sent after the pass.
         HashSet<int> boundaries = [.. buckets.SkipLast(1).SelectMany(bucket => ownersOf[bucket[^1].Parameter])];
         foreach (int index in tracked)
         {

@@ -2,7 +2,7 @@ using Skein.Collectives;
 
 namespace Skein.Training;
 
-/// <summary>The ways to partition a model into gradient buckets. Runs record these names.</summary>
+/// <summary>The ways to partition a model into the buckets whose gradients are all-reduced together. Run logs store these names.</summary>
 internal enum BucketLayout
 {
     /// <summary>As few buckets as their maximum size allows.</summary>
@@ -16,27 +16,34 @@ internal enum BucketLayout
 }
 
 /// <summary>
-/// Chooses a <see cref="BucketLayout"/>. A ring all-reduce sums in an order that depends on the buckets, and compression works bucket by
-/// bucket, so a replay on one host needs the layout of the original run.
+/// Chooses the <see cref="BucketLayout"/> of data-parallel training. The layout affects the rounding: a ring all-reduce sums in an order
+/// that depends on the buckets, and compression works bucket by bucket. So the choice is recorded in the run's log of
+/// <see cref="TimedChoices"/>, from which a <em>replay</em> (a bitwise equal rerun, possibly on one host) reads it.
 /// </summary>
 internal static class BucketLayouts
 {
     // The setting's name in the log of TimedChoices.
     private const string Choice = "buckets";
 
+    /// <summary>Returns the layout for this run, which in a replay is the recorded one.</summary>
+    /// <param name="group">The data-parallel ranks.</param>
+    /// <param name="options">The strategy's options.</param>
+    /// <param name="overlaps">Whether buckets are all-reduced during the backward pass.</param>
+    /// <param name="choices">The run's log.</param>
     public static BucketLayout Choose(ProcessGroup group, DataParallelOptions options, bool overlaps, TimedChoices choices)
     {
-        // Finer buckets would not fit the stream of SaveCompression, and would change what top-k selects.
+        // Compression keeps the unrefined buckets. Others would change what top-k selects, and would not match the state that
+        // DataParallel.SaveCompression has written.
         bool mayRefine = options is { RefinesBuckets: true, Compression: null, Overlap: not false };
-        BucketLayout coarse = overlaps ? BucketLayout.SmallFirst : BucketLayout.Plain;
+        BucketLayout unrefined = overlaps ? BucketLayout.SmallFirst : BucketLayout.Plain;
         // The sums in shared memory do not depend on the layout, so nothing is recorded.
-        if (group.SharesMemory) return overlaps && mayRefine ? BucketLayout.Refined : coarse;
+        if (group.SharesMemory) return overlaps && mayRefine ? BucketLayout.Refined : unrefined;
 
         // A replay uses the recorded layout. Runs of earlier releases have none.
-        if (choices.IsReplaying) return Enum.TryParse(choices.FindFirst(Choice), out BucketLayout recorded) ? recorded : coarse;
+        if (choices.IsReplaying) return Enum.TryParse(choices.FindFirst(Choice), out BucketLayout recorded) ? recorded : unrefined;
 
-        // Refined even without overlap, so that the bits do not depend on the number of cores.
-        BucketLayout layout = mayRefine ? BucketLayout.Refined : coarse;
+        // Whether communication overlaps may depend on the host's number of cores. The rounding must not, so this refines in either case.
+        BucketLayout layout = mayRefine ? BucketLayout.Refined : unrefined;
         if (mayRefine || group.UsesNetwork) choices.Record(step: 0, Choice, $"{layout}");
         return layout;
     }

@@ -49,7 +49,8 @@ internal sealed class GlobalBatchEstimate
     public double EstimateNorm(IReadOnlyList<Parameter> parameters, double norm, SampleCounts sizes)
     {
         if (sizes.Local == 0 || !float.IsFinite((float)(norm * norm))) return norm;
-        // Full gradients are too large to keep, so the history holds sketches, each rescaled to its gradient's norm.
+        // Full gradients are too large to keep, so the history holds sketches: random projections to a few numbers, which nearly keep the
+        // angles between gradients. Each is rescaled to its gradient's norm.
         Span<float> local = stackalloc float[GradientSketch.Width];
         Span<float> pooled = stackalloc float[GradientSketch.Width];
         if (norm > 0) sketch.Compute(parameters, local);
@@ -80,6 +81,7 @@ internal sealed class GlobalBatchEstimate
     private double AddWeight(string name, double weight, SampleCounts sizes)
     {
         if (sizes.Local == 0) return 1;
+        // Receives the global batch's estimated weight per sample minus the local one.
         Span<float> shift = stackalloc float[1];
         OpenHistory(name).Add([(float)weight], sizes, shift);
         return weight > 0 ? 1 + (shift[0] / weight) : 1;

@@ -7,36 +7,46 @@ using static TorchSharp.torch;
 
 namespace Skein.Training;
 
-/// <summary>Distributes Muon's orthogonalization over data-parallel replicas. Not thread-safe.</summary>
+/// <summary>
+/// Distributes the costly part of the Muon optimizer, the orthogonalization of each weight matrix's update, over data-parallel replicas.
+/// All replicas have the same gradients, so each could compute every result, or only some of them. Not thread-safe.
+/// </summary>
 /// <remarks>
-/// Each stack of equally shaped matrices is handled in one of two ways:
+/// A <em>stack</em> is a batch of equally shaped matrices. Each stack is handled in one of two ways:
 /// <list type="bullet">
-/// <item>Partitioned: one rank orthogonalizes the stack, and the ranks all-gather the results.</item>
-/// <item>Repeated: every rank orthogonalizes the stack. That is faster over a slow link, or on GPUs without NCCL.</item>
+/// <item><em>Partitioned</em>: one rank, its owner, orthogonalizes the stack, and the ranks all-gather the results.</item>
+/// <item><em>Repeated</em>: every rank orthogonalizes the stack. That is faster over a slow link, or on GPUs without NCCL.</item>
 /// </list>
-/// <para>
-/// Matrix products round differently with other processors or thread counts, so repeating could let the replicas drift apart. Therefore
-/// stacks start out partitioned, and one early step (the trial) runs both ways. From then on a stack is repeated only if that was faster
-/// and gave the same bits on every rank, so the timing never changes the result.
-/// </para>
-/// <para>
-/// For ranks that compress their gradients, those early all-gathers would take as long as dozens of steps. They compare their bits on fixed
-/// matrices instead. If the bits differ, they exchange <see cref="CompressedResults"/>. Otherwise CPUs on a network begin by repeating, and
-/// partition only if the link turns out to be fast enough.
-/// </para>
+/// Matrix products round differently with other processors or thread counts, so repeating could let the replicas drift apart. A stack is
+/// therefore repeated only if that is proven to give the same bits on every rank. The choice is made in one of three ways:
+/// <list type="number">
+/// <item>Normally, all stacks start out partitioned. One early step, the <em>trial</em>, runs them both ways. If repeating was faster, the
+/// stacks whose bits were equal are repeated from then on.</item>
+/// <item>For ranks that compress their gradients, those early all-gathers would take as long as dozens of steps, so they first compare
+/// their bits on fixed matrices. If the bits differ, the stacks stay partitioned, with <see cref="CompressedResults"/>.</item>
+/// <item>If the bits are equal, CPUs on a network begin by repeating. Their trial only measures the link, and switches to partitioning if
+/// that is faster.</item>
+/// </list>
 /// </remarks>
 /// <param name="group">The replicas.</param>
 /// <param name="addWait">Receives the time spent in collectives.</param>
 internal sealed class ReplicaOrthogonalizer(ProcessGroup group, Action<TimeSpan> addWait) : IOrthogonalizer
 {
-    // By then the kernels are warm, and gradients have passed the layers that start at zero.
+    // By this step the kernels are warm, and gradients have passed the layers that start at zero.
     private const int TrialStep = 4;
 
-    // The number of matrices in each repeated stack, by its first matrix. A GPU may choose other kernels for another number.
+    // The repeated stacks: the parameter of each stack's first matrix, and its number of matrices. The proof holds only for that number,
+    // because a GPU may choose other kernels for another.
     private readonly Dictionary<Tensor, int> repeated = new(ModelParameters.Identity);
+
+    // The shapes of all of a step's matrices when the bits were compared.
     private MatrixShape[] shapesOfTrial = [];
+
+    // The shortest time that a step's orthogonalization has taken, including its all-gathers.
     private TimeSpan fastestStep = TimeSpan.MaxValue;
     private long steps;
+
+    // Whether the choice is made in the third way.
     private bool beginsByRepeating;
 
     /// <summary>Whether the replicas compress their gradients.</summary>
@@ -62,6 +72,7 @@ internal sealed class ReplicaOrthogonalizer(ProcessGroup group, Action<TimeSpan>
 
     public Device? NcclDevice => NcclBackend.FindDevice(group);
 
+    /// <summary>Orthogonalizes one step's updates, and leaves every result on every rank. Collective.</summary>
     public void Run(MatrixUpdate[] updates, MuonKernels kernels)
     {
         if (group.WorldSize == 1 || updates.Length == 0) return;
@@ -72,7 +83,7 @@ internal sealed class ReplicaOrthogonalizer(ProcessGroup group, Action<TimeSpan>
 
         long sentBefore = BytesSent;
         long start = Stopwatch.GetTimestamp();
-        // Other shapes may get another plan, for which the trial has proven nothing.
+        // Other shapes may be assigned to threads differently, and so round differently than in the trial.
         bool mayRepeat = shapes.AsSpan().SequenceEqual(shapesOfTrial);
         List<MatrixUpdate[]> partitioned = OrthogonalizeAll(updates, kernels, threads, mayRepeat);
         TimeSpan elapsed = Stopwatch.GetElapsedTime(start);
@@ -89,7 +100,7 @@ internal sealed class ReplicaOrthogonalizer(ProcessGroup group, Action<TimeSpan>
         }
 
         shapesOfTrial = shapes;
-        TryRepeating(partitioned, kernels, threads);
+        RunTrial(partitioned, kernels, threads);
     }
 
     /// <summary>Orthogonalizes every update, and returns the stacks that were partitioned.</summary>
@@ -104,7 +115,8 @@ internal sealed class ReplicaOrthogonalizer(ProcessGroup group, Action<TimeSpan>
                 .ToLookup(stack => mayRepeat && repeated.GetValueOrDefault(ofKind[stack.Indices[0]].Parameter) == stack.Indices.Length);
             IEnumerable<MatrixStack> toPartition = byIsRepeated[false], toRepeat = byIsRepeated[true];
 
-            // With one thread per matrix, a single round has too few matrices to occupy all threads.
+            // In a round, the ranks compute their stacks at the same time. By default, all threads work on one matrix, and the rounds run
+            // one by one. With one thread per matrix, a round has too few matrices to occupy the threads, so all rounds run together.
             int roundsAtOnce = threads == default ? 1 : ofKind.Length;
             foreach (OwnedStack[][] rounds in OwnedStack.Schedule(toPartition, group.WorldSize).Chunk(roundsAtOnce))
             {
@@ -112,7 +124,7 @@ internal sealed class ReplicaOrthogonalizer(ProcessGroup group, Action<TimeSpan>
             }
 
             partitioned.AddRange(toPartition.Select(stack => stack.Pick(ofKind)));
-            Compute([.. toRepeat.Select(stack => Allocate(stack.Pick(ofKind)))], kernels, threads);
+            OrthogonalizeLocally([.. toRepeat.Select(stack => AllocateResults(stack.Pick(ofKind)))], kernels, threads);
         }
 
         return partitioned;
@@ -145,7 +157,7 @@ internal sealed class ReplicaOrthogonalizer(ProcessGroup group, Action<TimeSpan>
         return PrefersRepeating ?? remoteFraction * repeating[0] < gatherSeconds;
     }
 
-    private static PlacedStack Allocate(MatrixUpdate[] stack)
+    private static PlacedStack AllocateResults(MatrixUpdate[] stack)
     {
         Tensor first = stack[0].Parameter;
         Tensor results = empty(stack.Length * first.numel(), first.dtype, first.device);
@@ -153,7 +165,7 @@ internal sealed class ReplicaOrthogonalizer(ProcessGroup group, Action<TimeSpan>
         return new(stack, results);
     }
 
-    private static void Compute(List<PlacedStack> stacks, MuonKernels kernels, MatrixThreads threads) =>
+    private static void OrthogonalizeLocally(List<PlacedStack> stacks, MuonKernels kernels, MatrixThreads threads) =>
         threads.ForEach([.. stacks.Select(static stack => stack.Updates[0].Shape)], index =>
         {
             (MatrixUpdate[] updates, Tensor results) = stacks[index];
@@ -161,7 +173,10 @@ internal sealed class ReplicaOrthogonalizer(ProcessGroup group, Action<TimeSpan>
             results.copy_(kernels.Orthogonalize(results, updates[0].Shape));
         });
 
-    /// <summary>Orthogonalizes the stacks that this rank owns in some rounds, and all-gathers all owners' results.</summary>
+    /// <summary>
+    /// Orthogonalizes the stacks that this rank owns in some rounds, and all-gathers all owners' results. A round is split into
+    /// <em>exchanges</em>, runs of stacks that are small enough for one all-gather.
+    /// </summary>
     private void RunRounds(OwnedStack[][] rounds, MatrixUpdate[] updates, MuonKernels kernels, MatrixThreads threads)
     {
         var backend = TensorBackend.Of(group, updates[0].Parameter.device, TensorCallKind.AllGather);
@@ -170,7 +185,7 @@ internal sealed class ReplicaOrthogonalizer(ProcessGroup group, Action<TimeSpan>
         List<PlacedStack> local = [];
         TensorCall[] gathers = [.. exchanges.Select(exchange => PrepareGather(exchange, updates, local))];
         // All computation comes first, or the owners in one exchange would wait for those in the one before.
-        Compute(local, kernels, threads);
+        OrthogonalizeLocally(local, kernels, threads);
         using var timer = new CommunicationTimer(addWait);
         foreach (TensorCall gather in gathers) AllGatherResults(gather, backend);
     }
@@ -209,7 +224,7 @@ internal sealed class ReplicaOrthogonalizer(ProcessGroup group, Action<TimeSpan>
     /// <summary>
     /// The trial: orthogonalizes the partitioned stacks on this rank too, and compares the time and the bits. Collective.
     /// </summary>
-    private void TryRepeating(List<MatrixUpdate[]> stacks, MuonKernels kernels, MatrixThreads threads)
+    private void RunTrial(List<MatrixUpdate[]> stacks, MuonKernels kernels, MatrixThreads threads)
     {
         bool onlyCopies = group.SharesMemory && stacks[0][0].Parameter.device_type == DeviceType.CPU;
         // An all-gather in shared memory is only a copy, which repeating cannot beat.
@@ -221,7 +236,7 @@ internal sealed class ReplicaOrthogonalizer(ProcessGroup group, Action<TimeSpan>
         threads.ForEach([.. stacks.Select(static stack => stack[0].Shape)], index =>
         {
             Tensor local = kernels.Orthogonalize(stacks[index]);
-            // Zeros are equal on any processor. Reading the number also waits for a GPU.
+            // A result of zeros proves nothing, because it is equal on any processor. Reading the norm also waits for a GPU.
             bool isZero = local.norm().ReadNumber() == 0;
             Tensor gathered = cat(Array.ConvertAll(stacks[index], static update => update.Orthogonalized!.view(-1)));
             isUnproven[index] = isZero || !local.Equals(gathered);

@@ -4,9 +4,14 @@ using Skein.ParameterServer.Control;
 namespace Skein.Training;
 
 /// <summary>
-/// Lets workers join and leave an elastic parameter-server job, while each chunk of samples is still trained exactly once. A chunk is one
-/// worker's part of a global batch. Worker 0 adopts the chunks of lost workers, because the job cannot outlive it. Extra workers can join
-/// until the first training run ends. Not thread-safe.
+/// Lets workers join and leave an elastic parameter-server job, while each <em>chunk</em> (one worker's part of a global batch) is still
+/// applied exactly once. Not thread-safe.
+/// <list type="bullet">
+/// <item>When a worker is lost, worker 0 <em>adopts</em> its unfinished chunks, and trains them. The job cannot outlive worker 0.</item>
+/// <item>The lost worker may already have pushed the gradients of such a chunk. So every push carries its chunk's id, by which the servers
+/// recognize a duplicate.</item>
+/// <item>Extra workers can join until the first fit (training run) ends.</item>
+/// </list>
 /// </summary>
 /// <remarks>
 /// A worker that joins follows worker 0's <c>--max-steps</c>, and its <c>ReduceLROnPlateau</c> lacks the earlier validations.
@@ -19,18 +24,23 @@ namespace Skein.Training;
 internal sealed class ElasticWork(CoordinatorClient coordinator, JobMember member, int workers, Action pull, Action<TimeSpan> addWait)
     : IElasticWork
 {
-    // Chunks are numbered in blocks. To detect duplicates, servers remember the applied chunks of the last two blocks.
+    // A chunk's id is its number in the job, split into a block and an index. Servers remember the applied chunks of the last two blocks.
     private const int ChunksPerBlock = 1 << 16;
 
-    // The latest view of the job in which no lost worker held a chunk. While the view stays the same, there is nothing to adopt.
+    // A view is the coordinator's snapshot of the job, with the living workers. This is the latest one in which no lost worker held a
+    // chunk. While the view stays the same, there is nothing to adopt.
     private JobView? viewWithoutOrphans;
+
     private (int Block, int Chunk)? currentPushId;
+
+    // Every fit numbers its chunks from 0, so this offset keeps the ids unique. A fit's last barrier tells how many steps it had.
     private long chunksOfEarlierFits;
     private long lastBarrierStep;
     private bool hasJoined;
 
     public bool IsDispensable => member.IsDispensable;
 
+    /// <summary>Called at the start of every fit. Returns this worker's first step, which is 0 unless it joins late.</summary>
     public long Join()
     {
         chunksOfEarlierFits += lastBarrierStep * workers;
@@ -41,13 +51,14 @@ internal sealed class ElasticWork(CoordinatorClient coordinator, JobMember membe
         coordinator.KeepsJobOpen = true;
         if (member.Id < workers) return 0;
 
-        // An extra worker waits until it is admitted, and then catches up with the others.
+        // An extra worker waits until it is admitted. It then skips the all-reduces that it has missed, and loads the current parameters.
         (long step, long missedSums) = coordinator.AwaitAdmissionAsync().Block();
         member.SkipSums(missedSums);
         pull();
         return step;
     }
 
+    /// <summary>Declares the chunk that the next push is for.</summary>
     public void BeginChunk(long chunk)
     {
         (long block, long indexInBlock) = Math.DivRem(chunksOfEarlierFits + chunk, ChunksPerBlock);
@@ -62,6 +73,7 @@ internal sealed class ElasticWork(CoordinatorClient coordinator, JobMember membe
         return id;
     }
 
+    /// <summary>On worker 0, takes over and returns the lost workers' unfinished chunks before a step. Other workers get none.</summary>
     public long[] Adopt(long step)
     {
         JobView view = coordinator.View;
@@ -71,6 +83,7 @@ internal sealed class ElasticWork(CoordinatorClient coordinator, JobMember membe
         return chunks;
     }
 
+    /// <summary>Like <see cref="Adopt"/>, but first waits until every worker has reached the step or is lost. Collective.</summary>
     public long[] AdoptAll(long step)
     {
         // This all-reduce serves as a barrier.

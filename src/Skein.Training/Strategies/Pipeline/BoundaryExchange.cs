@@ -37,7 +37,8 @@ internal sealed class BoundaryExchange(TensorBackend backend, int chunks, Device
     private readonly Dictionary<BoundaryMessage, (Tensor Buffer, ITransfer Handle)> postedReceives = [];
     private readonly List<(ITransfer Handle, Tensor Value)> sends = [];
 
-    // Only for a backend that matches by order: the order for each number of micro-batches, and the rest of this step's order.
+    // Only for a backend that matches by order: the order for each number of micro-batches, and the rest of this step's order. In a round,
+    // each stage whose input has arrived runs one pass, and then the stages exchange the resulting messages.
     private readonly Dictionary<int, List<(int Round, BoundaryMessage Message)>> orders = [];
     private readonly Queue<(int Round, BoundaryMessage Message, int Samples)> unstarted = [];
 

@@ -6,8 +6,9 @@ using static TorchSharp.torch;
 namespace Skein.Training;
 
 /// <content>
-/// Presents the stages as one model: for prediction, for checkpoints, for the gradient norm, and for reading all parameters. Most members
-/// delegate to the inner strategy, which sees only this stage's layers, and then combine the stages' results.
+/// Presents the stages as one model: for prediction, for checkpoints, for the gradient norm, and for reading all parameters. A stage runs
+/// one or more <em>chunks</em> of consecutive layers. Its <em>inner</em> strategy, such as data or tensor parallelism, sees only those
+/// layers. Most members delegate to the inner strategy, and then combine the stages' results.
 /// </content>
 public sealed partial class PipelineParallel : IModelLayout
 {

@@ -4,8 +4,10 @@ using static TorchSharp.torch;
 namespace Skein.Training;
 
 /// <summary>
-/// Detects a custom loop's <c>optimizer.zero_grad()</c> under ZeRO, for which TorchSharp has no hook. Between steps, the optimizer's shards
-/// get one shared scalar as their gradient: a sentinel, which that call sets to zero.
+/// Detects a custom loop's <c>optimizer.zero_grad()</c> under ZeRO. The accumulated gradients are in the strategy's buffers, which that
+/// call does not reach, so the strategy must clear them itself. TorchSharp has no hook for the call. Instead, <see cref="Arm"/> gives all
+/// of the optimizer's shards one shared scalar as their <c>grad</c> between steps. If this <em>sentinel</em> is later zero or gone, the
+/// program has cleared the gradients.
 /// </summary>
 /// <param name="shards">The optimizer's parameters on this rank.</param>
 /// <param name="names">The names of the model's parameters that the optimizer updates on any rank.</param>
@@ -15,8 +17,11 @@ internal sealed class OptimizerProbe(IReadOnlyList<Parameter> shards, IReadOnlyS
     private const float Uncleared = 1e-30f;
 
     private Tensor? sentinel;
+
+    // Whether the gradients were cleared since the last step.
     private bool wasCleared;
-    // The parameters that would have had no gradient in one process, as of the last step; null before the first.
+
+    // The parameters whose gradient would have been null in one process at the last step; null before the first step.
     private string[]? withoutGradient;
 
     public IReadOnlyList<Parameter> Shards => shards;
@@ -43,8 +48,9 @@ internal sealed class OptimizerProbe(IReadOnlyList<Parameter> shards, IReadOnlyS
     }
 
     /// <summary>
-    /// Removes from a step's <paramref name="unused"/> parameters those that would have a gradient of zeros in one process. TorchSharp's
-    /// optimizers zero an earlier gradient instead of dropping it, so momentum and weight decay still move its parameter.
+    /// Removes from a step's <paramref name="unused"/> parameters those that one process would still update. TorchSharp's
+    /// <c>zero_grad()</c> fills a gradient with zeros instead of setting it to null. So if a parameter had a gradient in the previous step
+    /// and is unused in this one, momentum and weight decay still move it.
     /// </summary>
     /// <returns>The names that were removed.</returns>
     public string[] RemoveZeroed(HashSet<string> unused)

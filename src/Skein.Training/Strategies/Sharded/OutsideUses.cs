@@ -3,8 +3,9 @@ using Skein.Collectives;
 namespace Skein.Training;
 
 /// <summary>
-/// Finds the parameters that a forward pass reads while ZeRO stage 3 has resharded them, as <c>functional.linear(input, child.weight)</c>
-/// does outside the child's call. Such parameters read as NaN, so the loss is NaN exactly while their placeholders are.
+/// Finds the parameters that a forward pass reads while ZeRO stage 3 has not gathered them, as <c>functional.linear(input,
+/// child.weight)</c> does outside the child's call. Such a parameter holds a <em>placeholder</em> that reads as NaN, which makes the loss
+/// NaN. Filling the placeholders with ones makes the loss finite again, and so shows which of them are read.
 /// </summary>
 internal sealed class OutsideUses(ProcessGroup group, IReadOnlyList<ShardedUnit> units)
 {

@@ -3,7 +3,10 @@ using static TorchSharp.torch;
 
 namespace Skein.Training;
 
-/// <summary>The parameters that form one sharding unit, and the modules whose calls need them: the result of FSDP's wrap policy.</summary>
+/// <summary>
+/// Describes one <em>sharding unit</em> of ZeRO: parameters that are gathered and reduced together, and the modules whose calls need them.
+/// <see cref="Of"/> partitions a model into units, like FSDP's wrap policy.
+/// </summary>
 /// <param name="Name">The unit's name in messages.</param>
 /// <param name="Modules">
 /// The modules that need the unit. Tied parameters have several. There are none if no hook can detect when the parameters are needed.
@@ -11,12 +14,21 @@ namespace Skein.Training;
 /// <param name="Parameters">The parameters, which have one dtype and device, and are all trained or all frozen.</param>
 internal sealed record UnitPlan(string Name, IReadOnlyList<nn.Module> Modules, IReadOnlyList<NamedParameter> Parameters)
 {
-    /// <summary>For a block that <see cref="UnitFinder"/> chose, the modules of the unit that it was split from; otherwise null.</summary>
+    /// <summary>
+    /// If this unit is a block, the modules of the unit that it was split from, into which it can be merged again; otherwise null.
+    /// </summary>
     public IReadOnlyList<nn.Module>? Outer { get; private init; }
 
     /// <summary>
-    /// Partitions a model into units. Parameters that several of the chosen modules share, such as tied embeddings, form a separate unit.
-    /// Parameters in none of those modules belong to the root module's unit.
+    /// Partitions a model into units:
+    /// <list type="number">
+    /// <item>Choose modules: those that the options select, or else the model's layers. A parameter's <em>owners</em> are the chosen
+    /// modules that contain it.</item>
+    /// <item>If the options select none, let <see cref="UnitFinder"/> split large units into <em>blocks</em>, their large
+    /// submodules.</item>
+    /// <item>Group the parameters that have the same owners, block, dtype, device and <c>requires_grad</c>.</item>
+    /// </list>
+    /// So tied embeddings, which have two owners, form a separate unit. Parameters without an owner belong to the root module's unit.
     /// </summary>
     /// <param name="model">The model.</param>
     /// <param name="options">The settings, whose <see cref="ShardedOptions.Units"/> may choose the modules.</param>
@@ -25,10 +37,10 @@ internal sealed record UnitPlan(string Name, IReadOnlyList<nn.Module> Modules, I
     {
         (string Name, nn.Module Module)[] chosen = [.. options.Units is { } units ? Choose(model, units) : LayersOf(model)];
         Dictionary<Parameter, List<int>> owners = FindOwners(chosen);
-        // A model that is never called may be run by one rank alone, and an ILayeredModel has named its units.
-        bool splits = findsBlocks && options.Units is null && ModuleCalls.CanBeHooked(model) && model is not ILayeredModel;
+        // Not split are an ILayeredModel, which has named its units, and a model without call hooks, which one rank may run alone.
+        bool maySplit = findsBlocks && options.Units is null && ModuleCalls.CanBeHooked(model) && model is not ILayeredModel;
         (string, nn.Module)[] splittable = model is Sequential ? chosen : [("", model)];
-        Dictionary<Tensor, (string Name, nn.Module Module)> blocks = UnitFinder.Find(model, splits ? splittable : []);
+        Dictionary<Tensor, (string Name, nn.Module Module)> blocks = UnitFinder.Find(model, maySplit ? splittable : []);
 
         // Frozen parameters form separate units, because weight decay on a shared shard would change them too.
         var groups = ModelParameters.Of(model).GroupBy(entry => (

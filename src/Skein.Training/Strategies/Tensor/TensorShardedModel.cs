@@ -42,6 +42,8 @@ internal sealed class TensorShardedModel
             foreach (Parameter parameter in module.parameters()) fullAddresses[parameter] = BorrowedTensor.Address(parameter);
         }
 
+        // A column-parallel layer normally applies ParallelRegion.Enter to its input. Inside a Region module, such as an attention block,
+        // that module does so once for all its layers.
         string[] regionPrefixes =
             [.. matches.Where(static match => match.Rule.Kind == TensorParallelKind.Region).Select(static match => match.Name + ".")];
         foreach ((string name, nn.Module module, TensorParallelRule rule) in matches)
