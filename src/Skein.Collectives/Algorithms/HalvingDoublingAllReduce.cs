@@ -11,6 +11,7 @@ namespace Skein.Collectives.Algorithms;
 /// <remarks>
 /// The exchanges need a power of two of participants. Each excess member is therefore "folded" into a neighbour: it sends its buffer there
 /// first, and receives the result last. The remaining members are numbered by "position", and partners' positions differ in one bit.
+/// <para>Of 6 members, for example, 0 is folded into 1, and 2 into 3. Members 1, 3, 4 and 5 then have the positions 0 to 3.</para>
 /// </remarks>
 internal static unsafe class HalvingDoublingAllReduce
 {
@@ -59,6 +60,7 @@ internal static unsafe class HalvingDoublingAllReduce
         if (isPaired) links.Send(members[local - 1], buffer, bytes);
     }
 
+    /// <summary>Swaps and reduces the entire buffer with the positions that differ in bit 0, then bit 1, and so on.</summary>
     private static void RecursiveDoubling(
         Links links, CollectiveCall call, byte* buffer, int[] members, int[]? rankCounts, int position, int folded)
     {
@@ -68,19 +70,22 @@ internal static unsafe class HalvingDoublingAllReduce
         {
             int partner = members[MemberAt(position ^ mask, folded)];
             links.Exchange(partner, buffer, bytes, partner, received, bytes);
+            // An average needs the number of ranks in each partial sum. "& -mask" rounds a position down to the start of its block.
             links.Accumulate(call, buffer, received, bytes, CountRanks(position & -mask), CountRanks((position ^ mask) & -mask));
 
-            // Counts the ranks in a partial sum. So far, each aligned block of mask positions has been reduced within itself.
-            int CountRanks(int block)
+            // The earlier steps have summed each aligned block of mask positions. This counts the ranks of the block that starts at a
+            // position, including those of the folded members.
+            int CountRanks(int blockStart)
             {
-                int end = block + mask + Math.Min(block + mask, folded);
+                int end = blockStart + mask + Math.Min(blockStart + mask, folded);
                 int ranks = 0;
-                for (int member = block + Math.Min(block, folded); member < end; member++) ranks += rankCounts?[member] ?? 1;
+                for (int member = blockStart + Math.Min(blockStart, folded); member < end; member++) ranks += rankCounts?[member] ?? 1;
                 return ranks;
             }
         }
     }
 
+    /// <summary>Reduce-scatters and then all-gathers the call's output. All ranks are members, so a member is its rank.</summary>
     private static void HalveAndDouble(Links links, CollectiveCall call, int position, int participants, int folded)
     {
         int size = call.ElementSize;
@@ -105,8 +110,8 @@ internal static unsafe class HalvingDoublingAllReduce
                 call, CountRanks(position), CountRanks(position ^ mask));
             ranges[level + 1] = retained;
 
-            // Counts the ranks in a position's partial sum: the positions a multiple of 2 × mask away from it, and the members folded into
-            // those.
+            // Counts the ranks in a position's partial sum, which an average needs: the positions a multiple of 2 × mask away from it, plus
+            // one folded member for each of those positions that is below "folded".
             int CountRanks(int holder)
             {
                 int stride = 2 * mask, first = holder % stride;
@@ -128,5 +133,6 @@ internal static unsafe class HalvingDoublingAllReduce
         }
     }
 
+    /// <summary>Returns a position's index among the members. The first positions are the odd members of the folded pairs.</summary>
     private static int MemberAt(int position, int folded) => position < folded ? (position * 2) + 1 : position + folded;
 }

@@ -9,29 +9,19 @@ namespace Skein.Collectives.Algorithms;
 /// near √N. The first hop moves each part by its low digit, and the second by its high digit (Bruck et al. 1997).
 /// </summary>
 /// <remarks>
-/// All spans are indexed by the distance from a part's sender to its receiver.
+/// With 100 ranks, for example, the radix is 16. A part with the distance 37 = 2 × 16 + 5 first moves 5 ranks ahead, to its relay, and then
+/// 32 more. All ranks move their parts alike, so a rank always holds exactly one part of each distance. All spans of parts and lengths are
+/// therefore indexed by distance.
 /// <para>
-/// Two steps carry the lengths, and two the parts. The workspace is about three times the input. Above 64 ranks, <c>int8</c>, <c>qsgd</c>,
-/// <c>signsgd</c> and custom codecs therefore send up to 50% more, but need fewer sockets.
+/// Two steps carry the lengths, and two the parts. The workspace is about three times the input. The gradient codecs that use an all-to-all
+/// (<c>int8</c>, <c>qsgd</c>, <c>signsgd</c> and custom ones) send up to 50% more when it is relayed.
 /// </para>
 /// </remarks>
 internal static unsafe class RelayedAllToAll
 {
     private const int MaxDirectRanks = 64;
 
-    /// <summary>
-    /// Returns whether a group relays its all-to-all. Only sockets cost a file descriptor for each peer; shared memory and MPI do not.
-    /// </summary>
-    public static bool IsUsedBy(Links links) => links.UsesSockets && links.WorldSize > MaxDirectRanks;
-
-    /// <summary>Returns the number of parts that a rank sends in both hops together.</summary>
-    public static int CountSentParts(int ranks)
-    {
-        int radix = ChooseRadix(ranks);
-        int rows = (ranks + radix - 1) / radix;
-        return (ranks - rows) + (ranks - radix);
-    }
-
+    /// <summary>Runs the all-to-all: sends the parts' lengths, moves the parts in two hops, and copies them to the output.</summary>
     public static void Run(Links links, CollectiveCall call)
     {
         int n = links.WorldSize, radix = ChooseRadix(n);
@@ -58,6 +48,7 @@ internal static unsafe class RelayedAllToAll
         AnnounceLengths(links, parts, relayed, received);
         CheckLengths(links, call, relayed, received);
 
+        // The workspace holds the send buffer of both hops, the arrivals of the first hop, and the arrivals of the second.
         long relayedBytes = Sum(relayed);
         long packedBytes = Math.Max(input - call.Input, relayedBytes);
         byte* packed = links.Workspace((nint)(packedBytes + relayedBytes + Sum(received)));
@@ -72,6 +63,20 @@ internal static unsafe class RelayedAllToAll
             BasicCollectives.Copy(output, part.Bytes, (nint)part.Length);
             output += call.ReceiveCounts[from] * call.ElementSize;
         }
+    }
+
+    /// <summary>
+    /// Returns whether a group relays its all-to-all. Only sockets cost a file descriptor for each peer; shared memory and MPI do not.
+    /// </summary>
+    public static bool IsUsedBy(Links links) => links.UsesSockets && links.WorldSize > MaxDirectRanks;
+
+    /// <summary>Returns the number of parts that a rank sends in both hops together.</summary>
+    public static int CountSentParts(int ranks)
+    {
+        int radix = ChooseRadix(ranks);
+        // A part stays in the first hop if its low digit is 0 ("rows" parts), and in the second if its high digit is 0 ("radix" parts).
+        int rows = (ranks + radix - 1) / radix;
+        return (ranks - rows) + (ranks - radix);
     }
 
     // With a power of two, the peers include those of the barrier and the all-gather.

@@ -55,7 +55,7 @@ internal sealed partial class Communicator : IAsyncDisposable
     /// </summary>
     public bool KeepsRings { get; set; }
 
-    /// <summary>The backend of the <see cref="Options"/>, unless all ranks have replaced it before their first tensor.</summary>
+    /// <summary>The backend of the <see cref="Options"/>, unless all ranks have switched to NCCL after a trial.</summary>
     public CollectiveBackend Backend { get => chosenBackend ?? Options.Backend; set => chosenBackend = value; }
 
     /// <summary>The prefix of this generation's keys in the store.</summary>
@@ -95,7 +95,9 @@ internal sealed partial class Communicator : IAsyncDisposable
     /// <summary>Whether the job has failed because a rank is gone.</summary>
     public bool HasLostRank => KnownFailure is { Kind: FailureKind.PeerLost };
 
-    /// <summary>Whether this rank is leaving after an error. <see cref="ReasonOf"/> shows that only once the hub has replied.</summary>
+    /// <summary>
+    /// Whether this rank is leaving after an error. <see cref="ReasonOf"/> shows that only once rank 0 has broadcast the reason.
+    /// </summary>
     public bool IsLeavingAfterError { get; private set; }
 
     /// <inheritdoc cref="FailureDetector.HasDivergedRank"/>
@@ -142,6 +144,7 @@ internal sealed partial class Communicator : IAsyncDisposable
         detector?.ReportLeaving(reason ?? "", hasDiverged: error is Core.DivergenceException);
     }
 
+    /// <summary>Tells rank 0 in which collective this rank is waiting, so that it can detect mismatched calls.</summary>
     public void ReportWaiting(uint group, in CallSignature signature, string description) => detector?.ReportWaiting(
         new WaitReport(Rank, (int)group, signature.Sequence, signature.Bytes.ToArray(), description));
 

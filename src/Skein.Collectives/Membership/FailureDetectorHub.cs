@@ -14,9 +14,11 @@ internal sealed class FailureDetectorHub(int worldSize, Action<FailureDetectorMe
     private readonly Lock gate = new();
     private readonly FrameConnection?[] links = new FrameConnection?[worldSize];
     private readonly PeerState[] states = new PeerState[worldSize];
+
+    // The collective in which each rank last waited, for each process group.
     private readonly Dictionary<(int Rank, int Group), WaitReport> waits = [];
     private readonly WaitReport?[] lastReports = new WaitReport?[worldSize];
-    private readonly string[] reasons = [.. Enumerable.Repeat("", worldSize)];
+    private readonly string[] leavingReasons = [.. Enumerable.Repeat("", worldSize)];
     private readonly int[] pongCounts = new int[worldSize];
     private readonly HashSet<int> awaitedPongs = [];
     private readonly TaskCompletionSource allAnswered = new(TaskCreationOptions.RunContinuationsAsynchronously);
@@ -56,7 +58,7 @@ internal sealed class FailureDetectorHub(int worldSize, Action<FailureDetectorMe
         lock (gate)
         {
             if (disposed || states[rank] != PeerState.Alive) return;
-            if (reasons[rank].Length > 0) reason = $"{reason}, after an error: {reasons[rank]}";
+            if (leavingReasons[rank].Length > 0) reason = $"{reason}, after an error: {leavingReasons[rank]}";
             // The failure comes first, so that a thread that sees the rank as lost can also read the cause.
             Fail(new JobFailure(FailureKind.PeerLost, rank, $"rank {rank} was lost: {reason}"));
             ChangeState(rank, PeerState.Lost);
@@ -87,7 +89,7 @@ internal sealed class FailureDetectorHub(int worldSize, Action<FailureDetectorMe
                     CheckForMismatch(report with { Rank = rank });
                     break;
                 case FailureDetectorMessage.Leaving leaving:
-                    reasons[rank] = leaving.Reason;
+                    leavingReasons[rank] = leaving.Reason;
                     Broadcast(leaving with { Rank = rank });
                     break;
                 case FailureDetectorMessage.Goodbye:

@@ -30,7 +30,7 @@ internal sealed class Heartbeat : IAsyncDisposable
     private static readonly TimeSpan LongestSilence = TimeSpan.FromSeconds(10);
     private static readonly TimeSpan ShortestInterval = TimeSpan.FromMilliseconds(100);
 
-    // The limit for all processes together. It is exceeded if a process would otherwise beat too rarely within the silence timeout.
+    // The store's load from all processes together. A large job exceeds it if needed to beat MinBeatsPerSilence times per silence timeout.
     private const double BeatsPerSecond = 2000;
     private const int MinBeatsPerSilence = 4;
 
@@ -65,7 +65,7 @@ internal sealed class Heartbeat : IAsyncDisposable
         beating = BeatAsync(process);
     }
 
-    /// <summary>The time without a heartbeat after which a process counts as lost.</summary>
+    /// <summary>The time without a heartbeat after which a process counts as lost: 1/150 of the job's timeout, from 1 to 10 s.</summary>
     public TimeSpan SilenceTimeout { get; }
 
     /// <summary>The time between two beats.</summary>

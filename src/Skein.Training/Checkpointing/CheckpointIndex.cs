@@ -11,6 +11,10 @@ namespace Skein.Training.Checkpointing;
 /// A checkpoint's <c>index.json</c>: the training progress and the location of every tensor slice. The file is written last, so its
 /// presence marks the checkpoint as complete. Immutable.
 /// </summary>
+/// <remarks>
+/// Each tensor (<see cref="SavedTensor"/>) is stored as rectangular slices (<see cref="SavedSlice"/>) in the safetensors files beside the
+/// index. An index with very many slices lists them in a compact binary form, as version 2 of the format.
+/// </remarks>
 public sealed partial record CheckpointIndex
 {
     /// <summary>The name of the file.</summary>
@@ -95,7 +99,9 @@ public sealed partial record CheckpointIndex
     [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
     internal long? DataVersion { get; init; }
 
-    /// <summary>What is needed to load the checkpoint as a model (<see cref="CheckpointNote.ModelOutline"/>).</summary>
+    /// <summary>
+    /// The description of the model, with which the checkpoint can be loaded as one (<see cref="CheckpointNote.ModelOutline"/>).
+    /// </summary>
     [JsonInclude]
     [JsonPropertyName("model_outline")]
     [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
@@ -107,7 +113,10 @@ public sealed partial record CheckpointIndex
     [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
     internal IReadOnlyDictionary<string, string>? Options { get; init; }
 
-    /// <summary>The values that Skein chose for the job; null for a program's trainer, and for earlier releases.</summary>
+    /// <summary>
+    /// The settings that Skein chose itself for the job, such as the model, so that a resume repeats them; null for a program's trainer,
+    /// and for earlier releases.
+    /// </summary>
     [JsonInclude]
     [JsonPropertyName("resolved")]
     [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
@@ -350,6 +359,7 @@ public sealed record SavedTensor(
         long? bytes = null;
         foreach (SavedSlice slice in Slices)
         {
+            // A box is a slice's offset and shape. Per-rank copies repeat the same box, which is measured only once.
             if (slice?.SharesBoxWith(previous) != true) bytes = MeasureBox(slice);
             previous = slice;
             bool fits = slice is { File: not null, Key: not null, Copy: >= 0 } && slice.Copy < Copies

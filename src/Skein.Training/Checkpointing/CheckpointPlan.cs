@@ -9,13 +9,22 @@ namespace Skein.Training.Checkpointing;
 /// tensor. A part that several ranks have is written once, by the rank with the fewest bytes to write. Every rank computes the same plan
 /// from all ranks' metadata, and reuses it as long as the parts stay the same.
 /// </summary>
+/// <remarks>
+/// Each rank writes one file. A part is stored there as one or more rectangular <em>slices</em> of the full tensor.
+/// <para>
+/// Some state, such as a compression residual, has other values on each rank. Each version is a numbered <em>per-rank copy</em>. A rank
+/// describes its own as copy 0, and sends the real number separately (<see cref="RankParts.Copy"/>). Most ranks' lists of parts are then
+/// equal, and travel only once.
+/// </para>
+/// </remarks>
 /// <param name="thisRank">This rank.</param>
 /// <param name="tag">The random suffix of this plan's file names.</param>
 /// <param name="ranks">The parts of each rank.</param>
 /// <param name="balancesLoad">Whether to balance the bytes among the ranks. False gives each part to the first rank that has it.</param>
 internal sealed class CheckpointPlan(int thisRank, string tag, IReadOnlyList<CheckpointPlan.RankParts> ranks, bool balancesLoad)
 {
-    // Beyond this many files, the checksums of blocks would be most of the index, so only a tensor's large slices have them.
+    // A slice normally has a checksum for each block of bytes, so that a range can be verified without reading the rest. Beyond this many
+    // files, those checksums would be most of the index, so only a tensor's large slices have them.
     private const int MaxFilesWithAllBlocks = 32;
 
     // Whether a rank writes one of its parts, by rank and by the part's position in that rank's list.
@@ -42,7 +51,7 @@ internal sealed class CheckpointPlan(int thisRank, string tag, IReadOnlyList<Che
     public static CheckpointPlan Create(IReadOnlyList<ProcessGroup> groups, IReadOnlyList<PartMetadata> parts, bool balancesLoad = true)
     {
         if (groups.Count == 0) return Create([parts]);
-        // Each rank describes its per-rank state as copy 0, so that most lists are equal and travel only once.
+        // The number of this rank's per-rank copy, which is subtracted before the parts are sent.
         int copy = parts.FirstOrDefault(static part => part.IsRankCopy)?.Copy ?? 0;
         (int rank, IReadOnlyList<RankHeader> headers) = ValueCollectives.AllGather(groups, new RankHeader(NewTag(), copy));
         PartMetadata[][] lists = RankLists.AllGather(groups, parts.Select(part => part.ShiftCopy(-copy)));
@@ -119,8 +128,10 @@ internal sealed class CheckpointPlan(int thisRank, string tag, IReadOnlyList<Che
     {
         bool[][] writes = [.. ranks.Select(static rank => new bool[rank.Parts.Count])];
         var bytesByRank = new long[ranks.Count];
-        // Unless the model is sharded, no two ranks have the same per-rank copy, which saves a look-up for each of a million parts.
+        // If every rank has another copy number, each must write its own per-rank parts. These then skip the dictionary, which matters
+        // because a large job can have a million of them.
         bool areCopiesDistinct = ranks.DistinctBy(static rank => rank.Copy).Count() == ranks.Count;
+        // For each distinct part, the ranks that have it, and its index in each one's list.
         Dictionary<(string Identity, int Copy), List<(int Rank, int Index)>> holders = [];
         foreach ((int rank, RankParts rankParts) in ranks.Index())
         {
@@ -175,7 +186,7 @@ internal sealed class CheckpointPlan(int thisRank, string tag, IReadOnlyList<Che
         }
     }
 
-    /// <summary>A rank's parts, and the number by which their per-rank copies are to be shifted.</summary>
+    /// <summary>A rank's parts, in which its per-rank state is copy 0, and the real number of that copy.</summary>
     internal sealed record RankParts(IReadOnlyList<PartMetadata> Parts, int Copy)
     {
         public int CopyOf(PartMetadata part) => part.IsRankCopy ? part.Copy + Copy : part.Copy;

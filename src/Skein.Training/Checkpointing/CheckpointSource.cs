@@ -19,8 +19,8 @@ public sealed class CheckpointSource
         path = Path.TrimEndingDirectorySeparator(new FolderStorage(path).Name);
         if (Path.GetFileName(path) == CheckpointIndex.FileName) path = Path.GetDirectoryName(path)!;
         string name = Path.GetFileName(path);
-        string inRun = Path.Combine(path, CheckpointFolder.InRunDirectory);
-        if (Directory.Exists(inRun)) path = inRun;
+        string runCheckpoints = Path.Combine(path, CheckpointFolder.InRunDirectory);
+        if (Directory.Exists(runCheckpoints)) path = runCheckpoints;
         else if (CheckpointFolder.StepOf(name) is not null || File.Exists(Path.Combine(path, CheckpointIndex.FileName)))
         {
             folder = name;
@@ -46,7 +46,7 @@ public sealed class CheckpointSource
     /// <summary>The step that this source names; null for the latest one, and for a renamed folder.</summary>
     internal long? NamedStep => folder is null ? step : CheckpointFolder.StepOf(folder);
 
-    /// <summary>Returns whether this checkpoint is located in <paramref name="storage"/>.</summary>
+    /// <summary>Returns whether this checkpoint is located in <paramref name="storage"/>. One in a renamed folder does not count.</summary>
     public bool IsIn(CheckpointStorage storage)
     {
         ArgumentNullException.ThrowIfNull(storage);

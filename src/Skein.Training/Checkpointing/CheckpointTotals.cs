@@ -6,7 +6,7 @@ namespace Skein.Training.Checkpointing;
 /// <param name="ResumedFrom">The step of the last checkpoint that the run resumed from; null for none.</param>
 internal sealed record CheckpointTotals(int Written, TimeSpan Pause, long? ResumedFrom)
 {
-    /// <inheritdoc cref="TrainingCheckpoints.IntervalStart"/>
+    /// <summary>The start of the running checkpoint interval (<see cref="TrainingCheckpoints.IntervalStart"/>).</summary>
     public DateTimeOffset? Since { get; init; }
 
     /// <summary>The time at which the run would have started, had it never been stopped.</summary>

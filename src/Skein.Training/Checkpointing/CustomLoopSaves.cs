@@ -16,18 +16,34 @@ internal sealed record CustomLoopNote(
 /// Chooses the step numbers of a custom training loop's checkpoints, and warns if the loop resumes without its learning-rate schedule.
 /// </summary>
 /// <remarks>
-/// A resume loads the checkpoint with the highest step, and a step is written only once. But the position that a loop passes to <c>Save</c>
-/// (the given position) may have only an epoch, or count steps within the epoch. Such checkpoints are numbered by the strategy's count of
-/// optimizer steps instead, and <c>Load</c> returns the position as it was given.
+/// A resume loads the checkpoint with the highest step, and a step is written only once, so the steps must rise. But the position that a
+/// loop passes to <c>Save</c> (the <em>given</em> position) may have only an epoch, or count steps within the epoch. A checkpoint's step is
+/// therefore:
+/// <list type="number">
+/// <item>The given <c>TotalSteps</c>, for the first checkpoint, and whenever that exceeds the last checkpoint's step.</item>
+/// <item>Otherwise, if the loop has trained since: the strategy's count of optimizer steps, but at least the last step plus 1.</item>
+/// <item>Otherwise, if the given <c>TotalSteps</c> is unchanged: the last checkpoint's step.</item>
+/// <item>Otherwise: the given <c>TotalSteps</c>, or the last step plus 1 if the last checkpoint was already renumbered.</item>
+/// </list>
+/// The checkpoint records the given steps in a <see cref="CustomLoopNote"/>, so that <c>Load</c> returns the position as it was given.
 /// </remarks>
 internal sealed class CustomLoopSaves(Strategy strategy, IReadOnlyList<ProcessGroup> groups, Action<string> warn)
 {
+    // The checkpoint that this run has last saved or resumed from.
     private SavePoint? last;
 
     // Added to the strategy's count of steps, which restarts in each process, to continue the loaded checkpoint's numbering.
     private long stepOffset;
 
     private long CompletedSteps => strategy.StepCheck.CompletedSteps;
+
+    /// <summary>Returns the step under which to save; that of the last checkpoint if nothing has changed since. Collective.</summary>
+    public long ChooseStep(TrainingPosition given)
+    {
+        long step = last is null || given.TotalSteps > last.Step ? given.TotalSteps : ChooseStepAfter(last, given);
+        last = new SavePoint(given, step, CompletedSteps);
+        return step;
+    }
 
     /// <summary>Records a loaded checkpoint, and returns the position that the loop gave when it saved it.</summary>
     /// <param name="index">The checkpoint's index.</param>
@@ -42,14 +58,6 @@ internal sealed class CustomLoopSaves(Strategy strategy, IReadOnlyList<ProcessGr
         return given;
     }
 
-    /// <summary>Returns the step under which to save; that of the last checkpoint if nothing has changed since. Collective.</summary>
-    public long ChooseStep(TrainingPosition given)
-    {
-        long step = last is null || given.TotalSteps > last.Step ? given.TotalSteps : ChooseStepAfter(last, given);
-        last = new SavePoint(given, step, CompletedSteps);
-        return step;
-    }
-
     /// <summary>Returns the note for a checkpoint; null if it would be empty.</summary>
     public CustomLoopNote? CreateNote(optim.Optimizer optimizer, TrainingPosition given, long step)
     {
@@ -61,6 +69,7 @@ internal sealed class CustomLoopSaves(Strategy strategy, IReadOnlyList<ProcessGr
     private static string Format(double[] rates) =>
         string.Join(", ", rates.Select(static rate => rate.ToString("G4", CultureInfo.InvariantCulture)));
 
+    /// <summary>Chooses the step when the given one does not exceed that of the previous checkpoint. Collective.</summary>
     private long ChooseStepAfter(SavePoint previous, TrainingPosition given)
     {
         // A loop in one process may step its optimizer itself, so that only its position shows the progress.

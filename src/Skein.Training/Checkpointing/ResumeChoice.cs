@@ -6,6 +6,15 @@ namespace Skein.Training.Checkpointing;
 /// Decides whether a job resumes from its run's latest checkpoint, or from the one that <see cref="CheckpointOptions.ResumeFrom"/> names.
 /// Naming an earlier checkpoint of the same run is a rollback. This class only reads the storage, and does not communicate.
 /// </summary>
+/// <remarks>
+/// The choice depends on what <c>ResumeFrom</c> names:
+/// <list type="bullet">
+/// <item>Nothing: the run's latest checkpoint is used.</item>
+/// <item>Another run's checkpoint: that one is used. With <c>Resume</c>, only until this run has a checkpoint of its own.</item>
+/// <item>A step of this run: that one is used, but only once. A restarted job repeats its command, and would lose its progress by rolling
+/// back again. If the <see cref="RollbackLog"/> already lists the rollback, it uses the latest checkpoint.</item>
+/// </list>
+/// </remarks>
 internal sealed class ResumeChoice(CheckpointOptions options)
 {
     private readonly CheckpointFolder folder = new(options.Storage);
@@ -17,6 +26,14 @@ internal sealed class ResumeChoice(CheckpointOptions options)
 
     // Kubernetes and Slurm restart a job with --resume. A launcher repeats the command unchanged.
     private bool MayBeRestart => options.Resume || (LauncherEnvironment.HasRank() && LauncherEnvironment.Read().Restarts > 0);
+
+    /// <summary>Returns the index of the checkpoint that the options resume; null if there is none.</summary>
+    /// <exception cref="InvalidDataException">The named checkpoint is missing or damaged.</exception>
+    public CheckpointIndex? FindResumed()
+    {
+        CheckpointIndex? latest = options.Resumes && PrefersLatest() ? FindLatest(static _ => { }) : null;
+        return latest ?? options.ResumeFrom?.Open().Index;
+    }
 
     /// <summary>Returns whether the run's latest checkpoint, if it has one, takes precedence over a named one.</summary>
     public bool PrefersLatest()
@@ -34,7 +51,8 @@ internal sealed class ResumeChoice(CheckpointOptions options)
     }
 
     /// <summary>
-    /// Finds the run's latest checkpoint. A finished run's automatic checkpoints count only for a job that continues that run.
+    /// Finds the run's latest checkpoint. Returns null instead if a finished run has left only automatic checkpoints (which no user has
+    /// asked for), and this job does not continue that run.
     /// </summary>
     /// <inheritdoc cref="CheckpointFolder.FindLatestIntact"/>
     public CheckpointIndex? FindLatest(Action<string> onSkipped, long below = long.MaxValue)
@@ -45,15 +63,10 @@ internal sealed class ResumeChoice(CheckpointOptions options)
         return options.ContinuesFinishedRun?.Invoke(latest) == false && folder.AreAllAutomatic() ? null : latest;
     }
 
-    /// <summary>Returns the index of the checkpoint that the options resume; null if there is none.</summary>
-    /// <exception cref="InvalidDataException">The named checkpoint is missing or damaged.</exception>
-    public CheckpointIndex? FindResumed()
-    {
-        CheckpointIndex? latest = options.Resumes && PrefersLatest() ? FindLatest(static _ => { }) : null;
-        return latest ?? options.ResumeFrom?.Open().Index;
-    }
-
-    /// <summary>Returns the steps that a resumed checkpoint has skipped, and the later ones that its run was going to skip.</summary>
+    /// <summary>
+    /// Returns the steps to skip (<c>--skip-steps</c>) after a resume: up to the resumed checkpoint those that it records, and after it
+    /// those that the run last planned to skip.
+    /// </summary>
     public StepRanges FindSkippedSteps(CheckpointIndex resumed)
     {
         var checkpointSkips = StepRanges.Parse(resumed.SkipSteps);

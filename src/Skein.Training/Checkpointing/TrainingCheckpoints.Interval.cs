@@ -16,7 +16,10 @@ public sealed partial class TrainingCheckpoints
     /// <summary>The start of the running <see cref="CheckpointOptions.Interval"/>.</summary>
     internal DateTimeOffset IntervalStart { get; private set; }
 
-    /// <summary>Whether the interval is over, or a milestone is reached. Only the first rank decides, because clocks differ.</summary>
+    /// <summary>
+    /// Whether a checkpoint is due, because the interval is over or a milestone is reached. Always false except on the main rank, which
+    /// decides for all because their clocks differ.
+    /// </summary>
     internal bool IsDue =>
         options.Interval is { } interval && (isMilestoneDue || options.Clock.GetUtcNow() - IntervalStart >= interval) && strategy.IsMain;
 
@@ -56,7 +59,12 @@ public sealed partial class TrainingCheckpoints
     }
 
     /// <summary>
-    /// Flags a checkpoint that no user has asked for. Skein may delete an automatic checkpoint, and a new run may replace an optional one.
+    /// Flags a checkpoint that Skein's defaults have caused, and that no user has asked for:
+    /// <list type="bullet">
+    /// <item><em>Automatic</em>: the default interval or a stop has caused it. Skein may delete it.</item>
+    /// <item><em>Optional</em>: the default interval of a job on one host has caused it. It is automatic too, and a new run may replace
+    /// it.</item>
+    /// </list>
     /// </summary>
     private CheckpointIndex AddRetentionFlags(CheckpointIndex index)
     {

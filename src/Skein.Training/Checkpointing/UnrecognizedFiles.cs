@@ -15,13 +15,14 @@ internal static partial class UnrecognizedFiles
     /// <exception cref="InvalidDataException">There is no checkpoint to resume from, but files that look like one.</exception>
     public static void Check(CheckpointOptions options)
     {
-        bool restarts = options is { Resume: true, ResumeFrom: null } && !new CheckpointFolder(options.Storage).CompletedSteps().Any();
-        string[] names = Find(options.Storage, insideSteps: restarts);
+        // The job wants to resume, but has no checkpoint, and so would start from step 0.
+        bool startsAnew = options is { Resume: true, ResumeFrom: null } && !new CheckpointFolder(options.Storage).CompletedSteps().Any();
+        string[] names = Find(options.Storage, insideSteps: startsAnew);
         bool mayBeState = names.Any(static name => WeightFileName().IsMatch(name));
         // A new run reads nothing from the folder.
         if (names.Length == 0 || !(options.Resume || mayBeState)) return;
         string description = Describe(options.Storage, names);
-        if (restarts && mayBeState)
+        if (startsAnew && mayBeState)
         {
             throw new InvalidDataException(
                 $"there is no checkpoint to resume from, and {description}. Import a model file with 'skein checkpoint convert --from', or "

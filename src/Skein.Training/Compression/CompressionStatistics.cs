@@ -3,7 +3,10 @@ using System.ComponentModel;
 namespace Skein.Training.Compression;
 
 /// <summary>Cumulative statistics of gradient compression on one rank.</summary>
-/// <remarks>A relative error near 1 is normal for strong methods. The ratio also counts the results of Muon that cross a network.</remarks>
+/// <remarks>
+/// A relative error near 1 is normal for strong methods. With the Muon optimizer, the bytes include the orthogonalized updates that the
+/// ranks send each other over a network.
+/// </remarks>
 /// <param name="BytesSent">The bytes this rank has sent to average gradients, counted as for ring and pairwise exchanges.</param>
 /// <param name="UncompressedBytes">The bytes that a ring all-reduce of the same gradients in float32 would have sent.</param>
 /// <param name="ComputeTime">Time spent compressing and decompressing.</param>

@@ -1,9 +1,16 @@
 namespace Skein.Training;
 
-/// <summary>Supplies this rank's slice of each global batch, for one pass of <c>DistributedLoop.Batches</c>.</summary>
+/// <summary>
+/// Supplies this rank's slice of each global batch for one <em>pass</em>: one <c>foreach</c> over <c>DistributedLoop.Batches</c>.
+/// Subclasses read the samples. The <see cref="LoopLevel"/> that the methods receive is the progress of that <c>foreach</c>.
+/// </summary>
 /// <remarks>
 /// If a batch has fewer samples than there are ranks, some ranks are <em>idle</em>. An idle rank gets a dummy sample without weight, so
-/// that it runs the same code as the other ranks. In an evaluation that only accumulates local sums, it skips the iteration instead.
+/// that it runs the same code as the other ranks.
+/// <para>
+/// The exception is an evaluation (a pass without gradients) that adds up its metrics itself, and combines the ranks' sums only at the end.
+/// It would count the dummy sample, so an idle rank skips the iteration instead.
+/// </para>
 /// </remarks>
 internal abstract class LoopBatchSource<TBatch>(LoopBatches batches) : LoopSource<TBatch>
 {
@@ -18,6 +25,7 @@ internal abstract class LoopBatchSource<TBatch>(LoopBatches batches) : LoopSourc
     // Whether the program has called Mean, Sum or Gather since the pass began.
     private bool HasReducedDuringPass => batches.Results.ReductionCount > reductionsBefore;
 
+    /// <summary>Reads this rank's slice of the current batch. Returns false if this rank skips the iteration.</summary>
     public sealed override bool TryRead(LoopLevel level, out TBatch item)
     {
         (int start, BatchSizes sizes) = batches.Split(BeginBatch(level));
@@ -31,6 +39,9 @@ internal abstract class LoopBatchSource<TBatch>(LoopBatches batches) : LoopSourc
         return !isSkipped;
     }
 
+    /// <summary>
+    /// Ends the pass. Tells <see cref="LoopResults"/> whether it was an evaluation whose results the program has yet to combine.
+    /// </summary>
     public override void Complete(LoopLevel level)
     {
         bool isEvaluation = !level.HasTrained && level.HasIterated && level.Index != LoopPosition.AfterBreak;
@@ -44,7 +55,8 @@ internal abstract class LoopBatchSource<TBatch>(LoopBatches batches) : LoopSourc
     /// <summary>Reads this rank's samples of the current global batch, or one dummy sample.</summary>
     protected abstract TBatch Read(int start, BatchSizes sizes);
 
-    // An evaluation would add a dummy sample to the program's sums. In training, a rank must not miss the code around its steps.
+    // No rank may skip an iteration that has collectives: training steps, calls of Mean, Sum or Gather, or a sharded model's forward pass.
+    // In the first iteration nothing has trained yet, so only the models' eval mode reveals an evaluation.
     private bool MaySkipIdleRanks(LoopLevel level)
     {
         bool isEvaluation = !level.HasTrained && (level.Index > 0 || Job.Models.AreEvaluating);

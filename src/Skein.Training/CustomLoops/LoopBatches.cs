@@ -12,6 +12,11 @@ namespace Skein.Training;
 /// Implements <c>Batches</c> and <c>Batch</c> of <see cref="DistributedLoop"/>: splits each global batch among the ranks. It also compares
 /// checksums, to verify that all ranks split the same batches.
 /// </summary>
+/// <remarks>
+/// Every rank runs the same program, and so produces the same global batch, of which it keeps one slice. <c>Batches</c> calls
+/// <c>Enumerate</c> with a loader or a sequence, and <c>Batch</c> calls <see cref="Draw"/> with a function that creates one batch. A rank
+/// whose slice is empty gets a <em>dummy</em> sample without weight, so that it runs the same code as the others.
+/// </remarks>
 internal sealed class LoopBatches(
     LoopJob job, LoopNegotiator negotiator, LoopRecovery recovery, LoopIterations iterations, LoopResults results)
 {
@@ -36,7 +41,7 @@ internal sealed class LoopBatches(
         return iterations.Run(LoopKind.Batches, () => new SequenceSource<TBatch>(this, source, dimension));
     }
 
-    /// <inheritdoc cref="DistributedLoop.Batch"/>
+    /// <summary>Calls the program's function for a global batch, and returns this rank's slice along a dimension.</summary>
     public TBatch Draw<TBatch>(Func<TBatch> draw, int? dimension)
     {
         recovery.EnsureAttached();
@@ -127,6 +132,8 @@ internal sealed class LoopBatches(
     /// <param name="checksum">The checksum of a drawn batch, or of the first batch of a pass.</param>
     public void WarnIfBatchesRepeat(long checksum)
     {
+        // The run's first checksum is restored from the checkpoint. Only this process's first two batches are looked at: if both equal the
+        // run's first batch, the program simply trains on one fixed batch.
         if (++watchedDraws == 1 && job.Position.FirstBatchChecksum == checksum) repeatedChecksum = checksum;
         if (job.Position.FirstBatchChecksum == 0) job.Position.FirstBatchChecksum = checksum;
         if (watchedDraws != 2 || repeatedChecksum is not { } first || first == checksum) return;
@@ -148,6 +155,7 @@ internal sealed class LoopBatches(
         try
         {
             if (job.Position.IsFastForwarding || !negotiator.CanNegotiate) return (true, true);
+            // The negotiator all-gathers each rank's proposal, whose two numbers carry the checksums here.
             if (!negotiator.Negotiate(new LoopProposal(LoopOperation.Compare, Weight: sample, Value: batches))) return (true, true);
             LoopProposal[] participants = [.. negotiator.Proposals.ToArray().Where(proposal => negotiator.IsParticipant(proposal))];
             bool hasSameBatches = Array.TrueForAll(participants, proposal => proposal.Value == batches);

@@ -70,6 +70,7 @@ internal sealed class LoopRecords(FitState fit, LoopPosition position)
     // Deferred to the first step, because only then are the batch size and the lengths of the loops known.
     private ITrainerCallback[] StartCallbacks()
     {
+        // The planned number of steps is the product of the lengths of the enclosing loops; null if any length is unknown.
         int epochs = Math.Max(1, state.Position.Epoch);
         long? iterations = 1;
         for (LoopLevel level = position.Current; level.Parent is not null; level = level.Parent)

@@ -5,13 +5,27 @@ using static TorchSharp.torch;
 namespace Skein.Training;
 
 /// <summary>
-/// Implements <c>Mean</c>, <c>Sum</c>, <c>Gather</c> and <c>Save</c> of <see cref="DistributedLoop"/>, which combine the ranks' results. A
-/// metric needs no separate all-reduce, because it travels in the rank's proposal to the <see cref="LoopNegotiator"/>.
+/// Implements <c>Mean</c>, <c>Sum</c>, <c>Gather</c> and <c>Save</c> of <see cref="DistributedLoop"/>, which combine the ranks' results.
+/// The first three are called <em>reductions</em>.
 /// </summary>
+/// <remarks>
+/// The program may call these on only some ranks, so each call begins with a negotiation (<see cref="LoopNegotiator"/>):
+/// <list type="number">
+/// <item>The ranks all-gather their <em>proposals</em>, each of which names the rank's next operation, and select one operation.</item>
+/// <item>The ranks that proposed it are its <em>participants</em>. Their proposals carry a value and a weight, so <c>Mean</c> and
+/// <c>Sum</c> need no further collective.</item>
+/// <item>The other ranks join the operation's collectives without data (<see cref="ShadowOperation"/>).</item>
+/// </list>
+/// A call has no effect while the ranks cannot negotiate: during the recovery from a lost rank, after a break, or after the end. A metric
+/// is then NaN. A recovery repeats code inside loops, but not code outside all loops (at depth 0), so a call there retries by itself.
+/// </remarks>
 internal sealed class LoopResults(LoopJob job, LoopNegotiator negotiator, LoopRecovery recovery)
 {
-    // The pass over batches that has just ended, which the next metrics describe; null once the program has another batch.
+    // The pass (one foreach over Batches) that has just ended, which the next metrics describe; null once the program has another batch. A
+    // dummy is the sample without weight that a rank gets if a batch is too small to give it a real one.
     private (long Samples, bool HadDummy)? completedPass;
+
+    // Whether the last pass was an evaluation whose results the program has not combined yet.
     private bool isEvaluationUnreduced;
 
     /// <summary>The number of the program's calls of <c>Mean</c>, <c>Sum</c> and <c>Gather</c> so far.</summary>
@@ -31,7 +45,7 @@ internal sealed class LoopResults(LoopJob job, LoopNegotiator negotiator, LoopRe
         isEvaluationUnreduced = isUnreduced && negotiator.CanNegotiate && job.Group.WorldSize > 1;
     }
 
-    /// <inheritdoc cref="DistributedLoop.Mean"/>
+    /// <summary>Returns the participants' mean, weighted by their samples in the current batch or the completed pass.</summary>
     public double Mean(double value)
     {
         double weight = completedPass?.Samples ?? job.Position.BatchSizes?.Local ?? 1;
@@ -46,7 +60,7 @@ internal sealed class LoopResults(LoopJob job, LoopNegotiator negotiator, LoopRe
         return totalWeight > 0 ? mean : double.NaN;
     }
 
-    /// <inheritdoc cref="DistributedLoop.Sum"/>
+    /// <summary>Returns the sum of the participants' values.</summary>
     public double Sum(double value)
     {
         if (!NegotiateReduction(new LoopProposal(LoopOperation.Reduce, Value: IsDummy ? 0 : value))) return double.NaN;
@@ -55,7 +69,7 @@ internal sealed class LoopResults(LoopJob job, LoopNegotiator negotiator, LoopRe
         return sum;
     }
 
-    /// <inheritdoc cref="DistributedLoop.Gather"/>
+    /// <summary>Concatenates the participants' rows. A proposal carries the number of rows, and the bytes of one row.</summary>
     public Tensor Gather(Tensor rows)
     {
         using DisposeScope scope = NewDisposeScope();
@@ -74,7 +88,7 @@ internal sealed class LoopResults(LoopJob job, LoopNegotiator negotiator, LoopRe
         return rows.detach().clone().MoveToOuterDisposeScope();
     }
 
-    /// <inheritdoc cref="DistributedLoop.Save"/>
+    /// <summary>Writes the model with the given index to a file, from one rank.</summary>
     public void Save(string path, int model)
     {
         do
@@ -113,6 +127,20 @@ internal sealed class LoopResults(LoopJob job, LoopNegotiator negotiator, LoopRe
         job.Complete();
     }
 
+    /// <summary>Takes part, without data, in a save or gather that only other ranks have called. Collective.</summary>
+    public void ShadowOperation(LoopProposal selected)
+    {
+        if (selected.Operation == LoopOperation.Save && AreParametersSharded) GatherAndWriteModel(selected.Subject, null);
+        if (selected.Operation == LoopOperation.Gather)
+        {
+            using Tensor noRows = empty([0, (long)selected.Value], uint8);
+            GatherRows(noRows).Dispose();
+        }
+
+        bool isReduction = selected.Operation is LoopOperation.Reduce or LoopOperation.Gather;
+        if (isReduction && job.Position.Current.Depth == 0 && selected.LogicalTime == job.Position.LogicalTime) job.Position.LogicalTime++;
+    }
+
     // Whether this rank's current batch is only a dummy sample, which must not count.
     private bool IsDummy => completedPass is null && job.Position.BatchSizes is { Local: 0 };
 
@@ -124,6 +152,7 @@ internal sealed class LoopResults(LoopJob job, LoopNegotiator negotiator, LoopRe
         int rank = job.Group.Rank;
         if (rank == 0) LoopModelFile.Write(job.Models.All[model], path);
         if (!negotiator.Negotiate(new LoopProposal(LoopOperation.Save, model))) return;
+        // Rank 0 has not called Save, so the first rank that has writes the file.
         if (rank > 0 && rank == FindFirstParticipant()) LoopModelFile.Write(job.Models.All[model], path);
     }
 
@@ -162,8 +191,8 @@ internal sealed class LoopResults(LoopJob job, LoopNegotiator negotiator, LoopRe
             }
         }
 
-        // Outside loops, each call advances the logical time, so that a restarted rank's first metric is not added to another rank's second
-        // metric.
+        // Only proposals with the same logical time are combined. Iterations advance it, and outside loops each call does, so that a
+        // restarted rank's first metric is not added to another rank's second metric.
         if (isOutsideLoops) job.Position.LogicalTime++;
         if (completedPass is { HadDummy: true })
         {
@@ -171,6 +200,7 @@ internal sealed class LoopResults(LoopJob job, LoopNegotiator negotiator, LoopRe
                 + "Gather for each batch instead");
         }
 
+        // A rank is rightly absent if it has just been restored and is behind, or if the batch had no sample for it.
         bool mayBeAbsent = negotiator.Selected.MayLag || job.Position.BatchSizes?.Global < job.Group.WorldSize;
         if (!negotiator.IsUnanimous && !mayBeAbsent)
         {
@@ -179,20 +209,6 @@ internal sealed class LoopResults(LoopJob job, LoopNegotiator negotiator, LoopRe
         }
 
         return true;
-    }
-
-    /// <summary>Takes part, without data, in a save or gather that only other ranks have called. Collective.</summary>
-    public void ShadowOperation(LoopProposal selected)
-    {
-        if (selected.Operation == LoopOperation.Save && AreParametersSharded) GatherAndWriteModel(selected.Subject, null);
-        if (selected.Operation == LoopOperation.Gather)
-        {
-            using Tensor noRows = empty([0, (long)selected.Value], uint8);
-            GatherRows(noRows).Dispose();
-        }
-
-        bool isReduction = selected.Operation is LoopOperation.Reduce or LoopOperation.Gather;
-        if (isReduction && job.Position.Current.Depth == 0 && selected.LogicalTime == job.Position.LogicalTime) job.Position.LogicalTime++;
     }
 
     private Tensor GatherRows(Tensor local)

@@ -16,8 +16,8 @@ internal sealed class ElasticCallback(TrainerState state, GenerationLog log, Sta
     public StateMirror? Mirror => mirror;
 
     /// <summary>
-    /// This rank's state when the replicas were last verified to be equal; null if the state is backed up in other ranks' memory instead,
-    /// or if the replicas are not compared.
+    /// A copy of this rank's state from when the replicas were last compared and found equal, to return to if they diverge. Null if a
+    /// <see cref="Mirror"/> backs up the state instead, or if the replicas are not compared.
     /// </summary>
     public LiveState? Verified { get; private set; }
 

@@ -10,8 +10,12 @@ namespace Skein.Training.Elastic;
 /// immutable.
 /// </summary>
 /// <remarks>
-/// A buffer starts with the mirrored tensors, which other ranks back up as copies or parity, in equal blocks. After them come the tensors
-/// that are replicated on enough ranks to survive the failures anyway.
+/// A rank's buffer is <c>[mirrored tensors | other tensors]</c>. A tensor is <em>mirrored</em> if it needs a backup: if it is per-rank
+/// state, or if so few ranks have it that all of them may be lost. The other tensors are replicated on enough ranks to survive anyway.
+/// <para>
+/// The mirrored region is cut into blocks of one size on all ranks, from which <see cref="Stripes"/> computes the copies or parity that
+/// other ranks store.
+/// </para>
 /// </remarks>
 internal sealed class MirrorLayout
 {
@@ -21,12 +25,13 @@ internal sealed class MirrorLayout
     // For each rank, the slot of each of its tensors.
     private readonly Slot[][] ranks;
 
-    // The number of each rank's copy of per-rank state. Slots describe copy 0, so that ranks can share one array.
-    private readonly int[] copies;
+    // Per-rank state, such as a compression residual, is a numbered copy on each rank. Slots describe it as copy 0, so that ranks with
+    // equal tensors can share one array of slots. These are the real numbers, by rank.
+    private readonly int[] copyNumbers;
 
-    private MirrorLayout(Slot[][] ranks, int[] copies, int blocks)
+    private MirrorLayout(Slot[][] ranks, int[] copyNumbers, int blocks)
     {
-        this.copies = copies;
+        this.copyNumbers = copyNumbers;
         this.ranks = ranks;
         BlockBytes = RoundUp((MaxEndOf(static slot => slot.IsMirrored) + blocks - 1) / blocks);
         LocalBytes = Math.Max(BlockBytes * blocks, MaxEndOf(static _ => true));
@@ -48,15 +53,16 @@ internal sealed class MirrorLayout
     public static MirrorLayout Create(ProcessGroup group, IReadOnlyList<StateTensor> localParts, Stripes stripes)
     {
         int copy = localParts.FirstOrDefault(static part => part.Placement.IsRankCopy)?.Placement.Index ?? 0;
-        int[] copies = group.GatherObjects(copy);
+        int[] copyNumbers = group.GatherObjects(copy);
         IEnumerable<PartDescription> descriptions = localParts.Select(part => PartDescription.Of(part).ShiftCopy(-copy));
         PartDescription[][] partsByRank = RankLists.AllGather([group], descriptions);
-        Dictionary<string, int> holders =
+        Dictionary<string, int> holderCounts =
             partsByRank.SelectMany(static parts => parts).CountBy(static part => part.Metadata.Identity).ToDictionary();
         var slots = partsByRank.Distinct().ToDictionary(static parts => parts, parts => Arrange(parts, IsMirrored));
-        return new MirrorLayout(Array.ConvertAll(partsByRank, parts => slots[parts]), copies, stripes.Blocks);
+        return new MirrorLayout(Array.ConvertAll(partsByRank, parts => slots[parts]), copyNumbers, stripes.Blocks);
 
-        bool IsMirrored(PartDescription part) => part.Metadata.IsRankCopy || holders[part.Metadata.Identity] <= stripes.Losses;
+        // Losses is the number of ranks that may be lost at once.
+        bool IsMirrored(PartDescription part) => part.Metadata.IsRankCopy || holderCounts[part.Metadata.Identity] <= stripes.Losses;
     }
 
     /// <summary>Tells whether the rank's state still has the same parts.</summary>
@@ -82,7 +88,7 @@ internal sealed class MirrorLayout
         foreach (Slot slot in ranks[rank].Where(slot => includesUnmirrored || slot.IsMirrored))
         {
             using Tensor view = slot.ViewIn(memory);
-            parts.Add(slot.Part.ShiftCopy(copies[rank]).With(StateMemory.Copy(view)) with { Owner = rank });
+            parts.Add(slot.Part.ShiftCopy(copyNumbers[rank]).With(StateMemory.Copy(view)) with { Owner = rank });
         }
 
         return parts;

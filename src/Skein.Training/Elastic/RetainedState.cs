@@ -8,10 +8,21 @@ namespace Skein.Training.Elastic;
 /// <c>State</c>. <see cref="Retain"/> saves it when a generation (a period with one set of ranks) ends, and <see cref="Exchange"/>
 /// synchronizes it with the new ranks. Sharded state is recovered from a mirror: a backup in other ranks' memory.
 /// </summary>
+/// <remarks>
+/// The <see cref="Supervisor"/> calls it at each membership change:
+/// <list type="number">
+/// <item><see cref="Retain"/> copies this rank's part of the ending fit's state. After a failure with a mirror, it copies nothing, because
+/// the mirror already has a consistent state.</item>
+/// <item>The ranks rendezvous, and form a new process group.</item>
+/// <item><see cref="Exchange"/> builds the job's full state from the survivors' copies or from the mirror. The next fit starts from the
+/// result, <see cref="Exchanged"/>.</item>
+/// </list>
+/// </remarks>
 /// <param name="redundancy">The settings of the mirror; null for one backup if the state is sharded, and otherwise none.</param>
 /// <param name="idleState">Receives the state whenever this rank has all of it, so that it can be saved at any moment.</param>
 internal sealed class RetainedState(Redundancy? redundancy, IdleState idleState) : IAsyncDisposable
 {
+    // This rank's copy of the latest state, which it offers in the next exchange; null if it has none.
     private LiveState? live;
 
     /// <summary>Backs up sharded state in other ranks' memory; null without redundancy.</summary>
@@ -23,7 +34,9 @@ internal sealed class RetainedState(Redundancy? redundancy, IdleState idleState)
     /// <summary>The job's state at the start of the generation; null if there is none.</summary>
     public TrainingState? Exchanged { get; private set; }
 
-    /// <summary>The step of <see cref="Exchanged"/>, whose tensors a mirror frees after the first step.</summary>
+    /// <summary>
+    /// The step of <see cref="Exchanged"/>. It is stored separately, because a mirror frees those tensors after the first step.
+    /// </summary>
     public long? ExchangedStep { get; private set; }
 
     /// <summary>Copies a fit's state, so that the fit can be disposed.</summary>
@@ -73,6 +86,7 @@ internal sealed class RetainedState(Redundancy? redundancy, IdleState idleState)
         if (Mirror is not null) await Mirror.DisposeAsync().ConfigureAwait(false);
     }
 
+    /// <summary>Without a mirror: copies the state of the most advanced survivors to all ranks. Collective.</summary>
     private void ExchangeReplicas(ProcessGroup group)
     {
         IReadOnlyList<StateTensor> earlier = live?.Parts ?? [];
@@ -94,6 +108,7 @@ internal sealed class RetainedState(Redundancy? redundancy, IdleState idleState)
         if (Exchanged is not null) HoldAsIdle(Exchanged);
     }
 
+    /// <summary>Hands over a full state, so that a checkpoint can be written from it if the job is stopped before the next fit.</summary>
     private void HoldAsIdle(TrainingState state)
     {
         TrainingPosition position = EmergencyCheckpoint.PositionOf(state);

@@ -9,12 +9,20 @@ namespace Skein.Training.Elastic;
 /// et al. 2023, "Gemini"). Such a backup is called a mirror. The training thread makes all calls.
 /// </summary>
 /// <remarks>
-/// 1. Before a step, each rank copies its state into a buffer (<see cref="Snapshot"/>).
-/// 2. During the forward and backward pass, the ranks exchange copies or parity of these buffers, on a separate process group.
-/// 3. The optimizer update waits until the mirror is complete on all ranks (<see cref="Wait"/>).
-/// 4. After a failure, the survivors rebuild the lost ranks' buffers, and all ranks go back to that step (<see cref="Recover"/>).
-/// Two buffers alternate, so one mirror is complete while the next is built. Because of 3, all survivors have the latest mirror that any of
-/// them has trained past, and at most <see cref="Redundancy.EverySteps"/> steps come after it.
+/// One mirror is made and used as follows:
+/// <list type="number">
+/// <item>Before a step, each rank copies its state into a buffer (<see cref="Snapshot"/>).</item>
+/// <item>During the forward and backward pass, the ranks exchange copies or parity of these buffers, on a separate process group.</item>
+/// <item>The optimizer update waits until the mirror is complete on all ranks (<see cref="Wait"/>).</item>
+/// <item>After a failure, the survivors rebuild the lost ranks' buffers, and all ranks go back to that step (<see cref="Recover"/>).</item>
+/// </list>
+/// Two buffers alternate, so one mirror is complete while the next is built. Because of the wait, all survivors have the latest mirror that
+/// any of them has trained past, and at most <see cref="Redundancy.EverySteps"/> steps come after it.
+/// <para>
+/// A generation is a period with one set of ranks. A new one needs no mirror in two cases. If the last generation only paused to admit
+/// ranks, all its ranks still have their latest (<em>live</em>) state. If it failed before its first mirror was complete, the ranks still
+/// have the full (<em>initial</em>) state that it started from.
+/// </para>
 /// </remarks>
 internal sealed class StateMirror(Redundancy redundancy) : IAsyncDisposable
 {
@@ -31,14 +39,15 @@ internal sealed class StateMirror(Redundancy redundancy) : IAsyncDisposable
     private Task? parityExchange;
     private int snapshotCount;
     private long dueStep;
-    private long lastStart;
+    private long lastSnapshotTimestamp;
     private TimeSpan snapshotTime;
 
     // The full state that the current ranks started from, retained until their first mirror is complete.
     private IReadOnlyList<StateTensor> initialState = [];
     private long initialStep;
 
-    // The per-rank state that this rank has contributed to a recovery, retained until its new holders are known to have it.
+    // The per-rank state, such as compression residuals, that this rank has sent in a recovery. It is retained until ConfirmRecovery,
+    // because another failure may interrupt the recovery before the new holders have it.
     private IReadOnlyList<StateTensor> contributed = [];
     private long contributedStep;
 
@@ -73,9 +82,9 @@ internal sealed class StateMirror(Redundancy redundancy) : IAsyncDisposable
         Wait();
         long start = Stopwatch.GetTimestamp();
         IReadOnlyList<StateTensor> localParts = state();
-        SynchronizeSchedule(step, localParts, Stopwatch.GetElapsedTime(lastStart, start) / Math.Max(1, step - LastStep));
+        SynchronizeSchedule(step, localParts, Stopwatch.GetElapsedTime(lastSnapshotTimestamp, start) / Math.Max(1, step - LastStep));
         LastStep = step;
-        lastStart = start;
+        lastSnapshotTimestamp = start;
         MirroredStep mirror = mirrors[snapshotCount++ % 2];
         mirror.CopyState(layout!, group!.Rank, stripes!, localParts);
         foreach (StateTensor part in localParts) part.Value.Dispose();
@@ -188,6 +197,7 @@ internal sealed class StateMirror(Redundancy redundancy) : IAsyncDisposable
     private void SynchronizeSchedule(long step, IReadOnlyList<StateTensor> localParts, TimeSpan stepTime)
     {
         bool layoutFits = layout is not null && layout.Fits(group!.Rank, localParts);
+        // One all-reduce tells whether any rank's tensors have changed, and how many steps' time a mirror takes on the slowest rank.
         double[] maxima = [layoutFits ? 0 : 1, snapshotTime.TotalSeconds / stepTime.TotalSeconds];
         group!.AllReduce<double>(maxima, ReduceOperation.Max);
         bool needsNewLayout = maxima[0] > 0;

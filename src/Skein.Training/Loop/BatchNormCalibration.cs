@@ -10,15 +10,17 @@ namespace Skein.Training;
 /// <c>torch.optim.swa_utils.update_bn</c>.
 /// </summary>
 /// <remarks>
-/// If the ranks step independently, as in local SGD, each has tracked the statistics of its local weights, not those of the averaged model.
-/// The statistics are then measured again, as after stochastic weight averaging (Izmailov et al., 2018). The measurement uses training
-/// samples, or a stream's last batches if their tensors are unchanged.
-/// <para>
-/// Ranks that step in lockstep use rank 0's statistics, as in PyTorch; these are broadcast before each evaluation and at the end of a fit.
-/// The ranks pool their statistics instead if rank 0 has run out of data, or if the ranks have different data and their statistics
-/// disagree, which raises the warning <c>unlike-workers</c>. A micro-batch with one value per channel is normalized by the running
-/// statistics.
-/// </para>
+/// There are three cases:
+/// <list type="bullet">
+/// <item>The ranks step independently, as in local SGD. Each has then tracked the statistics of its local weights, not those of the
+/// averaged model. The statistics are <em>measured</em> again (Izmailov et al., 2018), by forward passes over training samples, or over a
+/// stream's last batches if their tensors are unchanged.</item>
+/// <item>The ranks step in lockstep, but rank 0 has run out of data, or the ranks have different data and their statistics disagree (the
+/// warning <c>unlike-workers</c>). The statistics are <em>pooled</em>: combined into the mean and variance of all ranks' samples.</item>
+/// <item>Otherwise nothing is done here. Rank 0's statistics are broadcast before each evaluation and at the end of a fit, as in
+/// PyTorch.</item>
+/// </list>
+/// A micro-batch with one value per channel is normalized by the running statistics.
 /// </remarks>
 internal sealed class BatchNormCalibration<TBatch>(TrainerState state, BatchSource<TBatch> source, Objective<TBatch> objective)
 {
@@ -50,13 +52,18 @@ internal sealed class BatchNormCalibration<TBatch>(TrainerState state, BatchSour
         IEnumerable<nn.Module> training = ListModules().Where(static module => module.training);
         BatchNormView[] layers = [.. training.Select(SyncBatchNorm.FindStatistics).OfType<BatchNormView>()];
         BatchNormView[] unsynchronized = Array.FindAll(layers, static layer => !layer.IsSynchronized);
+
         bool isStale = Strategy.Traits.StepsIndependently;
         // As long as all ranks have run their passes with equal weights, a SyncBatchNorm layer has the statistics of a single process.
         bool hadEqualWeights = Strategy.Traits.AveragesEveryStep || fitSteps <= 1;
+        // Otherwise those layers are measured too. They all-reduce in every pass, so all ranks must run equally many passes.
         bool measuresInLockstep = isStale && !hadEqualWeights && unsynchronized.Length < layers.Length;
         if (measuresInLockstep && TryMeasureInLockstep(layers, minBatchSize: unsynchronized is [] ? 1 : MinBatchSize)) return;
+
+        // What remains are the ordinary batch norm layers, which each worker can measure alone.
         if (unsynchronized is []) return;
         if (isStale && TryMeasure(unsynchronized, worker => ListBatches(worker, MinBatchSize))) return;
+        // Ranks that draw from one shuffled dataset have alike statistics, and need no pooling.
         if (!source.MixesSamples) PoolIfDifferent(unsynchronized);
     }
 

@@ -7,7 +7,9 @@ namespace Skein.Training;
 /// <param name="samples">The number of samples after which training ends; null if the number of epochs decides.</param>
 /// <param name="lastStep">A scheduled step at which training ends earlier; or null.</param>
 /// <remarks>
-/// A <em>scheduled step</em> is a step number as if the entire fit had used the current batch size. Schedules use scheduled steps.
+/// A <em>scheduled step</em> is a step number as if the entire fit had used the current batch size. Schedules use scheduled steps. If a fit
+/// of 10,000 samples runs 40 steps of 100 and resumes with batches of 200, it has 50 scheduled steps, of which 30 are left. Actual step 40
+/// is then scheduled step 20, so <see cref="StepShift"/> is -20, and <see cref="LastStep"/> is 70.
 /// </remarks>
 internal sealed class FitBudget(long? samples, long? lastStep = null)
 {

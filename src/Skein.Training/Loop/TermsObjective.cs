@@ -49,6 +49,7 @@ internal sealed class TermsObjective<TBatch>(nn.Module model, Func<TBatch, LossT
         if (step.CountPasses() > 1) weights = AllReduceWeights(MeasureWeights());
     }
 
+    /// <summary>Returns one micro-batch's loss: the sum of its terms, each divided by that term's weight in the entire step.</summary>
     public override LossTerm Run(TBatch batch)
     {
         LossTerms terms = Compute(batch);

@@ -35,11 +35,12 @@ internal interface IStepQueue
     bool IsSetupEqualOnAllRanks(string setup) => true;
 
     /// <summary>
-    /// Starts a new queue for a fit. Until the fit ends, <see cref="IOtherRanks.AllReduceRequests"/> must be a collective.
+    /// Starts a new queue for a fit. With <paramref name="isPinned"/>, each worker trains exactly one fixed chunk of every step. Until the
+    /// fit ends, <see cref="IOtherRanks.AllReduceRequests"/> must be a collective.
     /// </summary>
     void Begin(bool isPinned);
 
-    /// <inheritdoc cref="ChunkQueue.Take"/>
+    /// <summary>Reports this worker's progress, and returns a grant: its next chunk, and the job's progress at that moment.</summary>
     ChunkGrant Take(ChunkRequest request);
 
     /// <summary>A barrier over all workers. Afterwards this rank's state includes the chunks that they have trained.</summary>

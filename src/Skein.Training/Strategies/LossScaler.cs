@@ -12,6 +12,7 @@ namespace Skein.Training;
 /// </remarks>
 internal sealed class LossScaler(MixedPrecision options)
 {
+    // 2^64.
     public const double MaxScale = 18446744073709551616d;
 
     // Gradients that still overflow at this scale would be useless in float32 too.

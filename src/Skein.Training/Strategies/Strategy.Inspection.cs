@@ -15,8 +15,10 @@ public abstract partial class Strategy
     // The batch norm layers that are synchronized through hooks, because they could not be replaced.
     private (string Name, BatchNormHooks Hooks)[] synchronizedNorms = [];
 
+    /// <summary>Finds a custom loop's mistakes that would go unnoticed, such as calling <c>optimizer.step()</c> itself.</summary>
     internal CustomLoopCheck LoopCheck => field ??= new(this);
 
+    /// <summary>Watches a custom loop's calls of <c>Step</c> for mistakes that give a wrong model, such as unequal replicas.</summary>
     internal CustomStepCheck StepCheck => field ??= new(this);
 
     /// <summary>

@@ -35,7 +35,7 @@ internal readonly record struct StrategyTraits
     /// <summary>Whether the parameters are sharded, so that no worker holds the full model.</summary>
     public bool ShardsModel { get; init; }
 
-    /// <summary>Whether the parameters are on servers, which workers of other commands can join.</summary>
+    /// <summary>Whether the parameters are on parameter servers, which separately started workers can join.</summary>
     public bool HasServers { get; init; }
 
     /// <summary>Whether each worker currently runs its passes on other weights than those of the common model.</summary>
@@ -116,7 +116,7 @@ internal readonly record struct StrategyTraits
     /// <summary>Whether a worker may train any sample, and so fetches the samples of partitioned data from their owners.</summary>
     public bool FetchesSamples { get; init; }
 
-    /// <summary>Whether a team of fewer workers can fit the model while the others wait.</summary>
+    /// <summary>Whether only the job's first ranks may train the model, while the others wait.</summary>
     public bool AllowsSmallerTeam { get; init; }
 
     /// <summary>Whether a worker keeps records, checkpoints and results, instead of leaving them to another process.</summary>
@@ -125,9 +125,9 @@ internal readonly record struct StrategyTraits
     /// <summary>Whether the workers can evaluate the model together during training.</summary>
     public bool CanValidate { get; init; }
 
-    /// <summary>Whether every worker ends with the whole model and is still there, so that each can score a part of the data.</summary>
+    /// <summary>Whether every worker ends with the whole model and is still there, so that each can evaluate a part of the data.</summary>
     public bool ScoresTogether { get; init; }
 
-    /// <summary>Whether the only worker scores the module that it has trained.</summary>
+    /// <summary>Whether the only worker evaluates the final model on the module that it has trained.</summary>
     public bool ScoresAlone { get; init; }
 }

@@ -20,6 +20,8 @@ internal sealed class BucketDownload : ReadOnlyStream
     private readonly long end;
     private long position;
     private Connection? connection;
+
+    // The bytes in the connection's buffer that have been received, but not yet returned by Read.
     private Memory<byte> unread;
 
     /// <summary>Requests the range, which ends early if the object does. With an ETag, only that version is accepted.</summary>

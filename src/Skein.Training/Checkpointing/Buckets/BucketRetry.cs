@@ -6,9 +6,10 @@ using Skein.Core;
 namespace Skein.Training.Checkpointing;
 
 /// <summary>
-/// Runs the requests of one operation on an object store. Retries transient failures with exponential backoff and jitter, abandons stalled
-/// attempts, and turns every final failure into an <see cref="IOException"/>. An SDK's built-in retries last only seconds and may not cover
-/// response bodies. Not thread-safe.
+/// Runs the requests of one operation on an object store, such as all reads of one download, under one time limit. It retries transient
+/// failures with exponential backoff and jitter, abandons stalled attempts, and turns every final failure into an
+/// <see cref="IOException"/>. The SDKs' own retries are not enough: they last only seconds, and may not cover response bodies. Not
+/// thread-safe.
 /// </summary>
 /// <remarks>
 /// Status 5xx, status 429 and broken connections are transient, and a warning is logged after 5 seconds of retries. An attempt without data
@@ -31,7 +32,7 @@ internal sealed class BucketRetry(Bucket bucket, BucketTimeouts timeouts)
     /// <exception cref="IOException">The failure is permanent, or the time limit is used up.</exception>
     public async Task<T> SendAsync<T>(Func<Attempt, Task<T>> request)
     {
-        TimeSpan earlierFailedTime = failedTime;
+        TimeSpan failedTimeBefore = failedTime;
         long start = Stopwatch.GetTimestamp();
         bool hasFailed = false, hasStalled = false;
         var retry = new Retry(timeouts.FirstPause, MaxPause) { LastAttemptAfter = timeouts.Total - failedTime };
@@ -39,7 +40,8 @@ internal sealed class BucketRetry(Bucket bucket, BucketTimeouts timeouts)
 
         async Task<T> AttemptAsync()
         {
-            if (hasFailed) failedTime = earlierFailedTime + Stopwatch.GetElapsedTime(start);
+            // The pause before a retry counts as failed time. An attempt that succeeds does not.
+            if (hasFailed) failedTime = failedTimeBefore + Stopwatch.GetElapsedTime(start);
             using var attempt = new Attempt(timeouts.Stall);
             try
             {
@@ -56,7 +58,7 @@ internal sealed class BucketRetry(Bucket bucket, BucketTimeouts timeouts)
 
         bool ShouldRetry(Exception error, int attempts)
         {
-            failedTime = earlierFailedTime + Stopwatch.GetElapsedTime(start);
+            failedTime = failedTimeBefore + Stopwatch.GetElapsedTime(start);
             ThrowIfFinal(error, hasStalled);
             hasFailed = true;
             return true;
@@ -96,6 +98,7 @@ internal sealed class BucketRetry(Bucket bucket, BucketTimeouts timeouts)
                 error);
         }
 
+        // An operation that was given other time limits than the bucket's does not warn.
         if (failedTime < ShortOutage || hasWarned || timeouts != bucket.Timeouts) return;
         hasWarned = true;
         bucket.Logger.LogWarning(

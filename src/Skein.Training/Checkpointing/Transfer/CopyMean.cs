@@ -9,11 +9,14 @@ namespace Skein.Training.Checkpointing;
 /// one tensor. Each rank sends about three times the size of a float32 copy.
 /// </summary>
 /// <remarks>
-/// A float64 running sum passes from holder to holder in the order of the copies. The last holder divides it, and broadcasts the mean. An
-/// all-reduce would add in another order than <see cref="Reshard"/>, and a recovery from memory would then have other bits than a resume
-/// from a checkpoint.
-/// The mean takes up to one round trip per rank for every 64 MiB of state. A worker that must save alone between a recovery and the next
-/// step saves the mean.
+/// A <em>holder</em> is the rank that has a copy. A float64 running sum passes from holder to holder in the order of the copies. With the
+/// holders [0, 0, 1, 0], rank 0 adds two copies, rank 1 adds the third, and rank 0 the fourth. The last holder divides the sum, and
+/// broadcasts the mean. This takes up to one round trip per rank for every 64 MiB of state.
+/// <para>
+/// An all-reduce would add in another order than <see cref="Reshard"/>, which averages the copies of a checkpoint. A recovery from memory
+/// would then have other bits than a resume from a checkpoint.
+/// </para>
+/// <para>A worker that must save alone between a recovery and the next step saves the mean.</para>
 /// </remarks>
 /// <param name="Count">The number of elements.</param>
 /// <param name="Type">The dtype.</param>
@@ -26,7 +29,8 @@ internal sealed record CopyMean(long Count, ScalarType Type, IReadOnlyList<int> 
     private const int PieceElements = StateMessages.PieceBytes / sizeof(double);
 
     /// <summary>
-    /// Returns the flattened means, which the caller owns. They have values only on the ranks that need them. Collective.
+    /// Returns each tensor's flattened mean, which the caller owns. The means have values only on the ranks that
+    /// <paramref name="needsMean"/> selects, by default all. Collective.
     /// </summary>
     public static List<Tensor> Compute(ProcessGroup group, IEnumerable<CopyMean> tensors, Func<int, bool>? needsMean = null)
     {
@@ -53,7 +57,8 @@ internal sealed record CopyMean(long Count, ScalarType Type, IReadOnlyList<int> 
         Tensor[] means = [.. batch.Select(static tensor => StateMemory.Empty([tensor.Count], tensor.Type))];
         List<CollectiveHandle> sends = [];
         List<Tensor> sums = [];
-        // A rank may have the first copy and the last. It starts all sums before it waits for one to come back.
+        // A run is a series of consecutive copies on this rank, and each tensor's messages have a channel of their own. A rank may have the
+        // first copy and the last, so the runs are ordered by position: it starts all sums before it waits for one to come back.
         IEnumerable<(int Channel, int First)> runs = batch
             .SelectMany((tensor, channel) => tensor.ListRunStarts(group.Rank).Select(first => (Channel: channel, First: first)))
             .OrderBy(static run => run.First);

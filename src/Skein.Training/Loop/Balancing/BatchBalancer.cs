@@ -22,9 +22,10 @@ internal enum BalanceMode
 /// saves, is large enough.
 /// </summary>
 /// <remarks>
-/// One balancer serves all fits of a trainer. A resumed trainer starts with the equal partition, because its ranks may be on other
-/// machines. A local batch has at least 1 sample. A micro-batch has at least 16 samples with batch norm, or 2 with <c>SyncBatchNorm</c>. A
-/// very slow worker therefore still delays every step.
+/// A fit calls <see cref="Open"/> at its start. Between steps it calls <see cref="Review"/>, and passes a new partition to
+/// <see cref="Apply"/>. One balancer serves all fits of a trainer. A resumed trainer starts with the equal partition, because its ranks may
+/// be on other machines. A local batch has at least 1 sample. A micro-batch has at least 16 samples with batch norm, or 2 with
+/// <c>SyncBatchNorm</c>. A very slow worker therefore still delays every step.
 /// </remarks>
 internal sealed class BatchBalancer(TrainerState state) : ITrainerCallback
 {

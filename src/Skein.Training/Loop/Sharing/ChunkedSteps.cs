@@ -7,11 +7,16 @@ namespace Skein.Training;
 /// Runs one global step on an asynchronous worker. Each global batch is split into <em>chunks</em>, which the workers acquire from a queue.
 /// This worker runs one optimizer step for each chunk that it has acquired, so a fast worker may run several, and a slow worker none.
 /// </summary>
+/// <remarks>
+/// The training loop still passes through every global step on every worker, so that schedules and callbacks count as in synchronous
+/// training. It enumerates <see cref="Read"/>, whose steps are empty, and calls <see cref="Train"/> for each. The samples come from a
+/// second sequence, that of this worker's chunks.
+/// </remarks>
 /// <param name="work">Tracks the chunks that this worker has acquired.</param>
 /// <param name="locate">Returns the samples for an epoch and a range within it.</param>
 internal sealed class ChunkedSteps<TBatch>(SharedWork work, Func<int, SampleRange, SharedSamples<TBatch>> locate)
 {
-    private IEnumerator<SharedSamples<TBatch>>? reader;
+    private IEnumerator<SharedSamples<TBatch>>? chunkReader;
 
     // A step without local samples repeats the last loss.
     private StepOutcome lastOutcome;
@@ -21,14 +26,14 @@ internal sealed class ChunkedSteps<TBatch>(SharedWork work, Func<int, SampleRang
     /// </summary>
     public IEnumerable<SharedSamples<TBatch>> Read(IEnumerable<SharedSamples<TBatch>> steps, IEnumerable<SharedSamples<TBatch>> chunks)
     {
-        using (reader = chunks.GetEnumerator())
+        using (chunkReader = chunks.GetEnumerator())
         {
-            reader.MoveNext();
+            chunkReader.MoveNext();
             foreach (SharedSamples<TBatch> step in steps) yield return step;
         }
     }
 
-    /// <inheritdoc cref="BatchSource{TBatch}.Train"/>
+    /// <summary>Trains this worker's chunks of the current global step. Returns their mean loss, and their number of samples.</summary>
     public (StepOutcome Outcome, int LocalSamples) Train(FitState fit, OptimizerStep<TBatch> step)
     {
         work.TrainAdopted ??= CreateAdoptedStep(fit, step);
@@ -38,7 +43,7 @@ internal sealed class ChunkedSteps<TBatch>(SharedWork work, Func<int, SampleRang
         int samples = 0;
         while (work.HasChunkOfStep)
         {
-            SharedSamples<TBatch> chunk = reader!.Current;
+            SharedSamples<TBatch> chunk = chunkReader!.Current;
             work.BeginChunk();
             lastOutcome = Run(fit, step, chunk);
             work.FinishChunk();
@@ -47,11 +52,12 @@ internal sealed class ChunkedSteps<TBatch>(SharedWork work, Func<int, SampleRang
             samples += chunk.Count;
 
             StepPhase before = fit.Clock.Enter(StepPhase.Data);
-            reader.MoveNext();
+            chunkReader.MoveNext();
             fit.Clock.Enter(before);
         }
 
         if (weight > 0) lastOutcome = new StepOutcome((float)(loss / weight), Stop: false, (float)(weight / samples));
+        // Stop does not end the fit here: it makes the workers all-reduce their requests to stop or save after this step.
         return (lastOutcome with { Stop = work.IsNegotiationStep }, samples);
     }
 

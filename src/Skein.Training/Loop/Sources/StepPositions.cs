@@ -24,7 +24,9 @@ internal sealed class StepPositions(TrainingPosition origin, int epochLength, in
         return CountBatches(epochLength - doneSamples) + (fullEpochs * CountBatches(epochLength)) + CountBatches(remainder);
     }
 
-    /// <summary>Returns the position before a step. The first epoch may have begun with another batch size.</summary>
+    /// <summary>
+    /// Returns the position before a step. The origin's epoch is counted separately, because it may have begun with another batch size.
+    /// </summary>
     public TrainingPosition Find(long step)
     {
         long stepsOfFirstEpoch = CountBatches(epochLength - doneSamples);

@@ -19,7 +19,8 @@ internal sealed record TrialTimes(LinkSpeed Link, double ComputeSeconds);
 /// the same calls. The choice uses only all-reduced values, so it is the same on all ranks. Not thread-safe.
 /// </summary>
 /// <remarks>
-/// Every few steps, a review does the following:
+/// A <em>method</em> (<see cref="SyncMethod"/>) is a compression and a number of local steps. The strategy reports each step to
+/// <see cref="AddStep"/>, and asks <see cref="Review"/> for the next step's method. Every few steps, that review does the following:
 /// <list type="number">
 /// <item>It all-reduces the recent compute and wait times, and sometimes measures the network again.</item>
 /// <item>It estimates each method's slowdown: the time of a step, divided by the time without any communication.</item>
@@ -27,9 +28,9 @@ internal sealed record TrialTimes(LinkSpeed Link, double ComputeSeconds);
 /// </list>
 /// </remarks>
 /// <param name="group">Two or more ranks.</param>
-/// <param name="model">The cost model for the model's sizes. Measurements replace its network speed and compute time.</param>
+/// <param name="initialCosts">The cost model for the model's sizes. Measurements replace its network speed and compute time.</param>
 /// <param name="measureLink">Measures the network. Collective.</param>
-internal sealed class SyncChooser(ProcessGroup group, SyncCosts model, Func<LinkSpeed> measureLink)
+internal sealed class SyncChooser(ProcessGroup group, SyncCosts initialCosts, Func<LinkSpeed> measureLink)
 {
     // Used until a step has been timed. If the link is slow even for a step this long, one exact step could take many seconds.
     private const double AssumedComputeSeconds = 1;
@@ -62,6 +63,8 @@ internal sealed class SyncChooser(ProcessGroup group, SyncCosts model, Func<Link
     // The limit on local steps, which is halved whenever averaging is found to raise the loss.
     private int harmlessLocalSteps = SyncCosts.MaxLocalSteps;
     private double secondsSinceMeasurement;
+
+    // Compares the loss before and after each averaging of the models, to notice that they have drifted too far apart.
     private DriftCheck drift = new();
     private double? lossBeforeAverage;
     private bool isFirstStepOfMethod = true;
@@ -77,6 +80,44 @@ internal sealed class SyncChooser(ProcessGroup group, SyncCosts model, Func<Link
 
     /// <summary>The measurements for the first choice; null to measure the link and assume a compute time.</summary>
     public TrialTimes? Trial { get; init; }
+
+    /// <summary>Returns the method for the next step. Call it only while the ranks' models are equal. It may run collectives.</summary>
+    /// <param name="current">The method of the last step.</param>
+    /// <param name="steps">The number of complete steps.</param>
+    /// <param name="fit">The properties of the training run.</param>
+    public SyncMethod Review(SyncMethod current, long steps, FitTraits fit)
+    {
+        bool isCurrentAllowed = fit.Obstacle is null || !current.IsLocal;
+        if (costs is null)
+        {
+            // The first review has no timed steps yet.
+            TrialTimes first = Trial ?? new(measureLink(), AssumedComputeSeconds);
+            costs = initialCosts with { Link = first.Link, ComputeSeconds = first.ComputeSeconds };
+            stepsPerReview = MinStepsPerReview;
+            // A resumed run keeps its method, which was based on measurements and not on the assumed compute time.
+            if (!current.IsExact && isCurrentAllowed) return current;
+        }
+        else if (window.Steps >= stepsPerReview)
+        {
+            UpdateMeasurements(current);
+        }
+        else if (isCurrentAllowed)
+        {
+            // No review is due, and nothing forces a change.
+            return current;
+        }
+
+        int maxLocalSteps = Math.Min(CountSafeLocalSteps(steps, fit), harmlessLocalSteps);
+        SyncMethod next = costs.Choose(maxLocalSteps, method => EstimateSlowdownAfterSwitch(current, method));
+        // Choosing again without the limit on local steps shows whether that limit rules out a faster method.
+        bool isRestrained = next != costs.Choose(SyncCosts.MaxLocalSteps, method => EstimateSlowdownAfterSwitch(current, method));
+        Restraint = isRestrained ? ExplainRestraint(steps, fit) : null;
+        if (next == current || HasNearlyTheSameCost(current, next)) return current;
+        drift = new DriftCheck();
+        lossBeforeAverage = null;
+        isFirstStepOfMethod = true;
+        return next;
+    }
 
     /// <summary>Returns the maximum number of local steps that is expected to preserve quality, after so many training steps.</summary>
     public static int CountSafeLocalSteps(long steps, FitTraits fit)
@@ -100,41 +141,7 @@ internal sealed class SyncChooser(ProcessGroup group, SyncCosts model, Func<Link
         lossBeforeAverage = endsRound ? loss : null;
     }
 
-    /// <summary>Returns the method for the next step. Call it only while the ranks' models are equal. It may run collectives.</summary>
-    /// <param name="current">The method of the last step.</param>
-    /// <param name="steps">The number of complete steps.</param>
-    /// <param name="fit">The properties of the training run.</param>
-    public SyncMethod Review(SyncMethod current, long steps, FitTraits fit)
-    {
-        bool isAllowed = fit.Obstacle is null || !current.IsLocal;
-        if (costs is null)
-        {
-            TrialTimes first = Trial ?? new(measureLink(), AssumedComputeSeconds);
-            costs = model with { Link = first.Link, ComputeSeconds = first.ComputeSeconds };
-            stepsPerReview = MinStepsPerReview;
-            // A resumed run keeps its method, which was based on measurements and not on the assumed compute time.
-            if (!current.IsExact && isAllowed) return current;
-        }
-        else if (window.Steps >= stepsPerReview)
-        {
-            UpdateMeasurements(current);
-        }
-        else if (isAllowed)
-        {
-            return current;
-        }
-
-        int maxLocalSteps = Math.Min(CountSafeLocalSteps(steps, fit), harmlessLocalSteps);
-        SyncMethod next = costs.Choose(maxLocalSteps, method => EstimateSlowdownAfterSwitch(current, method));
-        bool isRestrained = next != costs.Choose(SyncCosts.MaxLocalSteps, method => EstimateSlowdownAfterSwitch(current, method));
-        Restraint = isRestrained ? ExplainRestraint(steps, fit) : null;
-        if (next == current || HasNearlyTheSameCost(current, next)) return current;
-        drift = new DriftCheck();
-        lossBeforeAverage = null;
-        isFirstStepOfMethod = true;
-        return next;
-    }
-
+    /// <summary>Updates the cost model and the observed waits from the latest steps, and schedules the next review. Collective.</summary>
     private void UpdateMeasurements(SyncMethod current)
     {
         int steps = window.Steps;
@@ -145,6 +152,7 @@ internal sealed class SyncChooser(ProcessGroup group, SyncCosts model, Func<Link
         costs = costs with { ResultBytes = ResultBytes };
 
         double slowdown = 1 + (wait / compute);
+        // The link is measured again when that fits the time budget, which is larger if the steps are much slower than estimated.
         bool isSurprising = slowdown > SignificantRatio * EstimateSlowdown(current);
         double earlier = observedWaits.GetValueOrDefault(KeyOfObservedWait(current), wait);
         observedWaits[KeyOfObservedWait(current)] = double.Lerp(earlier, wait, LatestWeight);
@@ -152,6 +160,7 @@ internal sealed class SyncChooser(ProcessGroup group, SyncCosts model, Func<Link
         double timeBudget = secondsSinceMeasurement * (isSurprising ? UrgentReviewTimeFraction : ReviewTimeFraction);
         if (timeBudget >= costs.Link.MeasurementSeconds) RemeasureLink();
 
+        // A review's all-reduce costs about twice the latency, so reviews are rarer on a slow network.
         double seconds = Math.Max(SecondsPerReview, 2 * costs.Link.Latency / ReviewTimeFraction);
         stepsPerReview = (int)Math.Clamp(seconds / (compute + wait), MinStepsPerReview, MaxStepsPerReview);
     }

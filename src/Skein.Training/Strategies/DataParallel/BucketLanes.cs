@@ -11,7 +11,7 @@ namespace Skein.Training;
 /// <param name="buckets">The number of buckets.</param>
 internal sealed class BucketLanes(ProcessGroup[] groups, int buckets) : IDisposable
 {
-    private const int Max = 4;
+    private const int MaxLanes = 4;
 
     private readonly (ProcessGroup Group, SerialScheduler InOrder)[] lanes =
         Array.ConvertAll(groups, static group => (group, new SerialScheduler($"skein codec {group.Name}")));
@@ -29,12 +29,12 @@ internal sealed class BucketLanes(ProcessGroup[] groups, int buckets) : IDisposa
     {
         // NCCL has channels of its own, and MPI is not known to be thread-safe.
         bool usesTcp = group is { UsesNetwork: true, Backend: not CollectiveBackend.Nccl, TransportName: not "mpi" };
-        int count = mayOverlap && usesTcp ? Math.Clamp(buckets, 1, Max) : 1;
+        int count = mayOverlap && usesTcp ? Math.Clamp(buckets, 1, MaxLanes) : 1;
         return new(group.OpenLanesAsync(count).Block(), buckets);
     }
 
     /// <summary>Returns the maximum number of buckets that one lane carries.</summary>
-    public static int CountTurns(int buckets) => (buckets + Max - 1) / Max;
+    public static int CountTurns(int buckets) => (buckets + MaxLanes - 1) / MaxLanes;
 
     /// <summary>Ends the schedulers' threads. The groups belong to the caller's group.</summary>
     public void Dispose()

@@ -7,8 +7,9 @@ using static TorchSharp.torch;
 namespace Skein.Training;
 
 /// <summary>
-/// A gradient bucket whose all-reduce is compressed. Its <see cref="Tail"/> of flags and scalars must stay exact, so
-/// <see cref="CompressionHook"/> all-reduces that separately.
+/// A gradient bucket whose all-reduce is compressed. Besides the gradients, a bucket has a <em>tail</em>: a flag for each parameter that
+/// has a gradient, and the step's scalars, such as the loss. The tail must stay exact, so it is a separate array here, which
+/// <see cref="CompressionHook"/> all-reduces without compression.
 /// </summary>
 internal sealed class CompressedBucket : GradientBucket
 {
@@ -38,6 +39,7 @@ internal sealed class CompressedBucket : GradientBucket
                 $"parameter '{parameters[0].Name}' is {first.dtype}, but gradient compression requires Float32");
         }
 
+        // FlagsOffset, where an ordinary bucket's tail begins, is the number of gradient values.
         long max = VectorLimit.CountMaxValues(spec, options.WarmupSteps, group.WorldSize);
         if (FlagsOffset > max)
         {

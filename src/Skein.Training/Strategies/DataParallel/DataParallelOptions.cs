@@ -22,8 +22,8 @@ public sealed record DataParallelOptions
 
     /// <summary>
     /// Whether uncompressed buckets are cut finer than <see cref="BucketBytes"/>, so that the backward pass hides most of their transfer.
-    /// Across hosts, only the used rows of embedding tables of 4 MiB or more are then sent. Default true. Four buckets at a time pay the
-    /// network's latency, so false is faster where that is several milliseconds.
+    /// Across hosts, only the used rows of embedding tables of 4 MiB or more are then sent. Default true. Every four buckets add
+    /// the latency of one all-reduce, so false is faster on a network whose latency is several milliseconds.
     /// </summary>
     public bool RefinesBuckets { get; init; } = true;
 

@@ -10,7 +10,10 @@ namespace Skein.Training;
 /// <param name="addWait">Receives the duration of each wait.</param>
 internal sealed class GradientPushes(nn.Module model, ServedParameters served, bool isSynchronous, Action<TimeSpan> addWait) : IDisposable
 {
+    // The backward hooks that send each bucket of gradients as soon as it is complete.
     private EarlyGradients? early;
+
+    // The number of steps that this worker has pushed.
     private long clock = served.Client!.StartClock;
 
     /// <inheritdoc cref="ParameterServerOptions.Overlap"/>

@@ -27,6 +27,7 @@ internal sealed class HostQueue(ProcessGroup world, ProcessGroup host, IStepQueu
     {
         bool anyRankWantsToSynchronize = !ValueCollectives.AllTrue(host, !request.WantsBarrier);
         ChunkGrant? grant = leader?.Take(request with { WantsBarrier = anyRankWantsToSynchronize });
+        // Only the chunk, and the step after which all workers synchronize, are broadcast.
         Span<long> numbers = [grant?.Chunk ?? 0, grant?.BarrierStep ?? 0];
         host.Broadcast(numbers);
         // Only the first rank can save alone, so the others need not know which chunks are trained.

@@ -24,7 +24,7 @@ internal sealed class ServedParameters(CoordinatorClient coordinator, JobMember 
     // The servers' state that was fetched for a last checkpoint after the job failed; null before that.
     private StateTensor[]? salvaged;
 
-    // The digest of the values that the servers had when this worker last stopped training.
+    // A hash of the values that the servers had when this worker last stopped training. It reveals changes by the program between fits.
     private byte[] digest = [];
 
     /// <summary>The connection to the servers; null before <see cref="Open"/>.</summary>
@@ -137,9 +137,10 @@ internal sealed class ServedParameters(CoordinatorClient coordinator, JobMember 
         return answer;
     }
 
+    /// <summary>Pulls the servers' current parameters, without waiting for other workers.</summary>
     public void PullLatest()
     {
-        Client!.Pull(-1, values!.Memory);
+        Client!.Pull(clock: -1, values!.Memory);
         LoadPulledValues();
     }
 

@@ -53,6 +53,7 @@ internal static class LayerCosts
         // Counts the module's work and output in the forward pass. Returns the action that removes the hook.
         Action AddCountingHook(nn.Module<Tensor, Tensor> module) => module.register_forward_hook((_, _, output) =>
         {
+            // An output element costs one operation, plus a multiplication and an addition for each weight in one row of a matrix.
             cost += output.numel() + ListWeightMatrices(module).Sum(matrix => 2.0 * output.numel() * matrix.numel() / matrix.shape[0]);
             activationBytes += output.numel() * output.ElementSize;
             return output;

@@ -11,7 +11,8 @@ namespace Skein.Training;
 /// </summary>
 /// <remarks>
 /// A chunk is a run of consecutive layers. For n samples, the first chunk takes the features [n, …]. Each chunk sends an activation
-/// [k · n, …] to the next, and receives a gradient of that shape back. The last chunk's output goes into the loss, with the labels [n, …].
+/// [k · n, …], with k rows for each sample, to the next, and receives a gradient of that shape back. The last chunk's output goes into the
+/// loss, with the labels [n, …].
 /// </remarks>
 internal sealed class StageRun(
     PipelineSchedule schedule, PipelineStage stage, BoundaryExchange exchange, StepTimes times, (int Stage, int Stages) place)
@@ -127,6 +128,7 @@ internal sealed class StageRun(
         }
 
         if (chunk == lastChunk) labels ??= batch.MicroBatch(microBatch).Labels;
+        // With the labels, a language model's last layer can compute the loss without holding all logits.
         using var offer = ChunkedCrossEntropy.Begin(batch.OffersLabels ? labels : null);
         using Autocast? precision = batch.BeginForward();
         // A layer may change its input in place, which autograd forbids for a leaf. An identity node makes the input a non-leaf.

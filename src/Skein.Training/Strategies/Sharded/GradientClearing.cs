@@ -8,16 +8,19 @@ namespace Skein.Training;
 
 /// <summary>Makes a custom loop's <c>zero_grad</c> calls work under ZeRO. Not thread-safe.</summary>
 /// <remarks>
-/// A gradient is partly on the model's parameter, and partly reduced to the shards. Each call reaches only one of these parts, so this
-/// class detects the call and clears both:
+/// Under ZeRO, a gradient is partly on the model's parameter, and partly reduce-scattered to the shards that the optimizer updates.
+/// <c>model.zero_grad()</c> reaches only the first part, and <c>optimizer.zero_grad()</c> only the second. TorchSharp has no hook for
+/// either call. So each side gets a fake gradient, and when a call has cleared that, this class clears both parts:
 /// <list type="bullet">
-/// <item><c>model.zero_grad()</c> removes the markers that <see cref="UnitGradients"/> leaves in place of reduced gradients.</item>
-/// <item><c>optimizer.zero_grad()</c> zeroes the sentinel gradient that an armed <see cref="OptimizerProbe"/> gives the shards.</item>
+/// <item>A parameter whose gradient has been reduced gets a <em>marker</em> (see <see cref="UnitGradients"/>), which
+/// <c>model.zero_grad()</c> removes. <see cref="ApplyModelZeroGrad"/> checks the markers before a unit's passes.</item>
+/// <item>Between steps, an optimizer's shards get a <em>sentinel</em>, which <c>optimizer.zero_grad()</c> sets to zero. An
+/// <see cref="OptimizerProbe"/> installs it (is <em>armed</em>) and checks it.</item>
 /// </list>
-/// <para>A step also clears the gradients that it has used.</para>
+/// A step suspends this detection, clears the gradients that it has used, and arms the probes again (<see cref="EndStep"/>).
 /// </remarks>
 /// <param name="group">The ranks that shard the model.</param>
-/// <param name="units">The model's sharding units.</param>
+/// <param name="units">The model's sharding units: groups of parameters that are gathered and reduced together.</param>
 /// <param name="reducer">The reducer, whose pending reduce-scatters must end before a shard is cleared.</param>
 internal sealed class GradientClearing(ProcessGroup group, IReadOnlyList<ShardedUnit> units, GradientReducer reducer) : IDisposable
 {
@@ -26,11 +29,14 @@ internal sealed class GradientClearing(ProcessGroup group, IReadOnlyList<Sharded
 
     // Watches all other shards, for the optimizers that the strategy has not been given yet.
     private OptimizerProbe? unregisteredProbe;
+
+    // Whether there may be gradients to clear: a backward pass has begun since the last step, or that step has left some.
     private bool hasBegunBackward;
 
     /// <summary>Whether a step is running, during which the program clears nothing.</summary>
     public bool IsSuspended { get; private set; }
 
+    // The tensors that optimizers update on this rank. Each holds pieces of the model's parameters.
     private IEnumerable<ParameterHolder> Holders => units.SelectMany(static unit => unit.Shard.Holders);
 
     private IEnumerable<string> Names => units.SelectMany(static unit => unit.Parameters, static (_, entry) => entry.Name);

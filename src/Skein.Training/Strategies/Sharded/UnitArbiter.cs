@@ -26,8 +26,10 @@ internal enum SyncPoint
 /// them has finished, and all-gather the unit of the rank that is furthest behind. The others repeat their requests, so the ranks are in
 /// step again where their paths join. Ranks on the same path need one round for each unit and pass.
 /// <para>
-/// A request is a number, and the largest one is granted. From the smallest up, the requests are: the <see cref="SyncPoint"/>s, the forward
-/// uses from last to first, and the backward uses from first to last. A use is one module's call of a unit.
+/// A sharding unit is a group of parameters that are gathered together, and a <em>use</em> is one module that needs a unit. A request is a
+/// number, and the largest one is granted. Within a pass, an earlier use therefore has a larger number. With the uses A, B and C, the
+/// requests are: 0 to 2 for the <see cref="SyncPoint"/>s, 3 to 5 for the forward pass of C, B and A, and 6 to 8 for the backward pass of A,
+/// B and C.
 /// </para>
 /// </remarks>
 /// <param name="group">The ranks that shard the model.</param>
@@ -37,13 +39,14 @@ internal enum SyncPoint
 /// <param name="reduce">Starts a unit's reduction.</param>
 internal sealed class UnitArbiter(ProcessGroup group, UnitPassState[] states, int[] uses, bool prefetches, Action<UnitPassState> reduce)
 {
-    private const int FirstUse = (int)SyncPoint.Collective + 1;
+    private const int FirstUseRequest = (int)SyncPoint.Collective + 1;
 
     // The flags of each unit: whether any rank has finished its gradients, lacks its values, or has its values.
     private const int Finished = 0, Lacked = 1, Present = 2, Flags = 3;
 
-    // The indices in the votes. The all-reduce keeps the maximum of each, so a minimum is negated.
-    private const int NegatedEarliestPass = 0, LatestPass = 1, MaxUrgency = 2, FirstFlag = 3;
+    // The layout of the all-reduced votes: three numbers, and then the flags of each unit. The all-reduce keeps the maximum of each
+    // element, so a minimum is negated.
+    private const int NegatedEarliestPass = 0, LatestPass = 1, MaxRequest = 2, FirstFlag = 3;
 
     private readonly int[] votes = new int[FirstFlag + (Flags * states.Length)];
     private ShardedUnit? prefetched;
@@ -59,13 +62,15 @@ internal sealed class UnitArbiter(ProcessGroup group, UnitPassState[] states, in
     /// <param name="direction">1 in a forward pass, -1 in a backward pass.</param>
     public void Unshard(int use, int direction)
     {
+        // Forward uses get the positions below 0, in reverse order. Serve decodes this.
         int position = direction > 0 ? -1 - use : use;
-        Request(FirstUse + uses.Length + position);
+        Request(FirstUseRequest + uses.Length + position);
     }
 
     /// <summary>Takes part in the other ranks' collectives until none of them is behind this point. Collective.</summary>
     public void Negotiate(SyncPoint point) => Request((int)point);
 
+    /// <summary>Runs rounds until this rank's request is granted. Meanwhile it joins the collectives that other ranks need.</summary>
     private void Request(int request)
     {
         int granted;
@@ -79,7 +84,7 @@ internal sealed class UnitArbiter(ProcessGroup group, UnitPassState[] states, in
                 if (IsFlaggedOnAnyRank(index, Finished)) reduce(states[index]);
             }
 
-            if (granted >= FirstUse) Serve(granted - FirstUse - uses.Length, isLocalRequest: granted == request);
+            if (granted >= FirstUseRequest) Serve(granted - FirstUseRequest - uses.Length, isLocalRequest: granted == request);
         }
         while (granted != request);
     }
@@ -97,9 +102,9 @@ internal sealed class UnitArbiter(ProcessGroup group, UnitPassState[] states, in
 
         votes[NegatedEarliestPass] = -Pass;
         votes[LatestPass] = Pass;
-        votes[MaxUrgency] = request;
+        votes[MaxRequest] = request;
         group.AllReduce(votes.AsSpan(), ReduceOperation.Max);
-        return votes[MaxUrgency];
+        return votes[MaxRequest];
     }
 
     private static int IndexOfFlag(int unit, int flag) => FirstFlag + (Flags * unit) + flag;

@@ -6,6 +6,16 @@ namespace Skein.Training;
 /// Finds the submodules (blocks) of a large model that can be sharding units, at any depth, like FSDP's size-based wrap policy. A block
 /// qualifies only if the code around it uses its parameters solely through <c>call</c>, which runs the hooks that unshard them.
 /// </summary>
+/// <remarks>
+/// A sharding unit is a group of parameters that ZeRO all-gathers and frees together, so smaller units need less memory. The search
+/// recurses:
+/// <list type="number">
+/// <item><see cref="Split"/> leaves a unit alone unless it has more than a quarter of the model.</item>
+/// <item><see cref="FindBlocks"/> looks at each large child. It reads the IL of the enclosing modules (<see cref="ModuleCode"/>) to see
+/// whether they might bypass the child's hooks, by calling <c>forward</c> or reading its weights.</item>
+/// <item>A child that is not bypassed becomes a block, and may be split in turn. In any other child, the search continues.</item>
+/// </list>
+/// </remarks>
 internal static class UnitFinder
 {
     /// <summary>The model size from which unsharding block by block saves a worthwhile amount of memory.</summary>
@@ -14,8 +24,8 @@ internal static class UnitFinder
     // A smaller unit costs more in latency than it saves in memory.
     private const long MinBlockBytes = 256 << 10;
 
-    // A unit is split if it holds more than 1 / PartOfModel of the model.
-    private const int PartOfModel = 4;
+    // A unit is split if it holds more than 1 / MaxUnitDivisor of the model.
+    private const int MaxUnitDivisor = 4;
 
     /// <summary>Returns the innermost block of each parameter that has one. A shared parameter's block contains all its uses.</summary>
     /// <param name="model">The model.</param>
@@ -47,7 +57,7 @@ internal static class UnitFinder
     private static IEnumerable<(string, nn.Module)> Split(string name, nn.Module unit, ModuleCode[] outer, long modelBytes)
     {
         long bytes = CountBytes(unit);
-        if (bytes <= modelBytes / PartOfModel) return [];
+        if (bytes <= modelBytes / MaxUnitDivisor) return [];
         // Splitting BERT's input layer, for example, would save little memory, and cost every unit a round of the UnitArbiter.
         bool isMostlyOneTensor = unit.parameters().Max(CountBytes) > bytes * 0.75;
         return isMostlyOneTensor ? [] : FindBlocks(name, unit, [.. outer, ModuleCode.OfForward(unit)], modelBytes);

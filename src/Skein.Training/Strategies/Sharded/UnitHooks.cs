@@ -2,17 +2,25 @@ using static TorchSharp.torch;
 
 namespace Skein.Training;
 
-/// <summary>
-/// Calls four hooks around a module's forward and backward pass, like PyTorch's forward and full backward hooks. The backward hooks are
-/// <see cref="BackwardNotice"/>s on the module's outputs and inputs. When the backward pass reaches an input, all gradients of the module
-/// are complete; <see cref="BackwardObserver"/> explains why.
-/// </summary>
+/// <summary>Calls four hooks around a module's forward and backward pass, like PyTorch's forward and full backward hooks.</summary>
+/// <remarks>
+/// TorchSharp has no backward hooks. They are built from <em>notices</em> (<see cref="BackwardNotice"/>): identity functions in the
+/// autograd graph that call an action when the backward pass reaches them.
+/// <code>
+/// input → notice (BackwardEnds) → module → notice (BackwardBegins) → output
+/// </code>
+/// When the backward pass reaches an input, all gradients of the module are complete; <see cref="BackwardObserver"/> explains why.
+/// <para>
+/// With <see cref="PreservesInputs"/>, the module gets the original input. The input's notice is then a side branch, which joins the graph
+/// at the output's notice, and gets a gradient of zeros from it.
+/// </para>
+/// </remarks>
 internal sealed class UnitHooks
 {
     // With PreservesInputs, the notice on an input of each running call; null if no input requires a gradient.
     private readonly Stack<Tensor?> inputNotices = [];
 
-    /// <summary>Replaces each output with a tensor that stays valid after the unit is resharded.</summary>
+    /// <summary>Replaces each output with a tensor that stays valid after ZeRO has freed the module's parameters.</summary>
     public Func<Tensor, Tensor> PreserveOutput { get; init; } = static output => output;
 
     /// <summary>Called before the forward pass. May throw.</summary>

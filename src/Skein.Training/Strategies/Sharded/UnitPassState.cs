@@ -3,7 +3,8 @@ using static TorchSharp.torch;
 namespace Skein.Training;
 
 /// <summary>
-/// The progress of the current forward and backward pass through one sharding unit, which <see cref="UnitPasses"/> tracks.
+/// The progress of the current forward and backward pass through one sharding unit (parameters that ZeRO all-gathers and reduce-scatters
+/// together), which <see cref="UnitPasses"/> tracks.
 /// </summary>
 internal sealed class UnitPassState(ShardedUnit unit)
 {

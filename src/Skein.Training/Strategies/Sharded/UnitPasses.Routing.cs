@@ -3,8 +3,10 @@ using static TorchSharp.torch;
 namespace Skein.Training;
 
 /// <content>
-/// Handles ranks that may call different units. That happens inside a router: a module whose own code chooses the units to run, such as a
-/// mixture of experts. The ranks then negotiate the order of their collectives through the <see cref="UnitArbiter"/>.
+/// Handles ranks that may call different sharding units (groups of parameters that ZeRO all-gathers together), so that their collectives
+/// would not match. That happens inside a <em>router</em>: a module whose own code chooses the units to run, such as a mixture of experts.
+/// The ranks then negotiate the order of their collectives through the <see cref="UnitArbiter"/>. A rank that leaves a router waits there,
+/// and joins the collectives of the ranks that are still inside.
 /// </content>
 internal sealed partial class UnitPasses
 {
@@ -22,9 +24,11 @@ internal sealed partial class UnitPasses
     /// <summary>Whether an outer strategy, such as a pipeline, calls the model's layers itself, in order.</summary>
     public bool IsNested { get; init; }
 
-    // False inside GatherParameters, where a rank may run the model alone.
+    // Whether a forward pass all-gathers any unit. False in stage 2, and inside GatherParameters, which pins the units so that they stay
+    // unsharded and a rank may run the model alone.
     private bool ForwardIsCollective => Array.Exists(states, static state => state.Unit is { FreesParameters: true, IsPinned: false });
 
+    /// <summary>Turns the arbiter on if the model has routers, and hooks the points at which the ranks must wait for each other.</summary>
     private void HookRouters(nn.Module model)
     {
         nn.Module[] routers = [.. CallOrder.FindRouters(model, uses.Select(static use => use.Module).ToHashSet())];
@@ -74,6 +78,9 @@ internal sealed partial class UnitPasses
         if (!Clearing.IsSuspended && isForward != int.IsEvenInteger(arbiter.Pass)) arbiter.Pass++;
     }
 
+    /// <summary>
+    /// Returns whether entering a unit needs a round of the arbiter: to all-gather it, or to reduce units that are finished.
+    /// </summary>
     private bool NeedsArbiter(ShardedUnit unit, int direction)
     {
         if (!arbitrates) return false;

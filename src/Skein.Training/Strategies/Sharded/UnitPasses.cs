@@ -6,7 +6,8 @@ namespace Skein.Training;
 
 /// <summary>The module hooks that run ZeRO during the forward and backward passes, like those of PyTorch's FSDP. Not thread-safe.</summary>
 /// <remarks>
-/// In stages 2 and 3, the modules of each sharding unit get four hooks. Unsharding and resharding do nothing in stage 2.
+/// A <em>sharding unit</em> is a group of parameters that are all-gathered (unsharded) and freed (resharded) together. In stages 2 and 3,
+/// the modules of each unit get four hooks. Unsharding and resharding do nothing in stage 2.
 /// <list type="number">
 /// <item><see cref="PreForward"/> unshards the unit, and prefetches the next one.</item>
 /// <item><see cref="PostForward"/> reshards it.</item>
@@ -14,6 +15,10 @@ namespace Skein.Training;
 /// <item><see cref="PostBackward"/> reduce-scatters its gradients, and reshards it.</item>
 /// </list>
 /// <para>Stage 1 hooks no unit. It reduce-scatters the gradients during or after the step's last backward pass.</para>
+/// <para>
+/// If the ranks may call different units, a <see cref="UnitArbiter"/> orders these collectives; see UnitPasses.Routing.cs. The calls of
+/// <see cref="Clearing"/> only serve a custom loop's <c>zero_grad</c>. It is suspended during a step, which includes a trainer's passes.
+/// </para>
 /// </remarks>
 internal sealed partial class UnitPasses : IDisposable
 {
@@ -34,7 +39,7 @@ internal sealed partial class UnitPasses : IDisposable
     // Stage 1 only: finds the units that can be reduced during the last backward pass.
     private readonly BackwardObserver? observer;
     private bool isLastBackward;
-    private int reducedEarly;
+    private int earlyReducedCount;
 
     /// <param name="backend">The backend that runs the collectives.</param>
     /// <param name="model">The model to hook.</param>
@@ -65,7 +70,10 @@ internal sealed partial class UnitPasses : IDisposable
         observer = new BackwardObserver(model, buckets, call => failure.Run(() => ReduceCompleteUnits(call)));
     }
 
-    /// <summary>Lets a mesh's other axes complete a unit's gradients. If it returns false, the unit's reduction is postponed.</summary>
+    /// <summary>
+    /// Called before a unit is reduced, so that an outer strategy, such as tensor parallelism, can add its part of the gradients. If it
+    /// returns false, the reduction is postponed.
+    /// </summary>
     public required Func<ShardedUnit, bool> TryCompleteGradients { get; init; }
 
     /// <summary>Applies a custom loop's <c>zero_grad</c> calls to the sharded gradients.</summary>
@@ -91,7 +99,7 @@ internal sealed partial class UnitPasses : IDisposable
         foreach (UnitPassState state in states) state.ForwardDepth = 0;
         observer?.Reset();
         isLastBackward = false;
-        reducedEarly = 0;
+        earlyReducedCount = 0;
     }
 
     /// <summary>Announces stage 1's last backward pass, during which complete units may be reduced.</summary>
@@ -175,8 +183,10 @@ internal sealed partial class UnitPasses : IDisposable
 
     private void PostForward(UnitPassState state, bool hasGraph, bool hooksBackward, bool isFirstInBackward)
     {
-        // A custom loop that runs after a trainer may read an automatic block's weights or gradients after the call.
+        // An automatic block is a unit that UnitFinder chose, not the user. A custom loop that runs after a trainer may therefore read its
+        // weights or gradients after the call.
         bool mayBeRead = hasGraph && state.Unit.IsAutoBlock && !Clearing.IsSuspended;
+        // Without a backward hook, nothing would unshard the unit again.
         if (!hooksBackward || mayBeRead) state.StaysUnsharded = state.HasBegunBackward = true;
 
         state.ForwardDepth--;
@@ -248,6 +258,7 @@ internal sealed partial class UnitPasses : IDisposable
         reducer.Start(state.Unit);
         state.IsReduced |= isLocallyReady;
         state.IsReducedForAny = true;
+        // The parameters have no gradients now. They get fake ones, whose removal reveals a later model.zero_grad().
         if (!Clearing.IsSuspended) state.Unit.Gradients.AddMarkers();
     }
 
@@ -258,10 +269,10 @@ internal sealed partial class UnitPasses : IDisposable
     private void ReduceCompleteUnits(int call)
     {
         using var noGradient = no_grad();
-        for (; isLastBackward && reducedEarly < states.Length - 1; reducedEarly++)
+        for (; isLastBackward && earlyReducedCount < states.Length - 1; earlyReducedCount++)
         {
-            UnitPassState state = states[^(reducedEarly + 1)];
-            if (state.Unit.IsTrained && !observer!.IsComplete(reducedEarly, call)) return;
+            UnitPassState state = states[^(earlyReducedCount + 1)];
+            if (state.Unit.IsTrained && !observer!.IsComplete(earlyReducedCount, call)) return;
             MarkReadyToReduce(state);
         }
     }

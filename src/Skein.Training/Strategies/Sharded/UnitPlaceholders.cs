@@ -6,9 +6,14 @@ namespace Skein.Training;
 /// The tensors that a sharding unit's parameters hold while ZeRO stage 3 has freed their values. They have the parameters' shapes.
 /// </summary>
 /// <remarks>
-/// They are <see cref="LockedTensor"/>s, so any use throws and names the parameter. Only in a trainer's own passes do they read as NaN: an
-/// exception on one rank would leave the others in a collective, whereas after a NaN loss all ranks can find its cause together, or repeat
-/// the step with larger units. With a LibTorch whose tensors cannot be locked, they always read as NaN.
+/// There are two kinds:
+/// <list type="bullet">
+/// <item>Normally they are <see cref="LockedTensor"/>s, so any use throws and names the parameter.</item>
+/// <item>In a trainer's own passes they read as NaN. An exception on one rank would leave the others in a collective, whereas after a NaN
+/// loss all ranks can find its cause together, or repeat the step with larger units. A write to these does not throw, so
+/// <see cref="CheckNothingWritten"/> looks for it afterwards.</item>
+/// </list>
+/// With a LibTorch whose tensors cannot be locked, they always read as NaN.
 /// </remarks>
 /// <param name="entries">The unit's parameters.</param>
 /// <param name="isOnDevice">Whether the parameters are on a GPU.</param>
@@ -28,9 +33,9 @@ internal sealed class UnitPlaceholders(IReadOnlyList<NamedParameter> entries, bo
     private long checkedVersion;
 
     // Whether Fill has replaced some NaN, so that a changed value is no sign of a write.
-    private bool isProbed;
+    private bool hasFilledValues;
 
-    /// <summary>Whether <see cref="ReadAsNaN"/> may be false.</summary>
+    /// <summary>Whether this LibTorch supports the placeholders that throw.</summary>
     public bool CanLock => locked is not null;
 
     /// <summary>Whether the next <see cref="Install"/> puts NaN in place of the values.</summary>
@@ -56,8 +61,8 @@ internal sealed class UnitPlaceholders(IReadOnlyList<NamedParameter> entries, bo
     }
 
     /// <summary>
-    /// Fills one parameter's placeholder, or all of them, with a value, to find out whether a pass reads it. Filling all with NaN ends
-    /// that.
+    /// Fills one parameter's NaN placeholder, or all of them, with a value, to find out whether a pass reads it. Filling all with NaN
+    /// restores them.
     /// </summary>
     public void Fill(float value, int? parameter = null)
     {
@@ -68,14 +73,14 @@ internal sealed class UnitPlaceholders(IReadOnlyList<NamedParameter> entries, bo
             if (parameter is null || parameter == i) element.fill_(value);
         }
 
-        if (!float.IsNaN(value)) isProbed = true;
-        else if (parameter is null) isProbed = false;
+        if (!float.IsNaN(value)) hasFilledValues = true;
+        else if (parameter is null) hasFilledValues = false;
     }
 
     /// <exception cref="InvalidOperationException">A parameter was modified while it read as NaN; names it.</exception>
     public void CheckNothingWritten()
     {
-        if (!ReadAsNaN || isProbed) return;
+        if (!ReadAsNaN || hasFilledValues) return;
         if (countsWrites && ParameterData.CountWrites(parameters) == checkedVersion) return;
         int written = Array.FindIndex(nanPlaceholders, static placeholder => !ParameterData.IsUntouched(placeholder));
         if (written < 0 && countsWrites) written = Array.FindIndex(parameters, static parameter => parameter.numel() == 1);

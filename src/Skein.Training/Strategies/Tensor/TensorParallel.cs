@@ -12,10 +12,15 @@ namespace Skein.Training;
 /// parallelism for the layers in between (Korthikanti et al. 2022, "Reducing activation recomputation in large transformer models").
 /// </summary>
 /// <remarks>
+/// Attaching a model shards its layers in place. They then communicate inside their own forward and backward passes. The inner
+/// strategy then trains this rank's shards as if they were the whole model. Before each update, the gradients of the parameters that are
+/// not sharded (the replicated ones) are made equal on all ranks of the group.
+/// <para>
 /// The <see cref="Trainer"/> must create the optimizer. If the plan has a <see cref="TensorParallelKind.Head"/>, the loss must be the
 /// cross-entropy over positions whose label is not -100, as a mean or a <see cref="LossSum"/>: it is computed from the sharded logits,
 /// without calling the trainer's loss function on them. With dropout, all ranks of a tensor group must draw the same random numbers. Not
 /// thread-safe.
+/// </para>
 /// <para>
 /// Communication does not overlap computation, and sums of bfloat16 values are rounded to bfloat16. <c>Attach</c> checks the ranks' seeds
 /// if the model has dropout. Dropout inside attention uses the same mask on every rank's heads, unlike a single process.
@@ -50,25 +55,6 @@ public sealed class TensorParallel : ModelParallelStrategy, IModelLayout, IDecla
         region = new ParallelRegion(collectives, failure, plan.SequenceParallel);
     }
 
-    /// <summary>True, because a rank loads only its own shards from a lazily loaded model.</summary>
-    protected override bool ReadsDeferredWeights => true;
-
-    bool IModelLayout.ForwardIsCollective => Inner.Layout.ForwardIsCollective;
-
-    bool IModelLayout.OptimizesPieces => Inner.Layout.OptimizesPieces;
-
-    IReadOnlyList<Parameter> IModelLayout.GetOptimizedParameters(bool byName) => Inner.Layout.GetOptimizedParameters(byName);
-
-    void IModelLayout.ReadMissingAsNaN(bool isAllowed) => Inner.Layout.ReadMissingAsNaN(isAllowed);
-
-    void IModelLayout.ExplainNonFinite(Func<bool> isFinite) =>
-        Inner.Layout.ExplainNonFinite(() => ValueCollectives.AllTrue(Group, isFinite()));
-
-    StrategyTraits IDeclaresTraits.Traits => AddState(DeclaredTraits.ForTensorParallel(Inner.Traits, Group.WorldSize)) with
-    {
-        OptimizerInput = Group.WorldSize > 1 && !Layout.OptimizesPieces ? OptimizerInput.Slices : Inner.Traits.OptimizerInput,
-    };
-
     /// <summary>On the first call, broadcasts the model from the group's rank 0 and keeps only this rank's shards.</summary>
     /// <exception cref="ArgumentException">The plan does not fit the model; the message names the module and the sizes.</exception>
     /// <exception cref="InvalidOperationException">The ranks' models or random generators differ.</exception>
@@ -83,6 +69,8 @@ public sealed class TensorParallel : ModelParallelStrategy, IModelLayout, IDecla
         }
 
         Inner.Attach(model);
+        // The tensors whose gradients are synchronized. If the inner strategy is ZeRO, the optimizer has flat pieces, so these are the
+        // model's parameters. Otherwise they are the optimizer's tensors, such as master weights.
         optimized = Layout.OptimizesPieces ? Inner.Trained : Inner.Layout.GetOptimizedParameters();
         this.model = model;
         if (!isChanged) return;
@@ -91,23 +79,15 @@ public sealed class TensorParallel : ModelParallelStrategy, IModelLayout, IDecla
             .Select(pair => (pair.optimized, shardedModel.HasPartialGradient(pair.trained))));
     }
 
-    void IModelLayout.ReplaceModules(nn.Module model) => ShardModel(model, isStage: true);
-
-    void IModelLayout.SendGradients() => Inner.Layout.SendGradients();
-
-    void IModelLayout.WatchOptimizer(optim.Optimizer optimizer) => Inner.Layout.WatchOptimizer(optimizer);
-
-    void IModelLayout.BeginCustomStep() => Inner.Layout.BeginCustomStep();
-
-    // An inner strategy that shards gradients calls this first, while each gradient still has its parameter's shape.
-    private protected override bool TryCompleteGradients(IEnumerable<Parameter> parameters)
+    /// <inheritdoc/>
+    protected override StepOutcome Step(TrainingStep step)
     {
-        if (!base.TryCompleteGradients(parameters)) return false;
-        DenseGradients.Make(parameters);
-        SynchronizeReplicated(parameters);
-        return true;
+        StepOutcome outcome = Inner.Run(new TensorStep(this, step));
+        CommunicationTime = collectives.Time + Inner.CommunicationTime;
+        return outcome;
     }
 
+    /// <summary>Gives all ranks the same model, and then keeps only this rank's shards of it. Collective.</summary>
     private TensorShardedModel ShardModel(nn.Module model, bool isStage)
     {
         if (Group.WorldSize > 1)
@@ -119,16 +99,45 @@ public sealed class TensorParallel : ModelParallelStrategy, IModelLayout, IDecla
         return sharded = new TensorShardedModel(model, plan, region, isStage);
     }
 
-    /// <inheritdoc/>
-    protected override IDisposable BeginNoSync() => Inner.NoSync();
+    // An inner strategy that shards gradients calls this first, while each gradient still has its parameter's shape.
+    private protected override bool TryCompleteGradients(IEnumerable<Parameter> parameters)
+    {
+        if (!base.TryCompleteGradients(parameters)) return false;
+        DenseGradients.Make(parameters);
+        SynchronizeReplicated(parameters);
+        return true;
+    }
+
+    /// <summary>True, because a rank loads only its own shards from a lazily loaded model.</summary>
+    protected override bool ReadsDeferredWeights => true;
+
+    StrategyTraits IDeclaresTraits.Traits => AddState(DeclaredTraits.ForTensorParallel(Inner.Traits, Group.WorldSize)) with
+    {
+        OptimizerInput = Group.WorldSize > 1 && !Layout.OptimizesPieces ? OptimizerInput.Slices : Inner.Traits.OptimizerInput,
+    };
+
+    // IModelLayout tells the trainer how the model is distributed. Most answers are those of the inner strategy.
+    bool IModelLayout.ForwardIsCollective => Inner.Layout.ForwardIsCollective;
+
+    bool IModelLayout.OptimizesPieces => Inner.Layout.OptimizesPieces;
+
+    IReadOnlyList<Parameter> IModelLayout.GetOptimizedParameters(bool byName) => Inner.Layout.GetOptimizedParameters(byName);
+
+    void IModelLayout.ReadMissingAsNaN(bool isAllowed) => Inner.Layout.ReadMissingAsNaN(isAllowed);
+
+    void IModelLayout.ExplainNonFinite(Func<bool> isFinite) =>
+        Inner.Layout.ExplainNonFinite(() => ValueCollectives.AllTrue(Group, isFinite()));
+
+    void IModelLayout.ReplaceModules(nn.Module model) => ShardModel(model, isStage: true);
+
+    void IModelLayout.SendGradients() => Inner.Layout.SendGradients();
+
+    void IModelLayout.WatchOptimizer(optim.Optimizer optimizer) => Inner.Layout.WatchOptimizer(optimizer);
+
+    void IModelLayout.BeginCustomStep() => Inner.Layout.BeginCustomStep();
 
     /// <inheritdoc/>
-    protected override StepOutcome Step(TrainingStep step)
-    {
-        StepOutcome outcome = Inner.Run(new TensorStep(this, step));
-        CommunicationTime = collectives.Time + Inner.CommunicationTime;
-        return outcome;
-    }
+    protected override IDisposable BeginNoSync() => Inner.NoSync();
 
     IReadOnlyList<ParameterHolder> IModelLayout.Holders(nn.Module model) =>
     [
@@ -300,6 +309,7 @@ public sealed class TensorParallel : ModelParallelStrategy, IModelLayout, IDecla
 
         internal override StepOutcome Apply(StepOutcome outcome)
         {
+            // With ZeRO, TryCompleteGradients has already done this.
             if (!owner.Layout.OptimizesPieces) owner.SynchronizeReplicated(owner.optimized);
             bool anyRankStops = !ValueCollectives.AllTrue(owner.Group, !outcome.Stop);
             return base.Apply(outcome with { Stop = anyRankStops });

@@ -3,15 +3,22 @@ using Skein.Core;
 namespace Skein.Training;
 
 /// <summary>
-/// The work queue of push gossip, which runs on rank 0 for one training run. It hands out chunks, which are parts of global batches. A
-/// restarted rank counts steps and chunks from the step at which it rejoined, so this class translates its numbers. Thread-safe.
+/// The work queue of push gossip, which runs on rank 0 for one training run. It hands out chunks, which are parts of global batches: chunk
+/// <c>step * workers + part</c> is that part of that step. A <see cref="ChunkGrant"/> is a worker's next chunk, with the job's progress.
+/// Thread-safe.
 /// </summary>
+/// <remarks>
+/// The <see cref="ChunkQueue"/> does the work, and this class translates the numbers of a restarted rank, which counts from 0 again. If one
+/// of 4 ranks rejoins at step 10, its step 0 is the queue's step 10, and its chunk 0 is the queue's chunk 40.
+/// </remarks>
 /// <param name="ranks">The rank of each worker.</param>
 /// <param name="isPinned">Whether each worker trains its own part of every step.</param>
 internal sealed class ChunkServer(int[] ranks, bool isPinned)
 {
     private readonly Lock gate = new();
     private readonly ChunkQueue queue = new(ranks.Length, isPinned);
+
+    // The step at which each worker rejoined; 0 if it was never restarted.
     private readonly long[] firstSteps = new long[ranks.Length];
 
     /// <inheritdoc cref="ChunkQueue.Take"/>
@@ -37,6 +44,7 @@ internal sealed class ChunkServer(int[] ranks, bool isPinned)
     {
         long firstStep = firstSteps[worker];
         long firstChunk = firstStep * ranks.Length;
+        // The minimum keeps the sum from overflowing.
         long firstUnfinished = Math.Min(request.FirstUnfinished, long.MaxValue - firstChunk) + firstChunk;
         request = request with { Step = request.Step + firstStep, FirstUnfinished = firstUnfinished };
         ChunkGrant grant = queue.Take(worker, request);

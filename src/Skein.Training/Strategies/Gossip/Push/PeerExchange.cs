@@ -40,6 +40,7 @@ internal abstract class PeerExchange : IAsyncDisposable
     private protected PeerExchange(PushNetwork network, int maximumLength)
     {
         Network = network;
+        // With room for the header that EncodeFrame adds.
         MaximumLength = checked(maximumLength + 64);
     }
 

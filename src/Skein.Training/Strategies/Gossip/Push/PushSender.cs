@@ -16,11 +16,16 @@ internal readonly record struct Delivery(long Incarnation, long Count);
 /// At most one message is in flight, and the rank keeps its mass meanwhile. A message that cannot be delivered is added back to the sum.
 /// Thread-safe.
 /// </summary>
+/// <remarks>
+/// In the push-sum protocol, a rank's estimate of the mean parameters is x / w, and a receiver adds a message to its own x and w. The
+/// estimates are right only while the sums of x and w over all ranks are conserved, so mass must never be dropped.
+/// </remarks>
 internal sealed class PushSender : IAsyncDisposable
 {
     /// <summary>The length of a message's header, which has the weight and whether the message is a relay. The vector follows.</summary>
     public const int HeaderLength = sizeof(double) + sizeof(int);
 
+    // Every rank starts with the weight 1, so a rank with this weight has received clearly more than it has sent.
     private const double MinWeightToRelay = 1.5;
 
     private static readonly TimeSpan MaxSendTime = TimeSpan.FromSeconds(30);
