@@ -63,6 +63,7 @@ internal static unsafe class BasicCollectives
             bool isLastStep = step == n - 2;
             byte* target = isLastStep ? call.Output : next;
             if (target != Address(receivedPart)) Copy(target, Address(receivedPart), Length(receivedPart));
+            // The target holds the values of 1 rank, and the arriving partial sum those of step + 1 ranks.
             links.ExchangeReduce(
                 (rank + 1) % n, partial, Length(sentPart), (rank + n - 1) % n, target, Length(receivedPart), call, 1, step + 1);
             byte* sentBuffer = partial;
@@ -107,17 +108,20 @@ internal static unsafe class BasicCollectives
                 : new Links.Stream(to, broadcastPart, (nint)(call.SendCounts[rank] * size));
             byte* target = call.Output + Offset(call, receiveCounts, from);
             nint bytes = (nint)(receiveCounts[from] * size);
+            // With limited counts, a receive count is only an upper limit of what that rank sends.
             arriving[step - 1] = call.Layout == CollectiveCall.LimitedCounts
                 ? new Links.Stream(from, target, 0) { Limit = bytes }
                 : new Links.Stream(from, target, bytes);
         }
 
+        // A layout of 0 means that all parts have the same length.
         bool hasCountPerPeer = broadcastPart is null && call.Layout != 0;
         links.ExchangeAll(
             new Span<Links.Stream>(outgoing, n - 1), new Span<Links.Stream>(arriving, n - 1), hasCountPerPeer ? call.SendCounts : null,
             hasCountPerPeer ? receiveCounts : null);
     }
 
+    /// <summary>Returns the byte offset of a part, given each part's number of elements.</summary>
     private static nint Offset(CollectiveCall call, long[] counts, int part)
     {
         long start = 0;

@@ -4,8 +4,9 @@ using Skein.Collectives.Transports;
 namespace Skein.Collectives.Algorithms;
 
 /// <summary>
-/// Reduce and broadcast over a binomial tree, in log2 N steps for N ranks. A rank's position counts from the root, which has position 0.
-/// Clearing the lowest set bit of a position gives the position of its parent.
+/// Reduce and broadcast over a binomial tree, in log2 N steps for N ranks. The root is given as an index into the array of ranks. A rank's
+/// position counts from the root, which has position 0. Clearing the lowest set bit of a position gives the position of its parent: 0 has
+/// the children 1, 2 and 4, and 4 has the children 5 and 6.
 /// </summary>
 internal static unsafe class Tree
 {
@@ -67,6 +68,7 @@ internal static unsafe class Tree
         {
             bool moved = links.Pull(ref arriving);
             bool received = links.Received(arriving);
+            // Only complete pieces are forwarded.
             nint available = received ? bytes : arriving.Done / piece * piece;
             bool done = received;
             int blockedChild = -1;

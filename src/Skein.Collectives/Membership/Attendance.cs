@@ -2,14 +2,21 @@ namespace Skein.Collectives.Rendezvous;
 
 /// <summary>
 /// A snapshot of which processes wait to form an elastic job's next generation (a period with one fixed set of ranks), and which are still
-/// missing. It decides whether the generation can form, and with which ranks. A "survivor" was a rank of the previous generation, and a
-/// "newcomer" was not.
+/// missing. <see cref="ElasticRendezvous"/> reads one snapshot after another, until <see cref="ChooseRanks"/> returns the ranks.
 /// </summary>
+/// <remarks>
+/// A "survivor" was a rank of the previous generation, and a "newcomer" was not. The generation expects all previous ranks; the first
+/// generation expects all processes that were launched together. The heartbeat of an expected process that has not entered decides:
+/// - Ended (its launcher has reported its exit): it is ignored.
+/// - Silent (no heartbeat for the full timeout): it is "lost", and the generation forms without it.
+/// - Overdue (one heartbeat is late): it is lost if no other process is absent, and otherwise awaited.
+/// - Alive: it is "awaited", so the generation does not form until it enters or the wait times out.
+/// </remarks>
 internal sealed class Attendance
 {
+    // A process is identified by its number from the launcher, and by how often that number has been restarted.
     private readonly Dictionary<(int Process, int Restarts), int> previousRankOf;
 
-    // The missing processes: those that the generation still waits for, and those that it treats as lost.
     private readonly List<int> awaited = [];
     private readonly List<int> lost = [];
     private readonly bool hasOnlyNewcomers;
@@ -28,7 +35,7 @@ internal sealed class Attendance
             // Dropping one process that is merely late costs only another rendezvous. Dropping several may lose the last copy of some
             // state, so then each must be silent for the full timeout.
             bool isLost = state == Liveness.Silent || (state == Liveness.Overdue && absent.Length == 1);
-            // A process of the first generation sends no heartbeat before it arrives.
+            // A process of the first generation sends no heartbeat before it arrives, so it is always awaited.
             if (isLost && previousRanks.Length > 0) lost.Add(process);
             else awaited.Add(process);
         }
@@ -40,7 +47,10 @@ internal sealed class Attendance
     /// <summary>Whether a present process has <see cref="ProcessGroupOptions.AcceptFewerRanks"/> set.</summary>
     public bool AcceptsFewer { get; init; }
 
-    /// <summary>Whether a present process has timed out. It will soon end, or return at another address to save its state.</summary>
+    /// <summary>
+    /// Whether a present process has timed out. It must not become a rank: it will soon exit, or enter again with another address to save
+    /// its state.
+    /// </summary>
     public bool IsAnyGivingUp { get; init; }
 
     /// <summary>The expected processes that have neither entered nor ended.</summary>
@@ -59,8 +69,8 @@ internal sealed class Attendance
         if (hasOnlyNewcomers && Missing.Length > 0) return [];
         int count = AcceptsFewer ? Math.Min(Present.Length, size.Most) : size.RanksOf(Present.Length);
 
-        // Rank r of a sharded model holds shard r % Multiple. Order the survivors so that one holder of every shard comes before any second
-        // holder. Then no shard loses all its holders when some survivors must be left out.
+        // A model is sharded over size.Multiple ranks, and rank r held shard r % Multiple. Order the survivors so that one holder of every
+        // shard comes before any second holder. Then no shard loses all its holders when some survivors must be left out.
         IEnumerable<Entrant> survivors = Present.Where(IsSurvivor)
             .GroupBy(survivor => previousRankOf[survivor.Id] % size.Multiple).SelectMany(static holdersOfShard => holdersOfShard.Index())
             .OrderBy(static holder => holder.Index).Select(static holder => holder.Item);

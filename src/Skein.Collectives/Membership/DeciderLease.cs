@@ -3,15 +3,22 @@ using System.Globalization;
 namespace Skein.Collectives.Rendezvous;
 
 /// <summary>
-/// Leader election among the processes that wait for an elastic job's next generation. The lease's holder, the "decider", repeatedly reads
-/// which processes have arrived (<see cref="Attendance"/>), so that the others need not. It renews the lease each time, and another process
-/// takes over when the renewals stop. Two simultaneous holders cost only extra store requests, because the generation's ranks are written
-/// by compare-and-set.
+/// Leader election among the processes that wait for an elastic job's next generation (a period with one fixed set of ranks). Reading which
+/// processes have arrived (the <see cref="Attendance"/>) takes many store requests. So one process, the "decider", does it repeatedly for
+/// all, until it can write the generation's ranks.
 /// </summary>
+/// <remarks>
+/// The lease is one key in the store, with a value such as "3 17": the holder's process number, and its count of renewals. The decider
+/// calls <see cref="ClaimAsync"/> after each reading, which changes the value. The other processes call <see cref="PollAsync"/>, and claim
+/// the lease once the value stops changing. Two simultaneous holders cost only extra store requests, because the generation's ranks are
+/// written by compare-and-set.
+/// </remarks>
 /// <param name="store">The job's rendezvous store.</param>
 /// <param name="name">The generation's name, which prefixes its keys.</param>
 /// <param name="process">This process's number.</param>
-/// <param name="arrivalNumber">The generation's arrival count after this process entered; null if this process is not counted.</param>
+/// <param name="arrivalNumber">
+/// The number of arrivals up to and including this process; null if it is a newcomer, which is not counted.
+/// </param>
 internal sealed class DeciderLease(Store store, string name, int process, long? arrivalNumber)
 {
     // Expiry counts polls instead of seconds, because a slow store delays the holder and the other processes alike.
@@ -29,7 +36,10 @@ internal sealed class DeciderLease(Store store, string name, int process, long? 
     /// <summary>Whether this process is the decider, as far as it knows.</summary>
     public bool IsHeld { get; private set; }
 
-    /// <summary>The decider's latest <see cref="Attendance.IsTraining"/>.</summary>
+    /// <summary>
+    /// Whether the decider has found that the previous generation still trains. It appends this to the lease, so that the other processes
+    /// know to wait without a timeout.
+    /// </summary>
     public bool IsTraining => lease?.EndsWith(TrainingSuffix, StringComparison.Ordinal) == true;
 
     /// <summary>Acquires or renews the lease, unless another process has changed it since this process read it.</summary>
@@ -50,7 +60,8 @@ internal sealed class DeciderLease(Store store, string name, int process, long? 
         lease = newLease;
         arrivals = newArrivals;
 
-        // No decider is needed while the expected processes keep arriving, because the last arrivals read the attendance themselves.
+        // The last few processes to arrive each read the attendance once, without the lease. So a first decider is needed only when the
+        // arrivals stop.
         bool isVacant = lease is null ? !areArriving : unchangedPolls >= PollsToExpire;
         if (isVacant) await ClaimAsync(IsTraining, cancellationToken).ConfigureAwait(false);
     }

@@ -10,15 +10,22 @@ namespace Skein.Collectives.Rendezvous;
 /// as the generation's "outcome", so that each other rank reads only one key.
 /// </summary>
 /// <remarks>
-/// A rank may find that it already has an entry, from an earlier communicator or from a process that has exited. It then marks the
+/// <para>
+/// A rank may find that it already has an entry, from an earlier process group or from a process that has exited. It then marks the
 /// generation as superseded and opens the next one, and the waiting ranks move there too. That is how survivors and restarted processes
-/// find each other. The first compare-and-set decides the outcome, so all ranks see the same one. The keys in the store are:
+/// find each other. The first compare-and-set decides the outcome, so all ranks see the same one.
+/// </para>
+/// <para>
+/// <see cref="JoinAsync"/> is the whole protocol. The methods after it use the same keys without waiting for all ranks:
+/// <see cref="RankMembership"/> enters, finds and withdraws single ranks, and <see cref="Roster"/> reports and awaits them for a launcher.
+/// An elastic job forms its generations with <see cref="ElasticRendezvous"/> instead. The keys in the store are:
+/// </para>
 /// <code>
 /// JOB/generation      the number N of the current generation
 /// JOB/entered/RANK    exists once the rank has entered any generation
-/// JOB/N/rank/RANK     the rank's address, or "gone:" and a reason
+/// JOB/N/rank/RANK     the rank's entry: its address, or "gone:" and a reason
 /// JOB/N/entered       the number of ranks that have entered
-/// JOB/N/outcome       "formed" and the addresses, "superseded by rank R", or why a rank will not come
+/// JOB/N/outcome       "formed" and the roster (all addresses, by rank), "superseded by rank R", or why a rank will not come
 /// JOB/N/cannot-join   the error of a rank that cannot join
 /// </code>
 /// </remarks>
@@ -35,7 +42,7 @@ internal sealed record Generation(string Name, long Number, RankAddress[] Addres
     private const string Formed = "formed\n";
     private const string Superseded = "superseded by rank ";
 
-    /// <summary>Returns the generation that a roster describes.</summary>
+    /// <summary>Returns the generation whose ranks are the given processes, in that order.</summary>
     public static Generation Create(string jobName, long number, Entrant[] ranks) =>
         new(NameOf(jobName, number), number, Array.ConvertAll(ranks, static rank => rank.Address))
         {
@@ -59,6 +66,7 @@ internal sealed record Generation(string Name, long Number, RankAddress[] Addres
         long start = Stopwatch.GetTimestamp();
         while (true)
         {
+            // 1. Enter, and count the arrival.
             long number = await EnterAsync(store, jobName, rank, address, cancellationToken).ConfigureAwait(false);
             string name = NameOf(jobName, number);
             bool isLast = await store.AddAsync(ArrivalsKey(name), 1, cancellationToken).ConfigureAwait(false) == worldSize;
@@ -66,6 +74,7 @@ internal sealed record Generation(string Name, long Number, RankAddress[] Addres
             string outcome;
             try
             {
+                // 2. The last rank publishes the roster, and all ranks wait for the outcome.
                 if (isLast) await PublishRosterAsync(store, name, rank, worldSize, cancellationToken).ConfigureAwait(false);
                 outcome = await AwaitOutcomeAsync(
                     store, name, worldSize, remaining > TimeSpan.Zero ? remaining : TimeSpan.Zero, cancellationToken).ConfigureAwait(false);
@@ -77,10 +86,12 @@ internal sealed record Generation(string Name, long Number, RankAddress[] Addres
                 throw;
             }
 
+            // 3. Return the generation, throw, or try again in the next generation.
             if (outcome.StartsWith(Formed, StringComparison.Ordinal))
             {
                 Entrant[] ranks = Entrant.ParseRoster(outcome.AsSpan(Formed.Length));
-                // With a longer roster, rank 0's failure detector finds the world sizes that differ, and tells every rank.
+                // The roster's length differs only if the ranks were started with different world sizes. If it is longer, this rank can
+                // still connect, and rank 0's failure detector then reports the mismatch to every rank.
                 if (ranks.Length >= worldSize) return Create(jobName, number, ranks[..worldSize]);
                 throw await ReportWorldSizeAsync(store, name, rank, worldSize, cancellationToken).ConfigureAwait(false);
             }
@@ -211,6 +222,7 @@ internal sealed record Generation(string Name, long Number, RankAddress[] Addres
         Store store, string name, int publisher, int worldSize, CancellationToken cancellationToken)
     {
         string?[] entries = await ReadEntriesAsync(store, name, worldSize, cancellationToken).ConfigureAwait(false);
+        // The arrivals are complete although an entry is missing, so a rank beyond this world size has entered.
         if (Array.IndexOf(entries, null) >= 0)
         {
             throw await ReportWorldSizeAsync(store, name, publisher, worldSize, cancellationToken).ConfigureAwait(false);
@@ -234,6 +246,7 @@ internal sealed record Generation(string Name, long Number, RankAddress[] Addres
     internal static Task<string?[]> ReadEntriesAsync(Store store, string name, int count, CancellationToken cancellationToken) =>
         store.ReadAllAsync([.. Enumerable.Range(0, count).Select(rank => RankKey(name, rank))], cancellationToken);
 
+    /// <summary>Sets a generation's outcome. Returns false if it already has one.</summary>
     internal static Task<bool> TrySetOutcomeAsync(Store store, string name, string outcome, CancellationToken cancellationToken) =>
         store.CompareAndSetAsync(OutcomeKey(name), null, Encoding.UTF8.GetBytes(outcome), cancellationToken);
 

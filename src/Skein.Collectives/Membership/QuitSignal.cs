@@ -5,7 +5,7 @@ namespace Skein.Collectives;
 
 /// <summary>
 /// Makes SIGQUIT dump a rank's diagnostics instead of ending its process. The handler is installed from before the rendezvous until the
-/// rank has left. Thread-safe.
+/// rank has left, and ignores the signal until <see cref="Serve"/> is called. Thread-safe.
 /// </summary>
 internal sealed class QuitSignal : IDisposable
 {

@@ -28,7 +28,10 @@ public sealed partial class FederatedSimulation
         };
     }
 
-    /// <summary>Adds the results of the clients' training to a round's statistics.</summary>
+    /// <summary>
+    /// Adds the results of the clients' training to a round's statistics. With differential privacy or secure aggregation, the updates go
+    /// into <paramref name="protectedSum"/>, which counts their bytes and hides their norms; otherwise it is null.
+    /// </summary>
     private static FederatedRound SummarizeTraining(FederatedRound summary, ClientReport[] reports, ProtectedSum? protectedSum)
     {
         long samples = reports.Sum(static report => report.Samples);

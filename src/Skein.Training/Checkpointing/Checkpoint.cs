@@ -241,7 +241,8 @@ public sealed partial class Checkpoint
     private Tensor? Read(SavedTensor tensor, TensorSlice slice, int? copy)
     {
         using DisposeScope scope = NewDisposeScope();
-        // No world size has 0 copies, so asking for that count applies the tensor's resharding rule, such as averaging.
+        // Without a copy, ask for one of 0 copies. That count never equals the saved one, so the tensor's rule for a changed world size
+        // applies, such as averaging the copies.
         var wanted = new Placement(slice, tensor.StateRule, copy ?? 0, copy is null ? 0 : tensor.Copies);
         Tensor? values = Checkpointing.Reshard.Read(tensor.Name, wanted, state[tensor.Name]);
         return values?.to(tensor.Type).reshape([.. slice.Lengths]).MoveToOuterDisposeScope();

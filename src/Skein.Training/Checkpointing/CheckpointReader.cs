@@ -5,10 +5,15 @@ using TorchSharp;
 
 namespace Skein.Training.Checkpointing;
 
-/// <summary>
-/// Reads tensor slices from a checkpoint's safetensors files. It reads only the blocks that contain the requested elements, and verifies
-/// their checksums. Thread-safe.
-/// </summary>
+/// <summary>Reads tensor values from a checkpoint's safetensors files, and verifies their checksums. Thread-safe.</summary>
+/// <remarks>
+/// A tensor is saved as "slices": rectangular parts, each in one file. After a change of the world size, a rank may need only some
+/// contiguous ranges of a slice, called "runs". So that it need not read the rest, a slice is split into "blocks" with cumulative
+/// checksums: checksum i covers the slice from its start to the end of block i. To copy some runs, the reader:
+/// 1. reads the blocks i to j that contain them, in pieces that fit into the processor's cache;
+/// 2. continues checksum i - 1 over each piece, and copies the piece's part of the runs;
+/// 3. compares the result with checksum j.
+/// </remarks>
 /// <param name="storage">The storage that holds the checkpoint.</param>
 /// <param name="index">The checkpoint's index.</param>
 /// <param name="folder">The checkpoint's folder; null for the usual name.</param>
@@ -19,6 +24,7 @@ internal sealed unsafe class CheckpointReader(CheckpointStorage storage, Checkpo
     private const int MaxPieceBytes = 512 << 10;
 
     private readonly string folder = folder ?? CheckpointFolder.NameOf(index.Step);
+    // By file, and then by a slice's key in that file: the slice's byte offset and length.
     private readonly Dictionary<string, Dictionary<string, (long Begin, long Bytes)>> headers = [];
 
     /// <summary>Returns the saved state. Values are read lazily, when a rank restores its parts.</summary>
@@ -45,17 +51,19 @@ internal sealed unsafe class CheckpointReader(CheckpointStorage storage, Checkpo
         }
     }
 
+    /// <summary>Returns one lazily read part for each of a tensor's slices.</summary>
     private IEnumerable<SavedPart> ListParts(SavedTensor tensor)
     {
         torch.ScalarType type = tensor.Type;
         StateRule rule = tensor.StateRule;
         SavedSlice? previous = null;
-        TensorSlice? box = null;
+        TensorSlice? region = null;
         foreach (SavedSlice slice in tensor.Slices)
         {
-            if (box is null || !slice.SharesBoxWith(previous)) box = TensorSlice.OfBox(tensor.Shape, slice.Offset, slice.Shape);
+            // The ranks' copies of a tensor cover the same region, so they share one object.
+            if (region is null || !slice.SharesBoxWith(previous)) region = TensorSlice.OfBox(tensor.Shape, slice.Offset, slice.Shape);
             previous = slice;
-            yield return new PartInFile(this, tensor, slice, new(box, rule, slice.Copy, tensor.Copies), type);
+            yield return new PartInFile(this, tensor, slice, new(region, rule, slice.Copy, tensor.Copies), type);
         }
     }
 
@@ -106,7 +114,7 @@ internal sealed unsafe class CheckpointReader(CheckpointStorage storage, Checkpo
     /// <param name="file">The slice's file.</param>
     /// <param name="begin">The slice's byte offset in the file.</param>
     /// <param name="range">The bytes to read, relative to the slice.</param>
-    /// <param name="runs">The contiguous runs to copy, in bytes and in ascending order.</param>
+    /// <param name="runs">The runs to copy, ascending, in bytes. <c>From</c> is in the slice, and <c>To</c> in the destination.</param>
     /// <param name="destination">The memory that the runs are copied to.</param>
     /// <param name="checksum">The checksum of the slice's bytes before the range.</param>
     /// <returns>The checksum up to the range's end, computed while each piece is in the processor's cache.</returns>
@@ -121,6 +129,7 @@ internal sealed unsafe class CheckpointReader(CheckpointStorage storage, Checkpo
             for (long position = requestStart; position < end; position += MaxPieceBytes)
             {
                 int length = (int)Math.Min(MaxPieceBytes, end - position);
+                // Drop the runs that end before this piece.
                 while (runs is [var done, ..] && done.From + done.Count <= position) runs = runs[1..];
                 // A piece that lies within one run is read straight into the destination.
                 bool isInOneRun = runs is [var next, ..] && next.From <= position && position + length <= next.From + next.Count;
@@ -136,6 +145,7 @@ internal sealed unsafe class CheckpointReader(CheckpointStorage storage, Checkpo
         return checksum;
     }
 
+    /// <summary>Copies the parts of the runs that lie in a piece, which starts at <paramref name="position"/> in its slice.</summary>
     private static void CopyRuns(ReadOnlySpan<byte> piece, long position, ReadOnlySpan<CommonRun> runs, byte* destination)
     {
         foreach (CommonRun run in runs)
@@ -158,11 +168,12 @@ internal sealed unsafe class CheckpointReader(CheckpointStorage storage, Checkpo
             long bytes = Placement.Slice.Count * size;
             IReadOnlyList<uint> checksums = slice.Crc32cOfBlocks ?? [slice.Crc32c];
             long blockBytes = checksums.Count > 1 ? BlockChecksums.BlockBytes(bytes) : bytes;
+            // Convert the runs from elements to bytes.
             ReadOnlySpan<CommonRun> unread = runs.Where(static run => run.Count > 0)
                 .Select(run => new CommonRun(run.To * size, run.From * size, run.Count * size)).ToArray();
             while (!unread.IsEmpty)
             {
-                // Runs in adjacent blocks are read together.
+                // Collect the next runs whose blocks have no gap between them, to read them together.
                 int firstBlock = (int)(unread[0].From / blockBytes), lastBlock = firstBlock;
                 int runCount = 0;
                 for (; runCount < unread.Length && unread[runCount].From / blockBytes <= lastBlock + 1; runCount++)

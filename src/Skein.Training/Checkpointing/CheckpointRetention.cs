@@ -3,16 +3,24 @@ using Skein.Core.Units;
 namespace Skein.Training.Checkpointing;
 
 /// <summary>
-/// Deletes the checkpoints that a run no longer needs. With <see cref="CheckpointOptions.Keep"/>, the latest K stay, as with torchtitan's
-/// <c>keep_latest_k</c>. Otherwise, old checkpoints thin out with age. Every kind of job and storage has this policy.
+/// Deletes the checkpoints that a run no longer needs, after each new one is complete. There are two policies, by count and by age, which
+/// apply to every kind of job and storage.
 /// </summary>
 /// <remarks>
-/// By default, a checkpoint is deleted once its older neighbour is at most twice as old as its newer one. Any moment N hours ago is then
-/// preceded by a checkpoint of at most 2N hours ago, and the number of checkpoints grows with the logarithm of the training time.
-/// Only automatic checkpoints thin out: those of the default interval, and those after a signal or a failure in a job without a schedule.
-/// One that SIGUSR1 requests stays. When the checkpoints exceed a quarter of the available disk space, Skein warns and leaves wider gaps,
-/// but the latest two and the one before the learning rate's decay always stay.
-/// A week of training leaves at most 20 checkpoints. A bucket has no size limit.
+/// <para>
+/// By count (<see cref="CheckpointOptions.Keep"/>): the latest K stay, as with torchtitan's <c>keep_latest_k</c>.
+/// </para>
+/// <para>
+/// By age (the default): a checkpoint is deleted once its older neighbour is at most twice as old as its newer one. Of the ages 2, 3 and 4
+/// hours, the middle one goes. Any moment N hours ago is then preceded by a checkpoint of at most 2N hours ago, and a week of training
+/// leaves at most 20 checkpoints. When they exceed a quarter of the available disk space, Skein warns and leaves wider gaps; a bucket has
+/// no size limit. The latest two and the one before the learning rate's decay always stay.
+/// </para>
+/// <para>
+/// Only "automatic" checkpoints are deleted by age: those of the default interval, and those after a signal or a failure in a job without a
+/// schedule. One that SIGUSR1 requests stays. A checkpoint is "superseded" if it was found damaged or the run was rolled back past it,
+/// "usable" if it is intact and not superseded, and "finite" if its weights have no NaN or infinity.
+/// </para>
 /// </remarks>
 internal sealed class CheckpointRetention(CheckpointFolder folder, CheckpointOptions options)
 {
@@ -28,6 +36,7 @@ internal sealed class CheckpointRetention(CheckpointFolder folder, CheckpointOpt
     public void Apply(CheckpointIndex latest)
     {
         if (options.Keep is null && !options.RetainsHistory) return;
+        // The latest step comes first, here and in the lists of checkpoints below.
         long[] steps = [.. folder.Steps().Where(step => step <= latest.Step)];
         List<long> expired = options.Keep is { } keep ? ListExpiredByCount(steps, keep) : ListExpiredByAge(steps);
         foreach (long step in expired)
@@ -38,18 +47,8 @@ internal sealed class CheckpointRetention(CheckpointFolder folder, CheckpointOpt
     }
 
     /// <summary>
-    /// Returns the gap that deleting a checkpoint would leave: the age of its older neighbour divided by that of its newer one. The history
-    /// lists the latest checkpoint first.
+    /// Lists the steps before the latest <paramref name="keep"/> usable checkpoints, except those that must stay for another reason.
     /// </summary>
-    private static double MeasureGap(List<CheckpointIndex> history, int position)
-    {
-        if (position == history.Count - 1) return double.PositiveInfinity;
-        double newerAge = history[0].TrainedSeconds - history[position - 1].TrainedSeconds;
-        double olderAge = history[0].TrainedSeconds - history[position + 1].TrainedSeconds;
-        return olderAge / Math.Max(newerAge, double.Epsilon);
-    }
-
-    /// <summary>Lists the steps before the latest <c>keep</c> checkpoints, except the last finite ones and the permanent ones.</summary>
     private List<long> ListExpiredByCount(long[] steps, int keep)
     {
         // Each check reads an index, possibly from an object store, and a run may have thousands of permanent checkpoints.
@@ -58,13 +57,17 @@ internal sealed class CheckpointRetention(CheckpointFolder folder, CheckpointOpt
         if (latest.Length < keep) return [];
         long[] older = Array.FindAll(steps, step => step < latest[^1].Step);
 
+        // The latest finite checkpoints stay, so that a run that has diverged does not delete all of its good ones.
         IEnumerable<CheckpointIndex> finite = latest.Concat(ReadUsable(older)).Where(static index => !index.IsNonFinite);
         List<CheckpointIndex> retained = [.. finite.Take(keep)];
+        // The default interval of a job on one host writes "optional" checkpoints, which must not displace the others.
         if (options.IsIntervalOptional) retained.AddRange(finite.Where(static index => !index.IsOptional).Take(keep));
         return [.. older.Except(retained.Select(static index => index.Step)).Except(ListPermanent(steps))];
     }
 
-    /// <summary>Lists the first checkpoint at or after each multiple of <see cref="CheckpointOptions.KeepEvery"/>.</summary>
+    /// <summary>
+    /// Lists the checkpoints that stay for good: the first at or after each multiple of <see cref="CheckpointOptions.KeepEvery"/>.
+    /// </summary>
     private IEnumerable<long> ListPermanent(long[] steps)
     {
         if (options.KeepEvery is not { } every) yield break;
@@ -72,6 +75,8 @@ internal sealed class CheckpointRetention(CheckpointFolder folder, CheckpointOpt
         {
             long first = period.First();
             if (first % every == 0) yield return first;
+            // Period 0 comes before the first multiple. A later period retains its first finite checkpoint. If it has only one, that one
+            // stays without a request for its index.
             if (period.Key == 0) continue;
             if (period.Count() == 1) yield return first;
             else if (ReadUsable(period).FirstOrDefault(static index => !index.IsNonFinite) is { } finite) yield return finite.Step;
@@ -82,6 +87,7 @@ internal sealed class CheckpointRetention(CheckpointFolder folder, CheckpointOpt
     private List<long> ListExpiredByAge(long[] steps)
     {
         List<long> expired = [];
+        // The automatic checkpoints that are worth resuming from.
         List<CheckpointIndex> history = [];
         foreach (long step in steps)
         {
@@ -95,7 +101,10 @@ internal sealed class CheckpointRetention(CheckpointFolder folder, CheckpointOpt
         return [.. expired, .. ThinOut(history)];
     }
 
-    /// <summary>Removes checkpoints from a history, always the one that leaves the smallest gap, and returns their steps.</summary>
+    /// <summary>
+    /// Removes checkpoints from a history, always the one that leaves the smallest gap, until all others are needed and fit on the disk.
+    /// Returns the removed steps.
+    /// </summary>
     private List<long> ThinOut(List<CheckpointIndex> history)
     {
         List<long> removed = [];
@@ -114,6 +123,18 @@ internal sealed class CheckpointRetention(CheckpointFolder folder, CheckpointOpt
             bytes -= history[position].Bytes;
             history.RemoveAt(position);
         }
+    }
+
+    /// <summary>
+    /// Returns the gap that deleting a checkpoint would leave: the age of its older neighbour divided by that of its newer one. The history
+    /// lists the latest checkpoint first.
+    /// </summary>
+    private static double MeasureGap(List<CheckpointIndex> history, int position)
+    {
+        if (position == history.Count - 1) return double.PositiveInfinity;
+        double newerAge = history[0].TrainedSeconds - history[position - 1].TrainedSeconds;
+        double olderAge = history[0].TrainedSeconds - history[position + 1].TrainedSeconds;
+        return olderAge / Math.Max(newerAge, double.Epsilon);
     }
 
     private void WarnOfDisk(double allowedBytes)

@@ -42,7 +42,9 @@ internal sealed class IdleState
         lock (gate) held = null;
     }
 
-    /// <summary>Saves the state. Returns the step that can be resumed; null if there is no state, or after a warning.</summary>
+    /// <summary>
+    /// Saves the state. Returns the step that can be resumed; null if there is no state, or if saving has failed with a warning.
+    /// </summary>
     public long? Save()
     {
         if (!IsHeld) return null;

@@ -15,10 +15,16 @@ internal sealed record Rollback(long Step, long FromStep, DateTimeOffset Time, s
 /// does not go back again. The file is stored beside the checkpoints, because nothing else is sure to outlive a host.
 /// </summary>
 /// <remarks>
-/// A repeated command rolls back again only if it changes the step, <c>--skip-steps</c>, or a setting of the optimizer, schedule, batch
-/// size or precision. A program with <c>CheckpointOptions.Resume</c> returns to each step only once. <c>--resume-from</c> can name a
-/// superseded checkpoint until the run replaces it. Each entry has the <c>step</c>, <c>from_step</c>, <c>time</c>, <c>settings</c> and
-/// <c>skip_steps</c>. A job on <c>--functions</c> cannot roll back.
+/// <para>
+/// A launcher restarts a failed job with the same command, including its <c>--resume-from</c>. A repeated command rolls back again only if
+/// it changes the step, <c>--skip-steps</c>, or a setting of the optimizer, schedule, batch size or precision. A program with
+/// <c>CheckpointOptions.Resume</c> returns to each step only once.
+/// </para>
+/// <para>
+/// A rollback marks the later checkpoints as superseded, and <c>--resume-from</c> can name one of them until the run replaces it. Each
+/// entry has the <c>step</c>, <c>from_step</c>, <c>time</c>, <c>settings</c> and <c>skip_steps</c>. A job on <c>--functions</c> cannot roll
+/// back.
+/// </para>
 /// </remarks>
 internal sealed class RollbackLog(CheckpointStorage storage)
 {

@@ -4,6 +4,9 @@ namespace Skein.Training.Checkpointing;
 
 /// <content>
 /// Resumes a run in three calls: <see cref="FindCheckpointToResume"/>, <see cref="Restore"/> and <see cref="ReleaseResumedCheckpoint"/>.
+/// The checkpoint is either the latest in this run's storage, or a "named" one (<see cref="CheckpointOptions.ResumeFrom"/>), which may
+/// belong to this run or to another. A "successor" is an instance that continues an elastic job after its ranks have changed. It skips the
+/// checks and records that the job has made at its start.
 /// </content>
 public sealed partial class TrainingCheckpoints
 {
@@ -37,6 +40,7 @@ public sealed partial class TrainingCheckpoints
         bool isInRunStorage = !point.IsNamed || options.ResumeFrom!.IsIn(options.Storage);
         if (isInRunStorage) lastSavedStep = resumedStepInStorage = ResumedFrom;
 
+        // Check that this job has the data and the options that the checkpoint was trained with. Order describes this job's samples.
         Order?.CheckPreprocessing(resumedCheckpoint);
         // Naming another run's checkpoint is a way to continue training on other rows, so that only gets a warning.
         if (resumedStepInStorage is not null) Order?.CheckRows(resumedCheckpoint);
@@ -69,7 +73,7 @@ public sealed partial class TrainingCheckpoints
     internal void CountCrash()
     {
         isLoopRunning = false;
-        // A driver computes nothing from the checkpoint, so its workers' failures must not make later resumes skip it.
+        // A LocalSgdDriver only coordinates remote workers, and their failures must not make later resumes skip the checkpoint.
         if (!strategy.IsMain || strategy is LocalSgdDriver || resumedStepInStorage is not { } step) return;
         try
         {

@@ -28,6 +28,7 @@ internal sealed class CompressedAverage
     private CompressedAllReduce allReduce;
     private float[] residual;
     private float[] nextResidual;
+    // The momentum buffer; empty without momentum.
     private float[] velocity;
     private float[] nextVelocity;
     private long averageCount;
@@ -83,30 +84,6 @@ internal sealed class CompressedAverage
 
     private bool HasErrorFeedback => options.FeedsBackError(Spec);
 
-    /// <summary>Changes the compression method between two steps. The residual carries over to the next average.</summary>
-    public void SwitchMethod(CompressionSpec spec)
-    {
-        if (spec == Spec) return;
-        if (residual.Length == 0) residual = new float[length];
-        allReduce.AddAverageResidual(residual);
-        earlierBytes += allReduce.BytesSent;
-        earlierCommunicationTime += allReduce.CommunicationTime;
-        Spec = spec;
-        allReduce = CreateAllReduce();
-    }
-
-    /// <summary>Combines the statistics of several buckets. Their relative errors are weighted by bucket length.</summary>
-    public static CompressionStatistics Sum(IReadOnlyList<CompressedAverage> averages)
-    {
-        CompressionStatistics[] perBucket = [.. averages.Select(static average => average.Statistics)];
-        double values = averages.Sum(static average => (double)average.length);
-        return new CompressionStatistics(
-            perBucket.Sum(static bucket => bucket.BytesSent),
-            perBucket.Sum(static bucket => bucket.UncompressedBytes),
-            TimeSpan.FromTicks(perBucket.Sum(static bucket => bucket.ComputeTime.Ticks)),
-            values > 0 ? averages.Zip(perBucket, (average, statistics) => statistics.RelativeError * average.length / values).Sum() : 0);
-    }
-
     /// <summary>
     /// Replaces this rank's gradients by the compressed average over all ranks. Call <see cref="FinishStep"/> afterwards.
     /// </summary>
@@ -145,6 +122,18 @@ internal sealed class CompressedAverage
         (velocity, nextVelocity) = (nextVelocity, velocity);
     }
 
+    /// <summary>Changes the compression method between two steps. The residual carries over to the next average.</summary>
+    public void SwitchMethod(CompressionSpec spec)
+    {
+        if (spec == Spec) return;
+        if (residual.Length == 0) residual = new float[length];
+        allReduce.AddAverageResidual(residual);
+        earlierBytes += allReduce.BytesSent;
+        earlierCommunicationTime += allReduce.CommunicationTime;
+        Spec = spec;
+        allReduce = CreateAllReduce();
+    }
+
     /// <summary>
     /// Returns the checkpoint state, by parameter name. Only the mean of the ranks' residuals matters, so a job can resume with another
     /// world size.
@@ -166,6 +155,18 @@ internal sealed class CompressedAverage
         }
 
         foreach (StateTensor part in allReduce.State(slots)) yield return part;
+    }
+
+    /// <summary>Combines the statistics of several buckets. Their relative errors are weighted by bucket length.</summary>
+    public static CompressionStatistics Sum(IReadOnlyList<CompressedAverage> averages)
+    {
+        CompressionStatistics[] perBucket = [.. averages.Select(static average => average.Statistics)];
+        double values = averages.Sum(static average => (double)average.length);
+        return new CompressionStatistics(
+            perBucket.Sum(static bucket => bucket.BytesSent),
+            perBucket.Sum(static bucket => bucket.UncompressedBytes),
+            TimeSpan.FromTicks(perBucket.Sum(static bucket => bucket.ComputeTime.Ticks)),
+            values > 0 ? averages.Zip(perBucket, (average, statistics) => statistics.RelativeError * average.length / values).Sum() : 0);
     }
 
     /// <summary>Averages the values, writes the next residual, and records the bytes sent and the relative compression error.</summary>
@@ -225,7 +226,7 @@ internal sealed class CompressedAverage
     /// </summary>
     private void MaskVelocity()
     {
-        // A value was not sent exactly if all of it (velocity plus old residual) is in the new residual, bit for bit.
+        // A value is unsent if all of it (velocity plus old residual) is in the new residual, bit for bit.
         int i = 0;
         for (; i <= length - Vector<float>.Count; i += Vector<float>.Count)
         {

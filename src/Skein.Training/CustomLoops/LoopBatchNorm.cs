@@ -6,8 +6,9 @@ namespace Skein.Training;
 
 /// <summary>
 /// Gives the batch norm layers of a <see cref="DistributedLoop"/> the statistics of the global batch, like PyTorch's <c>SyncBatchNorm</c>.
-/// The layers stay in the model, and hooks synchronize them. At the first layer of each forward pass, the ranks negotiate whether all of
-/// them run that pass. A pass that only some ranks run, such as sampling from a generator on the main rank, uses local statistics.
+/// The layers stay in the model, and hooks call <see cref="Normalize"/>. At the first layer of each forward pass, the ranks "negotiate":
+/// they all-gather their next operations, to learn whether all of them run that pass. A pass that only some ranks run, such as sampling
+/// from a generator on the main rank, uses local statistics.
 /// </summary>
 internal sealed class LoopBatchNorm(LoopJob job, LoopNegotiator negotiator) : IBatchNormalizer
 {
@@ -48,6 +49,7 @@ internal sealed class LoopBatchNorm(LoopJob job, LoopNegotiator negotiator) : IB
     /// <summary>Sets whether all ranks run the next backward pass. Otherwise the layers do not communicate during that pass.</summary>
     public void BeginBackward(bool runsOnAllRanks) => globalNorm?.IsAlone = !runsOnAllRanks;
 
+    /// <summary>Runs a layer's forward pass, with the statistics of all ranks if they all run this pass.</summary>
     public Tensor Normalize(BatchNorm norm, Tensor input)
     {
         try

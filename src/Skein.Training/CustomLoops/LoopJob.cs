@@ -14,19 +14,27 @@ namespace Skein.Training;
 /// also holds the state that outlives a <em>generation</em>, a period with a fixed set of ranks.
 /// </summary>
 /// <remarks>
-/// A <see cref="Supervisor"/> forms the process group of each generation, and normally calls the training code. Here the program has the
-/// control instead. So the supervisor runs in a background task, and awaits each <see cref="LoopGeneration"/>. The program's thread ends
-/// that generation, and then waits for the next. Only one of the two threads runs at any time.
+/// A <see cref="Supervisor"/> forms the process group of each generation, and normally calls the training code. Here the user's program has
+/// the control instead. So the supervisor runs in a background task, and takes turns with the program's thread:
+/// 1. The supervisor forms a group and starts a <see cref="LoopGeneration"/>, which wakes the program's thread in <see cref="Join"/>.
+/// 2. The program trains, while the supervisor waits for that generation to end.
+/// 3. When a rank is lost or wants to join, <see cref="MustRegroup"/> is set. The program's code runs on without effect until the end of
+///    its current iteration.
+/// 4. There, <see cref="Regroup"/> ends the generation, and waits while the supervisor repeats step 1.
+/// 5. The restored state may be in an outer loop, so the program first leaves its inner loops (<see cref="IsUnwinding"/>).
+/// <see cref="Complete"/> and <see cref="Fail"/> end the last generation.
 /// </remarks>
 internal sealed class LoopJob(DistributedLoopOptions options) : IDisposable
 {
     private readonly FitControl control = new();
     private readonly HashSet<string> printedLines = [];
     private readonly ProcessGroupOptions groupOptions = options.Group ?? LauncherEnvironment.Read();
+    // Completed by the supervisor's task, to wake the program's thread.
     private TaskCompletionSource<LoopGeneration> nextGeneration = new(TaskCreationOptions.RunContinuationsAsynchronously);
     private Supervisor? supervisor;
     private Task supervisorTask = Task.CompletedTask;
     private LoopSignals? signals;
+    // The reason for MustRegroup; null if the ranks pause for new ranks.
     private PeerLostException? peerLoss;
     private LoopGeneration? current;
 
@@ -95,6 +103,7 @@ internal sealed class LoopJob(DistributedLoopOptions options) : IDisposable
         Task<bool> RunGenerationAsync()
         {
             ProcessGroup group = supervisor.Group!;
+            // Processes that wait to join make the current ranks pause.
             control.ReadPause = () => IsElastic && group.HasNewcomers ? ControlRequests.Resize : ControlRequests.None;
             return supervisor.FitAsync(new LoopGeneration(this, group, createStrategy, nextGeneration), token);
         }
@@ -191,6 +200,7 @@ internal sealed class LoopJob(DistributedLoopOptions options) : IDisposable
 
     private void WaitForGeneration()
     {
+        // If the supervisor ends instead of starting a generation, its error is thrown here.
         if (Task.WhenAny(nextGeneration.Task, supervisorTask).Block() == supervisorTask) WaitForSupervisor();
         current = nextGeneration.Task.Block();
     }

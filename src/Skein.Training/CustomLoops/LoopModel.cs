@@ -38,8 +38,9 @@ internal sealed class LoopModel(nn.Module module)
     }
 
     /// <summary>
-    /// Makes the model's GPU the current device, which <c>torch.CUDA</c> stands for. A model on GPU 0 first moves to this rank's GPU: the
-    /// program named <c>cuda:0</c>, or ran without the startup hook. The parameters stay the same objects, which the optimizer holds.
+    /// Makes the model's GPU the current device, which <c>torch.CUDA</c> stands for. A model on GPU 0 first moves to this rank's GPU,
+    /// because a program that names <c>cuda:0</c>, or runs without Skein's startup hook, puts every rank's model there. The parameters stay
+    /// the same objects, which the optimizer holds.
     /// </summary>
     public void MoveToRankDevice(optim.Optimizer optimizer)
     {

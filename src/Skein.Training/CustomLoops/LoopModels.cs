@@ -7,9 +7,15 @@ using LRScheduler = TorchSharp.torch.optim.lr_scheduler.LRScheduler;
 namespace Skein.Training;
 
 /// <summary>
-/// All models and optimizers of a <see cref="DistributedLoop"/>. The first model and optimizer are saved like those of a
-/// <see cref="Trainer"/>; this class adds the state of the others, such as a GAN's discriminator.
+/// All models and optimizers of a <see cref="DistributedLoop"/>. The first model and the first optimizer live in a
+/// <see cref="TrainerState"/>, which saves and restores them like a <see cref="Trainer"/>'s. This class does the same for the others, such
+/// as a GAN's discriminator.
 /// </summary>
+/// <remarks>
+/// The program registers them with <see cref="Add"/>. Each <em>generation</em>, a period with a fixed set of ranks, then begins with
+/// <see cref="Attach"/> and ends with <see cref="Release"/>. To <em>bind</em> an optimizer is to point it at the tensors that it updates in
+/// that generation: the model's parameters, or under ZeRO their shards.
+/// </remarks>
 internal sealed class LoopModels
 {
     /// <summary>The optimizer index that means all optimizers.</summary>
@@ -77,6 +83,7 @@ internal sealed class LoopModels
     public void Attach(TrainerState state, Func<Strategy> createStrategy, Action<SkeinException> handleFailure)
     {
         hasBegun = true;
+        // Attaching needs the optimizers' bindings, but creates the shards. So the bindings are created before it, and completed after it.
         foreach (LoopOptimizer optimizer in optimizers.Skip(1)) optimizer.Bind();
         foreach (LoopModel model in models)
         {
@@ -97,6 +104,7 @@ internal sealed class LoopModels
 
     /// <summary>
     /// Lists the state of all but the first model and optimizer. The n-th model's tensor names start with <c>model-n</c>.
+    /// <paramref name="saved"/> is the state that is about to be restored into these tensors; null when saving.
     /// </summary>
     public IEnumerable<StateTensor> ListAddedState(TrainingState? saved) =>
     [
@@ -108,6 +116,7 @@ internal sealed class LoopModels
            select part with { Parameter = $"model-{entry.Index + 1}.{part.Parameter}" },
     ];
 
+    /// <summary>Serializes all learning-rate schedules, for <see cref="Restore"/>.</summary>
     public double[] SaveSchedules() => [.. optimizers.SelectMany(static optimizer => optimizer.Schedule.Save())];
 
     /// <summary>
@@ -178,6 +187,7 @@ internal sealed class LoopModels
         BatchNorm.Release();
     }
 
+    /// <summary>Lists the state of a model's optimizers other than its first.</summary>
     private static IEnumerable<StateTensor> ListAdditionalOptimizerState(LoopModel model, TrainingState? saved) =>
         model.Optimizers.Skip(1).SelectMany(
             optimizer => OptimizerState.Of(optimizer.Optimizer, model.Strategy!.LearnedHolders(model.Module), saved?.OptimizerFields));

@@ -5,9 +5,17 @@ namespace Skein.Training;
 /// position. Every random seed derives from it, so no generator state has to be saved.
 /// </summary>
 /// <remarks>
+/// <para>
+/// Each running loop is a <see cref="LoopLevel"/> with three numbers: its <em>depth</em> of nesting, its <em>ordinal</em> among the loops
+/// in the enclosing iteration (its <em>siblings</em>), and the <em>index</em> of its iteration. If each epoch trains and then validates,
+/// the training loop has depth 2 and ordinal 0, and the validation loop has depth 2 and ordinal 1. A <em>boundary</em> is the point between
+/// two iterations, and only there can a position be saved.
+/// </para>
+/// <para>
 /// After a restore, the saved position is the <em>target</em>. The program starts again from its top, and <em>fast-forwards</em>: it skips
-/// the loops that were already trained, and each loop that contains the target jumps to its saved iteration. A loop is identified by its
-/// depth and its ordinal, its number among the loops in the enclosing iteration.
+/// the loops that were already trained, and each loop that contains the target jumps to its saved iteration. For "epoch 3, batch 17", the
+/// loop over epochs jumps to 3, and then the training loop in that epoch jumps to 17.
+/// </para>
 /// </remarks>
 internal sealed class LoopPosition
 {
@@ -42,7 +50,9 @@ internal sealed class LoopPosition
     /// <summary>Whether the target is directly in the program's first loop, so that no program code runs on the way there.</summary>
     public bool IsTargetInFirstLoop => target is [{ Ordinal: 0 }];
 
-    /// <summary>The saved <see cref="LoopLevel.Fingerprint"/> of the target's innermost loop.</summary>
+    /// <summary>
+    /// The saved checksum of the data of the target's innermost loop, which shows whether a resume continues the same pass.
+    /// </summary>
     public long TargetFingerprint => target![^1].Fingerprint;
 
     /// <summary>The sizes of the current batch, from the innermost loop that has a batch; null if there is none.</summary>
@@ -98,6 +108,7 @@ internal sealed class LoopPosition
         {
             if (level.Parent is not { } parent) return;
             Append(parent);
+            // The fields of a SavedLevel, in order. The last is a list, which follows its length.
             numbers.AddRange(level.Ordinal, level.Index, level.Samples, level.Fingerprint, level.HasTrained ? 1 : 0);
             numbers.Add(parent.TrainedInnerLoops.Count);
             foreach (int ordinal in parent.TrainedInnerLoops) numbers.Add(ordinal);
@@ -166,7 +177,8 @@ internal sealed class LoopPosition
     private static long Mix(long hash, long value) => (long)new SplitMix64(hash, value).State;
 
     /// <summary>
-    /// Returns the target's loop at the depth of this loop; null if the target is not in the current iteration of this loop's parent.
+    /// Returns the loop on the way to the target that is this loop or one of its siblings; null if the target is not in the current
+    /// iteration of this loop's parent.
     /// </summary>
     private SavedLevel? FindSavedSibling(LoopLevel level)
     {

@@ -29,7 +29,7 @@ internal sealed class LoopStepChecks(LoopJob job, LoopNegotiator negotiator)
         }
     }
 
-    /// <summary>Ends the job if a rank has skipped the negotiated call under ZeRO stage 3, whose backward pass is collective.</summary>
+    /// <summary>Ends the job if only some ranks make the current call under ZeRO stage 3, whose backward pass is collective.</summary>
     public void FailIfShardedRankSkips()
     {
         if (negotiator.IsUnanimous || !job.Generation.Strategy.Layout.ForwardIsCollective) return;
@@ -41,6 +41,7 @@ internal sealed class LoopStepChecks(LoopJob job, LoopNegotiator negotiator)
     /// <summary>Warns if one epoch has drawn more batches than the checkpoint interval, in a plain <c>for</c> loop.</summary>
     public void WarnIfCheckpointsAreDelayed()
     {
+        // Draws counts the epoch's calls of DistributedLoop.Batch.
         if (job.Position.Current is { Kind: LoopKind.Epochs } epoch && epoch.Draws > job.Checkpoints?.EverySteps)
         {
             job.Warn("checkpoints are saved only between epochs, because the steps are in a loop of the program's own: count them with "

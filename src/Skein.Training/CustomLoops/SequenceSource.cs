@@ -16,6 +16,7 @@ internal sealed class SequenceSource<TBatch>(LoopBatches batches, IEnumerable<TB
     private IReadOnlyList<IDisposable> views = [];
     private long currentIndex = -1;
     private bool hasCurrent;
+    // Whether this process has read the pass's first batch, instead of resuming in its middle.
     private bool isFromStart;
 
     public override bool MoveTo(LoopLevel level)
@@ -37,6 +38,7 @@ internal sealed class SequenceSource<TBatch>(LoopBatches batches, IEnumerable<TB
         {
             Job.Position.SeedCommonAt(++currentIndex);
             hasCurrent = enumerator.MoveNext();
+            // The first batch's checksum identifies this pass's order, so that a resume can detect another one.
             bool recordsFingerprint = hasCurrent && currentIndex == 0 && Job.Generation.IsRestorable;
             if (recordsFingerprint) level.Fingerprint = BatchParts.ComputeChecksum(enumerator.Current);
         }
@@ -58,6 +60,7 @@ internal sealed class SequenceSource<TBatch>(LoopBatches batches, IEnumerable<TB
         base.Dispose();
     }
 
+    /// <summary>Checks the current global batch, and returns its number of samples.</summary>
     protected override int BeginBatch(LoopLevel level)
     {
         isFromStart |= level.Index == 0;

@@ -8,6 +8,11 @@ namespace Skein.Training.Elastic;
 /// The history of an elastic job's generations, each of which is a period with one set of ranks. Survivors send the history to new ranks,
 /// so that whichever rank ends up as rank 0 can report all of it.
 /// </summary>
+/// <remarks>
+/// Each generation calls <see cref="Synchronize"/> once its group has formed, <see cref="Begin"/> once it has restored its state, and
+/// <see cref="EndStep"/> after every step. A generation enters the history only in <see cref="Begin"/>. A failure may move the job back to
+/// an earlier step, and the difference counts as lost steps.
+/// </remarks>
 /// <param name="onBegin">Called on rank 0 when a generation's first step is known.</param>
 internal sealed class GenerationLog(Action<TrainingGeneration>? onBegin)
 {
@@ -20,8 +25,10 @@ internal sealed class GenerationLog(Action<TrainingGeneration>? onBegin)
     // The last completed step of the current generation, and the furthest one of all generations before it.
     private long reachedStep;
     private long furthestEarlierStep;
+    // Whether any rank has completed the fit. A failure after that makes another generation repeat the fit's end.
     private bool hasFinished;
     private TrainingReport? finalReport;
+    // A copy of the current generation's entry that other threads may read; null until Begin.
     private volatile TrainingGeneration? running;
 
     // The membership change that has led to the current generation.
@@ -50,16 +57,17 @@ internal sealed class GenerationLog(Action<TrainingGeneration>? onBegin)
     /// <param name="failure">The error that ended this rank's last generation; null if the rank is new, or paused for new ranks.</param>
     public void Synchronize(ProcessGroup newGroup, string? failure)
     {
+        // 1. Find the ranks that know the latest generation.
         var local = new RankHistory(Current?.Generation ?? -1, trainedGeneration, reachedStep, failure, Saved, hasFinished);
         RankHistory[] histories = newGroup.GatherObjects(local);
         long latest = histories.Max(static history => history.Last);
-        // Some ranks may know the last generation only from an exchange after which they did not train.
+        // A rank may know that generation without having trained in it, if it got the history in a Synchronize that no fit followed.
         RankHistory[] upToDate = [.. histories.Where(history => history.Last == latest)];
         group = newGroup;
         running = null;
         hasFinished = histories.Any(static history => history.HasFinished);
 
-        // Only the missing generations are sent, so that the exchange does not grow with the history.
+        // 2. One of them sends the history, from the oldest generation that any rank knows as its last, so that the message stays short.
         long first = histories.Min(static history => history.Last);
         int sender = Array.IndexOf(histories, upToDate[0]);
         TrainingGeneration[] sent = newGroup.Rank == sender ? [.. generations.Where(generation => generation.Generation >= first)] : [];
@@ -70,6 +78,7 @@ internal sealed class GenerationLog(Action<TrainingGeneration>? onBegin)
         reachedStep = upToDate.Max(static history => history.Reached);
         furthestEarlierStep = generations.Select(static generation => generation.Step + generation.StepsLost).Append(reachedStep).Max();
 
+        // 3. Compare the new ranks with those that trained in the latest generation. Begin records the result.
         int survivors = histories.Count(history => history.Trained == latest);
         int lost = latest < 0 ? 0 : generations[^1].WorldSize - survivors;
         int joined = latest < 0 ? 0 : newGroup.WorldSize - survivors;
@@ -124,11 +133,13 @@ internal sealed class GenerationLog(Action<TrainingGeneration>? onBegin)
     }
 
     /// <summary>
-    /// Corrects a report's throughput to that of the whole fit, if the last generation only repeated the fit's end after a failure.
+    /// Returns the final report of a fit. If the last generation only repeated the fit's end after a failure, it has no throughput of its
+    /// own, so the samples and times of all generations replace those in its report.
     /// </summary>
     /// <param name="report">The last generation's report, which has the losses and evaluations of the whole fit.</param>
     public TrainingReport CompleteReport(TrainingReport report)
     {
+        // The fit has finished before, or a generation other than the first has completed no step.
         bool isRepeated = hasFinished || generations is [_, .., { Last: null }];
         hasFinished = true;
         TrainingGeneration? last = generations.FindLast(static generation => generation.Last is not null);

@@ -3,8 +3,9 @@ using Skein.Training.Checkpointing;
 namespace Skein.Training.Elastic;
 
 /// <summary>
-/// One rank's training run during one generation (a period with one set of ranks), as the <see cref="Supervisor"/> sees it. The rank may
-/// train a neural network or another kind of model, or only wait for other ranks.
+/// One rank's training run (a "fit") during one generation (a period with one set of ranks), as the <see cref="Supervisor"/> sees it. The
+/// supervisor calls <see cref="RunAsync"/>, and after a failure or a pause <see cref="Capture"/>, to carry the state into the next
+/// generation's fit. The rank may train a neural network or another kind of model, or only wait for other ranks.
 /// </summary>
 internal interface IFit : IAsyncDisposable
 {

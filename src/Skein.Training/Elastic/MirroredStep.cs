@@ -9,10 +9,19 @@ namespace Skein.Training.Elastic;
 /// One in-memory backup of an elastic job, as one rank stores it: the rank's state after a step, followed by parity blocks (or full copies)
 /// of other ranks' state after the same step. Later backups reuse the memory.
 /// </summary>
+/// <remarks>
+/// <see cref="StateMirror"/> makes a backup with <see cref="CopyState"/> and then <see cref="ExchangeParity"/>, and calls
+/// <see cref="Recover"/> after a failure. The memory has three parts:
+/// 1. The rank's "mirrored" tensors, which too few other ranks have, such as its ZeRO shards. They are split into equal blocks.
+/// 2. Its "unmirrored" tensors, which are replicated on enough ranks to survive anyway.
+/// 3. One parity block for each failure to survive, computed from other ranks' blocks as in RAID 5.
+/// <see cref="MirrorLayout"/> places the tensors, and <see cref="Stripes"/> computes the parity and rebuilds lost blocks from it.
+/// </remarks>
 internal sealed unsafe class MirroredStep : IDisposable
 {
     private nint memory;
     private long capacity;
+    // This rank's number when the backup was made. A recovery renumbers the ranks.
     private int rank;
     private MirrorLayout? layout;
 
@@ -61,6 +70,7 @@ internal sealed unsafe class MirroredStep : IDisposable
         if (!stripes.CanRebuild(newRanks)) return parts;
         foreach (int lost in Enumerable.Range(0, newRanks.Length).Where(formerRank => newRanks[formerRank] < 0))
         {
+            // All survivors run the rebuild, but only one, the builder, receives the lost rank's blocks.
             bool isBuilder = stripes.BuilderOf(lost, newRanks) == rank;
             nint rebuilt = isBuilder ? (nint)NativePages.Allocate((nint)(stripes.Blocks * layout.BlockBytes)) : 0;
             try

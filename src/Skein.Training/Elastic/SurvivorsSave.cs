@@ -6,13 +6,21 @@ using static TorchSharp.torch;
 namespace Skein.Training.Elastic;
 
 /// <summary>
-/// Saves a checkpoint when an elastic job stops between two fits. One surviving rank, the writer, writes all files. It already has the
-/// common state. For the per-rank state, such as compression residuals, it broadcasts the number of one file at a time, and the other ranks
-/// send that file's tensors.
+/// Saves a checkpoint when an elastic job is told to stop after its ranks have changed, and before they train again. The survivors have
+/// exchanged their state, but may be too few to train, so one of them, the "writer", writes all files.
 /// </summary>
 /// <remarks>
-/// If fewer than the minimum of workers survive, the job waits for replacements, and saves a replicated model after 30 seconds. The
-/// survivors also save, and the job ends, if files that they must read again have changed.
+/// <para>
+/// The writer already has all shards and replicated tensors. It lacks the per-rank state, such as compression residuals, of which each
+/// former rank had its own copy. Each copy goes into its own file, and the writer fetches only one file's tensors at a time:
+/// 1. The writer runs <see cref="Write"/>. When it needs a file's tensors, <see cref="Fetch"/> broadcasts that file's number.
+/// 2. The other ranks run <see cref="Serve"/>. They wait for such a number, and send the tensors of that file that they hold.
+/// 3. The writer broadcasts <see cref="NoFile"/>, and all ranks return.
+/// </para>
+/// <para>
+/// A job also saves and ends if data files that the survivors must read again have changed. A job that only waits for replacement workers
+/// saves through <see cref="IdleState"/> instead.
+/// </para>
 /// </remarks>
 /// <param name="group">The process group of the survivors.</param>
 /// <param name="copies">The per-rank state that the survivors hold.</param>
@@ -30,9 +38,11 @@ internal sealed class SurvivorsSave(ProcessGroup group, RankCopies copies, int w
 
     // The writer's main thread and its heartbeat thread must not use the group at the same time.
     private readonly Lock gate = new();
+    // The contents of each file. A bundle is one former rank's tensors with one resharding rule.
     private readonly RankCopies.Bundle[][] files = GroupIntoFiles(copies);
+    // On the writer: the tensors of the current file, and their values by description.
     private readonly List<StateTensor> fetched = [];
-    private readonly Dictionary<PartMetadata, Tensor> values = [];
+    private readonly Dictionary<PartMetadata, Tensor> fetchedValues = [];
     private int currentFile = NoFile;
 
     /// <summary>Returns the saved step on every rank; null if nothing was saved. Collective.</summary>
@@ -52,20 +62,7 @@ internal sealed class SurvivorsSave(ProcessGroup group, RankCopies copies, int w
         return group.GatherObjects(written).Max();
     }
 
-    /// <summary>Groups the per-rank state to save into one file for each former rank.</summary>
-    private static RankCopies.Bundle[][] GroupIntoFiles(RankCopies copies)
-    {
-        // Once a copy is lost, no resume is exact. Averaged state is then saved only as its mean, which is much faster.
-        int surviving = copies.Bundles.DistinctBy(static bundle => bundle.Label.Copy).Count();
-        IEnumerable<RankCopies.Bundle> saved = copies.Bundles
-            .Where(bundle => bundle.Label.Copies == copies.Bundles[0].Label.Copies)
-            .Where(bundle => bundle.Label.Copies == surviving || bundle.Label.Rule != StateRule.Averaged);
-        return [.. saved.GroupBy(static bundle => bundle.Label.Owner).Select(static file => file.ToArray())];
-    }
-
-    private static PartMetadata[] Describe(RankCopies.Bundle[] file) =>
-        [.. file.SelectMany(static bundle => bundle.Parts, static (bundle, part) => part.Metadata.ShiftCopy(bundle.Label.Copy))];
-
+    /// <summary>Writes the checkpoint on the writer, and then releases the other ranks.</summary>
     private long? Write(TrainingState state, EmergencyCheckpoint emergency)
     {
         using var ended = new ManualResetEventSlim();
@@ -87,6 +84,30 @@ internal sealed class SurvivorsSave(ProcessGroup group, RankCopies copies, int w
         return step;
     }
 
+    /// <summary>Sends the writer the tensors of each file that it requests, until it has finished.</summary>
+    private void Serve()
+    {
+        for (int file = BroadcastRequest(NoFile); file != NoFile; file = BroadcastRequest(NoFile))
+        {
+            if (file != StillWriting) MoveToWriter(file);
+        }
+    }
+
+    /// <summary>Returns one tensor of a file that is being written. The first call for a file fetches all of its tensors.</summary>
+    private Tensor Fetch(int file, PartMetadata wanted)
+    {
+        if (file == currentFile) return fetchedValues[wanted];
+        ReleaseFile();
+        lock (gate)
+        {
+            currentFile = BroadcastRequest(file);
+            fetched.AddRange(MoveToWriter(file));
+        }
+
+        foreach (StateTensor part in fetched) fetchedValues[PartMetadata.Of(part)] = part.Value;
+        return fetchedValues[wanted];
+    }
+
     /// <summary>Keeps the other ranks waiting, because storing one file may take longer than the timeout.</summary>
     private void SendHeartbeats(ManualResetEventSlim ended)
     {
@@ -104,28 +125,21 @@ internal sealed class SurvivorsSave(ProcessGroup group, RankCopies copies, int w
         }
     }
 
-    /// <summary>Sends the writer the tensors of each file that it requests, until it has finished.</summary>
-    private void Serve()
+    /// <summary>Groups the per-rank state to save into one file for each former rank.</summary>
+    private static RankCopies.Bundle[][] GroupIntoFiles(RankCopies copies)
     {
-        for (int file = BroadcastRequest(NoFile); file != NoFile; file = BroadcastRequest(NoFile))
-        {
-            if (file != StillWriting) MoveToWriter(file);
-        }
+        // A bundle's label says that the former rank Owner had copy number Copy, out of Copies. Once a copy is lost, no resume is exact.
+        // State that a resume would average is then left out here and saved only as its mean, which is much faster.
+        int survivingCopies = copies.Bundles.DistinctBy(static bundle => bundle.Label.Copy).Count();
+        IEnumerable<RankCopies.Bundle> saved = copies.Bundles
+            .Where(bundle => bundle.Label.Copies == copies.Bundles[0].Label.Copies)
+            .Where(bundle => bundle.Label.Copies == survivingCopies || bundle.Label.Rule != StateRule.Averaged);
+        return [.. saved.GroupBy(static bundle => bundle.Label.Owner).Select(static file => file.ToArray())];
     }
 
-    private Tensor Fetch(int file, PartMetadata wanted)
-    {
-        if (file == currentFile) return values[wanted];
-        ReleaseFile();
-        lock (gate)
-        {
-            currentFile = BroadcastRequest(file);
-            fetched.AddRange(MoveToWriter(file));
-        }
-
-        foreach (StateTensor part in fetched) values[PartMetadata.Of(part)] = part.Value;
-        return values[wanted];
-    }
+    /// <summary>Describes a file's tensors. A bundle describes them as copy 0, so they get their real copy number here.</summary>
+    private static PartMetadata[] Describe(RankCopies.Bundle[] file) =>
+        [.. file.SelectMany(static bundle => bundle.Parts, static (bundle, part) => part.Metadata.ShiftCopy(bundle.Label.Copy))];
 
     private List<StateTensor> MoveToWriter(int file) => copies.Move(files[file].Select(bundle => (bundle, writer)));
 
@@ -133,7 +147,7 @@ internal sealed class SurvivorsSave(ProcessGroup group, RankCopies copies, int w
     {
         StateMemory.Release(fetched, retained: copies.LocalParts);
         fetched.Clear();
-        values.Clear();
+        fetchedValues.Clear();
     }
 
     /// <summary>Broadcasts the writer's request, and returns it. The other ranks' argument is ignored. Collective.</summary>

@@ -3,7 +3,11 @@ using Skein.Training.Checkpointing;
 
 namespace Skein.Training.Elastic;
 
-/// <summary>Compares how far a job has trained with its checkpoints, and tells the user what an early end has saved or lost.</summary>
+/// <summary>
+/// Compares how far a job has trained with its checkpoints, and tells the user what an early end has saved or lost. The
+/// <see cref="Supervisor"/> updates the record with <see cref="Inherit"/> and <see cref="Add"/>, and calls a <c>Report</c> method when the
+/// job fails or is cancelled. Immutable.
+/// </summary>
 /// <param name="Reached">The last step whose state this rank has held.</param>
 /// <param name="Resumed">The step of the checkpoint that the job began with, or 0.</param>
 /// <param name="Stored">The last step that this rank knows to be in the job's checkpoints, or 0.</param>
@@ -16,6 +20,14 @@ internal sealed record UnsavedSteps(long Reached, long Resumed, long Stored)
 
     /// <summary>Whether the job has completed a step since it started or resumed.</summary>
     public bool HasTrained => Reached > Resumed;
+
+    /// <summary>Returns the record after other ranks have sent a state of the given step; null means that they have sent none.</summary>
+    public UnsavedSteps Inherit(long? step) => this with { Reached = step ?? Reached };
+
+    /// <summary>Returns the record with the steps that a fit has reached, resumed from and stored.</summary>
+    public UnsavedSteps Add(IFit? fit) => fit is not { HasState: true }
+        ? this
+        : new(fit.Steps, fit.Checkpoints?.ResumedFrom ?? Resumed, fit.Checkpoints?.StoredStep ?? Stored) { IsInherited = false };
 
     /// <summary>Returns the latest step in the storage; null if there is none, or it cannot be read.</summary>
     public static long? FindStoredStep(CheckpointOptions options)
@@ -31,7 +43,10 @@ internal sealed record UnsavedSteps(long Reached, long Resumed, long Stored)
         }
     }
 
-    /// <summary>Warns of any steps that are lost because a job has stopped before it had repeated them after a failure.</summary>
+    /// <summary>
+    /// Warns if a failure had moved the job back from step <paramref name="furthest"/>, and the job has stopped at step
+    /// <paramref name="saved"/> before it caught up.
+    /// </summary>
     public static void ReportRollback(CheckpointOptions options, long furthest, long saved)
     {
         if (saved >= furthest) return;
@@ -39,18 +54,12 @@ internal sealed record UnsavedSteps(long Reached, long Resumed, long Stored)
         options.Warn($"step {saved} is saved, but training had reached step {furthest} before a worker failed, so {lost}");
     }
 
-    /// <summary>Adds the step of a state that other ranks have sent.</summary>
-    public UnsavedSteps Inherit(long? step) => this with { Reached = step ?? Reached };
-
-    /// <summary>Adds the progress of a fit.</summary>
-    public UnsavedSteps Add(IFit? fit) => fit is not { HasState: true }
-        ? this
-        : new(fit.Steps, fit.Checkpoints?.ResumedFrom ?? Resumed, fit.Checkpoints?.StoredStep ?? Stored) { IsInherited = false };
-
     /// <summary>Reports that a job which cannot continue is saved, or how many steps are lost.</summary>
     /// <param name="options">The job's checkpoint settings.</param>
     /// <param name="stored">The step that can be resumed; null or 0 if there is none.</param>
-    /// <param name="isRewound">Whether the save has succeeded, at an earlier step so that a resume skips no batch.</param>
+    /// <param name="isRewound">
+    /// Whether the save has succeeded, but under an earlier step number: the first step that some worker had not finished or shared.
+    /// </param>
     public void ReportFailure(CheckpointOptions options, long? stored, bool isRewound = false)
     {
         if (!HasTrained) return;

@@ -34,6 +34,9 @@ internal readonly record struct InferenceBatches(int BatchSize, int Accumulation
 
     private static int CountLargestPart(int samples, int parts) => DistributedSampler.Split(samples, parts, part: 0).Count;
 
+    /// <summary>
+    /// Splits a range into passes of at most <paramref name="size"/> samples, with empty ones at the end to match the longest range.
+    /// </summary>
     private static IEnumerable<SampleRange> Split(SampleRange range, int longest, int size)
     {
         for (int offset = 0; offset < longest; offset += size)

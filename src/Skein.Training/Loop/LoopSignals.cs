@@ -33,6 +33,7 @@ internal sealed class LoopSignals : IDisposable
     {
         saveHandler.Dispose();
         stopHandlers.Dispose();
+        // A signal that is still being delivered then counts as a second one, and does nothing.
         firstSignal.TrySetResult(ProcessSignal.Terminate);
     }
 

@@ -9,14 +9,23 @@ namespace Skein.Training;
 /// <see cref="Snapshot"/> is its <c>state_dict</c>, and <see cref="Restore"/> its <c>load_state_dict</c>. Used by one call at a time.
 /// </summary>
 /// <remarks>
-/// A restore is deferred until <see cref="PrepareOptimizer"/>, because the tensors that receive it exist only once the model is attached
-/// and the optimizer is created.
+/// <para>
+/// A saved state arrives in one of two ways. <see cref="Restore"/> only loads it, and the next fit trains on from there.
+/// <see cref="Resume"/> continues an interrupted run: the program runs again from its top, skips the fits that it had completed, and
+/// continues the interrupted one.
+/// </para>
+/// <para>
+/// Both only record the state, because the tensors that receive it do not exist yet. A fit then calls:
+/// 1. <see cref="Attach"/>, which attaches the model to the strategy, and may shard it.
+/// 2. <see cref="PrepareOptimizer"/>, which creates the optimizer, and loads the model, optimizer, schedules and position.
+/// 3. <see cref="StartFit"/>, which after a resume also loads the interrupted fit's own progress.
+/// </para>
 /// </remarks>
 internal sealed class TrainerState
 {
     // The state that the next PrepareOptimizer loads.
-    private TrainingState? pending;
-    private bool isPrepared;
+    private TrainingState? stateToLoad;
+    private bool hasOptimizer;
     private long inferenceCount;
 
     public TrainerState(nn.Module model, OptimizerBinding optimizer)
@@ -79,6 +88,7 @@ internal sealed class TrainerState
     /// <summary>The loss scale; null unless training in float16.</summary>
     public LossScaler? Scaler { get; set; }
 
+    /// <summary>The program's own state, which is saved with the trainer's.</summary>
     public ExtraState Extra { get; init; } = new();
 
     /// <summary>
@@ -98,6 +108,7 @@ internal sealed class TrainerState
 
     public CheckpointCallback Checkpoints { get; }
 
+    /// <summary>Compares the ranks' replicas of the model, to detect corruption.</summary>
     public ReplicaCallback Replicas { get; }
 
     public BatchBalancer Balancer { get; }
@@ -118,10 +129,10 @@ internal sealed class TrainerState
     public TrainingPosition NextFitStart { get; set; }
 
     /// <summary>Whether nothing has been trained or restored yet.</summary>
-    public bool IsNew => !isPrepared && pending is null;
+    public bool IsNew => !hasOptimizer && stateToLoad is null;
 
     /// <summary>Whether <see cref="Snapshot"/> is valid: the optimizer exists, and no restore is outstanding.</summary>
-    public bool HasState => isPrepared && pending is null && Resumed is null;
+    public bool HasState => hasOptimizer && stateToLoad is null && Resumed is null;
 
     /// <summary>
     /// Whether <see cref="Snapshot"/> is the full, unsharded state after a completed step, so that this rank can save it alone.
@@ -139,11 +150,11 @@ internal sealed class TrainerState
         (Strategy as IServedModel)?.Salvage(cause, emergency.Options.Warn);
     }
 
-    /// <summary>Makes the next call load <paramref name="saved"/>.</summary>
-    public void Restore(TrainingState saved) => pending = saved;
+    /// <summary>Makes the next <see cref="PrepareOptimizer"/> load <paramref name="saved"/>.</summary>
+    public void Restore(TrainingState saved) => stateToLoad = saved;
 
     /// <summary>Makes the following fits resume an interrupted run. The snapshot is null if that run had no state yet.</summary>
-    public void Resume(TrainingState? snapshot) => (pending, Resumed, IsContinuation) = (snapshot, snapshot, true);
+    public void Resume(TrainingState? snapshot) => (stateToLoad, Resumed, IsContinuation) = (snapshot, snapshot, true);
 
     /// <summary>Returns views of this rank's model, optimizer, strategy and schedule state, and the position.</summary>
     public IReadOnlyList<StateTensor> State() =>
@@ -152,6 +163,7 @@ internal sealed class TrainerState
     /// <summary>Returns <see cref="State"/>, plus what a fit needs to continue exactly as if it had not been interrupted.</summary>
     public IReadOnlyList<StateTensor> Snapshot() => [.. State(), .. Fit?.State() ?? [], .. History.State(), RankGenerator.State(Strategy)];
 
+    /// <summary>Attaches the model to the strategy, like wrapping it in DDP or FSDP. Collective.</summary>
     public void Attach()
     {
         Optimizer.PrepareToShard(Strategy, Model);
@@ -162,11 +174,11 @@ internal sealed class TrainerState
     public void PrepareOptimizer()
     {
         Optimizer.Bind(Strategy, Model);
-        isPrepared = true;
-        if (pending is null) return;
-        IReadOnlyList<StateTensor> targets = ChooseStateToRestore(pending);
-        TrainingState saved = pending;
-        pending = null;
+        hasOptimizer = true;
+        if (stateToLoad is null) return;
+        IReadOnlyList<StateTensor> targets = ChooseStateToRestore(stateToLoad);
+        TrainingState saved = stateToLoad;
+        stateToLoad = null;
         StateTensor[] parts = [.. targets, RankGenerator.State(Strategy)];
         if (Checkpoints.Current is { } checkpoints) checkpoints.Restore(saved, parts, Model);
         else LearnedState.Restore(saved, parts, Strategy, Model);
@@ -184,7 +196,7 @@ internal sealed class TrainerState
     {
         Attach();
         TrainingSetupCheck.Check(Strategy, data, ("the batch size", batchSize));
-        if (pending is not null) PrepareOptimizer();
+        if (stateToLoad is not null) PrepareOptimizer();
         inferenceCount++;
         // Training steps use the non-negative random streams, so inference uses the negative streams.
         if (RandomPerRank) RankGenerator.Seed(Strategy, (long)new SplitMix64(Seed, -inferenceCount).State);
@@ -197,7 +209,7 @@ internal sealed class TrainerState
         if (History.TrySkip(epochs) is not { } fit) return null;
         // The first fit that runs restores the state again: its optimizer may have more parameters, and the program may change the model
         // before it.
-        if (!History.HasFitsToSkip) pending = Resumed;
+        if (!History.HasFitsToSkip) stateToLoad = Resumed;
         Checkpoints.Current?.Complete();
         TrainingPosition start = NextFitStart;
         NextFitStart = fit.End;
@@ -219,9 +231,12 @@ internal sealed class TrainerState
     /// <summary>Returns the largest of the ranks' values. Collective.</summary>
     public long AllReduceMax(long local) => (long)Strategy.Gather([local]).Max(static rank => rank[0]);
 
+    /// <summary>
+    /// Lists the state that is restored by copying into tensors. <paramref name="saved"/> is the state to restore; null when saving.
+    /// </summary>
     private IReadOnlyList<StateTensor> ListRestorableState(TrainingState? saved = null)
     {
-        if (!isPrepared) throw new InvalidOperationException("the trainer has no state yet: call FitAsync first");
+        if (!hasOptimizer) throw new InvalidOperationException("the trainer has no state yet: call FitAsync first");
         IReadOnlyList<StateTensor> learned = LearnedState.ListParts(Strategy, Model, Optimizer.Current!, saved);
         return [.. learned, CreatePositionTensor(), .. Extra.State(), .. Scaler?.State() ?? [], .. ListAddedState?.Invoke(saved) ?? []];
     }
@@ -235,7 +250,7 @@ internal sealed class TrainerState
     /// <summary>
     /// Falls back to the latest checkpoint if part of an elastic job's in-memory state was lost with its ranks. Collective.
     /// </summary>
-    /// <returns>The tensors that receive the pending state.</returns>
+    /// <returns>The tensors that receive the chosen state.</returns>
     private IReadOnlyList<StateTensor> ChooseStateToRestore(TrainingState state)
     {
         IReadOnlyList<StateTensor> parts = ListRestorableState(state);
@@ -245,8 +260,9 @@ internal sealed class TrainerState
             .Aggregate(parts.All(state.Covers), static (all, group) => ValueCollectives.AllTrue(group, all));
         if (isComplete) return parts;
 
+        // If there is a checkpoint, this call makes it the state to load.
         if (Checkpoints.Current is not null) Checkpoints.ResumeFromLatest();
-        if (pending != state) return ListRestorableState(pending);
+        if (stateToLoad != state) return ListRestorableState(stateToLoad);
         if (Strategy.ShardsParameters) LearnedState.RequireFullModel(state.WithTiedNames(Model), parts, Strategy);
         return parts;
     }

@@ -5,8 +5,9 @@ using TorchSharp.Modules;
 namespace Skein.Training;
 
 /// <summary>
-/// Finds the mistakes of a custom training loop that would otherwise end with exit code 0: keeping <c>optimizer.step()</c>, which is
-/// enough under PyTorch's DDP, and relying on the launcher's checkpoint options.
+/// Finds the mistakes of a custom training loop that would otherwise end with exit code 0: keeping <c>optimizer.step()</c>, which is enough
+/// under PyTorch's DDP, and relying on the launcher's checkpoint options. The strategy calls the <c>On</c> methods for each batch, for each
+/// step, and when training completes. Other classes also log their warnings through <see cref="Warn"/>.
 /// </summary>
 internal sealed class CustomLoopCheck(Strategy strategy)
 {

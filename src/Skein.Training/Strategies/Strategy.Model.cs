@@ -9,7 +9,13 @@ using static TorchSharp.torch;
 namespace Skein.Training;
 
 /// <content>
-/// The attached model, the other ranks, and the optional hooks of a strategy.
+/// The members through which trainers, checkpoints and outer strategies use a strategy, in this order:
+/// 1. Its description: how it lays out the model, which ranks it has, and how they step.
+/// 2. Its measurements of time.
+/// 3. The attached model's parameters and additional state, including the "master weights": float32 copies of half-precision parameters,
+///    which the optimizer updates.
+/// 4. The public methods that read or synchronize the full model.
+/// 5. The virtual methods that a custom strategy may override.
 /// </content>
 public abstract partial class Strategy
 {
@@ -32,7 +38,9 @@ public abstract partial class Strategy
     /// <summary>What this strategy supports and needs.</summary>
     internal StrategyTraits Traits => this is IDeclaresTraits declared ? declared.Traits : AddState(default);
 
-    /// <summary>Adds the traits that follow from the members which a custom strategy can set.</summary>
+    /// <summary>
+    /// Completes a strategy's declared traits with those that follow from its current settings, which a custom strategy can set too.
+    /// </summary>
     private protected StrategyTraits AddState(StrategyTraits declared) => declared with
     {
         StepsIndependently = HasLocalParameters || Queue is not null,
@@ -42,7 +50,10 @@ public abstract partial class Strategy
     /// <summary>The number of workers that share a batch: the world size, unless this process drives workers elsewhere.</summary>
     internal int Workers => Traits.RemoteWorkers ?? WorldSize;
 
-    /// <summary>The strategy that synchronizes this rank's partition of the model; null unless this one partitions it.</summary>
+    /// <summary>
+    /// The data-parallel or other inner strategy of a pipeline or tensor-parallel one, which synchronizes this rank's partition of the
+    /// model with its replicas; null if this strategy does not partition the model.
+    /// </summary>
     internal Strategy? NestedStrategy { get; private protected init; }
 
     /// <summary>
@@ -80,10 +91,14 @@ public abstract partial class Strategy
     /// </summary>
     protected internal bool AssignsSamplesDynamically { get; protected init; }
 
-    /// <summary>The queue from which a trainer takes a dataset's samples; null if the ranks' steps synchronize.</summary>
+    /// <summary>
+    /// The queue from which the ranks of an asynchronous strategy fetch their samples; null if the ranks' steps synchronize.
+    /// </summary>
     internal IStepQueue? Queue { get; private protected set; }
 
-    /// <summary>The samples that the job has trained beyond the trainer's position.</summary>
+    /// <summary>
+    /// The samples beyond the trainer's position that faster asynchronous workers have already trained, which a resume skips.
+    /// </summary>
     internal TrainedRanges TrainedAhead { get; } = new();
 
     /// <summary>Whether a step inspects the next step's batch, so that even in-memory data must be prefetched.</summary>
@@ -131,7 +146,9 @@ public abstract partial class Strategy
     /// <summary>The trained values of this rank's parameters, by name, while the model has a moving average instead; or null.</summary>
     internal IReadOnlyDictionary<string, Tensor>? SetAsideValues { get; set; }
 
-    /// <summary>Returns this rank's parameter holders that belong to the training state: all but those of a frozen LoRA base.</summary>
+    /// <summary>
+    /// Returns the tensors that hold this rank's parameters or shards in the training state: all but those of a frozen LoRA base.
+    /// </summary>
     internal IReadOnlyList<ParameterHolder> LearnedHolders(nn.Module model) => FrozenBase is { } frozen
         ? [.. Layout.Holders(model).Where(holder => !holder.Pieces.Any(piece => frozen.Contains(piece.Name)))]
         : Layout.Holders(model);

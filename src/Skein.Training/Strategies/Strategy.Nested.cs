@@ -4,7 +4,8 @@ namespace Skein.Training;
 
 /// <content>
 /// Lets a strategy delegate gradient synchronization to a nested one, as <see cref="AutoStrategy"/> does with the method that it has
-/// chosen. The outer strategy keeps the master weights and runs the checks of the model.
+/// chosen. Both work on the same model. The outer strategy checks that model, and owns its master weights, the float32 copies of
+/// half-precision parameters. This is unrelated to <see cref="NestedStrategy"/>, which gets only a partition of the model.
 /// </content>
 public abstract partial class Strategy
 {

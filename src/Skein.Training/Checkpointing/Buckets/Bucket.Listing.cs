@@ -4,26 +4,31 @@ using Skein.Collectives;
 namespace Skein.Training.Checkpointing;
 
 /// <content>
-/// Lists the objects in an object store, page by page. S3's directory buckets accept only prefixes that end with a slash.
+/// Lists the objects in an object store, page by page. A store has only flat keys; a "folder" is a key prefix that is empty or ends with a
+/// slash. A request with the delimiter "/" returns one level of a folder, and one without it returns all depths.
+/// S3's directory buckets (Express One Zone) refuse any prefix that is not a folder, and cannot start after a given key. In both cases, the
+/// code lists the whole folder instead, and filters it here.
 /// </content>
 internal abstract partial class Bucket
 {
-    /// <summary>Whether the service's API has <see cref="BucketQuery.After"/>.</summary>
+    /// <summary>Whether the service's API can start a listing after a given key.</summary>
     protected virtual bool CanListAfter => false;
 
-    /// <summary>Lists the objects whose keys start with a text, lazily and at any depth.</summary>
+    /// <summary>Lists the objects whose keys start with a prefix, lazily and at any depth.</summary>
     /// <exception cref="FileNotFoundException">The bucket does not exist.</exception>
-    public IEnumerable<BucketFile> ListObjects(string start)
+    public IEnumerable<BucketFile> ListObjects(string prefix)
     {
         // The server's filter is tried first, because the folder around one object may hold millions.
-        BucketListing? first = TryListFirstPage(start);
+        BucketListing? first = TryListFirstPage(prefix);
         IEnumerable<BucketFile> files = first is null
-            ? FilterFolder(start)
-            : ListPages(start, null, Timeouts, isInput: true, first).SelectMany(static page => page.Files);
+            ? FilterFolder(prefix)
+            : ListPages(prefix, null, Timeouts, reportsMissingBucket: true, first).SelectMany(static page => page.Files);
         foreach (BucketFile file in files) yield return file;
     }
 
-    /// <summary>Lists the objects directly in a folder whose keys sort after a text; null if the service cannot start there.</summary>
+    /// <summary>
+    /// Lists the objects directly in a folder whose keys sort after <paramref name="after"/>; null without <see cref="CanListAfter"/>.
+    /// </summary>
     /// <exception cref="FileNotFoundException">The bucket does not exist.</exception>
     public IEnumerable<BucketFile>? TryListAfter(string folder, string after)
     {
@@ -31,72 +36,76 @@ internal abstract partial class Bucket
         BucketListing? first = null;
         try
         {
-            first = ListPage(new(folder, "/", After: after), Timeouts, isInput: true);
+            first = ListPage(new(folder, "/", After: after), Timeouts, reportsMissingBucket: true);
         }
         catch (IOException error) when (StatusOf(error) is HttpStatusCode.BadRequest or HttpStatusCode.NotImplemented)
         {
             // Directory buckets refuse the parameter, so they list the whole folder.
         }
 
-        return ListPages(folder, "/", Timeouts, isInput: true, first).SelectMany(static page => page.Files)
+        return ListPages(folder, "/", Timeouts, reportsMissingBucket: true, first).SelectMany(static page => page.Files)
             .Where(file => string.CompareOrdinal(file.Key, after) > 0);
     }
 
-    /// <summary>Lists one level: the top for an empty text, or else a path that ends with a slash.</summary>
+    /// <summary>Lists the objects and subfolders directly in a folder.</summary>
     /// <exception cref="FileNotFoundException">The bucket does not exist.</exception>
     public BucketListing ListFolder(string folder)
     {
-        BucketListing[] pages = [.. ListPages(folder, "/", Timeouts, isInput: true)];
+        BucketListing[] pages = [.. ListPages(folder, "/", Timeouts, reportsMissingBucket: true)];
         return new([.. pages.SelectMany(static page => page.Files)], [.. pages.SelectMany(static page => page.Folders)]);
     }
 
-    /// <summary>Lists the objects below a path that is empty or ends with a slash; with a delimiter, only one level.</summary>
+    /// <summary>Lists the objects in a folder: at any depth, or with a delimiter only one level.</summary>
     public IEnumerable<BucketFile> ListBelow(string folder, string? delimiter, BucketTimeouts limits) =>
         ListPages(folder, delimiter, limits).SelectMany(static page => page.Files);
 
     /// <summary>Returns the first page for a key prefix; null if the service refuses a prefix that ends within a name.</summary>
-    private BucketListing? TryListFirstPage(string start)
+    private BucketListing? TryListFirstPage(string prefix)
     {
         try
         {
-            return ListPage(new(start, Delimiter: null), Timeouts, isInput: true);
+            return ListPage(new(prefix, Delimiter: null), Timeouts, reportsMissingBucket: true);
         }
-        catch (IOException error) when (start is [.., not '/'] && AnswerOf(error.InnerException)?.Status == HttpStatusCode.BadRequest)
+        catch (IOException error) when (prefix is [.., not '/'] && AnswerOf(error.InnerException)?.Status == HttpStatusCode.BadRequest)
         {
             return null;
         }
     }
 
     /// <summary>Emulates a listing by key prefix: lists the parent folder, and filters its entries here.</summary>
-    private IEnumerable<BucketFile> FilterFolder(string start)
+    private IEnumerable<BucketFile> FilterFolder(string prefix)
     {
-        BucketListing parent = ListFolder(start[..(start.LastIndexOf('/') + 1)]);
+        BucketListing parent = ListFolder(prefix[..(prefix.LastIndexOf('/') + 1)]);
         IEnumerable<BucketFile> below = parent.Folders.Where(Matches).SelectMany(ListObjects);
         return parent.Files.Where(file => Matches(file.Key)).Concat(below).OrderBy(static file => file.Key, StringComparer.Ordinal);
 
-        bool Matches(string key) => key.StartsWith(start, StringComparison.Ordinal);
+        bool Matches(string key) => key.StartsWith(prefix, StringComparison.Ordinal);
     }
 
+    /// <summary>Requests one page after another. A caller that already has the first page passes it as <paramref name="first"/>.</summary>
     private IEnumerable<BucketListing> ListPages(
-        string start, string? delimiter, BucketTimeouts limits, bool isInput = false, BucketListing? first = null)
+        string prefix, string? delimiter, BucketTimeouts limits, bool reportsMissingBucket = false, BucketListing? first = null)
     {
-        BucketListing page = first ?? ListPage(new(start, delimiter), limits, isInput);
+        BucketListing page = first ?? ListPage(new(prefix, delimiter), limits, reportsMissingBucket);
         yield return page;
         while (!string.IsNullOrEmpty(page.Next))
         {
-            page = ListPage(new(start, delimiter, page.Next), limits, isInput);
+            page = ListPage(new(prefix, delimiter, page.Next), limits, reportsMissingBucket);
             yield return page;
         }
     }
 
-    /// <summary>Requests one page. If the bucket holds input data, a missing bucket is reported as a missing file.</summary>
-    private BucketListing ListPage(BucketQuery query, BucketTimeouts limits, bool isInput)
+    /// <summary>
+    /// Requests one page. With <paramref name="reportsMissingBucket"/>, a missing bucket throws <see cref="FileNotFoundException"/>, as
+    /// missing input data does on a disk.
+    /// </summary>
+    private BucketListing ListPage(BucketQuery query, BucketTimeouts limits, bool reportsMissingBucket)
     {
         try
         {
             return SendAsync(attempt => ListAsync(query, attempt.Token), limits).Block();
         }
-        catch (IOException error) when (isInput && AnswerOf(error.InnerException)?.Code == MissingBucket.Code)
+        catch (IOException error) when (reportsMissingBucket && AnswerOf(error.InnerException)?.Code == MissingBucket.Code)
         {
             throw new FileNotFoundException(MissingBucket.Message, error);
         }

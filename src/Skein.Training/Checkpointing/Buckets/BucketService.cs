@@ -41,6 +41,7 @@ internal sealed partial record BucketService(
 
     public static bool UsesEndpoint(string? location) => Of(location)?.HasEndpoint == true;
 
+    /// <summary>Loads the service's package, and opens the storage at a URL.</summary>
     /// <exception cref="ArgumentException">The URL or the service's configuration is invalid.</exception>
     /// <exception cref="InvalidOperationException">The program lacks the package.</exception>
     public CheckpointStorage Open(string url, Uri? endpoint, TimeSpan timeout)

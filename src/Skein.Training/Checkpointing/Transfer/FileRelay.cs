@@ -17,13 +17,15 @@ internal sealed class FileRelay(ProcessGroup[] groups)
         (int rank, IReadOnlyList<long> lengths) = ValueCollectives.AllGather(groups, stagedFile.Length);
         var routes = new RankRoutes(groups);
         var barrier = new PeriodicBarrier(groups);
-        // Tiny files, such as a random generator's state, are forwarded. They are not worth a connection from every rank to the first.
+        // Tiny files, such as a random generator's state, travel through intermediate ranks, because they are not worth a connection from
+        // every rank to the first. Other files go directly.
         bool areSmall = lengths.Skip(1).Sum() <= lengths[0];
         var buffer = new byte[Math.Min(lengths.Skip(1).Max(), PieceBytes)];
         for (int sender = 1; sender < lengths.Count; sender++)
         {
             // An empty message tells the sender to start. Otherwise the first rank would have to buffer files that arrive early.
             if (!areSmall) routes.Relay([], 0, sender, isDirect: true);
+            // Every rank runs the loop below: the sender reads, the first rank writes, and the ranks between them forward.
             using Stream? source = rank == sender ? stagedFile.Open() : null;
             using FileMemory? received = rank == 0 ? new(lengths[sender]) : null;
             using Stream? target = received?.Open();

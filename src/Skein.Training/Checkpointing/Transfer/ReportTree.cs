@@ -15,7 +15,10 @@ internal sealed class ReportTree(ProcessGroup group, int rank, int ranks)
     // The keys that this rank has set in the last round, which the next round deletes.
     private readonly Queue<string> posted = [];
 
-    /// <summary>Returns all ranks' reports on rank 0, and null on the others.</summary>
+    /// <summary>
+    /// Returns all ranks' reports on rank 0, and null on the others. <paramref name="round"/> names this gather and its answer, and
+    /// prefixes their keys in the store.
+    /// </summary>
     public async Task<byte[][]?> GatherAsync(string round, byte[] report)
     {
         while (posted.TryDequeue(out string? earlier)) await group.WithdrawAsync(earlier).ConfigureAwait(false);
@@ -54,6 +57,7 @@ internal sealed class ReportTree(ProcessGroup group, int rank, int ranks)
         return group.PostAsync(name, value);
     }
 
+    /// <summary>Splits the joined, length-prefixed reports into one for each rank.</summary>
     private byte[][] Split(ReadOnlySpan<byte> joined)
     {
         var reports = new byte[ranks][];

@@ -3,6 +3,11 @@ namespace Skein.Training;
 /// <summary>
 /// Runs a fit's validations, stops the fit early when the monitored metric no longer improves, and captures the best model.
 /// </summary>
+/// <remarks>
+/// <see cref="OnEpochEnd"/> or <see cref="OnStepBoundary"/> starts the regular validations. The fit also calls <see cref="ValidateStart"/>
+/// and <see cref="RepeatInterruptedValidation"/> before its first step, and <see cref="TryValidateEnd"/> after its last. All of them end in
+/// <see cref="Evaluate"/>. <c>Evaluations.TotalSteps</c> is the step of the latest validation, and prevents a second one of that step.
+/// </remarks>
 internal sealed class ValidationCallback<TBatch> : ITrainerCallback
 {
     private readonly Validation<TBatch> settings;
@@ -13,6 +18,7 @@ internal sealed class ValidationCallback<TBatch> : ITrainerCallback
     public ValidationCallback(Validation<TBatch> settings, Evaluator<TBatch> evaluator, TrainerState state)
     {
         (this.settings, this.evaluator, this.state) = (settings, evaluator, state);
+        // Free the previous fit's best model.
         state.Fit?.ConsensusModel?.Dispose();
         if (settings.KeepBest && ModuleTree.OfType<RemoteEmbedding>(state.Model).FirstOrDefault() is { } table)
         {
@@ -35,8 +41,10 @@ internal sealed class ValidationCallback<TBatch> : ITrainerCallback
         if (settings.KeepBest) ConsensusModel.LoadBest(resumed);
     }
 
+    /// <summary>Corrects the running statistics of batch norm before each validation.</summary>
     public required BatchNormCalibration<TBatch> Calibration { get; init; }
 
+    /// <summary>The results so far, with the best one and the count for early stopping.</summary>
     public FitEvaluations Evaluations { get; }
 
     /// <summary>The model to validate: the average of the ranks' models if those differ. It also holds the best model.</summary>
@@ -61,6 +69,7 @@ internal sealed class ValidationCallback<TBatch> : ITrainerCallback
     {
         FitState fit = state.Fit!;
         if (!settings.IncludesEnds || fit.End == FitEnd.Cancellation || Evaluations.TotalSteps == state.Position.TotalSteps) return true;
+        // After an epoch's last step, the position is already step 0 of the next epoch.
         int epoch = state.Position.Epoch - (state.Position.Step == 0 ? 1 : 0);
         return ConsensusModel.Run(() => Evaluate(fit, epoch)) != FitEnd.Cancellation;
     }
@@ -68,6 +77,7 @@ internal sealed class ValidationCallback<TBatch> : ITrainerCallback
     /// <summary>Before a resumed fit's first step, repeats a validation that a signal or a failure had interrupted.</summary>
     public void RepeatInterruptedValidation()
     {
+        // A rank that joins a running asynchronous fit must not start a validation alone.
         if (!state.IsContinuation || state.SharedWork is { HasJoinedLate: true }) return;
         bool isEpochEnd = state.Position.Step == 0;
         bool isDue = settings.EverySteps is null ? isEpochEnd && Evaluations.TotalSteps < state.Position.TotalSteps : IsStepDue;
@@ -95,6 +105,7 @@ internal sealed class ValidationCallback<TBatch> : ITrainerCallback
     private void Validate(int epoch)
     {
         FitState fit = state.Fit!;
+        // SharedWork exists only in an asynchronous fit, whose workers must first finish all earlier steps.
         if (fit.End is null) state.SharedWork?.Barrier();
         fit.End ??= ConsensusModel.Run(() => Evaluate(fit, epoch));
     }
@@ -113,7 +124,7 @@ internal sealed class ValidationCallback<TBatch> : ITrainerCallback
         if (info.IsBest && settings.KeepBest) ConsensusModel.CaptureBest();
         state.Schedules.ReportMetric(value);
         foreach (ITrainerCallback callback in fit.Callbacks) callback.OnEvaluation(fit, info);
-        // A rank that has rejoined lacks the earlier evaluations, so rank 0 decides.
+        // In an asynchronous fit, a rank that has rejoined lacks the earlier evaluations, so rank 0 decides.
         bool isOver = Evaluations.IsPatienceExhausted;
         if (state.SharedWork is not null) isOver = state.Strategy.Gather([isOver ? 1 : 0])[0][0] > 0;
         if (isOver) return FitEnd.Patience;

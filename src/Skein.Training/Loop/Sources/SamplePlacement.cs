@@ -3,23 +3,38 @@ using Skein.Training.Data;
 namespace Skein.Training;
 
 /// <summary>
-/// Decides which rank holds each sample of a sharded dataset (one with a <c>RowPartition</c>) during a fit. Each rank starts with a
-/// contiguous range. Samples move to other ranks for two reasons: the balancer changes the local batch sizes, or the ranks take local steps
-/// and need their samples <em>mixed</em>, so that each rank's data is representative of the dataset.
+/// Moves the samples (rows) of a sharded dataset between the ranks during a fit. At first, each rank holds one contiguous range of them. A
+/// dataset that every rank has in full has no <c>RowPartition</c>, and nothing moves.
 /// </summary>
 /// <remarks>
-/// Samples move in one of two ways: all at once for the rest of the fit (<see cref="MovesRows"/>), or a few steps at a time
-/// (<see cref="FetchesSteps"/>). The placement depends only on the batch sizes and on the mixing, so a replay finds the same placement.
+/// <para>
+/// Samples move for two reasons:
+/// - <em>Balancing</em>: the <see cref="BatchBalancer"/> gives faster ranks larger local batches, so they need more of the samples.
+/// - <em>Mixing</em>: a range of sorted data, such as one class, is not representative of the dataset. That harms ranks that take steps on
+///   their own, as in local SGD, so each rank gets samples from all ranges.
+/// </para>
+/// <para>
+/// They move in one of two ways, which the data's <see cref="SampleMixing{TBatch}"/> chooses:
+/// - All at once, for the rest of the fit (<see cref="MovesRows"/>). The steps then read <see cref="LocalData"/>.
+/// - For a few steps at a time, if the mixing has an <c>Exchange</c>. The steps then come from <see cref="FetchSteps"/>.
+/// </para>
+/// <para>
+/// The fit calls <see cref="Update"/> before each epoch, and between two steps if the batch sizes change or <see cref="IsOutdated"/>. The
+/// placement depends only on the batch sizes and on the mixing, so a run with the same sizes finds the same placement.
+/// </para>
 /// </remarks>
 internal sealed class SamplePlacement<TBatch>(Trainer<TBatch> trainer, Dataset<TBatch> data)
 {
     private readonly Strategy strategy = trainer.Strategy;
     private readonly BatchBalancer balancer = trainer.Core.Balancer;
+    // Null if the data cannot be mixed.
     private readonly SampleMixing<TBatch>? mixing = trainer.Mixing;
     private Dataset<TBatch>? movedData;
     private bool isMixed;
+    // Whether starting or stopping the mixing has failed for lack of memory, so that it is not tried again after every step.
     private bool lacksMemory;
-    private bool? areRangesAlike;
+    // Whether the original ranges are representative even without mixing; null until the ranks have compared them.
+    private bool? areRangesRepresentative;
 
     /// <summary>The dataset with the rows that this rank holds now.</summary>
     public Dataset<TBatch> LocalData => movedData ?? data;
@@ -29,7 +44,7 @@ internal sealed class SamplePlacement<TBatch>(Trainer<TBatch> trainer, Dataset<T
 
     /// <summary>Whether every rank has representative data now.</summary>
     public bool HasAlikeSamples =>
-        data.RowPartition is null || data.HasRepresentativeShards || isMixed || FetchesSteps || areRangesAlike == true;
+        data.RowPartition is null || data.HasRepresentativeShards || isMixed || FetchesSteps || areRangesRepresentative == true;
 
     /// <summary>Whether the samples can move to match unequal local batch sizes.</summary>
     public bool CanBalance => !MovesRows || trainer.MoveRows is not null;
@@ -47,10 +62,13 @@ internal sealed class SamplePlacement<TBatch>(Trainer<TBatch> trainer, Dataset<T
 
     private bool NeedsMixing => mixing is not null && (mixing.IsAlwaysNeeded || strategy.HasLocalParameters);
 
-    /// <summary>Moves the rows, and applies the new local batch sizes, if any. No thread may be reading the rows. Collective.</summary>
+    /// <summary>
+    /// Applies the local batch sizes <paramref name="next"/> (null to leave them), starts or stops the mixing as needed, and moves the rows
+    /// to match. No thread may be reading the rows. Collective.
+    /// </summary>
     public void Update(BatchPartition? next)
     {
-        if (!NeedsMixing) areRangesAlike ??= mixing?.CompareRanges?.Invoke();
+        if (!NeedsMixing) areRangesRepresentative ??= mixing?.CompareRanges?.Invoke();
         if (next is null && !IsOutdated) return;
         if (MovesRows)
         {
@@ -82,6 +100,10 @@ internal sealed class SamplePlacement<TBatch>(Trainer<TBatch> trainer, Dataset<T
         return batches.Select(FindLocalRange).Chunk(steps).Select(ranges => Fetch(order, ranges));
     }
 
+    /// <summary>
+    /// Moves the rows in proportion to the local batch sizes (null for equal ones), and mixes them if needed. Returns this rank's new data;
+    /// null if some rank has no room. Collective.
+    /// </summary>
     private Dataset<TBatch>? MoveRows(BatchPartition? partition)
     {
         if (!NeedsMixing) return partition is null ? data : trainer.MoveRows!(partition);
@@ -89,6 +111,7 @@ internal sealed class SamplePlacement<TBatch>(Trainer<TBatch> trainer, Dataset<T
         return mixing!.DealRows!(partition ?? BatchPartition.CreateEqual(total, strategy.WorldSize, min: 1));
     }
 
+    /// <summary>Returns this rank's range of a global batch: an equal part, unless the balancer has chosen other sizes.</summary>
     private SampleRange FindLocalRange(SampleRange batch)
     {
         (int offset, int count) = DistributedSampler.Split(batch.Count, strategy.WorldSize, strategy.Rank);
@@ -96,6 +119,9 @@ internal sealed class SamplePlacement<TBatch>(Trainer<TBatch> trainer, Dataset<T
         return balancer.Partition?.ScaleTo(batch.Count).Replace(equal, strategy.Rank) ?? equal;
     }
 
+    /// <summary>
+    /// Fetches the samples of several steps from the ranks that hold them, and returns one item for each step. Collective.
+    /// </summary>
     private IEnumerable<SharedSamples<TBatch>> Fetch(EpochOrder order, SampleRange[] ranges)
     {
         long[] samples = [.. ranges.SelectMany(range => SharedSamples<TBatch>.ListNeeded(order, range, data.Count))];

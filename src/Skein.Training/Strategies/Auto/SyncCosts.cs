@@ -116,10 +116,12 @@ internal sealed record SyncCosts(int Ranks, long GradientBytes, LinkSpeed Link, 
     private double PredictUsedRows(SyncMethod method) =>
         method.IsLocal || UsedRowBytes == 0 ? 0 : PredictTransfer(SyncMethod.Exact, UsedRowBytes, buckets: 1);
 
+    /// <summary>Returns the seconds for sending Muon's updates.</summary>
     private double PredictResults(SyncMethod method) => method.IsLocal ? 0 : ResultBytes / Link.BytesPerSecond;
 
     private long CountBytes(SyncMethod method) => method.IsLocal ? GradientBytes + EmbeddingBytes : GradientBytes;
 
+    /// <summary>Returns the fastest way to send compressed gradients: in 1, 2 or 4 buckets.</summary>
     private SyncMethod ChooseBuckets(CompressionSpec compression)
     {
         int[] counts = [1, 2, 4];
@@ -159,6 +161,7 @@ internal sealed record SyncCosts(int Ranks, long GradientBytes, LinkSpeed Link, 
             hops = isLarge ? Planning.CollectiveVolume.Steps(Planning.CollectiveKind.AllReduce, Ranks) : CountTreeHops();
         }
 
+        // Several buckets are in flight at once, so the latency counts only once for each turn of them.
         return (sent / Link.BytesPerSecond) + (BucketLanes.CountTurns(buckets) * hops * Link.Latency);
     }
 

@@ -4,8 +4,9 @@ using static TorchSharp.torch;
 namespace Skein.Training;
 
 /// <summary>
-/// A gradient bucket on a GPU, or one that is too large for a shared-memory buffer. Its tail of flags and scalars stays on the host and is
-/// all-reduced separately, so that reading it never waits for the device.
+/// A gradient bucket on a GPU, or one that is too large for a shared-memory buffer. Every bucket has a "tail": a flag for each parameter
+/// that has a gradient, and then the step's loss, weight and stop request. Here the tail stays on the host and is all-reduced separately,
+/// so that reading it never waits for the device.
 /// </summary>
 internal sealed class DeviceBucket : GradientBucket
 {

@@ -42,6 +42,14 @@ internal sealed class EmbeddingRows
     /// <summary>The size of the rows in the last averages; the same on all ranks.</summary>
     public long UsedBytes { get; private set; }
 
+    /// <summary>Replaces the tables' gradients by their means over the ranks. Collective.</summary>
+    public void Average(ProcessGroup group)
+    {
+        AreFinite = true;
+        UsedBytes = 0;
+        foreach ((Parameter weight, byte[] flags) in tables) Average(group, weight, flags);
+    }
+
     /// <summary>Returns the size of the rows that have a gradient on this rank. Calls no other rank.</summary>
     public long CountLocalBytes()
     {
@@ -58,17 +66,29 @@ internal sealed class EmbeddingRows
 
     public bool Contains(Tensor parameter) => Array.Exists(tables, table => ModelParameters.Identity.Equals(table.Weight, parameter));
 
-    /// <summary>Replaces the tables' gradients by their means over the ranks. Collective.</summary>
-    public void Average(ProcessGroup group)
-    {
-        AreFinite = true;
-        UsedBytes = 0;
-        foreach ((Parameter weight, byte[] flags) in tables) Average(group, weight, flags);
-    }
-
     public void DropGradients()
     {
         foreach ((Parameter weight, _) in tables) weight.grad = null;
+    }
+
+    private void Average(ProcessGroup group, Parameter weight, byte[] flags)
+    {
+        using DisposeScope scope = NewDisposeScope();
+        Tensor? gradient = ReadDenseGradient(weight);
+        FlagUsedRows(gradient, flags);
+        group.AllReduce(flags.AsSpan(), ReduceOperation.Max);
+        // No rank has a gradient for this table.
+        if (flags[^1] == 0) return;
+
+        gradient ??= zeros(weight.shape, weight.dtype, weight.device);
+        weight.grad = gradient;
+        Tensor used = tensor(flags, device: CPU).narrow(0, 0, weight.size(0)).nonzero().flatten();   // [used rows]
+        if (used.numel() == 0) return;
+        Tensor rows = gradient.index_select(0, used);                                                // [used rows, columns]
+        group.AllReduce(ValuesOf(rows), ReduceOperation.Average);
+        UsedBytes += rows.numel() * sizeof(float);
+        AreFinite &= TensorPrimitives.IsFiniteAll<float>(ValuesOf(rows));
+        gradient.index_copy_(0, used, rows);
     }
 
     private static bool IsWorthwhile(Parameter weight) =>
@@ -92,25 +112,5 @@ internal sealed class EmbeddingRows
         {
             if (bits.Slice(row * width, width).ContainsAnyExcept(0)) flags[row] = 1;
         }
-    }
-
-    private void Average(ProcessGroup group, Parameter weight, byte[] flags)
-    {
-        using DisposeScope scope = NewDisposeScope();
-        Tensor? gradient = ReadDenseGradient(weight);
-        FlagUsedRows(gradient, flags);
-        group.AllReduce(flags.AsSpan(), ReduceOperation.Max);
-        // No rank has a gradient for this table.
-        if (flags[^1] == 0) return;
-
-        gradient ??= zeros(weight.shape, weight.dtype, weight.device);
-        weight.grad = gradient;
-        Tensor used = tensor(flags, device: CPU).narrow(0, 0, weight.size(0)).nonzero().flatten();   // [used rows]
-        if (used.numel() == 0) return;
-        Tensor rows = gradient.index_select(0, used);                                                // [used rows, columns]
-        group.AllReduce(ValuesOf(rows), ReduceOperation.Average);
-        UsedBytes += rows.numel() * sizeof(float);
-        AreFinite &= TensorPrimitives.IsFiniteAll<float>(ValuesOf(rows));
-        gradient.index_copy_(0, used, rows);
     }
 }

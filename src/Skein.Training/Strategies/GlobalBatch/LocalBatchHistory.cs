@@ -4,8 +4,8 @@ using Skein.Training.Checkpointing;
 namespace Skein.Training;
 
 /// <summary>
-/// The values that one quantity, such as the loss weight, had in a rank's latest local batches. Pooling them estimates its mean over a
-/// global batch. Not thread-safe.
+/// The values that one quantity, such as the loss weight, had in a rank's latest local batches. Under local SGD, a rank needs the
+/// quantity's mean over the global batch, but cannot ask the other ranks. Its own previous batches stand in for theirs. Not thread-safe.
 /// </summary>
 /// <param name="width">The quantity's number of elements.</param>
 internal sealed class LocalBatchHistory(int width)

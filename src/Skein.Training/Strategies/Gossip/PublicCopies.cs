@@ -11,7 +11,8 @@ namespace Skein.Training;
 /// <remarks>
 /// Each peer i has a public copy x̂_i of its parameters x_i, which its neighbours also know. In each step, the peer sends the compressed
 /// difference x_i - x̂_i, and everyone adds it to x̂_i. The neighbours' copies are needed only in the weighted sum Σ_j W_ij x̂_j, where W
-/// is the mixing matrix, so only x̂_i and that sum are stored.
+/// is the mixing matrix, so only x̂_i and that sum are stored. A step calls <see cref="EncodeDifference"/>, then
+/// <see cref="AddToWeightedSum"/> for each neighbour's message, and then <see cref="ComputeChange"/>.
 /// </remarks>
 internal sealed class PublicCopies
 {
@@ -36,29 +37,6 @@ internal sealed class PublicCopies
         Capacity = codec.MaxEncodedLength(initial.Length);
     }
 
-    /// <summary>
-    /// Returns the checkpoint state: the codec's position, and the copies by parameter name. The copies are valid only for the same number
-    /// of ranks and the same graph.
-    /// </summary>
-    public IEnumerable<StateTensor> State(int rank, int ranks, FlatParameters parameters)
-    {
-        yield return StateTensor.OfNumber(
-            "gossip.codec-position", "", codec.Position, Placement.Whole(), restored => codec.Position = restored);
-        foreach ((string name, int offset, long[] shape) in parameters.Places)
-        {
-            var placement = new Placement(TensorSlice.Whole(shape), StateRule.Dropped, rank, ranks);
-            yield return StateTensor.OfArray(Kind, name, localCopy, offset, placement);
-            yield return StateTensor.OfArray($"{Kind}-mixed", name, weightedSum, offset, placement);
-        }
-    }
-
-    /// <summary>Restarts all copies at <paramref name="initial"/>, which must be the same on every peer.</summary>
-    public void Reset(ReadOnlySpan<float> initial)
-    {
-        initial.CopyTo(localCopy);
-        initial.CopyTo(weightedSum);
-    }
-
     /// <summary>The time that <see cref="EncodeDifference"/> has taken.</summary>
     public TimeSpan ComputeTime => Stopwatch.GetElapsedTime(0, ticks);
 
@@ -67,6 +45,13 @@ internal sealed class PublicCopies
 
     /// <summary>The maximum length of a message, in bytes.</summary>
     public int Capacity { get; }
+
+    /// <summary>Computes the change of the parameters, γ Σ_j W_ij (x̂_j - x̂_i), where γ is the consensus step.</summary>
+    public void ComputeChange(double consensusStep, Span<float> change)
+    {
+        TensorPrimitives.Subtract(weightedSum, localCopy, change);
+        TensorPrimitives.Multiply(change, (float)consensusStep, change);
+    }
 
     /// <summary>Compresses x_i - x̂_i into a payload, and adds the compressed difference to x̂_i and to the weighted sum.</summary>
     /// <param name="values">The parameters x_i.</param>
@@ -96,10 +81,26 @@ internal sealed class PublicCopies
         TensorPrimitives.MultiplyAdd(decoded, (float)weight, weightedSum, weightedSum);
     }
 
-    /// <summary>Computes the change of the parameters, γ Σ_j W_ij (x̂_j - x̂_i), where γ is the consensus step.</summary>
-    public void ComputeChange(double consensusStep, Span<float> change)
+    /// <summary>
+    /// Returns the checkpoint state: the codec's position, and the copies by parameter name. The copies are valid only for the same number
+    /// of ranks and the same graph.
+    /// </summary>
+    public IEnumerable<StateTensor> State(int rank, int ranks, FlatParameters parameters)
     {
-        TensorPrimitives.Subtract(weightedSum, localCopy, change);
-        TensorPrimitives.Multiply(change, (float)consensusStep, change);
+        yield return StateTensor.OfNumber(
+            "gossip.codec-position", "", codec.Position, Placement.Whole(), restored => codec.Position = restored);
+        foreach ((string name, int offset, long[] shape) in parameters.Places)
+        {
+            var placement = new Placement(TensorSlice.Whole(shape), StateRule.Dropped, rank, ranks);
+            yield return StateTensor.OfArray(Kind, name, localCopy, offset, placement);
+            yield return StateTensor.OfArray($"{Kind}-mixed", name, weightedSum, offset, placement);
+        }
+    }
+
+    /// <summary>Restarts all copies at <paramref name="initial"/>, which must be the same on every peer.</summary>
+    public void Reset(ReadOnlySpan<float> initial)
+    {
+        initial.CopyTo(localCopy);
+        initial.CopyTo(weightedSum);
     }
 }

@@ -9,11 +9,13 @@ namespace Skein.Training;
 internal sealed record RateChange(double[] First, double[] Saved);
 
 /// <summary>
-/// Tracks the learning rates of a custom loop's optimizer, to detect a scheduler that restarts from its beginning after a resume.
+/// Detects a custom loop whose learning-rate scheduler restarts from its beginning after a resume. Suppose that a run began with the rate
+/// 0.1, and saved a checkpoint at 0.01. If the first step after the resume has 0.1 again, the scheduler has restarted.
 /// </summary>
 /// <remarks>
-/// The rates are not restored: a correct program computes them from the step, or replays its scheduler, which would then decay them twice.
-/// Such a program does not resume with the rates of its previous first step.
+/// <see cref="OnStep"/> tracks the rates, <see cref="FindChange"/> returns the two rates for a checkpoint, and
+/// <see cref="ExpectToContinue"/> receives them after a resume. The rates are only checked, and not restored: a correct program computes
+/// them from the step, or replays its scheduler, which would decay restored rates a second time.
 /// </remarks>
 internal sealed class RateHistory
 {
@@ -21,18 +23,19 @@ internal sealed class RateHistory
     private double[] latestRates = [];
     // Whether the schedule has returned to its first rates by itself, as warm restarts do.
     private bool isCyclic;
-    private (RateChange Change, Action<RateChange> Report)? expected;
+    // The checkpoint's rates and the warning to give, between a resume and the next step.
+    private (RateChange Change, Action<RateChange> Report)? pendingCheck;
 
     /// <summary>
     /// After a resume, makes the next step call <paramref name="report"/> if it has the rates with which the checkpointed process began.
     /// </summary>
-    public void ExpectToContinue(RateChange? change, Action<RateChange> report) => expected = change is null ? null : (change, report);
+    public void ExpectToContinue(RateChange? change, Action<RateChange> report) => pendingCheck = change is null ? null : (change, report);
 
     public void OnStep(optim.Optimizer optimizer)
     {
         double[] rates = Read(optimizer);
-        if (expected is { } resumed && rates.SequenceEqual(resumed.Change.First)) resumed.Report(resumed.Change);
-        expected = null;
+        if (pendingCheck is { } resumed && rates.SequenceEqual(resumed.Change.First)) resumed.Report(resumed.Change);
+        pendingCheck = null;
         isCyclic |= firstRates is not null && rates.SequenceEqual(firstRates) && !latestRates.SequenceEqual(firstRates);
         firstRates ??= rates;
         latestRates = rates;
@@ -43,7 +46,8 @@ internal sealed class RateHistory
     {
         double[] rates = Read(optimizer);
         if (firstRates is null || rates.SequenceEqual(firstRates) || !rates.Concat(firstRates).All(double.IsFinite)) return null;
-        // Unless the next step's rates are set already, they may rightly begin another cycle.
+        // If the rates are still those of the last step, the scheduler has yet to run, and a cyclic one may rightly return to the first
+        // rates.
         bool mayBeginCycle = isCyclic && rates.SequenceEqual(latestRates);
         return mayBeginCycle ? null : new RateChange(firstRates, rates);
     }

@@ -8,8 +8,9 @@ using TensorPrimitives = System.Numerics.Tensors.TensorPrimitives;
 namespace Skein.Training;
 
 /// <summary>
-/// All-gathers Muon's orthogonalized updates as <c>int8</c>. Replicas that compress their gradients use it if they cannot each compute all
-/// updates, because their processors would round differently.
+/// All-gathers the results of Muon's orthogonalization as <c>int8</c>. Replicas that compress their gradients have a slow network, so each
+/// would rather compute all results than exchange them. But if their processors round differently, the replicas would drift apart. They
+/// then split the work, and exchange the results in this compressed form.
 /// </summary>
 internal static class CompressedResults
 {

@@ -2,15 +2,22 @@ using Skein.Training.Optimizers;
 
 namespace Skein.Training;
 
-/// <summary>A stack of equally shaped matrices that Muon orthogonalizes in one batch, and the rank (its owner) that does so.</summary>
+/// <summary>
+/// A stack of equally shaped matrices that the Muon optimizer orthogonalizes in one batch, and the rank (its "owner") that does so. Instead
+/// of every rank orthogonalizing every matrix, the ranks split the stacks, and send each other the results.
+/// </summary>
 /// <remarks>
+/// <para>
+/// <see cref="Schedule"/> groups a step's stacks into "rounds", in each of which the owners compute at the same time.
+/// <see cref="SplitIntoExchanges"/> splits a round's data into "exchanges", each of which is one collective.
+/// </para>
 /// <para>
 /// A rank needs memory for four to six copies of one stack. It also keeps the results until all have arrived, so that a lost rank cannot
 /// leave half an update. They take 4 bytes for each hidden weight of its replica or shard, after the activations are freed.
 /// </para>
 /// <para>
-/// <c>MuonScheduleTests</c> computes the gain from published shapes, as all multiplications divided by those of each round's busiest rank.
-/// On 8, 64 and 512 ranks, it is 8.0, 53 and 156 for Llama-2-7B, 8.0, 51 and 121 for Mistral-7B, and 7.8, 44 and 99 for Qwen2.5-7B.
+/// The speedup over one rank is all multiplications divided by those of each round's busiest rank. On 8, 64 and 512 ranks,
+/// <c>MuonScheduleTests</c> computes 8.0, 53 and 156 for Llama-2-7B, 8.0, 51 and 121 for Mistral-7B, and 7.8, 44 and 99 for Qwen2.5-7B.
 /// </para>
 /// </remarks>
 internal readonly record struct OwnedStack(MatrixStack Stack, int Owner)
@@ -19,7 +26,7 @@ internal readonly record struct OwnedStack(MatrixStack Stack, int Owner)
     public const long MaxInExchange = 1 << 28;
 
     // A round ends once every rank has this many elements, so that no rank of a sharded model holds many full matrices.
-    private const long EnoughForRank = 1 << 20;
+    private const long RoundElementsPerRank = 1 << 20;
 
     /// <summary>
     /// Assigns the stacks to ranks greedily: the costliest stack first, each to the rank with the least work. The stacks are grouped into
@@ -31,14 +38,14 @@ internal readonly record struct OwnedStack(MatrixStack Stack, int Owner)
         while (waiting.Count > 0)
         {
             List<OwnedStack> round = [];
-            var costs = new long[ranks];
-            var lengths = new long[ranks];
-            while (lengths.Min() < EnoughForRank && waiting.TryDequeue(out MatrixStack stack))
+            var costOfRank = new long[ranks];
+            var elementsOfRank = new long[ranks];
+            while (elementsOfRank.Min() < RoundElementsPerRank && waiting.TryDequeue(out MatrixStack stack))
             {
-                int owner = Array.IndexOf(costs, costs.Min());
+                int owner = Array.IndexOf(costOfRank, costOfRank.Min());
                 round.Add(new(stack, owner));
-                costs[owner] += stack.Cost;
-                lengths[owner] += stack.Length;
+                costOfRank[owner] += stack.Cost;
+                elementsOfRank[owner] += stack.Length;
             }
 
             yield return [.. round.OrderBy(static owned => owned.Owner)];

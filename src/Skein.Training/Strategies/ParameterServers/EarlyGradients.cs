@@ -92,6 +92,7 @@ internal sealed class EarlyGradients : IDisposable
         }
     }
 
+    /// <summary>Removes a bucket's gradients from their parameters, and starts to push them in the background.</summary>
     private void Send(IReadOnlyList<NamedParameter> bucket)
     {
         var gradients = new Dictionary<int, ParameterMemory>();

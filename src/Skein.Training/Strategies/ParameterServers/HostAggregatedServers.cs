@@ -25,13 +25,16 @@ public sealed class HostAggregatedServers : Strategy, IServedModel
     private const int LossSlot = 0, WeightSlot = 1, FractionSlot = 2, StopSlot = 3, ScalarCount = 4;
 
     private readonly ProcessGroup world;
+    // The ranks of this host. The first of them has the leader, which is the host's connection to the servers.
     private readonly ProcessGroup host;
     private readonly ParameterServerStrategy? leader;
     private readonly bool synchronous;
     private nn.Module? model;
+    // The parameters that the servers hold, trained or frozen.
     private HeldParameters? held;
     private Parameter[] trained = [];
     private SharedBuffer<float>? buffer;
+    // In asynchronous training, a step in which this host has no samples reports the previous loss again.
     private StepOutcome lastOutcome;
 
     private HostAggregatedServers(ProcessGroup world, ProcessGroup host, ParameterServerStrategy? leader, JobSettings settings)

@@ -5,7 +5,9 @@ using static TorchSharp.torch;
 namespace Skein.Training;
 
 /// <content>
-/// The state for checkpoints. That includes salvaging: fetching the servers' state for a last checkpoint after the job has failed.
+/// A worker's part in checkpoints. The servers hold the parameters and the optimizer's state, so a save pulls that state from them, and a
+/// resume pushes it to them. The field <c>served</c> does these transfers, and <c>member</c> is this worker's membership in the job.
+/// After the job has failed, a worker "salvages": it fetches the servers' full state, to write a last checkpoint alone.
 /// </content>
 public sealed partial class ParameterServerStrategy
 {
@@ -19,7 +21,7 @@ public sealed partial class ParameterServerStrategy
         .. ListResiduals(),
     ];
 
-    /// <inheritdoc cref="ServedParameters.ListResiduals"/>
+    /// <summary>Lists the error-feedback residuals of compressed pushes. Only worker 0's are saved.</summary>
     internal IEnumerable<StateTensor> ListResiduals() => served.ListResiduals();
 
     IEnumerable<StateTensor> IServedModel.PullState() => served.PullState();
@@ -32,14 +34,18 @@ public sealed partial class ParameterServerStrategy
 
     void IServedModel.Salvage(Exception cause, Action<string> warn)
     {
+        // SavesLast is false if the job is elastic and continues without this worker.
         if (served.IsSalvaged || !member.SavesLast) return;
         WorkerEvents.Report(WorkerEventKind.Saving);
-        // The other workers must stop pushing.
+        // Fail the job, unless it has failed already, so that the other workers stop pushing.
         if (coordinator.View.Failure is null) member.Fail(cause.Message);
         served.Salvage(warn);
     }
 
-    // The launcher of a failed job waits only for announced saves, and this worker may be in the middle of a long step.
+    /// <summary>
+    /// Tells the launcher, as soon as the job has failed, that this worker is going to save. The launcher waits only for announced saves,
+    /// and this worker may be in the middle of a long step.
+    /// </summary>
     private void AnnounceSalvage()
     {
         if (IsFitting && coordinator.View.Failure is not null && member.SavesLast) WorkerEvents.Report(WorkerEventKind.Saving);

@@ -42,6 +42,7 @@ internal sealed class ServerRates(
         }
     }
 
+    /// <summary>Has worker 0 send the "rules" to the servers: the relative learning rates and weight decays of the parameters.</summary>
     private void SetRules(optim.Optimizer optimizer, double[] rates, bool isNew)
     {
         relativeRates = rates;

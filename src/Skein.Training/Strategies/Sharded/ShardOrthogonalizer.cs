@@ -12,8 +12,13 @@ namespace Skein.Training;
 /// iteration needs the full matrix. So each matrix gets an owner rank: one all-to-all sends the pieces to the owner, the owner
 /// orthogonalizes the matrix, and a second all-to-all returns the pieces of the result. Not thread-safe.
 /// </summary>
+/// <remarks>
+/// Matrices of one shape form a "stack", which one owner orthogonalizes in a batch. To bound the memory, the stacks are processed in
+/// "rounds", in each of which all owners compute at the same time. A round's pieces travel in one or more "exchanges", each of which is one
+/// pair of all-to-alls. <see cref="OwnedStack"/> plans the rounds and exchanges identically on every rank.
+/// </remarks>
 /// <param name="group">The ranks that share the model.</param>
-/// <param name="units">The model's units.</param>
+/// <param name="units">The model's sharding units: groups of parameters that are flattened and sharded together, as in FSDP.</param>
 /// <param name="addWait">Receives the time spent in collectives.</param>
 internal sealed class ShardOrthogonalizer(ProcessGroup group, IReadOnlyList<ShardedUnit> units, Action<TimeSpan> addWait) : IOrthogonalizer
 {
@@ -62,9 +67,12 @@ internal sealed class ShardOrthogonalizer(ProcessGroup group, IReadOnlyList<Shar
     private void RunRound(OwnedStack[] round, ShardedMatrix[] matrices, MuonKernels kernels)
     {
         OwnedStack[][] exchanges = [.. OwnedStack.SplitIntoExchanges(round, CountLargestPart, OwnedStack.MaxInExchange)];
+        // 1. Send the pieces to their owners.
         TensorCall[] toOwners = Array.ConvertAll(exchanges, exchange => PackDirections(exchange, matrices, kernels));
         RunAllToAlls(toOwners);
+        // 2. Orthogonalize the stacks that this rank owns, in the receive buffers.
         foreach ((OwnedStack[] exchange, TensorCall call) in exchanges.Zip(toOwners)) OrthogonalizeLocal(exchange, call, matrices, kernels);
+        // 3. Send the results back, into the buffers that the pieces came from.
         RunAllToAlls(Array.ConvertAll(toOwners, static call => call.Reverse()));
         foreach (TensorCall call in toOwners) call.Output.Dispose();
 
@@ -91,6 +99,7 @@ internal sealed class ShardOrthogonalizer(ProcessGroup group, IReadOnlyList<Shar
         Device device = matrices[0].Unit.Shard.Flat.device;
         Tensor pieces = empty(sendCounts.Sum(), float32, device);
         kernels.WriteDirections(local, pieces);
+        // The updates will read their results from the send buffer, once the reverse all-to-all has overwritten it.
         MatrixUpdate.SetResults(local, pieces);
         return TensorCall.AllToAll(pieces, sendCounts, empty(receiveCounts.Sum(), float32, device), receiveCounts);
     }
@@ -108,6 +117,7 @@ internal sealed class ShardOrthogonalizer(ProcessGroup group, IReadOnlyList<Shar
     {
         using DisposeScope scope = NewDisposeScope();
         MatrixStack[] local = [.. exchange.Where(owned => owned.Owner == group.Rank).Select(static owned => owned.Stack)];
+        // The buffer is ordered by sender and then by matrix. A full matrix is the concatenation of one piece from each sender.
         long[] offsets = FindOffsets(call.Counts!);
         Tensor gathered = call.Output;
         Tensor[][] pieces = Array.ConvertAll(local, stack => SliceNextPieces(stack.Pick(matrices), gathered, offsets));
@@ -152,6 +162,7 @@ internal sealed class ShardOrthogonalizer(ProcessGroup group, IReadOnlyList<Shar
         /// <summary>An upper bound of <see cref="CountOn"/>, which is the same on all ranks.</summary>
         public long LargestPiece => Math.Min(Shape.Length, Unit.Shard.Flat.numel());
 
+        /// <summary>Returns the number of the matrix's elements in a rank's shard.</summary>
         public long CountOn(int rank) => Unit.CountInShard(Index, rank);
     }
 }

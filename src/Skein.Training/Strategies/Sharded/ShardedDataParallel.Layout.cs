@@ -7,6 +7,9 @@ namespace Skein.Training;
 
 /// <content>
 /// Implements <see cref="IModelLayout"/>, through which training loops, checkpoints and gradient clipping access the shards.
+/// A "unit" is a group of parameters that are flattened and sharded together, like FSDP's <c>FlatParameter</c>. A "holder" is a tensor with
+/// this rank's shard of a unit, or after a split, with one parameter's piece of that shard. <c>passes.Clearing</c>
+/// (<see cref="GradientClearing"/>) detects a custom loop's calls of <c>zero_grad</c>, and applies them to the sharded gradients.
 /// </content>
 public sealed partial class ShardedDataParallel
 {
@@ -17,6 +20,7 @@ public sealed partial class ShardedDataParallel
     IReadOnlyList<Parameter> IModelLayout.GetOptimizedParameters(bool byName)
     {
         if (byName) foreach (ShardedUnit unit in units) unit.Shard.Split();
+        // The caller may create an optimizer over these tensors, so start to watch them for zero_grad.
         passes?.Clearing.Arm();
         return [.. units.SelectMany(static unit => unit.Shard.Holders).Where(static holder => holder.IsTrained)
             .Select(static holder => holder.Parameter)];
@@ -24,6 +28,7 @@ public sealed partial class ShardedDataParallel
 
     IReadOnlyList<ParameterHolder> IModelLayout.Holders(nn.Module model)
     {
+        // The program may have written to the full parameters in place, for example to clamp them.
         foreach (ShardedUnit unit in units) unit.CopyParametersToShardIfWritten();
         return [.. units.SelectMany(static unit => unit.Shard.Holders)];
     }
@@ -63,7 +68,8 @@ public sealed partial class ShardedDataParallel
         return sum;
     }
 
-    // Turns chunked cross-entropy off if the output projection may be a unit by itself, which is resharded while the chunks run backward.
+    // Chunked cross-entropy uses the output projection's weight in its own backward passes. If that layer may be a unit by itself, its
+    // weight is resharded by then, so the plain loss is used instead.
     Objective IModelLayout.LossOf(Objective loss) =>
         loss.OffersLabels && (options.Units is not null || HasAutoBlocks) ? new(loss.Sum!) : loss;
 
@@ -73,6 +79,7 @@ public sealed partial class ShardedDataParallel
         passes.Clearing.Arm();
     }
 
+    // A reduced gradient leaves a placeholder (a "marker") on its parameter, to detect model.zero_grad(). The step must not read those.
     void IModelLayout.BeginCustomStep()
     {
         foreach (ShardedUnit unit in units) passes!.Clearing.RemoveMarkers(unit);
@@ -91,6 +98,7 @@ public sealed partial class ShardedDataParallel
 
     void IModelLayout.ExplainNonFinite(Func<bool> isFinite)
     {
+        // A parameter that is used outside its unit's forward pass is resharded at that moment, and reads as NaN.
         if (FindOutsideUse(isFinite) is { } usedOutside) throw OutsideUses.ErrorOf(usedOutside);
     }
 

@@ -6,8 +6,9 @@ using Skein.Collectives.Rendezvous;
 namespace Skein.Training;
 
 /// <summary>
-/// The peer-to-peer connections of a <see cref="ModelBroadcast"/>. A rank that has the broadcast's content offers it in the background, and
-/// a rank that lacks the content fetches it. Each broadcast is identified by a number.
+/// The peer-to-peer connections of a <see cref="ModelBroadcast"/>, which spreads bytes from rank 0 along a tree in push gossip. A rank that
+/// has the content offers it in the background, and a rank that lacks it fetches it from the peer that rank 0 names. A request is the
+/// broadcast's number, and the reply is the content.
 /// </summary>
 internal sealed class BroadcastLinks : IAsyncDisposable
 {

@@ -8,15 +8,21 @@ using Skein.Core;
 namespace Skein.Training;
 
 /// <summary>
-/// The side of push gossip's collectives that runs on every rank except 0. It has one connection to rank 0, over which it sends its
-/// contribution to each round and its requests for work. A background task receives rank 0's answers and its news about other ranks.
+/// The connection to rank 0 that every other rank has in push gossip, which has no process group. Its collectives are "rounds": every rank
+/// sends a contribution to rank 0, and gets an answer. The same connection carries this rank's requests for work, which rank 0 answers with
+/// "grants".
 /// </summary>
+/// <remarks>
+/// The training thread sends a message, and then waits in <see cref="WaitFor"/>. A background task receives all of rank 0's messages
+/// (<see cref="HandleFrame"/>). It queues the answers and grants, and records the news about other ranks: a rank is "lost" if it has
+/// disconnected, and "dropped" if rank 0 has evicted it because it stalled or was replaced.
+/// </remarks>
 internal sealed class PeerExchangeClient : PeerExchange
 {
     private readonly FrameConnection server;
     private readonly ConcurrentQueue<(long Round, byte[] Content)> answers = new();
     private readonly ConcurrentQueue<ChunkGrant> grants = new();
-    private readonly SemaphoreSlim changed = new(0);
+    private readonly SemaphoreSlim frameArrived = new(0);
     private readonly Task receiving;
     private long lastMessageAt;
     private bool hasTimedOut;
@@ -24,6 +30,7 @@ internal sealed class PeerExchangeClient : PeerExchange
     // Why the connection has ended; null while it is open.
     private volatile string? disconnectReason;
     private volatile bool isPingUnanswered;
+    // Whether rank 0 has evicted this process, and whether rank 0 is exiting because its model has diverged.
     private volatile bool isDropped;
     private volatile bool hasRankZeroDiverged;
 
@@ -34,7 +41,9 @@ internal sealed class PeerExchangeClient : PeerExchange
         receiving = Task.Run(ReceiveAsync);
     }
 
-    /// <summary>Whether the job has ended because rank 0 was lost, so that this rank should save its model instead.</summary>
+    /// <summary>
+    /// Whether this rank has lost rank 0, and so should save its own model. It should not if it was dropped, or if training has diverged.
+    /// </summary>
     public bool MustSave => (hasTimedOut || disconnectReason is not null) && !isDropped && !hasRankZeroDiverged;
 
     /// <summary>The number of grants that <see cref="ReceiveGrant"/> would return without waiting.</summary>
@@ -99,7 +108,10 @@ internal sealed class PeerExchangeClient : PeerExchange
         }
     }
 
-    /// <summary>Waits for the next message of a queue. The timeout restarts with every message from rank 0 except a ping's reply.</summary>
+    /// <summary>
+    /// Waits for the next message of a queue. The timeout restarts with every message from rank 0 except a ping's reply. After half of the
+    /// timeout, a ping tests whether rank 0's process still responds.
+    /// </summary>
     private T WaitFor<T>(ConcurrentQueue<T> messages, string purpose)
     {
         TimeSpan limit = Network.Options.Timeout;
@@ -116,7 +128,7 @@ internal sealed class PeerExchangeClient : PeerExchange
             bool isOverdue = silence >= limit / 2;
             if (isOverdue && !hasPinged) SendPing();
             hasPinged = isOverdue;
-            Network.WaitBriefly(changed);
+            Network.WaitBriefly(frameArrived);
         }
 
         // Rank 0 counts as dropped only if it ignored the ping. If it is merely busy, it may still finish the job alone.
@@ -145,7 +157,7 @@ internal sealed class PeerExchangeClient : PeerExchange
             while (await server.ReceiveAsync().ConfigureAwait(false) is { } frame)
             {
                 HandleFrame(frame);
-                if (changed.CurrentCount == 0) changed.Release();
+                if (frameArrived.CurrentCount == 0) frameArrived.Release();
             }
 
             disconnectReason = "its connection ended";
@@ -155,11 +167,13 @@ internal sealed class PeerExchangeClient : PeerExchange
             disconnectReason = error.Message;
         }
 
-        changed.Release();
+        frameArrived.Release();
     }
 
     private void HandleFrame(byte[] frame)
     {
+        // The number is the round of an answer, the rank that the news is about, the flags of a control request, or 1 if rank 0 leaves
+        // because it has diverged. The incarnation tells the processes of a restarted rank apart.
         (byte kind, long number, long incarnation, byte[] content) = DecodeFrame(frame);
         if (kind is Lost or Alive or Dropped && (number <= 0 || number >= Network.WorldSize))
         {

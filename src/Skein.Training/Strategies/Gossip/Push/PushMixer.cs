@@ -10,9 +10,8 @@ namespace Skein.Training;
 /// asynchronous push per step. <see cref="Average"/> does so exactly, when all ranks synchronize. Not thread-safe.
 /// </summary>
 /// <remarks>
-/// A rank's mass is its push-sum vector x and weight w; see <see cref="PushSum"/>. For the exact average, rank 0 receives every rank's
-/// mass. It averages slices that total four models, or 64 KiB per rank if that is more. A rank that is lost meanwhile counts in the slices
-/// that it has sent.
+/// Each rank has a vector x and a weight w, together called its "mass", and its parameters are x / w (see <see cref="PushSum"/>). A "push"
+/// sends half of the mass to a neighbour. The exact mean is Σx / Σw over all ranks, which rank 0 computes.
 /// </remarks>
 internal sealed class PushMixer : IDisposable
 {
@@ -56,21 +55,27 @@ internal sealed class PushMixer : IDisposable
     /// <summary>Writes the exact mean of the living ranks into the parameters. All ranks continue from it with w = 1. Collective.</summary>
     public FinalAverage Average(PeerExchange peerExchange, ModelBroadcast broadcast, Span<float> parameters)
     {
+        // 1. Stop pushing, and wait until no mass is in flight.
         Pause(peerExchange);
         WaitForMessages(peerExchange);
         RescaleIfPeerWasLost();
         peerExchange.ClearStopRequest();
         // If rank 0 is lost in the next rounds, this estimate is the model to save.
         Sum.ComputeEstimate(parameters);
+        // 2. Rank 0 sums the mass of all ranks, and broadcasts the mean.
         List<FinalAverage> slices = AverageSlices(peerExchange);
         byte[] answer = broadcast.Run(Averaging, () => FinalAverage.EncodeResult(slices));
         FinalAverage average = FinalAverage.DecodeResult(answer, Sum.Length, network.WorldSize);
+        // 3. Restart from the mean.
         average.Mean.CopyTo(parameters);
         Sum.Reset(parameters);
         return average;
     }
 
-    /// <inheritdoc cref="PushSender.AllowRelays"/>
+    /// <summary>
+    /// Allows "relays" before this rank's next step: pushes without a step, which pass on mass that has piled up at a slow rank. The
+    /// parameters must not be replaced afterwards.
+    /// </summary>
     public void AllowRelays()
     {
         // Rescaling must precede any relay. Afterwards it would also make up for mass that was merely sent away.
@@ -104,7 +109,10 @@ internal sealed class PushMixer : IDisposable
     /// <summary>
     /// Sends this rank's entire mass to rank 0. Returns the slices of the mean on rank 0, and none elsewhere. Collective.
     /// </summary>
-    /// <remarks>Each slice is divided by its own Σw, so it is a weighted mean even if a rank is lost between two slices.</remarks>
+    /// <remarks>
+    /// The vector goes in slices, one in each round, so that rank 0 holds only about four models at once, or 64 KiB per rank if that is
+    /// more. Each slice is divided by its own Σw, so it is a weighted mean even if a rank is lost between two slices.
+    /// </remarks>
     private List<FinalAverage> AverageSlices(PeerExchange peerExchange)
     {
         var mass = new float[Sum.Length];
@@ -114,9 +122,9 @@ internal sealed class PushMixer : IDisposable
         do
         {
             int length = Math.Min(FinalAverage.SliceLength(mass.Length, network.WorldSize), mass.Length - start);
-            peerExchange.RunRound(Averaging, FinalAverage.EncodeContribution(mass.AsSpan(start, length), weight), all =>
+            peerExchange.RunRound(Averaging, FinalAverage.EncodeContribution(mass.AsSpan(start, length), weight), contributions =>
             {
-                slices.Add(FinalAverage.OfSlice(all, length));
+                slices.Add(FinalAverage.OfSlice(contributions, length));
                 return [];
             });
             start += length;
@@ -131,12 +139,12 @@ internal sealed class PushMixer : IDisposable
         int peers = network.WorldSize;
         // Each rank reports how many messages it has sent to each peer. Rank 0 transposes that table, as in an all-to-all.
         byte[] sentCounts = MemoryMarshal.AsBytes(sender.Delivered).ToArray();
-        byte[] answer = peerExchange.RunScatterRound("the count of pushed messages", sentCounts, all =>
+        byte[] answer = peerExchange.RunScatterRound("the count of pushed messages", sentCounts, contributions =>
         {
-            byte[][] byReceiver = [.. all.Select(_ => new byte[peers * Unsafe.SizeOf<Delivery>()])];
+            byte[][] byReceiver = [.. contributions.Select(_ => new byte[peers * Unsafe.SizeOf<Delivery>()])];
             for (int from = 0; from < peers; from++)
             {
-                ReadOnlySpan<Delivery> sent = MemoryMarshal.Cast<byte, Delivery>(all[from].AsSpan());
+                ReadOnlySpan<Delivery> sent = MemoryMarshal.Cast<byte, Delivery>(contributions[from].AsSpan());
                 for (int to = 0; to < sent.Length; to++) MemoryMarshal.Cast<byte, Delivery>(byReceiver[to].AsSpan())[from] = sent[to];
             }
 
@@ -146,7 +154,7 @@ internal sealed class PushMixer : IDisposable
         for (int peer = 0; peer < peers; peer++)
         {
             Delivery delivery = deliveries[peer];
-            // Messages to an earlier process of this rank will not arrive.
+            // If this rank was restarted, the messages to its earlier process (another incarnation) will not arrive.
             if (delivery.Incarnation == network.Incarnation) receiver.WaitFor(peer, delivery.Count);
         }
     }

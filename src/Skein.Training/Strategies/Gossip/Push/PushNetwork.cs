@@ -8,6 +8,10 @@ namespace Skein.Training;
 /// One rank's connections in push gossip, and its view of which peers are alive. A rank can be restarted. Each of its processes has a
 /// higher incarnation number than the previous one, and replaces it. Thread-safe.
 /// </summary>
+/// <remarks>
+/// A peer is "lost" if its connection has ended or failed, and "dropped" if rank 0 has evicted it because it stalled or was replaced. The
+/// job is "abandoned" once this rank has given up on it, for example because rank 0's messages have stopped arriving.
+/// </remarks>
 internal sealed class PushNetwork(RankMembership member) : IAsyncDisposable
 {
     private static readonly TimeSpan MaxConnectTime = TimeSpan.FromSeconds(10);
