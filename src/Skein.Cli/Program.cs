@@ -4,8 +4,8 @@ using Skein.Collectives.Rendezvous;
 using Skein.Core.Platform;
 using Skein.Core.Runs;
 
-// mpirun gives rank 0 a terminal for stdout, whatever its own is; to a capable one the runtime sends the codes of its keypad mode, which
-// would stand before the JSON.
+// Under mpirun, rank 0's stdout is a terminal even if mpirun's own output is redirected. .NET writes keypad escape codes to a terminal,
+// which would corrupt the JSON output. A "dumb" terminal gets no such codes.
 if (LauncherEnvironment.HasRank()) Environment.SetEnvironmentVariable("TERM", "dumb");
 
 // SIGQUIT asks a rank for a dump, and ends no command: neither before a rank has joined, nor where there is nothing to dump.
@@ -24,6 +24,9 @@ if (FileDescriptors.AreTooFewToStart)
 
 StopSignals.ProcessExitsAfterStop = true;
 RunWriter.DefaultParent = "runs";
+
+// Under glibc, only the main thread's heap reuses the memory of large tensors. So "skein train" runs the command on another thread, and
+// keeps the main thread free for the training loop.
 return args.Contains("train") ? MainThread.Lend(Run) : Run();
 
 int Run()

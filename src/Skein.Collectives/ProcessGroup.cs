@@ -20,6 +20,8 @@ public sealed partial class ProcessGroup : IAsyncDisposable
     /// <summary>The source rank to pass to <c>Recv</c> to receive a message from any rank.</summary>
     public const int AnySource = -1;
 
+    // This file creates, describes and disposes a group. The class's other files declare the collectives (Collectives), queue and execute
+    // them (Calls), and send messages between two ranks (Messages).
     private readonly Communicator communicator;
     private readonly string context;
     private readonly uint id;
@@ -110,7 +112,10 @@ public sealed partial class ProcessGroup : IAsyncDisposable
     /// </summary>
     public string TransportName => connections?.Transport.Name ?? "none";
 
-    /// <summary>Whether the group's collectives use shared memory alone, and neither use nor stand in for sockets.</summary>
+    /// <summary>
+    /// Whether the group's collectives use only shared memory. False if ranks in one process imitate a cluster (<c>StandsForCluster</c>) in
+    /// order to check the code paths for several hosts.
+    /// </summary>
     internal bool SharesMemory => connections is null || (connections.Direct is not null && !communicator.Options.StandsForCluster);
 
     /// <summary>
@@ -331,7 +336,8 @@ public sealed partial class ProcessGroup : IAsyncDisposable
             }
             catch (PeerLostException) when (options.Elastic is not null && Stopwatch.GetElapsedTime(start) < options.Timeout)
             {
-                // Lost as soon as it had met the others: these meet once more, without waiting for more who may be gone.
+                // A rank was lost while the job was forming, so the survivors rendezvous again. They need their ports for that, but do not
+                // await the old communicator's disposal, which may wait for other lost ranks.
                 if (communicator is null) continue;
                 await communicator.ReleasePortAsync().ConfigureAwait(false);
                 _ = communicator.DisposeAsync().AsTask();

@@ -22,6 +22,7 @@ namespace Skein.Collectives.Algorithms;
 /// steps separately. That keeps the link busy during the network's latency, and while this thread waits for a core that the backward pass
 /// uses. Chunk c is always summed in ring order from position c, so the result does not depend on timing.
 /// </para>
+/// <para>A chunk arrives in "pieces", each of which fits the scratch memory. A piece is reduced and forwarded in smaller "blocks".</para>
 /// </remarks>
 /// <param name="links">This rank's nonblocking connections to its peers.</param>
 /// <param name="call">The collective, whose output buffer is reduced in place.</param>
@@ -132,6 +133,7 @@ internal unsafe ref struct RingAllReduce(Links links, CollectiveCall call, int[]
     private readonly nint CountArrivedBytesInBlocks()
     {
         if (arriving.AtPieceEnd(links.PieceBytes)) return arriving.Done;
+        // Blocks count from the start of the current piece. The subtracted bytes are those of its last, incomplete block.
         return arriving.Done - (arriving.Done % links.PieceBytes % BlockBytes);
     }
 

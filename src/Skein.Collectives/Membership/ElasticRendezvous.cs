@@ -24,8 +24,7 @@ namespace Skein.Collectives.Rendezvous;
 /// <param name="heartbeat">Reads which other processes are alive.</param>
 internal sealed class ElasticRendezvous(Store store, ProcessGroupOptions options, RankAddress address, Heartbeat heartbeat)
 {
-    // The last nine expected arrivals each try to decide once. So even if a host of eight ranks is lost, the last survivor decides without
-    // waiting for the lease.
+    // One more than the eight ranks of a typical host.
     private const int LastArrivals = 9;
     private const int MaxListedProcesses = 16;
 
@@ -42,9 +41,10 @@ internal sealed class ElasticRendezvous(Store store, ProcessGroupOptions options
     private readonly ElasticSize size = options.Elastic!;
     private readonly Entrant self = new(options.Rank, options.Restarts, address);
 
-    // The number and the roster of the latest generation that this process knows to be formed.
+    // The number and the roster of the latest generation that this process knows to be formed. During a rendezvous, that is the previous
+    // generation. The roster is empty before the first one.
     private long formedNumber = -1;
-    private Entrant[] ranks = [];
+    private Entrant[] lastRoster = [];
 
     public ElasticRendezvous(RankMembership membership, Heartbeat heartbeat)
         : this(membership.Store!, membership.Options, membership.Address, heartbeat)
@@ -68,9 +68,9 @@ internal sealed class ElasticRendezvous(Store store, ProcessGroupOptions options
                 // The previous roster says which processes to wait for.
                 if (formedNumber != number - 1) await TryReadRosterAsync(number - 1, cancellationToken).ConfigureAwait(false);
                 string roster = await AwaitRosterAsync(Generation.NameOf(jobName, number), cancellationToken).ConfigureAwait(false);
-                ranks = Entrant.ParseRoster(roster);
+                lastRoster = Entrant.ParseRoster(roster);
                 formedNumber = number;
-                if (ranks.Any(self.Matches)) return Generation.Create(jobName, number, ranks);
+                if (lastRoster.Any(self.Matches)) return Generation.Create(jobName, number, lastRoster);
             }
 
             // This process came too late, or the generation was full, so it waits for the next generation.
@@ -81,7 +81,7 @@ internal sealed class ElasticRendezvous(Store store, ProcessGroupOptions options
     /// <summary>Returns those of the given ranks whose process has exited, or whose heartbeat is overdue.</summary>
     public async Task<int[]> FindMissingAsync(int[] candidates, CancellationToken cancellationToken)
     {
-        (int Process, int Restarts)[] ids = [.. candidates.Select(rank => ranks[rank].Id)];
+        (int Process, int Restarts)[] ids = [.. candidates.Select(rank => lastRoster[rank].Id)];
         Liveness[] states = await heartbeat.ReadLivenessAsync(ids, cancellationToken).ConfigureAwait(false);
         return [.. candidates.Where((_, i) => states[i] != Liveness.Alive)];
     }
@@ -98,7 +98,7 @@ internal sealed class ElasticRendezvous(Store store, ProcessGroupOptions options
         string next = Generation.NameOf(jobName, current);
         if (await store.TryReadAsync(Generation.OutcomeKey(next), cancellationToken).ConfigureAwait(false) is not null) return true;
         Attendance attendance = await ReadAttendanceAsync(next, expected: [], cancellationToken).ConfigureAwait(false);
-        return size.RanksOf(ranks.Length + attendance.Present.Length) > ranks.Length;
+        return size.RanksOf(lastRoster.Length + attendance.Present.Length) > lastRoster.Length;
     }
 
     /// <summary>Reads the number of the current generation, and checks that this process has not been replaced.</summary>
@@ -112,12 +112,12 @@ internal sealed class ElasticRendezvous(Store store, ProcessGroupOptions options
         throw new RendezvousException($"process {self.Process} lost contact with its job, and another process has replaced it");
     }
 
-    /// <summary>Loads a generation's roster into <see cref="ranks"/>; returns false if the generation has not formed.</summary>
+    /// <summary>Loads a generation's roster into <see cref="lastRoster"/>; returns false if the generation has not formed.</summary>
     private async Task<bool> TryReadRosterAsync(long number, CancellationToken cancellationToken)
     {
         string key = Generation.OutcomeKey(Generation.NameOf(jobName, number));
         if (await store.TryReadAsync(key, cancellationToken).ConfigureAwait(false) is not { } roster) return false;
-        ranks = Entrant.ParseRoster(roster);
+        lastRoster = Entrant.ParseRoster(roster);
         formedNumber = number;
         return true;
     }
@@ -125,25 +125,27 @@ internal sealed class ElasticRendezvous(Store store, ProcessGroupOptions options
     /// <summary>Enters a generation and waits for its roster, which this process decides if no other process does.</summary>
     private async Task<string> AwaitRosterAsync(string name, CancellationToken cancellationToken)
     {
-        // 1. Enter.
+        // 1. Enter. The processes that the generation waits for also count their arrivals.
         char state = options.AcceptFewerRanks.IsCancellationRequested ? AcceptingFewer : Waiting;
         await WriteEntryAsync(name, state, cancellationToken).ConfigureAwait(false);
         (int Process, int Restarts)[] expected = ListExpected();
         long? arrivalNumber = null;
-        bool isExpected = ranks.Length == 0 || expected.Contains(self.Id);
+        bool isExpected = lastRoster.Length == 0 || expected.Contains(self.Id);
         if (isExpected) arrivalNumber = await store.AddAsync(Generation.ArrivalsKey(name), 1, cancellationToken).ConfigureAwait(false);
 
         var lease = new DeciderLease(store, name, self.Process, arrivalNumber);
-        bool mayBeLast = arrivalNumber > expected.Length - LastArrivals || options.WorldSize <= LastArrivals;
+        // The last process to arrive can decide at once, without waiting for the lease. Lost processes never arrive, so nobody knows who
+        // is last, and each of the last few tries once. That still works after the loss of a whole host.
+        bool mayBeLastArrival = arrivalNumber > expected.Length - LastArrivals || options.WorldSize <= LastArrivals;
         long start = clock.GetTimestamp();
         while (true)
         {
-            // 2. Try to decide the roster, if it is this process's turn.
+            // 2. Try to decide the roster, if this process may be the last, holds the lease, or has reached its timeout.
             bool isLate = clock.GetElapsedTime(start) > options.Timeout;
             Attendance? attendance = null;
-            if (mayBeLast || lease.IsHeld || isLate)
+            if (mayBeLastArrival || lease.IsHeld || isLate)
             {
-                mayBeLast = false;
+                mayBeLastArrival = false;
                 attendance = await ReadAttendanceAsync(name, expected, cancellationToken).ConfigureAwait(false);
                 await DecideOrClaimLeaseAsync(name, attendance, isLate, lease, cancellationToken).ConfigureAwait(false);
             }
@@ -152,18 +154,20 @@ internal sealed class ElasticRendezvous(Store store, ProcessGroupOptions options
             TimeSpan pause = lease.IsHeld ? deciderPause : followerPause;
             string? roster = await store.TryWaitAsync(Generation.OutcomeKey(name), pause, cancellationToken).ConfigureAwait(false);
             if (roster is not null) return roster;
+
+            // 4. Give up at the timeout, unless the previous generation is still training: a new process waits for it without a limit.
             if (isLate && attendance is { IsTraining: false })
             {
                 roster = await GiveUpAsync(name, cancellationToken).ConfigureAwait(false);
                 return roster ?? throw CreateTimeoutError(attendance);
             }
 
-            // There is no roster yet. Become the decider if there is none, and restart the timeout while the previous generation trains.
+            // 5. Become the decider if there is none, and restart the timeout while the previous generation trains.
             if (!lease.IsHeld) await lease.PollAsync(cancellationToken).ConfigureAwait(false);
             bool isPreviousGenerationTraining = attendance?.IsTraining ?? lease.IsTraining;
             if (isPreviousGenerationTraining) start = clock.GetTimestamp();
 
-            // The program may ask at any time to form a generation below the minimum world size, and the decider must see that.
+            // 6. The program may ask at any time to form a generation below the minimum world size, and the decider must see that.
             if (state == Waiting && options.AcceptFewerRanks.IsCancellationRequested)
             {
                 state = AcceptingFewer;
@@ -192,9 +196,9 @@ internal sealed class ElasticRendezvous(Store store, ProcessGroupOptions options
         store.SetAsync(Generation.RankKey(name, self.Process), Encoding.UTF8.GetBytes(state + self.Format()), cancellationToken);
 
     // The first generation waits for all processes that were launched together. A later one waits for the previous generation's ranks.
-    private (int Process, int Restarts)[] ListExpected() => ranks.Length == 0
+    private (int Process, int Restarts)[] ListExpected() => lastRoster.Length == 0
         ? [.. Enumerable.Range(0, options.WorldSize).Select(static process => (process, 0))]
-        : Array.ConvertAll(ranks, static rank => rank.Id);
+        : Array.ConvertAll(lastRoster, static rank => rank.Id);
 
     /// <summary>Reads which live processes have entered a generation, and the liveness of the expected ones that have not.</summary>
     private async Task<Attendance> ReadAttendanceAsync(
@@ -210,8 +214,8 @@ internal sealed class ElasticRendezvous(Store store, ProcessGroupOptions options
         Entrant[] present = Array.FindAll(entered, entrant => entrant.Process == self.Process || states[entrant.Id] == Liveness.Alive);
         // In the first generation, a restarted process stands for the one that was started first.
         IEnumerable<(int Process, int Restarts)> absent =
-            expected.Except(present.Select(entrant => ranks.Length == 0 ? (entrant.Process, 0) : entrant.Id));
-        return new Attendance(ranks, present, [.. absent.Select(id => (id.Process, states[id]))])
+            expected.Except(present.Select(entrant => lastRoster.Length == 0 ? (entrant.Process, 0) : entrant.Id));
+        return new Attendance(lastRoster, present, [.. absent.Select(id => (id.Process, states[id]))])
         {
             AcceptsFewer = present.Any(entrant => StateOf(entrant) == AcceptingFewer),
             IsAnyGivingUp = present.Any(entrant => StateOf(entrant) == GivingUp),

@@ -49,8 +49,8 @@ public sealed partial class FederatedSimulation : IDisposable
     /// <param name="data">The samples of all clients.</param>
     /// <param name="clients">
     /// The sample indices of each client, one or more, read on demand. <see cref="DataPartition"/> creates them, or
-    /// <see cref="DrawnClients"/> for more clients than samples. With both, one more sample moves the others, so the ε of
-    /// <see cref="SamplePrivacy"/> holds only if each sample belongs to one client whatever the other samples are.
+    /// <see cref="DrawnClients"/> for more clients than samples. With either, adding a sample moves other samples between clients. The ε
+    /// of <see cref="SamplePrivacy"/> holds only if each sample belongs to one client, which does not depend on the other samples.
     /// </param>
     /// <exception cref="ArgumentException">There is no client, or one has no samples.</exception>
     /// <exception cref="NotSupportedException">The model has no trainable parameters, or one is not float32 on the CPU.</exception>
@@ -192,6 +192,7 @@ public sealed partial class FederatedSimulation : IDisposable
         if (Privacy is ClientPrivacy privacy)
         {
             // The privacy accounting assumes that each client is sampled independently, and that every sampled client is awaited.
+            // AskedOf returns all drawn clients, or none if they are too few for secure aggregation.
             IReadOnlyList<int> sampled = ProtectedSum.AskedOf(privacy.Draw(clients.Count, Fraction), SecureAggregation);
             return time.RunSynchronous(ClientSampler.DropOut(Seed, round, sampled, Dropout), sentModel, max: int.MaxValue);
         }
@@ -219,6 +220,7 @@ public sealed partial class FederatedSimulation : IDisposable
         void RunClient(ClientModel model, int index)
         {
             Arrival arrival = arrivals[index];
+            // Reports progress. A step's fraction of one local training becomes a fraction of the round, in which a client may train twice.
             model.Advanced = fraction => StepCompleted?.Invoke(round, fraction / arrivals.Count / (personal?.Trainings ?? 1));
             ClientUpdate update = TrainClient(model, round, arrival, reports[index], cancellationToken);
             update = update with { Samples = AggregationWeightOf(arrival.Client), Staleness = arrival.Staleness };

@@ -6,14 +6,19 @@ namespace Skein.Federated;
 /// Federated averaging: the new model is the mean of the clients' models, weighted by their numbers of samples (McMahan et al. 2017,
 /// "Communication-efficient learning of deep networks from decentralized data").
 /// </summary>
+/// <remarks>
+/// Usually a round passes each update to <see cref="Add(ClientUpdate)"/>, and ends with <see cref="Aggregate"/>. Under secure aggregation
+/// or client-level privacy, the strategy sees no single update, and <see cref="Complete(Span{float}, Span{float})"/> gets their mean.
+/// </remarks>
 public class FedAvg : FederatedStrategy
 {
     private readonly FixedPointSum sum = new();
     private float[] mean = [];
 
-    /// <inheritdoc/>
+    /// <summary>The reason that the strategy needs each client's update; null if the mean of the updates is enough.</summary>
     /// <remarks>
-    /// Null unless <see cref="Add(ClientUpdate)"/> is overridden, because aggregation elsewhere would bypass the override.
+    /// The mean is enough unless a subclass overrides <see cref="Add(ClientUpdate)"/>, because a round that passes only the mean would
+    /// bypass that override. The type that declares the method reveals an override.
     /// </remarks>
     public override string? NeedsSingleUpdates =>
         new Action<ClientUpdate>(Add).Method.DeclaringType == typeof(FedAvg) ? null : base.NeedsSingleUpdates;

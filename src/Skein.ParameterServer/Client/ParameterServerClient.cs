@@ -209,8 +209,8 @@ public sealed partial class ParameterServerClient : IDisposable
     }
 
     /// <summary>
-    /// Sends to every shard, then hears every answer. A shard that is lost in between is asked again, all of it, once it
-    /// has a new primary: shards recognise what they have applied.
+    /// Sends a request to every shard, and then receives every reply. If a shard's server is lost in between, the whole request is sent
+    /// again to its new primary. That is safe, because a shard recognizes a request that it has already applied.
     /// </summary>
     private void ForAll(Action<ShardChannel> send, Action<ShardChannel> receive, Func<ShardChannel, bool>? skip = null)
     {
@@ -239,7 +239,7 @@ public sealed partial class ParameterServerClient : IDisposable
         {
             coordinator.FailAsync(error.Message).Block();
 
-            // Another member may have failed first, and all say the same.
+            // Another member may have failed first. All members report the job's first failure, so that their errors agree.
             throw new ParameterServerException(coordinator.View.Failure ?? error.Message, error);
         }
     }
@@ -283,6 +283,8 @@ public sealed partial class ParameterServerClient : IDisposable
     private PullAnswer ReceivePull(
         ShardChannel channel, IReadOnlyList<ParameterMemory> destination, RowReads reads, MessageHeader header, PullAnswer before)
     {
+        // The reply has all dense slices, some (Partial) or none (NotModified). "present" has a flag for each slice, and is read from a
+        // partial reply. It stays all zeros for none, and an empty array stands for all.
         bool hasNone = header.Flags.HasFlag(MessageFlags.NotModified);
         byte[] present = hasNone || header.Flags.HasFlag(MessageFlags.Partial) ? new byte[channel.Layout.Slices.Count] : [];
         long expected = reads.Bytes(channel.Index);

@@ -17,6 +17,8 @@ namespace Skein.ParameterServer.Shards;
 /// <item>The push is added to the current optimizer step. A synchronous step runs once every worker has pushed.</item>
 /// <item>The push is acknowledged, and the waiting pulls that the consistency model now allows are answered.</item>
 /// </list>
+/// In asynchronous training, a push is either an optimizer step by itself, or a "partial batch" (<see cref="MessageFlags.PartOfBatch"/>):
+/// the shard then sums several pushes into one global batch, and steps once with their weighted mean.
 /// </remarks>
 internal sealed class ShardProtocol : IDisposable
 {
@@ -95,6 +97,7 @@ internal sealed class ShardProtocol : IDisposable
                 HandleReturn(request);
                 break;
             default:
+                // Only Leave remains, because the connection has refused all other kinds.
                 HandleLeave(request);
                 break;
         }
@@ -247,6 +250,7 @@ internal sealed class ShardProtocol : IDisposable
     private void HandlePushNorm(ShardRequest request)
     {
         Replica?.Forward(request.Header);
+        // The message has no payload, and uses the header's Weight field for the squared norm.
         synchronousStep!.Apply(request.Header.Clock, squaredNorm: request.Header.Weight);
         Acknowledge(request);
     }

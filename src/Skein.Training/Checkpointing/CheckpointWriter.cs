@@ -24,10 +24,13 @@ internal sealed class CheckpointWriter(CheckpointFolder folder, IEnumerable<Proc
 {
     private readonly ProcessGroup[] groups = [.. groups.Where(static group => group.WorldSize > 1)];
 
-    // Both are reused as long as every rank has the same parts.
+    // The plan and its staging memory are reused as long as every rank has the same parts as in the last save.
     private CheckpointPlan? plan;
     private StagedFile? stagedFile;
+
+    // Carries the ranks' reports to rank 0, and the outcome back.
     private ReportTree? reportTree;
+
     private Task pendingWrite = Task.CompletedTask;
 
     /// <summary>The outcome of writing one rank's file, or the full checkpoint. It is sent between ranks as one byte.</summary>
@@ -47,7 +50,7 @@ internal sealed class CheckpointWriter(CheckpointFolder folder, IEnumerable<Proc
     /// <summary>Called in the background before this rank writes. Its storage errors fail the checkpoint, and not the job.</summary>
     public Action? BeforeWriting { get; init; }
 
-    /// <summary>The names of the tensors in which an infinity is damage, and not a mask.</summary>
+    /// <summary>The names of the tensors in which an infinity means divergence. Others, such as attention masks, may hold some.</summary>
     public IReadOnlySet<string>? MustBeFinite { get; set; }
 
     /// <summary>Whether the last checkpoint's weights are NaN or infinite; the same on all ranks after <see cref="Wait"/>.</summary>

@@ -16,6 +16,7 @@ namespace Skein.Training.Checkpointing;
 /// <para>
 /// To load, one rank chooses the latest intact checkpoint, and each rank reads the slices that it needs. The world size may have changed.
 /// </para>
+/// <para>The first rank holds a lock on the storage, so that two jobs cannot mix their checkpoints.</para>
 /// </remarks>
 public sealed partial class TrainingCheckpoints : IDisposable
 {
@@ -57,9 +58,9 @@ public sealed partial class TrainingCheckpoints : IDisposable
     {
         ArgumentNullException.ThrowIfNull(options);
         ArgumentNullException.ThrowIfNull(strategy);
-        RequireCommonSteps(strategy);
         this.options = options;
         this.strategy = strategy;
+        RequireCommonSteps();
         this.isSuccessor = isSuccessor;
         folder = new CheckpointFolder(options.Storage);
         storageLock = new CheckpointLock(options.Storage);
@@ -69,8 +70,10 @@ public sealed partial class TrainingCheckpoints : IDisposable
 
         if (strategy.IsMain) CheckStorageContents();
         relay = CreateRelayIfUnshared();
-        // Any other job may never write a checkpoint, so it locks the storage only when it does.
-        if (options.Resumes || options.IsPeriodic) AcquireLock(othersWait: options.Resumes || strategy.Others.Groups.Any());
+
+        // A job that resumes or saves periodically locks the storage now. Other jobs may never use the storage, so Save locks it for them.
+        // The other ranks wait for the first rank's lock if they are about to load, or share a process group with it.
+        if (options.Resumes || options.IsPeriodic) AcquireLock(othersWait: options.Resumes || HasProcessGroup);
         writer = new CheckpointWriter(folder, strategy.Others.Groups, options.Warn)
         {
             Relay = relay,
@@ -101,8 +104,11 @@ public sealed partial class TrainingCheckpoints : IDisposable
 
     private string StrategyName => options.Note.Strategy ?? strategy.GetType().Name;
 
-    // Without a process group, as with parameter servers, the first rank gets the full state and writes alone.
-    private bool IsWriter => strategy.IsMain || strategy.Others.Groups.Any();
+    // False for a single process, and for workers that can join and leave at any time, as with parameter servers.
+    private bool HasProcessGroup => strategy.Others.Groups.Any();
+
+    // Without a process group, the first rank gets the full state and writes alone.
+    private bool IsWriter => strategy.IsMain || HasProcessGroup;
 
     /// <summary>Loads the model and optimizer from <see cref="CheckpointOptions.ResumeFrom"/> or the latest intact checkpoint.</summary>
     /// <remarks>
@@ -130,8 +136,8 @@ public sealed partial class TrainingCheckpoints : IDisposable
     /// <param name="model">The model, attached to the strategy.</param>
     /// <param name="optimizer">The optimizer of <see cref="Strategy.OptimizedParameters"/>.</param>
     /// <param name="position">
-    /// The position for <see cref="Load"/> to return. Its <see cref="TrainingPosition.TotalSteps"/> number the checkpoint; if they have not
-    /// grown although the model was trained, the strategy's count of steps does.
+    /// The position for <see cref="Load"/> to return. Its <see cref="TrainingPosition.TotalSteps"/> is the checkpoint's number. If the
+    /// model has been trained since the last save but that number has not grown, the strategy's own step count is used instead.
     /// </param>
     public void Save(nn.Module model, optim.Optimizer optimizer, TrainingPosition position)
     {
@@ -154,11 +160,12 @@ public sealed partial class TrainingCheckpoints : IDisposable
         if (!IsWriter) return;
 
         Wait();
+        // If the job saves only by default, a failure to lock must not end it. The writer's thread then waits for the lock (AwaitLock).
         if (LocksInBackground) storageLock.Request();
         else AcquireLock(othersWait: false);
 
         writer.MustBeFinite = strategy.ListFiniteTensors();
-        // Any other rank may fail or stop waiting, and then save the same step alone.
+        // If the job is stopping or has several ranks, a rank may fail or give up waiting for this save, and save the same step alone.
         bool hasConcurrentWriters = IsStopping || strategy.WorldSize > 1;
         writer.BeginWrite(listParts(), baseIndex, hasConcurrentWriters, onCommitted: index => folder.RotateAndReport(index, options));
         if (options.IsSynchronous) Wait();
@@ -212,9 +219,10 @@ public sealed partial class TrainingCheckpoints : IDisposable
         TrainedSeconds = Math.Clamp((options.Clock.GetUtcNow() - runStart).TotalSeconds, 0, int.MaxValue),
     };
 
-    private static void RequireCommonSteps(Strategy strategy)
+    private void RequireCommonSteps()
     {
-        bool ranksStepIndependently = strategy.WorldSize > 1 && !strategy.Others.Groups.Any() && strategy.Others is RanksOfGroups;
+        // Ranks reach each other through process groups (RanksOfGroups), or in a way of their own, such as servers. These have neither.
+        bool ranksStepIndependently = strategy.WorldSize > 1 && !HasProcessGroup && strategy.Others is RanksOfGroups;
         if (!ranksStepIndependently) return;
         throw new NotSupportedException(
             $"the ranks of {strategy.GetType().Name} do not synchronize at every step, so they have no common step " +

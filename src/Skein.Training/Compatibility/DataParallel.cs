@@ -3,7 +3,7 @@ using Skein.Training.Compatibility;
 
 namespace Skein.Training;
 
-/// <content>Members of release 3c5282c.</content>
+/// <content>Obsolete members, kept so that programs written for release 3c5282c still compile.</content>
 public sealed partial class DataParallel
 {
     /// <summary>

@@ -5,7 +5,7 @@ using static TorchSharp.torch;
 
 namespace Skein.Training;
 
-/// <content>Members of release 3c5282c.</content>
+/// <content>Obsolete members, kept so that programs written for release 3c5282c still compile.</content>
 public sealed partial class ShardedDataParallel
 {
     /// <summary>

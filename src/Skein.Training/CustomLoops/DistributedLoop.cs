@@ -20,9 +20,9 @@ namespace Skein.Training;
 /// </code>
 /// </example>
 /// <remarks>
-/// The first loop gives all ranks the weights of rank 0, or those of a checkpoint. Checkpoints are saved between iterations. If they are
-/// on, Ctrl-C and SIGTERM save one and throw <see cref="TrainingCanceledException"/>, which ends the process with 130 or 75 unless the
-/// program catches it.
+/// When the program's first <c>foreach</c> over this object starts, all ranks get the weights of rank 0, or those of a checkpoint.
+/// Checkpoints are saved between iterations. If they are on, Ctrl-C and SIGTERM save one and throw <see cref="TrainingCanceledException"/>,
+/// which ends the process with 130 or 75 unless the program catches it.
 /// <para>
 /// Each iteration seeds LibTorch's generator from the program's <c>manual_seed</c> and the position. The ranks draw the same numbers until
 /// they have their parts of a batch, and then different ones.
@@ -34,7 +34,10 @@ namespace Skein.Training;
 /// </remarks>
 public sealed class DistributedLoop : IDisposable
 {
+    // This rank's connection to the job, with the models and the position in the program's loops.
     private readonly LoopJob job;
+
+    // These implement the public methods: Step and Backward, the loops, the splitting of batches, and the metrics and saved models.
     private readonly LoopSteps steps;
     private readonly LoopIterations iterations;
     private readonly LoopBatches batches;
@@ -52,10 +55,12 @@ public sealed class DistributedLoop : IDisposable
         ArgumentNullException.ThrowIfNull(model);
         ArgumentNullException.ThrowIfNull(optimizer);
         job = new LoopJob(options ?? new DistributedLoopOptions());
+        // The negotiator makes all ranks run the same collectives in the same order. The recovery returns to a restored state's position.
         var negotiator = new LoopNegotiator(job);
         var recovery = new LoopRecovery(job, negotiator);
         steps = new LoopSteps(job, negotiator, recovery);
         results = new LoopResults(job, negotiator, recovery);
+        // If only other ranks call an operation, such as Step or Mean, this rank "shadows" it: it joins the collectives without data.
         negotiator.ShadowOperation = steps.ShadowOperation;
         negotiator.ShadowOperation += results.ShadowOperation;
         iterations = new LoopIterations(job, negotiator, recovery, steps);

@@ -20,15 +20,25 @@ namespace Skein.Training;
 /// </list>
 /// </summary>
 /// <remarks>
-/// <c>Backward</c> runs parts 1 and 2, and a backward pass under <c>no_sync</c>. A rank that has skipped a call <em>shadows</em> it, as in
-/// PyTorch's <c>Join</c>: it takes part in the collectives without a loss.
+/// <c>Backward</c> runs parts 1 and 2, and a backward pass under <c>no_sync</c>.
+/// <para>
+/// The ranks negotiate because the program may skip a call on some of them. Each rank proposes its next operation, and all select the one
+/// that comes earliest in the loop. A rank that has proposed a later one <em>shadows</em> the selected operation, as in PyTorch's
+/// <c>Join</c>: it takes part in the collectives without a loss. A negotiation is <em>unanimous</em> if no rank shadows.
+/// </para>
+/// <para>
+/// A job can resume only between two iterations, and the latest such boundary is its <em>resume point</em>. After a restore, the program
+/// <em>fast-forwards</em>: it runs on to the saved iteration, and its calls on the way have no effect.
+/// </para>
 /// </remarks>
 internal sealed class LoopSteps(LoopJob job, LoopNegotiator negotiator, LoopRecovery recovery)
 {
     private readonly LoopStepChecks checks = new(job, negotiator);
+
+    // Measures this rank's gradient norm before the reduction, which can reveal a faulty machine.
     private readonly LocalGradientNorm localNorm = new();
 
-    // The optimizers that have stepped in the current iteration, and the set of ranks (the elastic generation) in which they did.
+    // The optimizers that have stepped in the current training step, and the set of ranks (the elastic generation) in which they did.
     private readonly HashSet<LoopOptimizer> stepped = [];
     private LoopGeneration? steppedGeneration;
 
@@ -53,6 +63,7 @@ internal sealed class LoopSteps(LoopJob job, LoopNegotiator negotiator, LoopReco
             {
                 InjectFaults();
                 double localWeight = loss is null ? 0 : ComputeWeight(weight);
+                // The proposal carries the call's arguments to the ranks that shadow it. A maxNorm of 0 stands for no clipping.
                 var proposal = new LoopProposal(LoopOperation.Step, Subject: optimizer, Weight: localWeight, Value: maxNorm ?? 0);
                 if (negotiator.Negotiate(proposal)) return RunStep(loss, ComputeFraction(localWeight));
             }
@@ -97,32 +108,28 @@ internal sealed class LoopSteps(LoopJob job, LoopNegotiator negotiator, LoopReco
     private float RunStep(Tensor? loss, double fraction)
     {
         using DisposeScope scope = NewDisposeScope();
+        // A shadowing rank has no arguments of its own, so all ranks use those of the selected proposal.
         int optimizerIndex = negotiator.Selected.Subject;
         double? maxNorm = negotiator.Selected.Value > 0 ? negotiator.Selected.Value : null;
-        IReadOnlyList<LoopOptimizer> all = job.Models.Optimizers;
-        IReadOnlyList<LoopOptimizer> optimizers = optimizerIndex == LoopModels.AllOptimizers ? all : [all[optimizerIndex]];
         PrepareModels(loss);
-        // The other optimizers retain their gradients only if the program has accumulated some before this loss.
-        LoopOptimizer[] accumulating = optimizers.Count == all.Count ? [] : [.. all.Except(optimizers).Where(HasGradients)];
 
-        // The steps of different optimizers in one iteration, as in a GAN, count as one training step until an optimizer steps again.
-        if (steppedGeneration != job.Generation || stepped.Overlaps(optimizers)) stepped.Clear();
-        steppedGeneration = job.Generation;
-        bool isNewStep = stepped.Count == 0;
-        if (isNewStep) job.Generation.Records!.BeginStep();
-
-        // The first optimizer's step runs the backward pass, which also computes the gradients of the other optimizers.
-        (LossStep firstStep, float meanLoss) = StepOptimizer(optimizers[0], loss, fraction, maxNorm);
-        for (int i = 1; i < optimizers.Count; i++) StepOptimizer(optimizers[i], loss: null, fraction: 0, maxNorm);
-        ClearGradients(except: accumulating);
-
-        if (isNewStep) job.Generation.Records!.EndStep(meanLoss, firstStep, job.Position.BatchSizes ?? default);
-        else State.Log($"loss_{optimizerIndex + 1}", meanLoss);
+        float meanLoss = job.Models.Optimizers.Count == 1
+            ? RunSingleOptimizerStep(loss, fraction, maxNorm) : RunMultiOptimizerStep(optimizerIndex, loss, fraction, maxNorm);
         State.Clock.Enter(StepPhase.Other);
         lastStepEnd = Stopwatch.GetTimestamp();
         return meanLoss;
+    }
 
-        static bool HasGradients(LoopOptimizer optimizer) => optimizer.Parameters.Any(LoopModel.HasGradient);
+    /// <summary>The usual step: steps the loop's only optimizer, clears the gradients, and records the step.</summary>
+    private float RunSingleOptimizerStep(Tensor? loss, double fraction, double? maxNorm)
+    {
+        stepped.Clear();
+        steppedGeneration = job.Generation;
+        job.Generation.Records!.BeginStep();
+        (LossStep step, float meanLoss) = StepOptimizer(job.Models.Optimizers[0], loss, fraction, maxNorm);
+        ClearGradients(except: []);
+        job.Generation.Records!.EndStep(meanLoss, step, job.Position.BatchSizes ?? default);
+        return meanLoss;
     }
 
     /// <summary>Has the strategy run the backward pass, reduce and clip the gradients, and step one optimizer. Collective.</summary>
@@ -130,15 +137,16 @@ internal sealed class LoopSteps(LoopJob job, LoopNegotiator negotiator, LoopReco
     {
         checks.WarnIfResumeWouldDiffer(optimizer);
         Strategy strategy = optimizer.Owner.Strategy!;
-        // Reductions can overlap the backward pass only if every rank runs one. Otherwise they follow it, in a fixed order.
+        // Reductions can overlap the backward pass only if every rank runs one. If a rank shadows, they follow the pass in a fixed order.
         LoopModel? modelToSync = negotiator.IsUnanimous ? optimizer.Owner : null;
-        bool isOnlyBackwardPass = stepped.Count == 0 && !hasAccumulated && job.Models.Optimizers.Count == 1;
         var step = new LossStep(optimizer.Optimizer, optimizer.UpdatedParameters, loss, fraction)
         {
             Position = State.Position,
+            // The norm to clip the reduced gradient to, and whether that gradient's norm is measured for the log.
             MaxNorm = maxNorm,
             MeasuresNorm = TrainingStep.IsNormDue(State.Position, strategy),
-            Norm = isOnlyBackwardPass ? localNorm : null,
+            // The local norm must belong to this loss alone: an earlier Backward or another optimizer would distort it.
+            Norm = !hasAccumulated && job.Models.Optimizers.Count == 1 ? localNorm : null,
             WrapBackward = backward => RunBackward(backward, modelToSync),
             BeforeUpdate = _ => OnBeforeUpdate(),
         };
@@ -189,11 +197,44 @@ internal sealed class LoopSteps(LoopJob job, LoopNegotiator negotiator, LoopReco
     public void ShadowOperation(LoopProposal selected)
     {
         if (selected.Operation is not (LoopOperation.Backward or LoopOperation.Step)) return;
+        // The operation changes this rank's state, and makes the current loop a training loop, as the rank's own call would have.
         job.Generation.IsAtResumePoint = false;
         job.Position.RecordTraining();
         if (selected.Operation == LoopOperation.Step) RunStep(loss: null, fraction: 0);
         else PrepareModels(loss: null);
         hasAccumulated = selected.Operation == LoopOperation.Backward;
+    }
+
+    /// <summary>
+    /// Steps one or all optimizers of a loop that has several. For example, a GAN's iteration calls <c>Step</c> for the discriminator's
+    /// optimizer and then for the generator's. Both calls count as one training step, which ends when an optimizer steps again.
+    /// </summary>
+    private float RunMultiOptimizerStep(int optimizerIndex, Tensor? loss, double fraction, double? maxNorm)
+    {
+        IReadOnlyList<LoopOptimizer> all = job.Models.Optimizers;
+        IReadOnlyList<LoopOptimizer> optimizers = optimizerIndex == LoopModels.AllOptimizers ? all : [all[optimizerIndex]];
+
+        // 1. Find the other optimizers that the program is accumulating gradients for. The rest must not retain what this loss gives them,
+        // as the generator's loss does to the discriminator.
+        LoopOptimizer[] accumulating = optimizers.Count == all.Count ? [] : [.. all.Except(optimizers).Where(HasGradients)];
+
+        // 2. Begin a new training step, unless this call continues one. A step does not continue after the set of ranks has changed.
+        if (steppedGeneration != job.Generation || stepped.Overlaps(optimizers)) stepped.Clear();
+        steppedGeneration = job.Generation;
+        bool isNewStep = stepped.Count == 0;
+        if (isNewStep) job.Generation.Records!.BeginStep();
+
+        // 3. Step. The first optimizer's step runs the backward pass, which also computes the gradients of the other optimizers.
+        (LossStep firstStep, float meanLoss) = StepOptimizer(optimizers[0], loss, fraction, maxNorm);
+        for (int i = 1; i < optimizers.Count; i++) StepOptimizer(optimizers[i], loss: null, fraction: 0, maxNorm);
+        ClearGradients(except: accumulating);
+
+        // 4. Record the first call's loss as the training step's loss, and a later call's as a metric.
+        if (isNewStep) job.Generation.Records!.EndStep(meanLoss, firstStep, job.Position.BatchSizes ?? default);
+        else State.Log($"loss_{optimizerIndex + 1}", meanLoss);
+        return meanLoss;
+
+        static bool HasGradients(LoopOptimizer optimizer) => optimizer.Parameters.Any(LoopModel.HasGradient);
     }
 
     /// <summary>Returns the weight of this rank's loss: by default its number of samples, and 0 if its only sample is a dummy.</summary>
@@ -212,6 +253,7 @@ internal sealed class LoopSteps(LoopJob job, LoopNegotiator negotiator, LoopReco
         LoopStepChecks.CheckArguments(loss, weight);
         recovery.EnsureAttached();
         if (job.Position.IsFastForwarding) return false;
+        // This tells training loops, which a resumed program must not repeat, from evaluation loops.
         job.Position.RecordTraining();
         checks.WarnIfCheckpointsAreDelayed();
         return negotiator.CanNegotiate;
@@ -225,7 +267,7 @@ internal sealed class LoopSteps(LoopJob job, LoopNegotiator negotiator, LoopReco
         checks.WarnOfMistakes(loss, hasAccumulated);
     }
 
-    // From here on the weights change, so they no longer belong to the last iteration boundary.
+    // From here on the weights change, so after a failure they can no longer serve as the weights of the resume point.
     private void OnBeforeUpdate()
     {
         State.Clock.Enter(StepPhase.Optimizer);

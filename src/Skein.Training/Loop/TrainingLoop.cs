@@ -60,6 +60,7 @@ internal sealed class TrainingLoop<TBatch>(FitState fit, BatchSource<TBatch> sou
         fit.Tally.Add(outcome, samples.GlobalCount);
         TimeSpan elapsed = Stopwatch.GetElapsedTime(start);
         StepInfo info = CreateStepInfo(outcome, localSamples, elapsed, state.Strategy.CommunicationTime - waitedBefore);
+        // Callbacks compare the ranks' own losses, which means nothing if the ranks' samples differ by design, as ranges of sorted data do.
         if (!samples.IsComparable) info = info with { OwnLoss = null };
         try
         {
@@ -91,6 +92,7 @@ internal sealed class TrainingLoop<TBatch>(FitState fit, BatchSource<TBatch> sou
         var epoch = new EpochInfo(state.Position.Epoch, fit.Steps, fit.Tally.EpochLoss);
         fit.CompletedEpochs++;
         state.Position = state.Position.AtEpoch(epoch.Epoch + 1);
+        // Asynchronous workers record the samples that they train ahead of the position, for a resume to skip. This epoch's are now behind.
         state.Strategy.TrainedAhead.Forget(epoch.Epoch);
         state.Schedules.EndEpoch(source.JobPosition);
         if (state.Schedules.DependsOnTrainingLoss(validates: fit.Evaluations is not null))
@@ -117,6 +119,7 @@ internal sealed class TrainingLoop<TBatch>(FitState fit, BatchSource<TBatch> sou
             step.GradientNorm, elapsed - waited, waited)
         {
             Phases = phases,
+            // The step's time as a multiple of the predicted time; null without a prediction.
             TimesPlanned = phases.Total / fit.PlannedStepTime,
             OwnLossIsFinite = step.Batch.LocalLossIsFinite,
             OwnLoss = step.Batch.LocalLoss,

@@ -40,6 +40,12 @@ namespace Skein.Training;
 /// </remarks>
 public abstract partial class Strategy : IDisposable, IAsyncDisposable
 {
+    // This file has the three stages. The class's other files declare the helpers that it uses:
+    // - Layout: how the model is distributed over the ranks, replicated or sharded.
+    // - Others: the job's other ranks and their process groups, for control messages between steps.
+    // - IsInnerStrategy: whether tensor or pipeline parallelism wraps this strategy, which then sees only a part of the model.
+    // - LoopCheck, StepCheck, OptimizerCheck and RepeatedParameters: checks for mistakes in the program's loop and optimizer.
+    // - adapterProbe: finds layers whose weight is used without their LoRA adapter.
     private nn.Module? model;
 
     // The FP32 master weights of half-precision parameters; null if there are none.
@@ -89,22 +95,27 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
             throw new InvalidOperationException($"another model is already attached; use one {GetType().Name} for each model");
         }
 
+        // 1. Check that the model can be trained here. The first check is for Skein's guard against TorchSharp freeing a tensor in use.
         HandleLifetimes.Require();
         CheckAdapters(model);
         CheckDevices(model);
         ConnectNccl(model);
+
+        // 2. Load the weights that are still in their file (deferred), unless the strategy reads its shards from there itself.
         if (ReadsDeferredWeights) DeferredWeights.CheckUnmodified(model);
         else DeferredWeights.Load(model);
-
         Parameter[] trained = ModelParameters.Trainable(model);
-        // Updates the master weights with the values that the program has loaded since.
-        masters?.Of(trained);
-        if (!IsInnerStrategy) InspectFullModel(model, trained);
+        // Called for its side effect: it copies the values that the program has loaded since the last call into the master weights.
+        _ = masters?.Of(trained);
 
+        // 3. Record what later checks need from the full model, and let the strategy synchronize, bucket or shard it.
+        if (!IsInnerStrategy) InspectFullModel(model, trained);
         Prepare(model, isChanged: this.model is null || !trained.SequenceEqual(Trained, ModelParameters.Identity));
         // Listed again, because Prepare may have replaced parameters.
         Trained = ModelParameters.Trainable(model);
         this.model = model;
+
+        // 4. Get ready for the first step. Backward passes run on this thread, whose dispose scopes free their tensors.
         if (Trained.Count > 0) BackwardThread.UseCaller(Trained[0]);
         if (IsInnerStrategy) return;
 
@@ -211,12 +222,15 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
         }
 
         if (model is null) throw new InvalidOperationException("no model is attached; call Attach before the first step");
+
+        // Check the optimizer and the program's loop for mistakes.
         RepeatedParameters.Run(optimizer, model);
         IReadOnlySet<Parameter> updated = OptimizerParameters.Distinct(optimizer);
         CheckOptimizerHasParameters(updated);
         LoopCheck.OnStep(isCustom: true);
         OptimizerCheck.Run(optimizer, model, isRedirected: false);
 
+        // The program's backward passes have ended. Check their gradients, and bring them into the form that the strategy reduces.
         Layout.BeginCustomStep();
         if (weight > 0) adapterProbe?.CheckAnyCalled();
         if (!KeepsSparseGradients) DenseGradients.Make(Trained);
@@ -280,6 +294,7 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
         }
     }
 
+    /// <summary>Does what every strategy needs before a step: seeds the GPU, checks the model, and prepares for a failure.</summary>
     private void BeginStep(TrainingStep step)
     {
         step.Owner = this;
@@ -294,9 +309,10 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
         CheckModel(step);
         masters?.CopyFromModelIfWritten();
         BackwardFailure.Cause = null;
-        // The probe watches the passes, and those of a custom training loop have already run.
+        // A step without a batch is a custom training loop's. Its passes have already run, so the probe cannot watch them.
         step.Probe = step.Batch is null ? null : adapterProbe;
         step.Probe?.Begin();
+        // If the step fails before its update, Run restores these batch norm statistics.
         SaveRunningStatistics();
     }
 

@@ -16,10 +16,11 @@ namespace Skein.Collectives.Transports.Tcp;
 /// <para>A rank opens its connections concurrently when a collective first needs them, which takes four round trips.</para>
 /// <para>The sockets' buffer sizes are left to the kernel, because a fixed size turns off its tuning.</para>
 /// <para>
-/// Data parallel training uses up to four groups, each with its own connections. Among N ranks, a rank needs up to about 4 log₂N sockets
-/// for a group's barriers, all-reduces and broadcasts. All-to-all and small all-gathers need 2(N − 1) on up to 64 ranks, and all-to-all
-/// needs about 4√N on more. The root of a gather or scatter needs N − 1. Failure detection and the store need one each, but N on rank 0 and
-/// in the store's process. Each socket uses a file descriptor, and the .NET runtime needs about 150 more.
+/// For choosing a limit of open files: data parallel training uses up to four groups, each with its own connections. Among N ranks, a rank
+/// needs up to about 4 log₂N sockets for a group's barriers, all-reduces and broadcasts. All-to-all and small all-gathers need 2(N − 1) on
+/// up to 64 ranks, and all-to-all needs about 4√N on more. The root of a gather or scatter needs N − 1. Failure detection and the store
+/// need one each, but N on rank 0 and in the store's process. Each socket uses a file descriptor, and the .NET runtime needs about 150
+/// more.
 /// </para>
 /// </remarks>
 /// <param name="rank">This process's rank in the group.</param>
@@ -40,10 +41,13 @@ internal sealed class TcpTransport(int rank, bool[] isLocal, Func<int, TimeSpan,
 
     public override string Name => "tcp";
 
-    /// <summary>Larger than the others': each piece costs calls into the kernel, which copies while this side reduces.</summary>
+    /// <summary>The most bytes in one send or receive. It is larger than in other transports, because each costs a system call.</summary>
     public override int PieceBytes => 1024 * 1024;
 
-    /// <summary>On Linux the bytes of a host's own ranks come in on the core of the sender.</summary>
+    /// <summary>
+    /// Returns whether a peer last ran on this thread's core, so that spinning here would keep it from running. Linux reveals that for a
+    /// peer on the same host, whose bytes arrive on the core that has sent them.
+    /// </summary>
     public override bool HasThisCore(int peer) =>
         isLocal[peer] && Volatile.Read(ref incoming[peer]) is { } connection && SystemSockets.Current.ArrivesOnThisCore(connection.Handle);
 

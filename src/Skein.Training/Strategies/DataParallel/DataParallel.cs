@@ -55,7 +55,9 @@ public sealed partial class DataParallel : GroupStrategy, IDeclaresTraits
     private SparseTables? sparseTables;
     private EmbeddingRows? embeddings;
 
+    // For the Muon optimizer: lets the ranks split the orthogonalization of its matrices, and exchange the results.
     private ReplicaOrthogonalizer? orthogonalizer;
+
     private bool isPrepared;
     private bool overlaps;
     private int noSyncDepth;
@@ -91,8 +93,8 @@ public sealed partial class DataParallel : GroupStrategy, IDeclaresTraits
     public CompressionRules? Compression => compression?.Rules;
 
     /// <summary>
-    /// Cumulative gradient compression statistics of this rank: bytes sent, compute time and error. The bytes include those of Muon's
-    /// results that crossed a network.
+    /// Cumulative gradient compression statistics of this rank: bytes sent, compute time and error. With the Muon optimizer, the bytes
+    /// include the orthogonalized updates that the ranks have exchanged over a network.
     /// </summary>
     public CompressionStatistics CompressionStatistics
     {
@@ -152,6 +154,7 @@ public sealed partial class DataParallel : GroupStrategy, IDeclaresTraits
     private void BeginLastBackward()
     {
         isLastBackward = true;
+        // The observer takes a parameter with a gradient for complete, so it must not see the gradients of earlier micro-batches.
         observer?.SetEarlierGradientsAside();
     }
 
@@ -192,7 +195,8 @@ public sealed partial class DataParallel : GroupStrategy, IDeclaresTraits
             lossCarrier?.SetScalars(local);
             while (startedBuckets < buckets.Count) StartNextBucket(inBackground: lanes!.AreSeveral && startedBuckets < buckets.Count - 1);
 
-            // No compressed bucket is using Group now: the last bucket has waited for those on its lane, and has run on this thread.
+            // Compressed buckets call their group from another thread, which must not race with this call. Group is free by now: it is the
+            // lane of the last bucket, which has waited for the lane's earlier buckets and then run on this thread.
             using (TimeCommunication()) embeddings?.Average(Group);
             foreach (GradientBucket bucket in buckets)
             {

@@ -164,6 +164,7 @@ internal abstract class GradientBucket : IDisposable
                 return false;
             }
 
+            // If the loop zeroes gradients in place, the backward pass has added to the slot itself, and neither branch copies anything.
             if (gradient.is_sparse)
             {
                 using Tensor dense = gradient.to_dense();
@@ -171,7 +172,6 @@ internal abstract class GradientBucket : IDisposable
             }
             else if (BorrowedTensor.Address(gradient) != address)
             {
-                // A loop that zeroes gradients in place makes the backward pass add to the bucket itself: nothing to move then.
                 view.copy_(gradient);
             }
 

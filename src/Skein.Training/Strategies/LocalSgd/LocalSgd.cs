@@ -36,9 +36,8 @@ public sealed class LocalSgd : GroupStrategy, IDeclaresTraits
     // The outcome of this rank's latest step with samples. A step without samples reports it again.
     private StepOutcome lastOutcome;
 
-    // A stop is first requested on one rank. It is scheduled once a synchronization has told all ranks, which stop after the next step.
+    // Whether this rank wants to stop. The next synchronization tells all ranks, and sets IsStopScheduled.
     private bool stopRequested;
-    private bool isStopScheduled;
 
     /// <summary>Creates the strategy for the ranks of <paramref name="group"/>. The caller disposes the group after the strategy.</summary>
     /// <exception cref="ArgumentException">An option is out of range.</exception>
@@ -58,7 +57,8 @@ public sealed class LocalSgd : GroupStrategy, IDeclaresTraits
 
     internal bool HasUnsynchronizedSteps => outer.HasPending;
 
-    internal bool IsStopScheduled => isStopScheduled;
+    /// <summary>Whether all ranks know of a stop request, and so will stop after the next step.</summary>
+    internal bool IsStopScheduled { get; private set; }
 
     /// <summary>The clock that times the steps of a round.</summary>
     internal TimeProvider Time { get; init; } = TimeProvider.System;
@@ -94,7 +94,7 @@ public sealed class LocalSgd : GroupStrategy, IDeclaresTraits
         ThrowIfLost();
         if (needsPacer) pacer ??= new RoundPacer(Group, Time);
         stopRequested = step.StopRequested;
-        bool stops = isStopScheduled;
+        bool stopsAfterThisStep = IsStopScheduled;
 
         RunLocalStep(step);
         List<ParameterFragment> dueFragments = outer.AdvanceStep();
@@ -103,14 +103,16 @@ public sealed class LocalSgd : GroupStrategy, IDeclaresTraits
         SynchronizeAfterUpdate(() =>
         {
             Synchronize(dueFragments);
-            stops |= PaceRound(step);
+            stopsAfterThisStep |= PaceRound(step);
         });
-        return lastOutcome with { Stop = stops };
+        return lastOutcome with { Stop = stopsAfterThisStep };
     }
 
     /// <summary>Runs the forward and backward passes and the inner optimizer, with the mean loss of this rank's samples.</summary>
     private void RunLocalStep(TrainingStep step)
     {
+        // ScaleOfOwn turns this rank's part of the global batch's mean loss into the mean over its own samples. A rank without samples must
+        // still join the collectives that the other ranks' passes may call.
         if (step.HasSamples) lastOutcome = step.BackwardMeasured(step.ScaleOfOwn);
         else step.JoinOtherPasses();
         step.Update(lastOutcome);
@@ -122,7 +124,7 @@ public sealed class LocalSgd : GroupStrategy, IDeclaresTraits
         using var timer = TimeCommunication();
         foreach (ParameterFragment fragment in fragments)
         {
-            isStopScheduled |= fragment.Synchronize(outer.LearningRate, outer.Momentum, RelativeBatchSize, stopRequested);
+            IsStopScheduled |= fragment.Synchronize(outer.LearningRate, outer.Momentum, RelativeBatchSize, stopRequested);
         }
 
         if (fragments.Count > 0) CopyMastersToModel();
@@ -134,11 +136,11 @@ public sealed class LocalSgd : GroupStrategy, IDeclaresTraits
         if (pacer is null) return false;
         // A callback's request to finish waits for the end of the round, so that the final model does not depend on timing.
         bool isUrgent = step.StopRequested && step.Batch?.Requests != ControlRequests.Finish;
-        using (TimeCommunication()) return pacer.Pace(isUrgent && !isStopScheduled, outer);
+        using (TimeCommunication()) return pacer.Pace(isUrgent && !IsStopScheduled, outer);
     }
 
     /// <inheritdoc/>
-    protected internal override void ClearStopRequest() => stopRequested = isStopScheduled = false;
+    protected internal override void ClearStopRequest() => stopRequested = IsStopScheduled = false;
 
     /// <inheritdoc/>
     protected internal override void Finish()

@@ -34,7 +34,7 @@ namespace Skein.Training;
 public sealed partial class PipelineParallel : ModelParallelStrategy
 {
     private readonly PipelineOptions options;
-    // A chunk is a run of consecutive layers. A stage has one chunk, or several with an interleaved schedule.
+    // The number of chunks in the whole pipeline. A chunk is a run of consecutive layers; a stage has one, or several if interleaved.
     private readonly int chunks;
     private readonly TiedParameters tied;
     private readonly StepTimes times;
@@ -108,6 +108,7 @@ public sealed partial class PipelineParallel : ModelParallelStrategy
         areTiedGradientsComplete = false;
         double loss = RunPasses(batch, scale, passes);
         long passesEnd = Stopwatch.GetTimestamp();
+        // An inner strategy that shards the gradients needs the tied ones summed now. Otherwise StageStep.Apply sums them later.
         if (!tied.SumsOptimizerGradients) tied.SumGradients(backend!);
         areTiedGradientsComplete = true;
         StepOutcome outcome = AllReduceOutcome(loss, batch);
@@ -142,7 +143,8 @@ public sealed partial class PipelineParallel : ModelParallelStrategy
         totals[Loss] = loss;
         totals[Weight] = batch.Weight;
         totals[StopRequests] = batch.StopRequested ? 1 : 0;
-        // Only the last stage computes the loss. It reports the index of another stage's parameter that the loss has used, or -1.
+        // Only the last stage computes the loss, which must not use a "foreign" parameter: one of another stage. ClearForeignGradients
+        // discards the gradients that such a use leaves, and returns the index of the first parameter that had one, or -1.
         bool isLastStage = Group.Rank == Group.WorldSize - 1;
         totals[ForeignParameter] = isLastStage ? Stage.ClearForeignGradients() : 0;
         times.WriteLocalStatistics(totals[FirstStatistic..]);

@@ -25,7 +25,8 @@ namespace Skein.Training;
 /// For P stages and M micro-batches, <c>gpipe</c> and <c>1f1b</c> are idle for (P−1)/(M+P−1) of the time. Stage s holds M micro-batches
 /// under <c>gpipe</c>, and P−s under <c>1f1b</c>. <c>interleaved:V</c> is idle for (P−1)/(VM+P−1) if P divides M, holds
 /// (2(P−s−1)+(V−1)P+1)/V micro-batches, and sends V times as many messages. <c>zero-bubble</c> is idle for (P−1)/(3M+P−1), and holds P. It
-/// defers the weight gradients of linear layers, except those in a field of the type <c>Linear</c>.
+/// defers the weight gradients of linear layers by replacing these layers. It cannot replace one that its parent module holds in a field
+/// declared as <c>Linear</c>, so such a layer's gradients are not deferred.
 /// </para>
 /// </remarks>
 public sealed record PipelineSchedule

@@ -1,12 +1,15 @@
 using Skein.Collectives.Memory;
-using TorchSharp;
 using static TorchSharp.torch;
 
 namespace Skein.Training;
 
 /// <content>
 /// The ZeRO step: run the passes and reduce-scatter the gradients, update this rank's shards, and all-gather the parameters. During the
-/// passes, the hooks of <see cref="UnitPasses"/> unshard, reshard and reduce-scatter each unit.
+/// passes, the hooks in <see cref="passes"/> unshard, reshard and reduce-scatter each unit (a layer's parameters, sharded together).
+/// <para>
+/// A gradient lies partly on the model's parameter and partly, once reduced, on the shard, so an ordinary <c>zero_grad</c> would clear only
+/// one part. <c>passes.Clearing</c> clears both: when a step asks it to, and when it detects a custom loop's <c>zero_grad</c>.
+/// </para>
 /// </content>
 public sealed partial class ShardedDataParallel
 {
@@ -19,12 +22,13 @@ public sealed partial class ShardedDataParallel
             throw new InvalidOperationException($"dispose the result of {nameof(GatherParameters)}() before running a training step");
         }
 
-        // The program cannot call zero_grad during a step, so nothing needs to watch for it.
+        // The program cannot call zero_grad during a step, so the detection of that call is suspended.
         StepOutcome outcome;
         passes!.Clearing.Suspend();
         try
         {
-            outcome = step.Batch is null ? StepCustomLoop(step) : StepTrainer(step);
+            // Only a trainer's step has a batch, because a custom loop runs its own forward pass.
+            outcome = step.Batch is not null ? StepTrainer(step) : StepCustomLoop(step);
         }
         finally
         {
@@ -35,27 +39,20 @@ public sealed partial class ShardedDataParallel
         return outcome;
     }
 
-    /// <inheritdoc/>
-    protected override IDisposable BeginNoSync()
-    {
-        // The field may hold new hooks by the time that the scope ends.
-        UnitPasses? pausedPasses = passes;
-        pausedPasses?.BeginNoSync();
-        return new Core.OnDispose(() => pausedPasses?.EndNoSync());
-    }
-
-    /// <summary>Runs a trainer's forward and backward passes, and updates the shards.</summary>
+    /// <summary>Computes and reduces the gradients of a trainer's batch, updates the shards, and clears the gradients.</summary>
+    /// <remarks>
+    /// The NaN reads, the merging of blocks and the check for writes matter only if the program uses a parameter outside its module, which
+    /// is rare. ShardedDataParallel.OutsideUse.cs explains them.
+    /// </remarks>
     private StepOutcome StepTrainer(TrainingStep step)
     {
         passes!.Clearing.ClearAll();
-        // Using a resharded parameter then gives all ranks a NaN loss, whereas an exception would leave the others in a collective.
         Layout.ReadMissingAsNaN(true);
         try
         {
             StepOutcome outcome = IsStage3 && HasAutoBlocks ? ReduceGradientsOrMergeBlocks(step) : ReduceGradients(step);
             foreach (ShardedUnit unit in units) unit.CheckNothingWritten();
-            foreach (ShardedUnit unit in units) unit.Shard.AssignGradients(names: null);
-            outcome = UpdateShards(step, outcome);
+            outcome = UpdateShards(step, outcome, parameterNames: null);
             passes.Clearing.ClearAll();
             return outcome;
         }
@@ -65,71 +62,76 @@ public sealed partial class ShardedDataParallel
         }
     }
 
-    /// <summary>Updates the shards of a custom loop's optimizer. The program has already run its passes.</summary>
-    private StepOutcome StepCustomLoop(TrainingStep step)
-    {
-        StepOutcome outcome = ReduceGradients(step);
-        // Registering is collective, so it follows the reduction: other ranks may need this one to finish their backward passes.
-        OptimizerProbe optimizer = passes!.Clearing.Register(step.Optimizer);
-        unusedParameters!.IncludeZeroed(optimizer);
-        foreach (ShardedUnit unit in units) unit.Shard.AssignGradients(optimizer.Names);
-        outcome = UpdateShards(step, outcome);
-        passes.Clearing.EndStep(optimizer);
-        return outcome;
-    }
-
     /// <summary>Runs the passes, completes every unit's reduce-scatter, and returns the loss averaged over the ranks.</summary>
     private StepOutcome ReduceGradients(TrainingStep step)
     {
         passes!.BeginStep();
+        // Some steps measure this rank's gradient norm before the reduction, which can reveal a faulty machine.
         passes.LocalNorm = step.LocalNorm;
         passes.LocalNorm?.Begin(step);
         StepOutcome local = RunPasses(step);
         passes.LocalNorm?.End(local);
+
+        // Hooks cannot throw during a backward pass, so their error is thrown now. EndBackward reduces the units that no hook has reduced.
         passes.ThrowIfFailed();
         passes.EndBackward();
 
+        // One all-reduce averages the loss, and tells whether some parameters may be unused on all ranks.
         StepOutcome mean;
         using (TimeCommunication()) mean = unusedParameters!.AllReduceOutcomeAndUsage(local);
-
-        // A unit was used while it was resharded. If that made the loss NaN, ExplainNonFinite names the parameter instead, on all ranks.
-        ShardedUnit? usedOutside = passes.ReadAndResetUsedOutside();
-        if (usedOutside is not null && float.IsFinite(mean.Loss)) throw OutsideUses.ErrorOf(usedOutside.Parameters);
+        ThrowIfOutsideUseLeftLossFinite(mean);
         return mean;
     }
 
-    // The loss is scaled by the world size, because the reduce-scatter averages over the ranks.
+    /// <summary>
+    /// Runs the forward and backward passes of all micro-batches, and returns this rank's loss. The loss is scaled by the world size,
+    /// because the reduce-scatter averages over the ranks.
+    /// </summary>
+    /// <remarks>
+    /// An "inner strategy" is wrapped by tensor or pipeline parallelism, which may still add to a gradient after the backward pass.
+    /// </remarks>
     private StepOutcome RunPasses(TrainingStep step)
     {
-        // Stage 1 keeps full gradients anyway, so it accumulates the micro-batches and reduces once.
+        // Stage 1 keeps full gradients anyway, so it accumulates the micro-batches and reduces once. BeginLastBackward lets that reduction
+        // overlap the last backward pass. An inner strategy's gradients are not complete by then.
         if (options.Stage == ZeroStage.OptimizerState)
         {
-            // In a mesh, the other axes complete the gradients only after the pass, so no unit can be reduced during it.
-            return step.Backward(WorldSize, IsInnerStrategy ? null : passes!.BeginLastBackward);
+            return step.Backward(WorldSize, beforeLastBackward: IsInnerStrategy ? null : passes!.BeginLastBackward);
         }
 
-        // A mesh accumulates too, as a pipeline has many micro-batches. The last pass reduces the units, in the same order on all ranks.
+        // An inner strategy accumulates in stages 2 and 3 too, because a pipeline has many micro-batches. It needs no callback: all passes
+        // but the last run under no_sync, and the units' hooks reduce whenever no_sync is off.
         if (IsInnerStrategy) return step.Backward(WorldSize, beforeLastBackward: null, step.MaxPasses);
 
-        // Otherwise every micro-batch is reduce-scattered, so all ranks must run the same number of passes.
+        // Otherwise, stages 2 and 3 reduce-scatter every micro-batch, so all ranks must run the same number of passes.
         return step.Run(WorldSize, BackwardAndReduce, step.MaxPasses);
 
         void BackwardAndReduce(Tensor loss, bool isLast)
         {
             loss.backward();
             passes!.ThrowIfFailed();
+            // ReduceGradients ends the last pass.
             if (!isLast) passes.EndBackward();
         }
     }
 
-    private StepOutcome UpdateShards(TrainingStep step, StepOutcome outcome)
+    /// <summary>Gives the shards their reduced gradients, and steps the optimizer.</summary>
+    /// <param name="step">The running step.</param>
+    /// <param name="outcome">The loss averaged over the ranks.</param>
+    /// <param name="parameterNames">The parameters that the step's optimizer updates; null for all.</param>
+    private StepOutcome UpdateShards(TrainingStep step, StepOutcome outcome, IReadOnlySet<string>? parameterNames)
     {
+        foreach (ShardedUnit unit in units) unit.Shard.AssignGradients(parameterNames);
+        // The program may have changed the model's weights since the last step, as by clamping them.
         foreach (ShardedUnit unit in units) unit.CopyParametersToShardIfWritten();
         step.Orthogonalizer = orthogonalizer ??= new ShardOrthogonalizer(Group, units, AddCommunicationTime);
+
+        // The optimizer updates whole shards, so the parameters that no rank has used are restored afterwards.
         unusedParameters!.StepAndRestore(step.Optimizer, () => outcome = step.Update(outcome));
         return outcome;
     }
 
+    /// <summary>In stages 1 and 2, copies all ranks' updated shards into the model. Stage 3 does so in the next forward pass.</summary>
     private void AllGatherParameters()
     {
         using CommunicationTimer timer = TimeCommunication();
@@ -140,47 +142,29 @@ public sealed partial class ShardedDataParallel
     }
 
     /// <summary>
-    /// Runs <see cref="ReduceGradients"/> for a model that <see cref="UnitFinder"/> has split into blocks. The blocks were chosen from the
-    /// model's code alone, but in any step the loss may read their parameters too, as a weight penalty does. The blocks are then merged,
-    /// and the passes repeated.
+    /// The step of a custom loop, which may have several optimizers. It updates and clears only the parameters of the step's optimizer.
     /// </summary>
-    private StepOutcome ReduceGradientsOrMergeBlocks(TrainingStep step)
+    private StepOutcome StepCustomLoop(TrainingStep step)
     {
-        using var buffers = new SavedBuffers(model!.buffers());
         StepOutcome outcome = ReduceGradients(step);
-        if (float.IsFinite(outcome.Loss)) return outcome;
 
-        IReadOnlyList<NamedParameter>? usedOutside = FindOutsideUse(() => step.Batch!.HasFiniteLoss(this));
-        if (usedOutside is null or []) return outcome;
-        LoopCheck.Warn(
-            $"parameter '{usedOutside[0].Name}' is used outside a call of its module, so ZeRO stage 3 cannot gather the model block by "
-            + "block: to save memory, use parameters only inside their modules, or choose the units with ShardedOptions.Units");
+        // The probe knows the optimizer's parameters, and detects its zero_grad. A rank may hold no piece of some of those parameters, so
+        // creating a probe is collective. That must follow the reduction, for which other ranks' backward passes may be waiting.
+        OptimizerProbe probe = passes!.Clearing.Register(step.Optimizer);
+        // TorchSharp's zero_grad leaves zeros in place of a gradient, so a single process would update such a parameter even if unused.
+        unusedParameters!.IncludeZeroed(probe);
 
-        MergeBlocks();
-        buffers.Restore();
-        step.Batch!.Restart();
-        return ReduceGradients(step);
+        outcome = UpdateShards(step, outcome, probe.Names);
+        passes.Clearing.EndStep(probe);
+        return outcome;
     }
 
-    private void MergeBlocks()
+    /// <inheritdoc/>
+    protected override IDisposable BeginNoSync()
     {
-        passes!.Dispose();
-        foreach (ShardedUnit unit in units) unit.MergeIntoOuterUnit();
-        passes = createPasses!();
-        passes.Clearing.Suspend();
-        passes.Clearing.ClearAll();
-    }
-
-    /// <summary>Returns the parameters that make the loss NaN by being read while resharded; null if there are none. Collective.</summary>
-    private IReadOnlyList<NamedParameter>? FindOutsideUse(Func<bool> isFinite)
-    {
-        if (!IsStage3) return null;
-        using DisposeScope scope = NewDisposeScope();
-        using var noGradient = no_grad();
-        // The search runs forward passes in training mode, which must not change the running statistics.
-        using var buffers = new SavedBuffers(model!.buffers());
-        IReadOnlyList<NamedParameter>? usedOutside = new OutsideUses(Group, units).Find(isFinite);
-        buffers.Restore();
-        return usedOutside;
+        // The field may hold new hooks by the time that the scope ends.
+        UnitPasses? pausedPasses = passes;
+        pausedPasses?.BeginNoSync();
+        return new Core.OnDispose(() => pausedPasses?.EndNoSync());
     }
 }

@@ -38,6 +38,9 @@ namespace Skein.Training;
 /// </remarks>
 public sealed partial class ShardedDataParallel : GroupStrategy, IModelLayout, IDeclaresTraits
 {
+    // This file shards the model. The class's other files run a step (Step), give access to the shards (Layout), and handle parameters that
+    // are used outside their module (OutsideUse).
+
     // From this unit size on, returning freed memory to the operating system is worth the time that allocating it again takes.
     private const long LargeUnitBytes = 16 << 20;
 
@@ -53,9 +56,15 @@ public sealed partial class ShardedDataParallel : GroupStrategy, IModelLayout, I
     private UnitPasses? passes;
     private Func<UnitPasses>? createPasses;
 
+    // Keeps a step from changing the parameters that no rank has used in it.
     private UnusedParameters? unusedParameters;
+
+    // For the Muon optimizer, which needs full matrices although a rank has only shards.
     private ShardOrthogonalizer? orthogonalizer;
+
+    // Removes the hooks that make a module throw if it is called while its parameters are resharded.
     private Action? removeGuards;
+
     private bool trimsHeap;
     private bool isAbandoned;
 
@@ -79,7 +88,10 @@ public sealed partial class ShardedDataParallel : GroupStrategy, IModelLayout, I
 
     private bool IsStage3 => options.Stage == ZeroStage.Parameters;
 
-    /// <summary>Whether <see cref="UnitFinder"/> has split some units into smaller ones.</summary>
+    /// <summary>
+    /// Whether there are automatic blocks: submodules of a large unit that <see cref="UnitFinder"/> has made units of their own, so that
+    /// less of the model is unsharded at a time.
+    /// </summary>
     private bool HasAutoBlocks => units.Exists(static unit => unit.IsAutoBlock);
 
     /// <summary>Shards the model on the first call; later calls pick up changes to it.</summary>
@@ -179,7 +191,8 @@ public sealed partial class ShardedDataParallel : GroupStrategy, IModelLayout, I
     /// <summary>Partitions the model's parameters into units, and shards each unit.</summary>
     private void CreateUnits(nn.Module model, TensorBackend backend)
     {
-        // Only a trainer gets automatic blocks: a custom loop may read their weights or gradients between passes, undetected.
+        // Large units are split into blocks (see HasAutoBlocks) only for a trainer: a custom loop may read a block's weights or gradients
+        // between passes, undetected. An inner strategy, which tensor or pipeline parallelism wraps, sees only a part of the model.
         IReadOnlyList<UnitPlan> plan = UnitPlan.Of(model, options, findsBlocks: IsAttachingForTrainer && !IsInnerStrategy);
         var unitOf = new Dictionary<Parameter, ShardedUnit>(ModelParameters.Identity);
         foreach (UnitPlan planned in plan)
@@ -215,6 +228,7 @@ public sealed partial class ShardedDataParallel : GroupStrategy, IModelLayout, I
     /// <summary>Picks up the parameters that the program has loaded, frozen or unfrozen since the model was last attached.</summary>
     private void Reattach()
     {
+        // The detection of a custom loop's zero_grad caches each optimizer's parameters, which may have changed.
         passes!.Clearing.Invalidate();
         ModelParameters.CheckSame(attachedParameters, ModelParameters.Of(model!));
         if (WorldSize > 1)
