@@ -18,8 +18,8 @@ namespace Skein.Training.Checkpointing;
 /// </para>
 /// <para>
 /// Only "automatic" checkpoints are deleted by age: those of the default interval, and those after a signal or a failure in a job without a
-/// schedule. One that SIGUSR1 requests stays. A checkpoint is "superseded" if it was found damaged or the run was rolled back past it,
-/// "usable" if it is intact and not superseded, and "finite" if its weights have no NaN or infinity.
+/// schedule. One that SIGUSR1 requests stays. A checkpoint is "superseded" if it is damaged, or a rollback or a new run has left it
+/// behind, "usable" if it is intact and not superseded, and "finite" if its weights have no NaN or infinity.
 /// </para>
 /// </remarks>
 internal sealed class CheckpointRetention(CheckpointFolder folder, CheckpointOptions options)

@@ -11,8 +11,9 @@ namespace Skein.Training.Checkpointing;
 /// <list type="bullet">
 /// <item>Nothing: the run's latest checkpoint is used.</item>
 /// <item>Another run's checkpoint: that one is used. With <c>Resume</c>, only until this run has a checkpoint of its own.</item>
-/// <item>A step of this run: that one is used, but only once. A restarted job repeats its command, and would lose its progress by rolling
-/// back again. If the <see cref="RollbackLog"/> already lists the rollback, it uses the latest checkpoint.</item>
+/// <item>A step of this run: that one is used. But a restarted job repeats its command, and would lose its progress by rolling back again.
+/// So a job with <c>Resume</c>, or one that a launcher has restarted, uses the latest checkpoint if the <see cref="RollbackLog"/> already
+/// lists this rollback with the same settings.</item>
 /// </list>
 /// </remarks>
 internal sealed class ResumeChoice(CheckpointOptions options)

@@ -16,7 +16,8 @@ namespace Skein.Training.Elastic;
 /// </content>
 internal sealed partial class Supervisor
 {
-    // After a signal, the job has this long to save with all ranks, which gives an exact checkpoint. Then this rank saves alone.
+    // After a signal, the job has this long to save with all ranks, which gives an exact checkpoint. Then this rank saves alone, if
+    // it holds a state.
     private static readonly TimeSpan BlockedJobWait = TimeSpan.FromSeconds(1);
 
     // The last step that this rank has reached, and the last one that it knows to be in a checkpoint.

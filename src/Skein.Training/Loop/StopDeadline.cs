@@ -10,7 +10,7 @@ namespace Skein.Training;
 /// <remarks>
 /// The watchdog pings the other processes at the start of each quarter of the period, and acts at its end:
 /// <list type="bullet">
-/// <item>After every quarter, it declares the processes lost that have not answered.</item>
+/// <item>After each of the first three quarters, a rank that could save alone declares the processes lost that have not answered.</item>
 /// <item>From half of the period on, a rank with the full state aborts the process group, and saves alone. It does not if the ranks have
 /// begun to save together, which is faster.</item>
 /// <item>Waits outside a process group, as for parameter servers, have no pings. They are aborted after half of the period, or after three

@@ -18,7 +18,8 @@ namespace Skein.Training;
 /// <item><em>Repeated</em>: every rank orthogonalizes the stack. That is faster over a slow link, or on GPUs without NCCL.</item>
 /// </list>
 /// Matrix products round differently with other processors or thread counts, so repeating could let the replicas drift apart. A stack is
-/// therefore repeated only if that is proven to give the same bits on every rank. The choice is made in one of three ways:
+/// therefore repeated only if that is proven to give the same bits on every rank, so the timing never changes the result. The choice is
+/// made in one of three ways:
 /// <list type="number">
 /// <item>Normally, all stacks start out partitioned. One early step, the <em>trial</em>, runs them both ways. If repeating was faster, the
 /// stacks whose bits were equal are repeated from then on.</item>

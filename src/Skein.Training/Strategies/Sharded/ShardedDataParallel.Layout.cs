@@ -79,7 +79,7 @@ public sealed partial class ShardedDataParallel
         passes.Clearing.Arm();
     }
 
-    // A reduced gradient leaves a placeholder (a "marker") on its parameter, to detect model.zero_grad(). The step must not read those.
+    // A reduced gradient leaves a fake one (a "marker") on its parameter, to detect model.zero_grad(). The step must not read those.
     void IModelLayout.BeginCustomStep()
     {
         foreach (ShardedUnit unit in units) passes!.Clearing.RemoveMarkers(unit);
