@@ -104,9 +104,6 @@ public sealed partial class ProcessGroup : IAsyncDisposable
     /// <summary>The number of the group's ranks on this host.</summary>
     public int LocalWorldSize { get; }
 
-    /// <summary>Whether the whole job runs on several hosts or launchers, even if this group does not.</summary>
-    internal bool JobSpansHosts => communicator.SpansHosts;
-
     /// <summary>
     /// The name of the transport: <c>shm</c>, <c>tcp</c>, <c>shm+tcp</c>, <c>mpi</c>, <c>in-process</c>, or <c>none</c> for a single rank.
     /// </summary>
@@ -123,7 +120,7 @@ public sealed partial class ProcessGroup : IAsyncDisposable
     /// of their own.
     /// </summary>
     internal bool UsesNetwork =>
-        !SharesMemory && (JobSpansHosts || communicator.Options.Emulation is not null || communicator.Options.StandsForCluster);
+        !SharesMemory && (communicator.SpansHosts || communicator.Options.Emulation is not null || communicator.Options.StandsForCluster);
 
     /// <summary>The mean number of times that a byte of an all-to-all is sent on its way to another rank.</summary>
     internal double AllToAllHops => connections is not null && Algorithms.RelayedAllToAll.IsUsedBy(connections.Links)
@@ -289,15 +286,6 @@ public sealed partial class ProcessGroup : IAsyncDisposable
     /// null to clear it if the error was handled. Never blocks.
     /// </summary>
     public void ExplainLeaving(Exception? error) => communicator.ReportLeaving(error);
-
-    /// <inheritdoc cref="Communicator.HasDivergedRank"/>
-    internal bool HasDivergedRank => communicator.HasDivergedRank;
-
-    /// <inheritdoc cref="Communicator.ReportStateAsync"/>
-    internal Task ReportStateAsync(bool isHeld) => communicator.ReportStateAsync(isHeld);
-
-    /// <summary>Whether this rank knows of a failure of the job, such as a lost rank.</summary>
-    internal bool HasFailed => communicator.HasFailed;
 
     /// <summary>Replaces the previous run's flight recorder; see <see cref="ProcessGroupOptions.StagesFlightRecorder"/>.</summary>
     [EditorBrowsable(EditorBrowsableState.Never)]

@@ -46,11 +46,6 @@ internal sealed class ElasticRendezvous(Store store, ProcessGroupOptions options
     private long formedNumber = -1;
     private Entrant[] lastRoster = [];
 
-    public ElasticRendezvous(RankMembership membership, Heartbeat heartbeat)
-        : this(membership.Store!, membership.Options, membership.Address, heartbeat)
-    {
-    }
-
     /// <summary>Enters the next generation, and waits until it is formed.</summary>
     /// <exception cref="CollectiveTimeoutException">Too few processes entered in time.</exception>
     /// <exception cref="RendezvousException">A launcher has reported this process as ended.</exception>

@@ -188,7 +188,7 @@ public sealed partial class RankMembership : IAsyncDisposable
     /// <summary>Enters an elastic job's next generation (a period with one set of ranks), and adopts the rank that it assigns.</summary>
     internal async Task<(Generation Generation, ElasticRendezvous Rendezvous)> JoinGenerationAsync(CancellationToken cancellationToken)
     {
-        var rendezvous = new ElasticRendezvous(this, Heartbeat!);
+        var rendezvous = new ElasticRendezvous(Store!, Options, Address, Heartbeat!);
         Generation generation = await rendezvous.JoinAsync(cancellationToken).ConfigureAwait(false);
         Options = Options with
         {

@@ -13,7 +13,6 @@ public sealed partial class Checkpoint
     private const string ModelPrefix = "model.";
 
     private readonly CheckpointReader reader;
-    private readonly TrainingState state;
     private readonly CheckpointStorage storage;
     private readonly string folderName;
 
@@ -29,7 +28,7 @@ public sealed partial class Checkpoint
         Index = index;
         Name = $"{storage.Name}/{folder}";
         reader = new CheckpointReader(storage, index, folder);
-        this.state = state ?? reader.OpenState();
+        State = state ?? reader.OpenState();
     }
 
     /// <summary>The checkpoint's path or URL.</summary>
@@ -39,11 +38,11 @@ public sealed partial class Checkpoint
     public CheckpointIndex Index { get; }
 
     /// <summary>The saved state, whose values are read on demand.</summary>
-    internal TrainingState State => state;
+    internal TrainingState State { get; }
 
     /// <summary>Returns this checkpoint with some tensors replaced by parts that this rank has received from other ranks.</summary>
     internal Checkpoint ReplaceParts(IEnumerable<(string Name, IEnumerable<SavedPart> Parts)> tensors) =>
-        new(storage, Index, folderName, state.Replace(tensors));
+        new(storage, Index, folderName, State.Replace(tensors));
 
     /// <summary>Returns the step numbers of all checkpoints in the storage, latest first, including incomplete checkpoints.</summary>
     public static IReadOnlyList<long> Steps(CheckpointStorage storage) => new CheckpointFolder(storage).Steps();
@@ -244,7 +243,7 @@ public sealed partial class Checkpoint
         // Without a copy, ask for one of 0 copies. That count never equals the saved one, so the tensor's rule for a changed world size
         // applies, such as averaging the copies.
         var wanted = new Placement(slice, tensor.StateRule, copy ?? 0, copy is null ? 0 : tensor.Copies);
-        Tensor? values = Checkpointing.Reshard.Read(tensor.Name, wanted, state[tensor.Name]);
+        Tensor? values = Checkpointing.Reshard.Read(tensor.Name, wanted, State[tensor.Name]);
         return values?.to(tensor.Type).reshape([.. slice.Lengths]).MoveToOuterDisposeScope();
     }
 }

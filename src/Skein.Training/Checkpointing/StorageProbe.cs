@@ -11,7 +11,7 @@ internal static class StorageProbe
     /// <param name="groups">The process groups of the ranks that train together.</param>
     public static bool IsShared(CheckpointStorage storage, ProcessGroup[] groups)
     {
-        if (storage.AsBucket is not null || !groups.Any(static group => group.JobSpansHosts)) return true;
+        if (storage.AsBucket is not null || !groups.Any(static group => group.Communicator.SpansHosts)) return true;
         (int rank, IReadOnlyList<Guid> names) = ValueCollectives.AllGather(groups, Guid.NewGuid());
         string folder = $"probe-{names[0]:N}";
         string localFile = rank.ToString(CultureInfo.InvariantCulture);

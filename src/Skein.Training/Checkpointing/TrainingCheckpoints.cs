@@ -191,7 +191,7 @@ public sealed partial class TrainingCheckpoints : IDisposable
     /// <inheritdoc/>
     public void Dispose()
     {
-        if (isLoopRunning && !groups.Any(static group => group.HasFailed)) CountCrash();
+        if (isLoopRunning && !groups.Any(static group => group.Communicator.HasFailed)) CountCrash();
         writer.Dispose();
         storageLock.Dispose();
     }

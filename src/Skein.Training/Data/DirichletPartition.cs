@@ -10,17 +10,15 @@ namespace Skein.Training.Data;
 /// <param name="alpha">The concentration α, above 0.</param>
 public sealed class DirichletPartition(double alpha) : DataPartition
 {
-    private readonly double alpha = CheckConcentration(alpha);
-
-    internal double Concentration => alpha;
+    internal double Concentration { get; } = CheckConcentration(alpha);
 
     /// <inheritdoc/>
-    public override string ToString() => string.Create(CultureInfo.InvariantCulture, $"dirichlet:{alpha}");
+    public override string ToString() => string.Create(CultureInfo.InvariantCulture, $"dirichlet:{Concentration}");
 
     internal override Func<int, double, int> CreateLottery(int classes, int ranks, long seed)
     {
         Func<double, int>[] ofClasses =
-            [.. Enumerable.Range(0, classes).Select(label => Dirichlet.CreateLottery(alpha, ranks, new(seed, label)))];
+            [.. Enumerable.Range(0, classes).Select(label => Dirichlet.CreateLottery(Concentration, ranks, new(seed, label)))];
         return (label, draw) => ofClasses[label](draw);
     }
 
@@ -32,7 +30,7 @@ public sealed class DirichletPartition(double alpha) : DataPartition
             var random = new SplitMix64(seed, unchecked(group.Key ^ 0x5D1A));
             int[] samples = [.. group];
             random.Shuffle<int>(samples);
-            Dirichlet.Deal(alpha, samples, shares, ref random);
+            Dirichlet.Deal(Concentration, samples, shares, ref random);
         }
     }
 }

@@ -13,8 +13,6 @@ namespace Skein.Training.Data;
 public sealed class DistributedSampler
 {
     private readonly int count;
-    // Of an epoch: samples of a smaller last batch may be left out, others each time.
-    private readonly int length;
     private readonly int batchSize;
     private readonly int rank;
     private readonly int worldSize;
@@ -52,8 +50,8 @@ public sealed class DistributedSampler
         this.seed = seed;
         this.shuffle = shuffle;
         this.count = count;
-        length = dropLast ? count - (count % batchSize) : count;
-        if (length == 0)
+        Length = dropLast ? count - (count % batchSize) : count;
+        if (Length == 0)
         {
             throw new ArgumentException(
                 $"{count} samples do not fill one batch of {batchSize}: set dropLast to false, or use a smaller batch", nameof(dropLast));
@@ -63,7 +61,7 @@ public sealed class DistributedSampler
     }
 
     /// <summary>The number of global batches in an epoch, the last one possibly smaller.</summary>
-    public int BatchesPerEpoch => firstBatch + ((length - firstSample + batchSize - 1) / batchSize);
+    public int BatchesPerEpoch => firstBatch + ((Length - firstSample + batchSize - 1) / batchSize);
 
     /// <summary>The current epoch, which determines the sample order.</summary>
     public int Epoch { get; private set; }
@@ -86,12 +84,12 @@ public sealed class DistributedSampler
                 isOrdered = true;
             }
 
-            return order.AsMemory(0, length);
+            return order.AsMemory(0, Length);
         }
     }
 
     /// <summary>The number of samples in an epoch, without a dropped last batch.</summary>
-    public int Length => length;
+    public int Length { get; }
 
     /// <summary>Shuffles the samples for <paramref name="epoch"/>. Epochs may be set in any order.</summary>
     public void SetEpoch(int epoch)
@@ -109,7 +107,7 @@ public sealed class DistributedSampler
     {
         SetEpoch(position.Epoch);
         // A position may name its step alone.
-        if (position.Samples == 0 || position.Samples == (long)position.Step * batchSize || position.Samples >= length) return;
+        if (position.Samples == 0 || position.Samples == (long)position.Step * batchSize || position.Samples >= Length) return;
         (firstBatch, firstSample) = (position.Step, (int)position.Samples);
     }
 
@@ -118,7 +116,7 @@ public sealed class DistributedSampler
     {
         ArgumentOutOfRangeException.ThrowIfNegative(batch);
         ArgumentOutOfRangeException.ThrowIfGreaterThanOrEqual(batch, BatchesPerEpoch);
-        return Math.Min(batchSize, length - StartOf(batch));
+        return Math.Min(batchSize, Length - StartOf(batch));
     }
 
     /// <summary>

@@ -92,7 +92,7 @@ internal sealed partial class Supervisor
         // Diverged weights must not replace a good checkpoint. A diverged peer makes the local weights suspect too, unless the job is
         // elastic, and so would have continued with them.
         bool hasDiverged = error is DivergenceException or ReplicaMismatchException or ParameterServerException { IsDivergence: true }
-            || (!IsElastic && Group?.HasDivergedRank == true);
+            || (!IsElastic && Group?.Communicator.HasDivergedRank == true);
         if (isModelStored || hasDiverged || Control.HasLeftJob) return null;
 
         // A signal reaches the peers too, so losing one of them after a cancellation still counts as a stop.

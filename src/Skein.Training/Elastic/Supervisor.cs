@@ -105,7 +105,7 @@ internal sealed partial class Supervisor : IAsyncDisposable
             Log = Log,
             State = retained.Exchanged,
             Mirror = retained.Mirror,
-            ReportStaleStateAsync = () => Group!.ReportStateAsync(isHeld: false),
+            ReportStaleStateAsync = () => Group!.Communicator.ReportStateAsync(isHeld: false),
             HoldFinishedFit = HoldFinishedFit,
         };
         return await fit.RunAsync(supervision, cancellationToken).ConfigureAwait(false);
@@ -201,10 +201,10 @@ internal sealed partial class Supervisor : IAsyncDisposable
         idleState.Rank = newGroup.Rank;
 
         // The launchers are told which processes hold the job's latest state. One that joins a running job lacks it until the exchange.
-        if (isNew && newGroup.Generation > 0) await newGroup.ReportStateAsync(isHeld: false).ConfigureAwait(false);
+        if (isNew && newGroup.Generation > 0) await newGroup.Communicator.ReportStateAsync(isHeld: false).ConfigureAwait(false);
         bool anyRankStops = await TrainingThread.Run($"skein-meet-{newGroup.Rank}", ExchangeState).ConfigureAwait(false);
         if (anyRankStops) throw SaveAndStop(cancellationToken);
-        await newGroup.ReportStateAsync(isHeld: true).ConfigureAwait(false);
+        await newGroup.Communicator.ReportStateAsync(isHeld: true).ConfigureAwait(false);
         if (retained.Mirror is { } mirror) await mirror.StartGenerationAsync(newGroup).ConfigureAwait(false);
 
         // Returns whether any rank has been told to save and stop.

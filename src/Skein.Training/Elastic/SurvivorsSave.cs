@@ -151,10 +151,5 @@ internal sealed class SurvivorsSave(ProcessGroup group, RankCopies copies, int w
     }
 
     /// <summary>Broadcasts the writer's request, and returns it. The other ranks' argument is ignored. Collective.</summary>
-    private int BroadcastRequest(int file)
-    {
-        Span<int> number = [file];
-        group.Broadcast(number, writer);
-        return number[0];
-    }
+    private int BroadcastRequest(int file) => ValueCollectives.Broadcast(group, file, writer);
 }

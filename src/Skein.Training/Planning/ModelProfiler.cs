@@ -152,12 +152,7 @@ public sealed class ModelProfiler
     }
 
     // All ranks take rank 0's choice, because they have to measure at the same time.
-    private int Agree(int choice)
-    {
-        Span<int> shared = [choice];
-        group.Broadcast(shared);
-        return shared[0];
-    }
+    private int Agree(int choice) => ValueCollectives.Broadcast(group, choice, root: 0);
 
     private LayerMeasurement[] MeasureLayers(int samples)
     {

@@ -1,10 +1,38 @@
+using System.Numerics;
+using System.Runtime.CompilerServices;
 using Skein.Collectives;
 
 namespace Skein.Training;
 
 /// <summary>Collectives on flags and small values instead of tensors. Every rank of the group must make the same call.</summary>
+/// <remarks>Where a method has <c>file</c> and <c>line</c>, they let the flight recorder name its caller.</remarks>
 internal static class ValueCollectives
 {
+    /// <summary>Returns the reduction of one number from each rank.</summary>
+    public static double AllReduce(
+        ProcessGroup group, double local, ReduceOperation operation, [CallerFilePath] string file = "", [CallerLineNumber] int line = 0)
+    {
+        group.AllReduce(new Span<double>(ref local), operation, file, line);
+        return local;
+    }
+
+    /// <summary>Returns the root's number on every rank.</summary>
+    public static int Broadcast(ProcessGroup group, int local, int root, [CallerFilePath] string file = "", [CallerLineNumber] int line = 0)
+    {
+        group.Broadcast(new Span<int>(ref local), root, file, line);
+        return local;
+    }
+
+    /// <summary>Returns whether all ranks have the same integer, such as a hash.</summary>
+    public static bool AllEqual<T>(ProcessGroup group, T local, [CallerFilePath] string file = "", [CallerLineNumber] int line = 0)
+        where T : unmanaged, IBinaryInteger<T>
+    {
+        // The maximum of the complements is the complement of the minimum, so one all-reduce finds both extremes.
+        Span<T> extremes = [local, ~local];
+        group.AllReduce(extremes, ReduceOperation.Max, file, line);
+        return extremes[0] == ~extremes[1];
+    }
+
     /// <summary>Returns whether the flag is true on every rank.</summary>
     public static bool AllTrue(ProcessGroup group, bool local)
     {

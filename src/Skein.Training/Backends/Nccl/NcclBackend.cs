@@ -213,9 +213,7 @@ internal sealed class NcclBackend(ProcessGroup group, NcclQueue queue) : TensorB
     private void Confirm()
     {
         ConfirmLocally();
-        Span<long> extremes = [history, ~history];
-        Group.AllReduce(extremes, ReduceOperation.Max);
-        if (extremes[0] == ~extremes[1]) return;
+        if (ValueCollectives.AllEqual(Group, history)) return;
         IEnumerable<string> calls = Group.GatherObjects($"{lastCollective} on rank {Group.Communicator.Rank}");
         throw Group.Communicator.Fail(new CollectiveMismatchException(
             $"the ranks made different collectives, ending with {string.Join(" and ", calls)}; all ranks have to make the same calls"));

@@ -46,8 +46,7 @@ internal sealed record LinkSpeed(double Latency, double BytesPerSecond)
         var received = new byte[sent.Length];
         long start = Stopwatch.GetTimestamp();
         for (int repeat = 0; repeat < repeats; repeat++) group.AllToAll<byte>(sent, received);
-        Span<double> seconds = [Stopwatch.GetElapsedTime(start).TotalSeconds / repeats];
-        group.AllReduce(seconds, ReduceOperation.Max);
-        return seconds[0];
+        double seconds = Stopwatch.GetElapsedTime(start).TotalSeconds / repeats;
+        return ValueCollectives.AllReduce(group, seconds, ReduceOperation.Max);
     }
 }

@@ -223,8 +223,7 @@ public sealed class Gossip : GroupStrategy, IDeclaresTraits
         local.CopyTo(change, 0);
         Group.AllReduce(change.AsSpan(), ReduceOperation.Average);
         double distance = TensorPrimitives.Distance(local, change);
-        Span<double> squares = [distance * distance];
-        Group.AllReduce(squares, ReduceOperation.Average);
-        return Math.Sqrt(squares[0]);
+        double meanSquare = ValueCollectives.AllReduce(Group, distance * distance, ReduceOperation.Average);
+        return Math.Sqrt(meanSquare);
     }
 }

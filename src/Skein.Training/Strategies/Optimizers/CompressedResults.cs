@@ -29,10 +29,7 @@ internal static class CompressedResults
         });
 
         int hash = checksums.Aggregate(0, static (earlier, sum) => unchecked((31 * earlier) + sum));
-        // The maximum of ~hash is the complement of the minimum. The hashes differ if their maximum is not their minimum.
-        Span<int> extremes = [hash, ~hash];
-        group.AllReduce(extremes, ReduceOperation.Max);
-        return extremes[0] != ~extremes[1];
+        return !ValueCollectives.AllEqual(group, hash);
     }
 
     /// <summary>Runs an all-gather, after which every rank has the same rounded results, its local ones too. Collective.</summary>

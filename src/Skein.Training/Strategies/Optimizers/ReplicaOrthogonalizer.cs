@@ -150,12 +150,11 @@ internal sealed class ReplicaOrthogonalizer(ProcessGroup group, Action<TimeSpan>
     {
         using var timer = new CommunicationTimer(addWait);
         var link = LinkSpeed.Measure(group);
-        Span<double> repeating = [fastestStep.TotalSeconds];
-        group.AllReduce(repeating, ReduceOperation.Max);
+        double repeatingSeconds = ValueCollectives.AllReduce(group, fastestStep.TotalSeconds, ReduceOperation.Max);
         double remoteFraction = (group.WorldSize - 1.0) / group.WorldSize;
         double sentBytes = remoteFraction * sizeof(float) * shapes.Sum(static shape => shape.Length);
         double gatherSeconds = link.Latency + (sentBytes / link.BytesPerSecond);
-        return PrefersRepeating ?? remoteFraction * repeating[0] < gatherSeconds;
+        return PrefersRepeating ?? remoteFraction * repeatingSeconds < gatherSeconds;
     }
 
     private static PlacedStack AllocateResults(MatrixUpdate[] stack)

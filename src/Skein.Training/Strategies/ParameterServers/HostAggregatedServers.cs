@@ -253,15 +253,14 @@ public sealed class HostAggregatedServers : Strategy, IServedModel
     private static JobSettings BroadcastSettings(ProcessGroup host, JobSettings? settings)
     {
         byte[] json = settings is null ? [] : Encoding.UTF8.GetBytes(settings.ToJson());
-        int[] length = [json.Length];
-        host.Broadcast(length.AsSpan());
-        if (length[0] is <= 0 or > 1 << 20)
+        int length = ValueCollectives.Broadcast(host, json.Length, root: 0);
+        if (length is <= 0 or > 1 << 20)
         {
             throw new ParameterServerException(
-                $"the host's first rank announced job settings with the invalid length of {length[0]} bytes");
+                $"the host's first rank announced job settings with the invalid length of {length} bytes");
         }
 
-        if (settings is null) json = new byte[length[0]];
+        if (settings is null) json = new byte[length];
         host.Broadcast(json.AsSpan());
         return JobSettings.Parse(Encoding.UTF8.GetString(json));
     }

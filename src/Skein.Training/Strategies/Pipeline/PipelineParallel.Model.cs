@@ -1,3 +1,4 @@
+using Skein.Collectives;
 using Skein.Training.Checkpointing;
 using TorchSharp;
 using TorchSharp.Modules;
@@ -119,9 +120,8 @@ public sealed partial class PipelineParallel : IModelLayout
 
     double IModelLayout.SquaredGradientNorm(Func<Parameter, double> weight)
     {
-        Span<double> squares = [Inner.Layout.SquaredGradientNorm(parameter => tied.IsCountedElsewhere(parameter) ? 0 : weight(parameter))];
-        Group.AllReduce(squares);
-        return squares[0];
+        double squares = Inner.Layout.SquaredGradientNorm(parameter => tied.IsCountedElsewhere(parameter) ? 0 : weight(parameter));
+        return ValueCollectives.AllReduce(Group, squares, ReduceOperation.Sum);
     }
 
     Tensor? IModelLayout.EnqueueSquaredGradientNorm(Func<Parameter, double> weight, Device gpu)

@@ -1,3 +1,4 @@
+using Skein.Collectives;
 using Skein.Training.Checkpointing;
 using Skein.Training.Optimizers;
 using TorchSharp.Modules;
@@ -56,9 +57,8 @@ public sealed partial class ShardedDataParallel
 
     double IModelLayout.SquaredGradientNorm(Func<Parameter, double> weight)
     {
-        Span<double> sum = [Gradients.SquaredNorm(WeighGradients(weight))];
-        Group.AllReduce(sum);
-        return sum[0];
+        double squares = Gradients.SquaredNorm(WeighGradients(weight));
+        return ValueCollectives.AllReduce(Group, squares, ReduceOperation.Sum);
     }
 
     Tensor IModelLayout.EnqueueSquaredGradientNorm(Func<Parameter, double> weight, Device gpu)

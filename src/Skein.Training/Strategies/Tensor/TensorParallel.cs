@@ -275,10 +275,7 @@ public sealed class TensorParallel : ModelParallelStrategy, IModelLayout, IDecla
     {
         using Tensor state = random.get_rng_state();
         long hash = BitConverter.ToInt64(SHA256.HashData(state.bytes));
-        // The maximum of the complements is the complement of the minimum, so one all-reduce finds both extremes.
-        Span<long> extremes = [hash, ~hash];
-        Group.AllReduce(extremes, ReduceOperation.Max);
-        if (extremes[0] == ~extremes[1]) return;
+        if (ValueCollectives.AllEqual(Group, hash)) return;
         throw new InvalidOperationException(
             "the tensor-parallel ranks have different random generator states, so their dropout masks would differ: call "
             + "torch.random.manual_seed with the same seed on all of them, and make the same random calls before training");
