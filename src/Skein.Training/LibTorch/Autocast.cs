@@ -15,6 +15,7 @@ public sealed unsafe class Autocast : IDisposable
     private static Autocast? current;
 
     private readonly Autocast? outer = current;
+    private readonly int thread = Environment.CurrentManagedThreadId;
     private readonly Setting? cpuBefore, cudaBefore;
     private readonly bool cachedBefore;
     private bool isDisposed;
@@ -54,9 +55,11 @@ public sealed unsafe class Autocast : IDisposable
     internal ScalarType Type { get; }
 
     /// <summary>Restores the thread's previous setting.</summary>
+    /// <exception cref="InvalidOperationException">The scope began on another thread, as happens after an <c>await</c>.</exception>
     public void Dispose()
     {
         if (isDisposed) return;
+        CheckSameThread();
         isDisposed = true;
         current = outer;
         Exports.Instance.Value.SetCaching(cachedBefore ? 1 : 0);
@@ -80,6 +83,15 @@ public sealed unsafe class Autocast : IDisposable
     private static DeviceType CheckSupported(DeviceType device) => device is DeviceType.CPU or DeviceType.CUDA
         ? device
         : throw new NotSupportedException($"autocast was asked for the device {device}, but Skein supports only CPU and CUDA");
+
+    // LibTorch keeps the setting for each thread, so the code after a change of threads has run in float32.
+    private void CheckSameThread()
+    {
+        if (thread == Environment.CurrentManagedThreadId) return;
+        throw new InvalidOperationException(
+            "an Autocast scope ended on another thread than it began on, so part of it ran without autocast: move the await out of the "
+            + "scope");
+    }
 
     private void SetEnabled(bool isEnabled)
     {

@@ -42,6 +42,19 @@ public sealed class MixedPrecisionTests : IDisposable
     }
 
     [Fact]
+    public void Scope_that_ends_on_another_thread_is_named()
+    {
+        using var autocast = new Autocast(ScalarType.BFloat16);
+        Exception? error = null;
+        var other = new Thread(() => error = Record.Exception(autocast.Dispose));
+
+        other.Start();
+
+        Assert.True(other.Join(TimeSpan.FromMinutes(1)));
+        Assert.Contains("await", Assert.IsType<InvalidOperationException>(error).Message);
+    }
+
+    [Fact]
     public async Task BFloat16_equals_PyTorch()
     {
         Outcome outcome = await TrainAsync(null, new Run("single", MixedPrecision.BFloat16));
