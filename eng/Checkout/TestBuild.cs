@@ -28,7 +28,9 @@ internal static class TestBuild
     {
         foreach (string target in targets)
         {
-            int code = Build(QuickDotnet.Command("build", target, "-p:SkipsNet8=true"));
+            // One project's references mostly form a chain, so a second MSBuild process would only add the cost of its start.
+            string[] processes = target == Solution ? [] : ["-maxcpucount:1"];
+            int code = Build(QuickDotnet.Command(["build", target, "-p:SkipsNet8=true", .. processes]));
             if (code != 0) return code;
         }
 
