@@ -30,9 +30,9 @@ internal sealed class FederatedTrees(TaskOptions options, TreeSettings settings,
         // GuardedGrower takes a new booster for every pass, which would repeat its draws. Bagging would also drop placeholders.
         if (!LocalBoosters.CanDivideRows && settings.RandomOption is { } option)
         {
-            string remedy = OperatingSystem.IsLinux() ? "without another allocator, as in LD_PRELOAD" : "in WSL or in a container";
             throw new NotSupportedException(
-                $"federated trees with --tree-option {option} need Linux with glibc's allocator: remove the option, or run this {remedy}");
+                $"federated trees with --tree-option {option} need Linux with glibc's allocator: remove the option, run this in WSL or "
+                + "in a container, or on Linux unset LD_PRELOAD");
         }
 
         LightGbm.Load();
