@@ -1,6 +1,5 @@
 using Skein.Training.Checkpointing;
 using Skein.Training.Data;
-using TorchSharp;
 using static TorchSharp.torch;
 
 namespace Skein.Training.Tests;
