@@ -9,8 +9,10 @@ public sealed class ElasticEventTests : IDisposable
 {
     private const int Steps = 14, EventStep = 4, Workers = 3;
 
+    // Every test starts with the same files, so one run of each model serves them all.
+    private static readonly Dictionary<string, TrainSummary> Undisturbed = [];
+
     private readonly string folder = Directory.CreateTempSubdirectory("skein-events-").FullName;
-    private readonly Dictionary<string, TrainSummary> undisturbed = [];
     private int runs;
 
     public ElasticEventTests()
@@ -208,9 +210,9 @@ public sealed class ElasticEventTests : IDisposable
     {
         var job = new JobSpec { Workload = Data, Target = "y", Model = model };
         job = model == "trees" ? job with { Trees = Steps, TreeOptions = ["early_stopping_round=0"] } : job with { MaxSteps = Steps };
-        if (!undisturbed.ContainsKey(model))
+        if (!Undisturbed.ContainsKey(model))
         {
-            undisturbed[model] = (await new JobRunner().RunAsync(job with { RunDirectory = Path.Combine(folder, model) })).Summary!;
+            Undisturbed[model] = (await new JobRunner().RunAsync(job with { RunDirectory = Path.Combine(folder, model) })).Summary!;
         }
 
         return job with { Elastic = "1:5", RunDirectory = Path.Combine(folder, $"run-{++runs}") };
@@ -226,7 +228,7 @@ public sealed class ElasticEventTests : IDisposable
 
     private void AssertUndisturbed(JobSpec job, TrainSummary summary)
     {
-        TrainSummary expected = undisturbed[job.Model!];
+        TrainSummary expected = Undisturbed[job.Model!];
         Assert.Equal(Steps, summary.Steps);
         Assert.Equal(expected.TestLoss, summary.TestLoss, 1e-5 * expected.TestLoss);
     }

@@ -10,6 +10,9 @@ public sealed class SupervisedFitTests : IDisposable
 {
     private const int Steps = 12, EventStep = 4, SmallRows = 900, DividedRows = 54_000;
 
+    // By the number of rows, which decides the data, and by the job without its paths.
+    private static readonly Dictionary<(int Rows, string Job), (TrainSummary Summary, double[] Predictions)> Undisturbed = [];
+
     private readonly string folder = Directory.CreateTempSubdirectory("skein-supervised-").FullName;
 
     public static MatrixTheoryData<string, string> Fits => new(["linear", "trees"], ["plain", "folds", "refit", "one fit worker"]);
@@ -234,12 +237,20 @@ public sealed class SupervisedFitTests : IDisposable
 
     private async Task AssertUndisturbedAsync(JobSpec job, TrainSummary summary)
     {
-        string run = Path.Combine(folder, "undisturbed");
-        TrainSummary expected = (await new JobRunner().RunAsync(job with { RunDirectory = run })).Summary!;
+        (TrainSummary expected, double[] predictions) = await TrainUndisturbedAsync(job);
         Assert.Equal(expected.Steps, summary.Steps);
         Assert.Equal(expected.TestLoss, summary.TestLoss, 1e-5 * expected.TestLoss);
         // The targets reach 1,500.
-        Assert.Equal(await PredictAsync(run), await PredictAsync(job.RunDirectory!), static (one, other) => Math.Abs(one - other) < 0.015);
+        Assert.Equal(predictions, await PredictAsync(job.RunDirectory!), static (one, other) => Math.Abs(one - other) < 0.015);
+    }
+
+    private async Task<(TrainSummary Summary, double[] Predictions)> TrainUndisturbedAsync(JobSpec job)
+    {
+        (int, string) key = (File.ReadLines(Data).Count(), (job with { Workload = null, RunDirectory = null }).ToJson());
+        if (Undisturbed.TryGetValue(key, out (TrainSummary, double[]) known)) return known;
+        string run = Path.Combine(folder, "undisturbed");
+        TrainSummary summary = (await new JobRunner().RunAsync(job with { RunDirectory = run })).Summary!;
+        return Undisturbed[key] = (summary, await PredictAsync(run));
     }
 
     private async Task<double[]> PredictAsync(string run)

@@ -22,9 +22,11 @@ public sealed class TrainOnDataTests : IDisposable
     public async Task Model_finds_the_informative_column_and_predict_reproduces_its_metrics(string model, string column, string precision)
     {
         string train = Write("train.csv", column, 600), test = Write("test.csv", column, 100), output = Path.Combine(folder, "out.csv");
+        // Most processors emulate bf16, at twenty times the cost.
+        string epochs = precision == "bf16" ? "3" : "12";
 
         JsonElement summary = await JsonAsync(
-            "train", train, "--target", "label", "--test-data", test, "--model", model, "--precision", precision, "--epochs", "12",
+            "train", train, "--target", "label", "--test-data", test, "--model", model, "--precision", precision, "--epochs", epochs,
             "--run-dir", Run);
         JsonElement evaluated = await JsonAsync("evaluate", Run, test);
         await JsonAsync("predict", summary.GetProperty("model_directory").GetString()!, test, "--output", output);

@@ -84,10 +84,12 @@ public sealed class EveryHoldOutTests : IDisposable
             Type type = task.GetType();
             JobSpec job = TaskSamples.All[type.Name].Job;
             job = job with { Target = job.Target is null ? null : "label", BatchSize = null };
+            // The split does not depend on the training, so a network gets the cheapest optimizer and a site takes one step.
+            if (task.Traits.Learner is null) job = job with { Optimizer = "sgd" };
             SampleLayout[] layouts = SampleLayout.Of(task.Traits);
             foreach (SampleLayout layout in layouts) yield return ($"{type.Name} {layout.Name}", job with { MaxSteps = 1 }, layout);
             if (type.GetMethod(nameof(task.Federate))!.DeclaringType != type) continue;
-            job = task.Traits.Learner is null ? job with { Rounds = 1, LocalEpochs = 1 } : job with { Trees = 1 };
+            job = task.Traits.Learner is null ? job with { Rounds = 1, LocalEpochs = 1, BatchSize = Samples } : job with { Trees = 1 };
             yield return ($"{type.Name} federated", job with { Strategy = "federated", Clients = 2, Partition = "iid" }, layouts[0]);
         }
     }

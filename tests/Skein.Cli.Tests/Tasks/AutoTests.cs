@@ -5,6 +5,8 @@ namespace Skein.Cli.Tests;
 /// <summary>Whole runs of <c>--model auto</c>, beside those of <see cref="CommonTaskTests"/>.</summary>
 public sealed class AutoTests : IDisposable
 {
+    private const string FewTrees = "trees-rounds=30,deep-trees-rounds=30";
+
     private readonly string folder = Directory.CreateTempSubdirectory("skein-auto-").FullName;
     private readonly Random random = new(1);
 
@@ -50,9 +52,9 @@ public sealed class AutoTests : IDisposable
         string Test(int flip) =>
             Write("a,b,y", 20, row => $"{row}.5,{row % 2 * 900}.5,{(row % 2 == flip ? "same" : "other")}", $"{flip}.csv");
 
-        JsonElement right = await TrainAsync(data, "--test-data", Test(0), "--max-steps", "3");
+        JsonElement right = await TrainAsync(data, "--test-data", Test(0), "--max-steps", "3", "--resolved", FewTrees);
         Directory.Delete(Run, recursive: true);
-        JsonElement wrong = await TrainAsync(data, "--test-data", Test(1), "--max-steps", "3");
+        JsonElement wrong = await TrainAsync(data, "--test-data", Test(1), "--max-steps", "3", "--resolved", FewTrees);
 
         Assert.Equal(right.GetProperty("parameter_checksum").GetString(), wrong.GetProperty("parameter_checksum").GetString());
         Assert.Equal((1.0, 0.0), (AucOf(right), AucOf(wrong)));
@@ -66,6 +68,7 @@ public sealed class AutoTests : IDisposable
     public async Task An_unfinished_run_resumes_after_its_last_candidate_without_checkpoint_options()
     {
         var job = new JobSpec { Workload = TaskSamples.NoisyTable(folder), Target = "label", Model = "auto", RunDirectory = Run };
+        job = job with { Resolved = FewTrees };
 
         await NewTaskTests.TrainAsync(job with { MaxSteps = 2 });
         TrainSummary resumed = await NewTaskTests.TrainAsync(job with { MaxSteps = 3, Resume = true });

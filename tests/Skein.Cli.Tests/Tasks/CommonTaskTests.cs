@@ -455,6 +455,7 @@ public sealed class CommonTaskTests(CommonTaskTests.Runs runs) : IClassFixture<C
             TaskSample sample = TaskSamples.All[task];
             string data = sample.Write(Directory.CreateDirectory(PathOf(task, "")).FullName);
             JobSpec job = sample.Job with { Workload = data, MaxSteps = sample.Steps, Seed = 3, RunDirectory = PathOf(task, "run") };
+            job = job with { Resolved = sample.ShortRecipe };
             return finished[task] = (job, await NewTaskTests.TrainAsync(job));
         }
 
@@ -464,7 +465,7 @@ public sealed class CommonTaskTests(CommonTaskTests.Runs runs) : IClassFixture<C
             if (whole.TryGetValue(task, out (TrainSummary, List<JobProgress>) known)) return known;
             (JobSpec job, _) = await OfAsync(task);
             (int? epochs, double? rate) = TaskSamples.All[task].Training;
-            job = job with { MaxSteps = null, Epochs = epochs, LearningRate = rate, RunDirectory = PathOf(task, "whole") };
+            job = job with { MaxSteps = null, Resolved = null, Epochs = epochs, LearningRate = rate, RunDirectory = PathOf(task, "whole") };
             var reports = new ProgressList();
             JobResult result = await (NewTaskTests.Runner with { Progress = reports }).RunAsync(job, TestContext.Current.CancellationToken);
             return whole[task] = (result.Summary!, reports);

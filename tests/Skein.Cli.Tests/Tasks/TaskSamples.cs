@@ -17,6 +17,9 @@ internal sealed record TaskSample(Func<string, string> Write, JobSpec Job)
     /// <summary>The number of steps of a short run. The job must have at least so many.</summary>
     public int Steps { get; init; } = 4;
 
+    /// <summary>Cheaper values for defaults that have no option, for a run whose quality does not matter.</summary>
+    public string? ShortRecipe { get; init; }
+
     /// <summary>What a network needs to find the signal in the data.</summary>
     public (int? Epochs, double? Rate) Training { get; init; }
 
@@ -35,7 +38,11 @@ internal static class TaskSamples
     {
         ["TableNetworkTask"] = new(Table, new() { Target = "label", BatchSize = 12 }) { Training = (6, null) },
         ["TreeTask"] = new(Table, new() { Target = "label", Model = "trees" }),
-        ["AutoTask"] = new(NoisyTable, new() { Target = "label", Model = "auto" }),
+        ["AutoTask"] = new(NoisyTable, new() { Target = "label", Model = "auto" })
+        {
+            // With these, every member still gets a weight, and so is saved and exported.
+            ShortRecipe = "trees-rounds=8,deep-trees-rounds=8,mlp-epochs=8,mlp-warmup-steps=0,mlp-learning-rate=0.01",
+        },
         ["RecommendTask"] = new(
             RecommendTests.WritePurchases, new() { Task = "recommend", UserColumn = "user", ItemColumn = "item", Target = "count" }),
         ["AnomalyTask"] = new(Table, new() { Task = "anomaly", BatchSize = 12 }) { Training = (20, null), Errors = OnWrongLabels },
