@@ -226,7 +226,7 @@ public sealed class ElasticEventTests : IDisposable
         AssertUndisturbed(job, resumed);
     }
 
-    private void AssertUndisturbed(JobSpec job, TrainSummary summary)
+    private static void AssertUndisturbed(JobSpec job, TrainSummary summary)
     {
         TrainSummary expected = Undisturbed[job.Model!];
         Assert.Equal(Steps, summary.Steps);
