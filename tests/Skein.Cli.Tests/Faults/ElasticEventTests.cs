@@ -218,7 +218,7 @@ public sealed class ElasticEventTests : IDisposable
         return job with { Elastic = "1:5", RunDirectory = Path.Combine(folder, $"run-{++runs}") };
     }
 
-    private async Task ResumeAsync(JobSpec job, long minStep)
+    private static async Task ResumeAsync(JobSpec job, long minStep)
     {
         Assert.InRange(FindLastCheckpoint(job), minStep, Steps);
         TrainSummary resumed = (await new JobRunner().RunAsync(job with { Elastic = null, Resume = true })).Summary!;
