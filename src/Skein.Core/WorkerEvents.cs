@@ -25,6 +25,9 @@ internal enum WorkerEventKind
 
     /// <summary>The worker has printed how many steps a cancelled job loses.</summary>
     Cancelled,
+
+    /// <summary>The program has a training loop, which has read the launcher's <c>--precision</c>.</summary>
+    PrecisionRead,
 }
 
 /// <summary>

@@ -1,6 +1,5 @@
 using Skein.Collectives;
 using Skein.Collectives.Rendezvous;
-using Skein.Core.Platform;
 using Skein.Training;
 using Skein.Workloads.Tasks;
 
@@ -49,12 +48,7 @@ internal static class BackendSettings
     {
         if (job.WorldSize == 1) return null;
         if (job.GpuBackend?.Value != Nccl) return $"rank {rank} uses host memory";
-        if (HostSystem.Refusal("NCCL", "this worker runs on another system") is { } refusal) return refusal;
-        if (RankDevice.WorkersOnGpu > 1) return "the workers share a GPU";
-        bool tunesHostTraffic = place is not { Transport: TransportKind.Auto, Algorithm: AllReduceAlgorithm.Auto, Emulation: null };
-        if (tunesHostTraffic) return "NCCL would bypass the given transport, algorithm or emulated link";
-        bool limitsListeners = place.LocalWorldSize < place.WorldSize && Array.Exists(["SKEIN_PORTS", "SKEIN_ADVERTISE"], IsSet);
-        return limitsListeners ? "NCCL would ignore --ports and --advertise" : null;
+        return DefaultNccl.FindObstacle(place);
     }
 
     /// <exception cref="UsageException">The job asks for NCCL, but cannot use it.</exception>

@@ -145,9 +145,12 @@ internal static class PrecisionSettings
     {
         if (asked.Precision != MixedFloat16) return;
         string? obstacle = FindObstacle(asked);
-        if (obstacle is null) return;
-        throw new UsageException($"--precision {MixedFloat16} scales the loss, which does not work with {obstacle}: use {MixedBFloat16}");
+        if (obstacle is not null) throw RefuseLossScaling(obstacle);
     }
+
+    /// <summary>Returns the error for float16 together with a setting that rules out loss scaling.</summary>
+    public static UsageException RefuseLossScaling(string obstacle) =>
+        new($"--precision {MixedFloat16} scales the loss, which does not work with {obstacle}: use {MixedBFloat16}");
 
     // --tf32 asks for float32 products, and bfloat16 is too coarse to imitate the rounding of 8-bit integers.
     private static bool PrefersBFloat16(ValidatedJob job) =>

@@ -1,6 +1,4 @@
-using System.Net;
 using Skein.Collectives;
-using Skein.Core.Platform;
 using Skein.Training;
 
 namespace Skein.Jobs;
@@ -8,9 +6,6 @@ namespace Skein.Jobs;
 /// <summary>Lowers the defaults of <see cref="GpuSettings"/> to what the GPUs of all workers can do.</summary>
 internal static class GpuAgreement
 {
-    private const string FailedCheck = "NCCL has failed its check";
-    private const string InterfaceVariable = "NCCL_SOCKET_IFNAME";
-
     /// <summary>Returns the job with a precision that all ranks share, and gives the group its backend. Collective.</summary>
     /// <param name="job">This rank's job.</param>
     /// <param name="place">Its rendezvous.</param>
@@ -30,8 +25,8 @@ internal static class GpuAgreement
         if (isOnGpu)
         {
             bool triesNccl = limits.WhyNotNccl is null && group is { WorldSize: > 1, Backend: CollectiveBackend.Host };
-            if (triesNccl) KeepNcclOnLoopback(place);
-            if (triesNccl && !TryEnableNccl(job, group!)) limits = limits with { WhyNotNccl = FailedCheck };
+            bool hasFailed = triesNccl && !DefaultNccl.TryEnable(group!, place, DeviceChoice.Find(job.Device), job.Strategy.Traits);
+            if (hasFailed) limits = limits with { WhyNotNccl = DefaultNccl.FailedCheck };
             job = JobResolver.Replan(GpuSettings.Choose(job with { GpuLimits = limits }));
         }
 
@@ -51,29 +46,4 @@ internal static class GpuAgreement
         ranks.Select(static rank => rank.WhyNotBFloat16).OfType<string>().FirstOrDefault(),
         ranks.Select(static rank => rank.WhyNotNccl).OfType<string>().FirstOrDefault(),
         ranks.Select(static rank => rank.OldestCard).MinBy(static card => card?.Capability));
-
-    // NCCL authenticates nobody, and would listen on the network. No other host can join a job that meets on loopback.
-    private static void KeepNcclOnLoopback(ProcessGroupOptions place)
-    {
-        bool isLoopback = IPAddress.TryParse(place.MasterAddress, out IPAddress? address)
-            ? IPAddress.IsLoopback(address)
-            : place.MasterAddress == "localhost";
-        if (!isLoopback || Environment.GetEnvironmentVariable(InterfaceVariable) is { Length: > 0 }) return;
-        SystemProcesses.Current.SetNativeVariable(InterfaceVariable, "lo");
-    }
-
-    private static bool TryEnableNccl(PreparedJob job, ProcessGroup group)
-    {
-        // Messages connect pairs of ranks, which replicas never need.
-        bool dividesState = job.Strategy.Traits.ShardsState;
-        TensorCallKind[] kinds = [TensorCallKind.AllReduce, TensorCallKind.AllGather];
-        if (dividesState) kinds = [.. kinds, TensorCallKind.ReduceScatter, TensorCallKind.AllToAll, TensorCallKind.Send];
-        string? problem = new NcclTrial(group, DeviceChoice.Find(job.Device), kinds).EnableIfPassing();
-        if (problem is not null && group.Rank == 0)
-        {
-            NoticeLog.Raise(NoticeCode.UnusedNccl, $"{FailedCheck}, so the GPUs exchange their tensors through host memory: {problem}");
-        }
-
-        return problem is null;
-    }
 }

@@ -32,6 +32,9 @@ internal sealed class ModuleCode
         }
     }
 
+    /// <summary>Whether the code invokes some module's <c>forward</c> directly.</summary>
+    public bool CallsForward => used.Any(static member => member is MethodInfo { Name: "forward" });
+
     /// <exception cref="NotSupportedException">The runtime does not provide the bodies of methods.</exception>
     public static void Probe()
     {
