@@ -17,6 +17,7 @@ public sealed class ExtraState
     private const string Kind = StateKinds.Extra;
 
     private readonly SortedDictionary<string, Func<IEnumerable<StateTensor>>> entries = new(StringComparer.Ordinal);
+    private readonly Dictionary<string, nn.Module> modules = [];
 
     internal ExtraState() { }
 
@@ -55,6 +56,7 @@ public sealed class ExtraState
     {
         ArgumentNullException.ThrowIfNull(module);
         Add(name, () => module.state_dict().Select(entry => View($"{name}.{entry.Key}", entry.Value)));
+        modules[name] = module;
     }
 
     /// <summary>Registers a tensor, which is restored in place. Update it in place too, and do not dispose it during training.</summary>
@@ -90,6 +92,9 @@ public sealed class ExtraState
         });
     }
 
+    /// <summary>Returns whether this very module is registered.</summary>
+    internal bool Contains(nn.Module module) => modules.ContainsValue(module);
+
     /// <summary>Returns views of all registered state, which the caller disposes.</summary>
     internal IEnumerable<StateTensor> State() => entries.Values.SelectMany(static parts => parts());
 
@@ -97,6 +102,7 @@ public sealed class ExtraState
     {
         ArgumentException.ThrowIfNullOrWhiteSpace(name);
         entries[name] = parts;
+        modules.Remove(name);
         if (Restored is null) return;
         StateTensor[] targets = [.. parts()];
         Restored.Restore(targets);
