@@ -9,8 +9,9 @@ namespace Skein.Training;
 /// in checkpoints, and restored on resume and after an elastic job's membership changes.
 /// </summary>
 /// <remarks>
-/// Register the same names on every rank, before the fit or in <see cref="ITrainerCallback.OnFitStart"/>. Values must be equal on all
-/// ranks, because one copy is saved. Registering a name again replaces it. State that a checkpoint lacks keeps its current value.
+/// Register the same names on every rank, before the fit or in <see cref="ITrainerCallback.OnFitStart"/>. Under a trainer, values must
+/// be equal on all ranks, because one copy is saved. A <see cref="DistributedLoop"/> saves each rank's copy of a value that differs.
+/// Registering a name again replaces it. State that a checkpoint lacks keeps its current value.
 /// </remarks>
 public sealed class ExtraState
 {
@@ -19,10 +20,13 @@ public sealed class ExtraState
     private readonly SortedDictionary<string, Func<IEnumerable<StateTensor>>> entries = new(StringComparer.Ordinal);
     private readonly Dictionary<string, nn.Module> modules = [];
 
-    internal ExtraState() { }
+    internal ExtraState() => Local = new RankLocalState(entries);
 
     /// <summary>The state that the trainer has just restored, for entries that are registered before the next step.</summary>
-    internal TrainingState? Restored { get; set; }
+    internal (TrainingState State, Strategy Strategy)? Restored { get; set; }
+
+    /// <summary>Tracks the values that differ between the ranks.</summary>
+    internal RankLocalState Local { get; }
 
     /// <summary>The registered names, in alphabetical order.</summary>
     internal IReadOnlyCollection<string> Names => entries.Keys;
@@ -96,16 +100,19 @@ public sealed class ExtraState
     internal bool Contains(nn.Module module) => modules.ContainsValue(module);
 
     /// <summary>Returns views of all registered state, which the caller disposes.</summary>
-    internal IEnumerable<StateTensor> State() => entries.Values.SelectMany(static parts => parts());
+    /// <param name="strategy">The strategy, whose rank selects the copy of a value that differs between the ranks.</param>
+    /// <param name="saved">The state that is about to be restored into the views; null when saving.</param>
+    internal IEnumerable<StateTensor> State(Strategy strategy, TrainingState? saved) =>
+        saved is null ? Local.ListForSave(strategy) : Local.ListForRestore(strategy, saved);
 
     private void Add(string name, Func<IEnumerable<StateTensor>> parts)
     {
         ArgumentException.ThrowIfNullOrWhiteSpace(name);
         entries[name] = parts;
         modules.Remove(name);
-        if (Restored is null) return;
-        StateTensor[] targets = [.. parts()];
-        Restored.Restore(targets);
+        if (Restored is not var (saved, strategy)) return;
+        StateTensor[] targets = [.. Local.ListForRestore(strategy, saved, name)];
+        saved.Restore(targets);
         foreach (StateTensor target in targets) target.Value.Dispose();
     }
 

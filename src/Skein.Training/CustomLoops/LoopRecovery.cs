@@ -112,11 +112,11 @@ internal sealed class LoopRecovery(LoopJob job, LoopNegotiator negotiator)
         }
 
         EndFastForward(restoresTime: true);
-        if (hasNext) ReportUnrestoredVariables();
         return true;
     }
 
     // An unregistered counter that decides when to step or to stop would silently change the model, and no check can detect it.
+    // Even after the last iteration, the program may still save a model that it has averaged.
     private void ReportUnrestoredVariables()
     {
         string exceptions = job.Extra.Names.Count == 0 ? "" : $", except {string.Join(", ", job.Extra.Names)}";
@@ -177,5 +177,7 @@ internal sealed class LoopRecovery(LoopJob job, LoopNegotiator negotiator)
         if (!position.IsTargetInFirstLoop) job.Generation.RestoreAgain();
         position.EndFastForward(restoresTime);
         job.Generation.Start();
+        ReportUnrestoredVariables();
+        job.Extra.Local.WarnIfInexact(job);
     }
 }

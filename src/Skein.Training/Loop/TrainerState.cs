@@ -185,7 +185,7 @@ internal sealed class TrainerState
         Schedules.Restore(saved);
         Strategy.TrainedAhead.Restore(saved);
         StreamCursor = StreamCursor.Of(saved);
-        Extra.Restored = saved;
+        Extra.Restored = (saved, Strategy);
     }
 
     /// <summary>Applies <see cref="Resumed"/> a second time, before the fit has started. Collective.</summary>
@@ -238,7 +238,8 @@ internal sealed class TrainerState
     {
         if (!hasOptimizer) throw new InvalidOperationException("the trainer has no state yet: call FitAsync first");
         IReadOnlyList<StateTensor> learned = LearnedState.ListParts(Strategy, Model, Optimizer.Current!, saved);
-        return [.. learned, CreatePositionTensor(), .. Extra.State(), .. Scaler?.State() ?? [], .. ListAddedState?.Invoke(saved) ?? []];
+        IEnumerable<StateTensor> extra = Extra.State(Strategy, saved);
+        return [.. learned, CreatePositionTensor(), .. extra, .. Scaler?.State() ?? [], .. ListAddedState?.Invoke(saved) ?? []];
     }
 
     private StateTensor CreatePositionTensor()

@@ -8,7 +8,7 @@ namespace Skein.Training.Checkpointing;
 /// A <c>DistributedLoop</c> stores two int64 tensors. <c>strategy.loop</c> has the seed and the position in the program's nested loops.
 /// <c>strategy.loop.schedules</c> has the bits of doubles: for each optimizer, the initial and then the current values of its
 /// hyperparameters, its scheduler's fields and its parameters' <c>requires_grad</c>. From the second model on, the names of model n start
-/// with <c>model-n.</c>.
+/// with <c>model-n.</c>. With registered state, <c>strategy.loop.ranks</c> has the world size; see <see cref="RankLocalState"/>.
 /// </remarks>
 internal static class StateKinds
 {
