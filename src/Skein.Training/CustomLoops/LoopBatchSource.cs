@@ -28,6 +28,7 @@ internal abstract class LoopBatchSource<TBatch>(LoopBatches batches) : LoopSourc
     /// <summary>Reads this rank's slice of the current batch. Returns false if this rank skips the iteration.</summary>
     public sealed override bool TryRead(LoopLevel level, out TBatch item)
     {
+        TensorGarbage.CollectIfAccumulated();
         (int start, BatchSizes sizes) = batches.Split(BeginBatch(level));
         batches.SetCurrentBatch(level, sizes);
         localSamples += sizes.Local;

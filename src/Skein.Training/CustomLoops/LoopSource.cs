@@ -29,6 +29,7 @@ internal sealed class CountedSource(int count) : LoopSource<int>
 
     public override bool TryRead(LoopLevel level, out int item)
     {
+        TensorGarbage.CollectIfAccumulated();
         item = (int)level.Index;
         return true;
     }

@@ -16,19 +16,16 @@ internal sealed class RollbackSnapshots(TrainerState state, StateMirror? mirror)
 {
     // The time between two local copies is 50 times as long as a copy takes, so that copies cost 2% of the training time. The first
     // millisecond counts as free, so that a small model is copied in every step, and repeats only one step after a failure.
-    private const int IntervalFactor = 50;
-    private static readonly TimeSpan FreeDuration = TimeSpan.FromMilliseconds(1);
+    private readonly Throttle copies = new(factor: 50, free: TimeSpan.FromMilliseconds(1));
 
     private LiveState? copy;
     private TrainingPosition copyPosition;
-    private long lastCopyEnd;
-    private TimeSpan copyDuration;
 
     /// <summary>Whether no snapshot has been captured since the ranks last regrouped.</summary>
     public bool IsEmpty { get; private set; } = true;
 
     /// <summary>Whether this rank's timing calls for a new local copy, which it then requests from all ranks.</summary>
-    public bool IsCopyDue => mirror is null && Stopwatch.GetElapsedTime(lastCopyEnd) >= (copyDuration - FreeDuration) * IntervalFactor;
+    public bool IsCopyDue => mirror is null && copies.IsDue;
 
     /// <summary>The latest local copy; null if there is none.</summary>
     public FitSnapshot? Latest => copy is { Parts: var parts } ? new(copyPosition, IsFull: true, () => parts) : null;
@@ -55,8 +52,7 @@ internal sealed class RollbackSnapshots(TrainerState state, StateMirror? mirror)
         copy?.Dispose();
         copy = LiveState.CopyFrom(state.Snapshot(), state.Position.TotalSteps);
         copyPosition = state.Position;
-        lastCopyEnd = Stopwatch.GetTimestamp();
-        copyDuration = Stopwatch.GetElapsedTime(start, lastCopyEnd);
+        copies.Record(Stopwatch.GetElapsedTime(start));
     }
 
     public void Dispose() => copy?.Dispose();
