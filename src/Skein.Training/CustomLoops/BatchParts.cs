@@ -1,5 +1,6 @@
 using System.Collections;
 using System.Globalization;
+using System.Reflection;
 using System.Runtime.CompilerServices;
 using System.Text;
 using Skein.Training.Data;
@@ -14,6 +15,8 @@ namespace Skein.Training;
 /// </summary>
 internal static class BatchParts
 {
+    private const int MaxInspectedSamples = 8;
+
     /// <summary>Returns the number of samples.</summary>
     /// <exception cref="ArgumentException">The batch cannot be sliced, or its columns differ in length.</exception>
     public static int Count(object? batch, int dimension)
@@ -71,6 +74,22 @@ internal static class BatchParts
         }
 
         return (uint)hash;
+    }
+
+    /// <summary>Returns a checksum of the fields of a batch's first samples, if they have a type of the program's own.</summary>
+    public static uint ComputeFieldChecksum(object? batch)
+    {
+        IEnumerable<object> samples = ListLeaves(batch).OfType<object>().Where(static leaf => leaf is not (Tensor or IConvertible));
+        return ComputeChecksum(samples.Take(MaxInspectedSamples).SelectMany(ListFieldValues).ToArray());
+
+        // Another kind of field may be a cache, which only the rank that has trained on the sample has filled.
+        static IEnumerable<object?> ListFieldValues(object sample) => sample.GetType()
+            .GetFields(BindingFlags.Instance | BindingFlags.Public | BindingFlags.NonPublic)
+            .Where(static field => field.FieldType.IsPrimitive || field.FieldType == typeof(string) || IsFixedValue(field))
+            .Select(field => field.GetValue(sample));
+
+        static bool IsFixedValue(FieldInfo field) =>
+            field.IsInitOnly && (field.FieldType == typeof(Tensor) || field.FieldType.GetElementType() is { IsPrimitive: true });
     }
 
     private static IEnumerable<object> ListColumns(object? batch) => batch switch

@@ -120,7 +120,7 @@ internal sealed class LoaderSource<TSample, TBatch>(LoopBatches batches, DataLoa
 
     private void CompareLoaderWithOtherRanks()
     {
-        uint checksum = (uint)(fingerprint + (2L * loader.batch_size) + (loader.drop_last ? 1 : 0));
-        Batches.CompareLoaders(loader.dataset, checksum, $"{sampler!.Length} samples in batches of {loader.batch_size}");
+        long[] sizes = [sampler!.Length, loader.batch_size, loader.drop_last ? 1 : 0];
+        Batches.Comparison.CompareLoaders(loader.dataset, (uint)fingerprint, sizes);
     }
 }

@@ -64,7 +64,7 @@ internal sealed class SequenceSource<TBatch>(LoopBatches batches, IEnumerable<TB
     protected override int BeginBatch(LoopLevel level)
     {
         isFromStart |= level.Index == 0;
-        if (LoopBatches.IsCompared(level.Index)) Batches.CompareBatch(enumerator!.Current);
+        if (Batches.Comparison.IsDue(level.Index)) Batches.Comparison.CompareBatch(enumerator!.Current, level.Length);
         if (level.Index == 0 && dimension is null) Batches.ReportAssumedDimension(enumerator!.Current);
         return BatchParts.Count(enumerator!.Current, dimension ?? 0);
     }
