@@ -20,6 +20,10 @@ internal static class CompiledCode
     public static IEnumerable<(OpCode Instruction, MemberInfo Member)> ListMembers(MethodBase method) =>
         ListInstructions(method).Where(static one => one.Member is not null).Select(static one => (one.Code, one.Member!));
 
+    /// <summary>Returns whether an error means that a method names a member that cannot be loaded.</summary>
+    public static bool IsUnreadable(Exception error) =>
+        error is ArgumentException or TypeLoadException or IOException or MissingMemberException;
+
     /// <summary>Enumerates the instructions of a method's body.</summary>
     public static IEnumerable<Instruction> ListInstructions(MethodBase method)
     {

@@ -48,6 +48,17 @@ internal sealed class ModuleCode
     /// <summary>Reads all methods, for a module that may be entered through any.</summary>
     public static ModuleCode OfAllMethods(nn.Module module) => new(module, static _ => true);
 
+    /// <summary>Reads code outside a model, which names the given members.</summary>
+    public static ModuleCode OfMembers(nn.Module model, IEnumerable<MemberInfo> members)
+    {
+        var code = new ModuleCode(model, static _ => false);
+        foreach (MemberInfo member in members) code.Use(member);
+        return code;
+    }
+
+    /// <summary>The methods, fields and types that the code names.</summary>
+    public IReadOnlySet<MemberInfo> Members => used;
+
     /// <summary>Returns whether the code may run a module, or reach its parameters or children, without running its hooks.</summary>
     public bool Bypasses(nn.Module other) =>
         isUnreadable || used.Any(member => member.DeclaringType?.IsInstanceOfType(other) == true && Opens(member, other));
@@ -102,7 +113,7 @@ internal sealed class ModuleCode
             Type? iterator = method.GetCustomAttribute<StateMachineAttribute>()?.StateMachineType;
             foreach (MethodInfo step in iterator?.GetMethods(Declared) ?? []) Read(step);
         }
-        catch (Exception error) when (error is ArgumentException or TypeLoadException or IOException or MissingMemberException)
+        catch (Exception error) when (CompiledCode.IsUnreadable(error))
         {
             isUnreadable = true;
         }
