@@ -191,9 +191,7 @@ public sealed partial class ShardedDataParallel : GroupStrategy, IModelLayout, I
     /// <summary>Partitions the model's parameters into units, and shards each unit.</summary>
     private void CreateUnits(nn.Module model, TensorBackend backend)
     {
-        // Large units are split into blocks (see HasAutoBlocks) only for a trainer: a custom loop may read a block's weights or gradients
-        // between passes, undetected. An inner strategy, which tensor or pipeline parallelism wraps, sees only a part of the model.
-        IReadOnlyList<UnitPlan> plan = UnitPlan.Of(model, options, findsBlocks: IsAttachingForTrainer && !IsInnerStrategy);
+        IReadOnlyList<UnitPlan> plan = PlanUnits(model);
         var unitOf = new Dictionary<Parameter, ShardedUnit>(ModelParameters.Identity);
         foreach (UnitPlan planned in plan)
         {
@@ -209,6 +207,21 @@ public sealed partial class ShardedDataParallel : GroupStrategy, IModelLayout, I
         if (checksUnitSizes && UnitPlan.DescribeOversized(plan) is { } warning) LoopCheck.Warn(warning);
     }
 
+    /// <summary>
+    /// Chooses the units, and splits large ones into blocks (see <see cref="HasAutoBlocks"/>) if that is safe. A custom loop may read a
+    /// block's weights between the passes, so it must be known not to. Collective.
+    /// </summary>
+    private IReadOnlyList<UnitPlan> PlanUnits(nn.Module model)
+    {
+        bool isLoop = LoopCheck.IsOfDistributedLoop && IsStage3;
+        // An inner strategy, which tensor or pipeline parallelism wraps, sees only a part of the model.
+        IReadOnlyList<UnitPlan> plan = UnitPlan.Of(model, options, findsBlocks: (IsAttachingForTrainer || isLoop) && !IsInnerStrategy);
+        if (!isLoop || plan.All(static unit => unit.Outer is null)) return plan;
+        // The ranks may have come here through different methods of the program, but need the same units.
+        bool isSafe = ValueCollectives.AllTrue(Group, !LoopWeightUses.MayExist(model));
+        return isSafe ? plan : UnitPlan.Of(model, options, findsBlocks: false);
+    }
+
     private void InstallHooks(nn.Module model, TensorBackend backend, bool overlaps)
     {
         bool hooksUnits = options.Stage != ZeroStage.OptimizerState;
@@ -216,6 +229,7 @@ public sealed partial class ShardedDataParallel : GroupStrategy, IModelLayout, I
         {
             TryCompleteGradients = unit => CompleteGradients?.Invoke(unit.Parameters.Select(static entry => entry.Parameter)) ?? true,
             IsNested = IsInnerStrategy,
+            MayReadBlocks = !LoopCheck.IsOfDistributedLoop,
         };
         passes = createPasses();
         NativeCasts.Disable(ModuleTree.All(model).Select(ModuleTree.Unwrap));

@@ -76,6 +76,9 @@ internal sealed partial class UnitPasses : IDisposable
     /// </summary>
     public required Func<ShardedUnit, bool> TryCompleteGradients { get; init; }
 
+    /// <summary>Whether a custom loop may read an automatic block's weights after its call.</summary>
+    public required bool MayReadBlocks { get; init; }
+
     /// <summary>Applies a custom loop's <c>zero_grad</c> calls to the sharded gradients.</summary>
     public GradientClearing Clearing { get; }
 
@@ -185,7 +188,7 @@ internal sealed partial class UnitPasses : IDisposable
     {
         // An automatic block is a unit that UnitFinder chose, not the user. A custom loop that runs after a trainer may therefore read its
         // weights or gradients after the call.
-        bool mayBeRead = hasGraph && state.Unit.IsAutoBlock && !Clearing.IsSuspended;
+        bool mayBeRead = hasGraph && state.Unit.IsAutoBlock && MayReadBlocks && !Clearing.IsSuspended;
         // Without a backward hook, nothing would unshard the unit again.
         if (!hooksBackward || mayBeRead) state.StaysUnsharded = state.HasBegunBackward = true;
 

@@ -75,9 +75,9 @@ internal sealed record UnitPlan(string Name, IReadOnlyList<nn.Module> Modules, I
         bool isOneTensor = largest.Max() > bytes / 2;
         if (bytes <= total / 2 || isOneTensor) return null;
         return $"the sharding unit '{largest.Key}' holds {bytes >> 20} of the model's {total >> 20} MiB, and every rank needs memory for "
-            + "all of it: choose smaller units with ShardedOptions.Units. A block becomes a unit by itself only if a Trainer attaches "
-            + "the model, both are invoked with call(), and the block's parents use neither its forward() nor its parameters. Wrap "
-            + "a layer that is called with a mask in a module of your own";
+            + "all of it: choose smaller units with ShardedOptions.Units. A block becomes a unit by itself only under a Trainer or a "
+            + "DistributedLoop, if it and the model are invoked with call(), and neither its parents nor the loop's code use its "
+            + "forward() or its parameters. Wrap a layer that is called with a mask in a module of your own";
     }
 
     // Returns the modules that the user's policy selects, except the model itself, which is the unit of all other parameters anyway.
