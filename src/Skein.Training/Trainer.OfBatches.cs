@@ -35,6 +35,7 @@ public class Trainer<TBatch>
     private readonly TrainerCalls calls;
     private readonly DefaultBatchSize defaultBatchSize;
     private readonly int? givenBatchSize;
+    private readonly bool hasStrategy;
 
     /// <summary>Creates a trainer for <paramref name="model"/>. The caller keeps ownership of all arguments.</summary>
     /// <param name="model">The model; training runs on the device of its parameters.</param>
@@ -102,7 +103,15 @@ public class Trainer<TBatch>
     public optim.Optimizer? Optimizer => Core.Optimizer.Current;
 
     /// <summary>The distribution strategy. Default: a single process.</summary>
-    public Strategy Strategy { get => Core.Strategy; init => Core.Strategy = value; }
+    public Strategy Strategy
+    {
+        get => Core.Strategy;
+        init
+        {
+            Core.Strategy = value;
+            hasStrategy = true;
+        }
+    }
 
     /// <summary>
     /// The global batch size: samples per optimizer step across all ranks, 1 or more. Default 64, but a fit on <c>Dataset.Of(loader)</c>
@@ -455,6 +464,7 @@ public class Trainer<TBatch>
     private Task<TrainingReport> Fit(BatchSource<TBatch> source, int epochs, CancellationToken cancellationToken)
     {
         ArgumentOutOfRangeException.ThrowIfLessThan(epochs, 1);
+        IgnoredLauncher.Warn(Core, hasStrategy);
         return calls.Fit(token => new FitRunner<TBatch>(this, source, epochs).Run(mayResize: false, token)!, cancellationToken);
     }
 
