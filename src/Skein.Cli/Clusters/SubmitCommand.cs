@@ -38,6 +38,8 @@ internal static class SubmitCommand
     private static readonly Option<string[]> LaunchOptions = NewOption.Repeated(
         "--launch", "OPTION", "An option for each node's skein launch, as in --launch=--servers=2; repeatable");
 
+    private static readonly Option[] StrategyOptions = [.. LaunchStrategySyntax.All, JobFlags.Get("--compression")];
+
     private static readonly Option<bool> DryRun = NewOption.Flag("--dry-run", "Print the script or manifests, and submit nothing");
 
     private static readonly Option<bool> Detach = NewOption.Flag("--detach", "Return after submitting, and leave the job running");
@@ -54,8 +56,8 @@ internal static class SubmitCommand
         var submit = new Command("submit", "Run a program on a cluster, follow its output and exit with its code");
         Option[] shared =
         [
-            Nodes, Workers, Elastic, Preemptible, LaunchCommand.Ports, Name, CheckpointEvery, Resume, Grace, Variables, LaunchOptions,
-            DryRun, Detach,
+            Nodes, Workers, Elastic, Preemptible, LaunchCommand.Ports, Name, CheckpointEvery, Resume, Grace, Variables,
+            .. StrategyOptions, LaunchOptions, DryRun, Detach,
         ];
         foreach (BackendSyntax syntax in BackendSyntax.All)
         {
@@ -71,7 +73,7 @@ internal static class SubmitCommand
     /// <exception cref="UsageException">It asks for something that only <c>skein submit</c> itself can do.</exception>
     public static (IClusterBackend Backend, ClusterJob Job) Read(ParseResult parsed)
     {
-        Option[] own = [Name, Resume, DryRun, Detach, CommonOptions.RunDirectory];
+        Option[] own = [Name, Resume, DryRun, Detach, CommonOptions.RunDirectory, .. StrategyOptions];
         return own.FirstOrDefault(parsed.IsWritten) is { } option
             ? throw new UsageException($"{option.Name} does not apply within --submit: remove it")
             : BackendSyntax.All.Single(syntax => syntax.Name == parsed.CommandResult.Command.Name).Create(parsed, ReadJob(parsed));
@@ -105,6 +107,7 @@ internal static class SubmitCommand
     private static ClusterJob ReadJob(ParseResult parsed)
     {
         string[] program = parsed.GetRequiredValue(Program);
+        IEnumerable<string> strategy = SubmittedProgram.ListWords(parsed, StrategyOptions);
         var job = new ClusterJob
         {
             Program = program[0],
@@ -119,7 +122,7 @@ internal static class SubmitCommand
             Resume = parsed.GetValue(Resume),
             Grace = TimeSpan.FromSeconds(Usage.Within(Grace.Name, parsed.GetValue(Grace), 1, 86_400)),
             Environment = ReadVariables(parsed.GetValue(Variables) ?? []),
-            LaunchOptions = parsed.GetValue(LaunchOptions) ?? [],
+            LaunchOptions = [.. strategy, .. parsed.GetValue(LaunchOptions) ?? []],
             Detach = parsed.GetValue(Detach),
         };
         return parsed.GetValue(Name) is { } name ? job with { Name = name } : job;

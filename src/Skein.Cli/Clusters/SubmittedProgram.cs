@@ -70,6 +70,8 @@ internal static class SubmittedProgram
         job = job with { LaunchOptions = forLauncher };
         job = trains ? AsTraining(job, spec, program!, isRemote ? config : null) : AsProgram(job, spec);
         job.Validate();
+        // Every node's launcher would refuse a bad strategy, but only after the wait for the cluster.
+        LaunchStrategySyntax.Read(launch, [job.Program, .. job.Arguments], job.Nodes * job.WorkersPerNode);
 
         string? checkpoints = spec.CheckpointDirectory ?? (job.RunDirectory is { } run ? $"{run}/{RunFiles.CheckpointFolder}" : null);
         bool startsOver = !job.Resume && spec.ResumeFrom is null;
@@ -80,6 +82,10 @@ internal static class SubmittedProgram
 
         return job;
     }
+
+    /// <summary>Returns the words that repeat the given options, as far as a command line has them.</summary>
+    public static IEnumerable<string> ListWords(ParseResult parsed, IEnumerable<Option> options) =>
+        options.Where(parsed.IsWritten).SelectMany(option => WordsOf(parsed.GetResult(option)!));
 
     private static ClusterJob AsProgram(ClusterJob job, JobSpec spec) => job with
     {
@@ -102,8 +108,7 @@ internal static class SubmittedProgram
     {
         // Before the options of the job, dotnet's first argument names the tool.
         IEnumerable<string> host = job.Arguments.SkipLast(NodeCommand.SkeinArgumentsOf(job)!.Count);
-        IEnumerable<string> general = new Option[] { WorkloadOption.Assemblies, CommonOptions.Json, CommonOptions.Verbose }
-            .Where(train.IsWritten).SelectMany(option => WordsOf(train.GetResult(option)!));
+        IEnumerable<string> general = ListWords(train, [WorkloadOption.Assemblies, CommonOptions.Json, CommonOptions.Verbose]);
         job = (job with { Arguments = [.. host, "train"] }).WithTraining(spec);
         job = job with { Arguments = [.. job.Arguments, .. general] };
         if (remoteConfig is null) return job;
