@@ -255,7 +255,7 @@ public sealed class SeparateDiskTests : IDisposable
 
         public void OnFitStart(FitContext fit)
         {
-            if (!fit.Strategy.IsMain) Parts = [.. fit.ExtraState.Restored!.InMemory];
+            if (!fit.Strategy.IsMain) Parts = [.. fit.ExtraState.Restored!.Value.State.InMemory];
         }
     }
 
