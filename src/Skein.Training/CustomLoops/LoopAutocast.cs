@@ -1,5 +1,6 @@
 using System.Runtime.CompilerServices;
 using Skein.Core;
+using Skein.Training.LibTorch;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
@@ -33,6 +34,7 @@ internal sealed class LoopAutocast : IDisposable
     public LoopAutocast(LoopJob job, ScalarType type)
     {
         Autocast.Probe();
+        foreach (LoopModel model in job.Models.All) CheckLayers(model, type);
         this.job = job;
         this.type = type;
         foreach (LoopModel model in job.Models.All)
@@ -80,6 +82,15 @@ internal sealed class LoopAutocast : IDisposable
     {
         unhook?.Invoke();
         Flowing.Value = null;
+    }
+
+    // oneDNN's LSTM aborts the process if the processor lacks the type.
+    private static void CheckLayers(LoopModel model, ScalarType type)
+    {
+        bool runsLstm = model.Gpu is not null || (type == bfloat16 && BFloat16Support.HasAvx512);
+        if (runsLstm || !ModuleTree.All(model.Module).OfType<LSTM>().Any()) return;
+        throw new NotSupportedException(
+            $"the model has an LSTM, which LibTorch cannot train in {type} on this CPU: train without mixed precision, or on a GPU");
     }
 
     private static bool CallsForward(nn.Module module) => ModuleCode.OfAllMethods(module).CallsForward;
