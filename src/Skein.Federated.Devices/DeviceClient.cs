@@ -62,6 +62,8 @@ public sealed partial class DeviceClient : IDisposable
 
     internal JobSchema Schema { get; }
 
+    internal DeviceState State => state;
+
     /// <inheritdoc cref="RunFollower.Entered"/>
     internal int? EnteredRun => runs.Entered;
 

@@ -92,6 +92,9 @@ public sealed record FederatedClientOptions
     /// <summary>Whether the device's statistics and its DP-SGD treat each declared group as one sample.</summary>
     internal bool HasGroups { get; init; }
 
+    /// <summary>The roles that a program proposes for the tensors of the coordinator's weights; empty to propose none.</summary>
+    internal IReadOnlyList<string> Roles { get; init; } = [];
+
     /// <summary>Runs before anything is sent under the privacy of samples, and throws if that would not hold here. May be null.</summary>
     internal Action? CheckRowPrivacy { get; init; }
 

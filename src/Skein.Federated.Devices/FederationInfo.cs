@@ -8,6 +8,11 @@ namespace Skein.Federated;
 /// <param name="Columns">The order of the feature columns, which the first device to name any has set; empty if none has.</param>
 public sealed record FederationInfo(string? Description, IReadOnlyList<string> Columns)
 {
+    /// <summary>The warning of a site that has seen <see cref="DrownsModel"/>.</summary>
+    internal const string NoiseWarning =
+        "the noise will probably drown the model, and the training costs this site's privacy all the same: ask the coordinator "
+        + "for the options that its own warning names";
+
     /// <summary>Whether the training counts the groups that a site declares. One that a release began counts rows.</summary>
     internal bool CountsGroups { get; private init; }
 
@@ -28,6 +33,9 @@ public sealed record FederationInfo(string? Description, IReadOnlyList<string> C
 
     /// <summary>Whether the coordinator has warned that the noise of differential privacy will drown the model.</summary>
     internal bool DrownsModel { get; private init; }
+
+    /// <summary>The roles of the coordinator's weights, which the first program to name any has set; empty if none has.</summary>
+    internal IReadOnlyList<string> Roles { get; private init; } = [];
 
     /// <summary>
     /// Asks the coordinator, with the device's credentials or the enrolment token. An enrolled device records the call in its
@@ -60,5 +68,6 @@ public sealed record FederationInfo(string? Description, IReadOnlyList<string> C
         SiteHoldsOut = reply.SiteHoldsOut,
         EdgeHoldsOut = reply.EdgeHoldsOut,
         DrownsModel = reply.DrownsModel,
+        Roles = [.. reply.Roles],
     };
 }

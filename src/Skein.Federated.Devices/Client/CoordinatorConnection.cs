@@ -62,6 +62,7 @@ internal sealed partial class CoordinatorConnection : IDisposable
         var request = new DescribeRequest { Columns = { columns }, Name = options.Name ?? Environment.MachineName, KnowsTrees = true };
         if (Identity?.Client is null) request.EnrolmentToken = CoordinatorChannel.ReadFile(options.TokenFile, "enrolment token").Trim();
         if (model is not null) request.Model = model.Digest;
+        request.Roles.Add(options.Roles);
         try
         {
             DescribeReply reply = await AskAsync(calls.DescribeAsync, request, cancellationToken).ConfigureAwait(false);

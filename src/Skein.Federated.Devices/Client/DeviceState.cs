@@ -15,7 +15,7 @@ namespace Skein.Federated.Devices;
 internal sealed class DeviceState : IDisposable
 {
     private const string RestName = "rest-", AnswerName = "answer-", IdentityFile = "identity.json", RunFile = "earlier-runs";
-    private const string PersonalName = "personal-";
+    private const string PersonalName = "personal-", LoopName = "loop-";
 
     private static readonly StoredFormat Format = new("skein-device", 1);
 
@@ -114,16 +114,14 @@ internal sealed class DeviceState : IDisposable
     public string? FindPersonalBefore(int round) => ListBefore(PersonalName, round).FirstOrDefault();
 
     /// <summary>Stores a round's <see cref="PersonalState"/> beside the previous one, from which a repeated round starts.</summary>
-    public void KeepPersonal(int round, Action<FileStream> write)
-    {
-        string path = PathOf($"{PersonalName}{round}");
-        DeviceFiles.Write(path, write, ownerOnly: true);
-        string? previous = FindPersonalBefore(round);
-        foreach (string file in ListBefore(PersonalName, int.MaxValue))
-        {
-            if (file != path && file != previous) DeviceFiles.Delete(file);
-        }
-    }
+    public void KeepPersonal(int round, Action<FileStream> write) =>
+        KeepRound(PersonalName, round, path => DeviceFiles.Write(path, write, ownerOnly: true));
+
+    /// <summary>Returns the file with a program's optimizer state from its latest round before this one, or null.</summary>
+    public string? FindLoopBefore(int round) => ListBefore(LoopName, round).FirstOrDefault();
+
+    /// <summary>Stores that state like <see cref="KeepPersonal"/>, with an action that writes a path atomically.</summary>
+    public void KeepLoop(int round, Action<string> write) => KeepRound(LoopName, round, write);
 
     /// <summary>Opens the update that is kept; null when there is none, or what is there is none.</summary>
     /// <returns>The update, and its change from the current position of the stream on.</returns>
@@ -166,7 +164,7 @@ internal sealed class DeviceState : IDisposable
         Forget();
         SetPersonalAside(run, logger);
         string[] files = [.. Directory.GetFiles(folder, $"{AnswerName}*"), .. Directory.GetFiles(folder, $"{RestName}*")];
-        Array.ForEach([.. files, .. ListBefore(PersonalName, int.MaxValue)], DeviceFiles.Delete);
+        Array.ForEach([.. files, .. ListBefore(PersonalName, int.MaxValue), .. ListBefore(LoopName, int.MaxValue)], DeviceFiles.Delete);
         DeviceFiles.Write(path, file => file.Write(Encoding.ASCII.GetBytes($"{run}")));
     }
 
@@ -181,6 +179,17 @@ internal sealed class DeviceState : IDisposable
 
     /// <summary>Returns the line by which a list of members names a device.</summary>
     public static string DescribeMember(int client, ReadOnlySpan<byte> key) => $"{client} {Convert.ToHexStringLower(key)}";
+
+    private void KeepRound(string prefix, int round, Action<string> write)
+    {
+        string path = PathOf($"{prefix}{round}");
+        write(path);
+        string? previous = ListBefore(prefix, round).FirstOrDefault();
+        foreach (string file in ListBefore(prefix, int.MaxValue))
+        {
+            if (file != path && file != previous) DeviceFiles.Delete(file);
+        }
+    }
 
     private void SetPersonalAside(int run, ILogger logger)
     {

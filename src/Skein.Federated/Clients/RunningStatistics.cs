@@ -2,7 +2,6 @@ using System.Numerics.Tensors;
 using System.Runtime.InteropServices;
 using Skein.Training;
 using TorchSharp;
-using TorchSharp.Modules;
 using static TorchSharp.torch;
 using Tensor = TorchSharp.torch.Tensor;
 
@@ -23,25 +22,20 @@ namespace Skein.Federated;
 /// </remarks>
 internal sealed class RunningStatistics
 {
-    public const string Mean = "running_mean";
-
-    private const string Variance = "running_var", Counter = "num_batches_tracked";
-
-    // The vector counts in this unit, because a variance can be far above the limit of a fixed-point sum. A power of two loses no bit.
-    private const float Unit = 1024;
+    private const float Unit = FederatedTensors.StatisticsUnit;
 
     private readonly (string Name, Tensor Values, bool IsVariance)[] statistics;
     private readonly Tensor[] counters;
 
     public RunningStatistics(nn.Module model)
     {
-        (string Name, Tensor Buffer)[] buffers = [.. ListBuffers(model)];
+        (string Name, Tensor Buffer)[] buffers = [.. FederatedTensors.ListStatistics(model, isFrozen: static layer => !layer.training)];
         statistics =
         [
-            .. buffers.Where(static one => !IsCounter(one.Name)).OrderBy(static one => one.Name, StringComparer.Ordinal)
-                .Select(static one => (one.Name, one.Buffer, one.Name.EndsWith(Variance, StringComparison.Ordinal))),
+            .. buffers.Where(static one => !FederatedTensors.IsCounter(one.Name)).OrderBy(static one => one.Name, StringComparer.Ordinal)
+                .Select(static one => (one.Name, one.Buffer, FederatedTensors.IsVariance(one.Name))),
         ];
-        counters = [.. buffers.Where(static one => IsCounter(one.Name)).Select(static one => one.Buffer)];
+        counters = [.. buffers.Where(static one => FederatedTensors.IsCounter(one.Name)).Select(static one => one.Buffer)];
         Buffers = buffers.Select(static one => one.Name).ToHashSet();
         Length = checked((int)statistics.Sum(static one => one.Values.numel()));
     }
@@ -51,8 +45,6 @@ internal sealed class RunningStatistics
 
     /// <summary>The names of the layers' buffers, including their counts of batches.</summary>
     public IReadOnlySet<string> Buffers { get; }
-
-    public static bool IsCounter(string buffer) => buffer.EndsWith(Counter, StringComparison.Ordinal);
 
     public void Read(Span<float> vector)
     {
@@ -118,13 +110,6 @@ internal sealed class RunningStatistics
                 + "learning rate");
         }
     }
-
-    private static IEnumerable<(string Name, Tensor Buffer)> ListBuffers(nn.Module model) =>
-        from layer in ModuleTree.Named(model).Prepend((Name: "", Module: model))
-        where layer.Module is BatchNorm or InstanceNorm && layer.Module.training
-        from entry in layer.Module.named_buffers(recurse: false)
-        where entry.name is Mean or Variance or Counter
-        select (layer.Name is "" ? entry.name : $"{layer.Name}.{entry.name}", entry.buffer);
 
     private static Span<float> ValuesOf(Tensor tensor) => MemoryMarshal.Cast<byte, float>(tensor.bytes);
 }

@@ -1,7 +1,6 @@
 using System.ComponentModel;
 using System.Security.Cryptography;
 using Skein.Training;
-using Skein.Training.Checkpointing;
 using static TorchSharp.torch;
 
 namespace Skein.Federated.Devices;
@@ -21,12 +20,14 @@ public static class ModuleSignature
     {
         // Non-persistent buffers are computed, and may differ in the last bit between processors.
         HashSet<string> persistent = [.. model.state_dict().Keys];
-        persistent.ExceptWith(statistics.Buffers.Where(RunningStatistics.IsCounter));
+        persistent.ExceptWith(statistics.Buffers.Where(FederatedTensors.IsCounter));
         return new ModelSignature(model.named_parameters()
-            .Select(static one => Describe(one.name, one.parameter, one.parameter.requires_grad ? TensorRole.Trainable : TensorRole.Frozen))
+            .Select(static one => FederatedTensors.Describe(one.name, one.parameter, RoleOfParameter(one.parameter)))
             .Concat(model.named_buffers().Where(one => persistent.Contains(one.name))
-                .Select(one => Describe(one.name, one.buffer, RoleOfBuffer(one.name))))
+                .Select(one => FederatedTensors.Describe(one.name, one.buffer, RoleOfBuffer(one.name))))
             .Concat(Lora.Adapters(model).Select(static one => DescribeAlpha(one.Layer, one.Adapter))));
+
+        static TensorRole RoleOfParameter(Tensor parameter) => parameter.requires_grad ? TensorRole.Trainable : TensorRole.Frozen;
 
         TensorRole RoleOfBuffer(string name) => statistics.Buffers.Contains(name) ? TensorRole.Statistic : TensorRole.Buffer;
     }
@@ -34,14 +35,4 @@ public static class ModuleSignature
     // With another alpha, the same adapters compute another function.
     private static (string, TensorRole, long[], string, byte[]) DescribeAlpha(string layer, LoraAdapter adapter) =>
         ($"{layer}.lora.alpha", TensorRole.Buffer, [], nameof(ScalarType.Float64), SHA256.HashData(BitConverter.GetBytes(adapter.Alpha)));
-
-    private static (string, TensorRole, long[], string, byte[]) Describe(string name, Tensor tensor, TensorRole role) =>
-        (name, role, tensor.shape, tensor.dtype.ToString(), role is TensorRole.Trainable or TensorRole.Statistic ? [] : HashOf(tensor));
-
-    private static byte[] HashOf(Tensor tensor)
-    {
-        using var hash = IncrementalHash.CreateHash(HashAlgorithmName.SHA256);
-        TensorStream.Write(tensor, hash.AppendData);
-        return hash.GetHashAndReset();
-    }
 }

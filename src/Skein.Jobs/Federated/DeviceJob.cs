@@ -196,13 +196,7 @@ public sealed record DeviceJob
                 + "a --new-run");
         }
 
-        if (info is { DrownsModel: true })
-        {
-            NoticeLog.Raise(NoticeCode.LargeNoise,
-                "the noise will probably drown the model, and the training costs this site's privacy all the same: ask the coordinator "
-                + "for the options that its own warning names");
-        }
-
+        if (info is { DrownsModel: true }) NoticeLog.Raise(NoticeCode.LargeNoise, FederationInfo.NoiseWarning);
         if (Options.AcceptedSites is not null && !KnownSites.AreRecorded(Options.StateDirectory))
         {
             NoticeLog.Raise(NoticeCode.UnusedOption,

@@ -18,7 +18,7 @@ public sealed class RepositoryTests
         ["Skein.Federated.Devices"] = ["Skein.Core"],
         ["Skein.Edge"] = ["Skein.Federated.Devices"],
         ["Skein.ParameterServer"] = ["Skein.Collectives"],
-        ["Skein.Training"] = ["Skein.Collectives", "Skein.ParameterServer"],
+        ["Skein.Training"] = ["Skein.Collectives", "Skein.Federated.Devices", "Skein.ParameterServer"],
         ["Skein.Training.Azure"] = ["Skein.Training"],
         ["Skein.Training.S3"] = ["Skein.Training"],
         ["Skein.Federated"] = ["Skein.Federated.Devices", "Skein.Training"],
