@@ -16,13 +16,14 @@ internal sealed class CoordinatorModel : IDisposable
 
     /// <exception cref="FederatedException">The model is too large, cannot use the test data, or does not suit the privacy.</exception>
     public CoordinatorModel(
-        nn.Module<Tensor, Tensor> module, Func<Tensor, Tensor, Tensor> loss, string? preprocessing, FederatedServerOptions options)
+        nn.Module<Tensor, Tensor> module, Func<Tensor, Tensor, Tensor> loss, string? preprocessing, FederatedServerOptions options,
+        ModelSignature? signature = null)
     {
         Global = new GlobalModel(module, loss);
         CoordinatorLimits.CheckModel(module.parameters().Where(static one => one.requires_grad).Sum(static one => one.numel()), options);
         CoordinatorLimits.CheckPublished(module.parameters().Sum(static one => one.numel()), options);
         // Before the check of the data, whose evaluation mode would make every normalization layer look frozen.
-        (Signature, Initial, Preprocessing) = (ModuleSignature.Of(module), Global.Read(), preprocessing);
+        (Signature, Initial, Preprocessing) = (signature ?? ModuleSignature.Of(module), Global.Read(), preprocessing);
         if (options.CreatePrivacy?.Invoke() is not null && Signature.PrivacyConflict is { } conflict)
         {
             throw new FederatedException(conflict);

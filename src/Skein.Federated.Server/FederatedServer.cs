@@ -234,7 +234,7 @@ public sealed partial class FederatedServer : IAsyncDisposable
         store.Publish(TokenFile, Encoding.ASCII.GetBytes(token + "\n"), ownerOnly: true);
     }
 
-    // Either the model or its preparation is given.
+    // Either the model or its preparation is given, unless the model follows from a file of weights.
     private static async Task<FederatedServer> OpenAsync(
         CoordinatorModel? given, FederatedPreparation? preparation, Func<Tensor, Tensor, Tensor> loss, FederatedServerOptions options,
         CancellationToken cancellationToken)
@@ -277,6 +277,7 @@ public sealed partial class FederatedServer : IAsyncDisposable
                 options = options with { NeedsPlainScales = isPlain };
             }
 
+            if (options.HasPrograms) given = await WeightsModel.RestoreAsync(store, options).ConfigureAwait(false);
             await StartChecks.ClaimStatisticsAsync(store, preparation is null ? null : TrainingOrigin.Of(preparation.Plan, options).Text)
                 .ConfigureAwait(false);
             var model = new ModelSlot(preparation?.Plan, options.Run);
@@ -288,11 +289,9 @@ public sealed partial class FederatedServer : IAsyncDisposable
             var server = new FederatedServer(host, store, model, options, chain[0]);
             server.training = server.BeginTrainingAsync(preparation, loss);
             // A run that has its statistics is checked against the stored training now, while a refusal still changes nothing.
-            if (preparation is null || await server.ReadStatisticsAsync(TimeSpan.Zero).ConfigureAwait(false) is not null)
-            {
-                await server.training.ConfigureAwait(false);
-            }
-
+            bool hasStatistics = preparation is not null
+                && await server.ReadStatisticsAsync(TimeSpan.Zero).ConfigureAwait(false) is not null;
+            if (given is not null || hasStatistics) await server.training.ConfigureAwait(false);
             model.WasFinished.SetResult(server.WasFinished);
             await store.MarkFormatAsync().ConfigureAwait(false);
             // Scripts wait for one of the three files and then use the others, so the token is created before any is written.
@@ -349,6 +348,7 @@ public sealed partial class FederatedServer : IAsyncDisposable
             await FillAsync(model, new CoordinatorModel(module, loss, preprocessing, options), store).ConfigureAwait(false);
         }
 
+        if (options.HasPrograms && model.Network is null) await AwaitFirstProgramAsync().ConfigureAwait(false);
         await host.BeginTrainingAsync(model.Value.Origin, options.Run).ConfigureAwait(false);
         WasFinished = host.Watch.Current.IsFinished;
         HadRounds = host.Watch.Current.Rounds > 0;

@@ -186,6 +186,15 @@ public sealed record FederatedServerOptions
     /// <summary>Whether the devices grow trees in lockstep after the column statistics, instead of training the model in rounds.</summary>
     internal bool GrowsTrees { get; init; }
 
+    /// <summary>
+    /// For a coordinator that has only a file of weights: returns their signature and vector under a site's roles, or throws a
+    /// <see cref="FederatedException"/> if those do not fit. Null for any other coordinator. See <see cref="WeightsModel"/>.
+    /// </summary>
+    internal Func<IReadOnlyList<string>, (Devices.ModelSignature Signature, float[] Initial)>? ArrangeWeights { get; init; }
+
+    /// <summary>Whether the sites are programs with their own loops, which report neither losses nor steps.</summary>
+    internal bool HasPrograms => ArrangeWeights is not null;
+
     /// <summary>Whether the sites only score the model that <see cref="CreateTrainingPackage"/> packs, in one query.</summary>
     internal bool OnlyScores { get; init; }
 

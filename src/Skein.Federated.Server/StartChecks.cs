@@ -98,14 +98,15 @@ internal static class StartChecks
     public static Task RecordModelAsync(CoordinatorStore store, CoordinatorModel model) =>
         store.AddAsync(SignatureName, Encoding.ASCII.GetBytes(model.Signature.Digest));
 
+    /// <summary>Returns whether the state has recorded a run's statistics or model.</summary>
+    public static async Task<bool> HasBegunAsync(CoordinatorStore store) =>
+        await store.ReadAsync(StatisticsName).ConfigureAwait(false) is not null
+        || await store.ReadAsync(SignatureName).ConfigureAwait(false) is not null;
+
     // Returns whether the state has the mark. It is written first and read last, because several processes may start on a new state.
     private static async Task<bool> MarkIfNewAsync(CoordinatorStore store, string name, byte[] mark)
     {
         if (!await HasBegunAsync(store).ConfigureAwait(false)) await store.AddAsync(name, mark).ConfigureAwait(false);
         return await store.ReadAsync(name).ConfigureAwait(false) is not null;
     }
-
-    private static async Task<bool> HasBegunAsync(CoordinatorStore store) =>
-        await store.ReadAsync(StatisticsName).ConfigureAwait(false) is not null
-        || await store.ReadAsync(SignatureName).ConfigureAwait(false) is not null;
 }

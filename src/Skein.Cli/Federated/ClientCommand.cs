@@ -1,4 +1,5 @@
 using System.CommandLine;
+using System.CommandLine.Parsing;
 using System.Security.Cryptography;
 using System.Text;
 using Skein.Cli.Data;
@@ -55,12 +56,22 @@ internal static class ClientCommand
     private static readonly Option<bool> Fetch = NewOption.Flag(
         "--fetch", "Only save the coordinator's latest published model in --run-dir, without reading data or training");
 
+    private static readonly Argument<string[]> Program = new("PROGRAM")
+    {
+        Description = "After --, your own program with a DistributedLoop, and its arguments; the coordinator must have --weights",
+        Arity = ArgumentArity.ZeroOrMore,
+    };
+
+    // Every other option describes a model or its data.
+    private static readonly Option[] ProgramOptions =
+        [Server, TokenFile, Certificate, Authority, Members, AcceptedSites, State, Name, .. PrivacyPolicySyntax.Options];
+
     public static Command Create() => NewCommand.Of(
         "client", "Join a federated run as a device and train until the last round",
         [
             Server, TokenFile, Certificate, Authority, FederatedSyntax.WorkloadName, TrainSyntax.Model, Data, TestData, Part, Kind, Members,
             AcceptedSites, State, Name, Compare, Fetch, Schema, .. JobFlags.Named("--group-column", "--time-column", "--ignore"),
-            .. PrivacyPolicySyntax.Options, .. TableFlags.All,
+            .. PrivacyPolicySyntax.Options, .. TableFlags.All, Program,
         ],
         RunAsync);
 
@@ -89,7 +100,9 @@ internal static class ClientCommand
 
         bool fetches = parsed.GetValue(Fetch);
         if (fetches && parsed.GetValue(Compare)) throw new UsageException($"{Fetch.Name} reads no data, so remove {Compare.Name}");
-        bool hasPartition = fetches ? parsed.IsWritten(Part) : data is null;
+        string[] program = ReadProgram(parsed);
+        bool hasPartition = fetches ? parsed.IsWritten(Part) : data is null && program is [];
+        string source = program is [] ? data ?? part : $"{Environment.CurrentDirectory} {string.Join(' ', program)}";
         bool isVerbose = parsed.GetValue(CommonOptions.Verbose);
         var options = new FederatedClientOptions
         {
@@ -98,7 +111,7 @@ internal static class ClientCommand
             TokenFile = tokenFile,
             ServerCertificate = certificate,
             CertificateAuthority = parsed.GetValue(Authority),
-            StateDirectory = parsed.GetValue(State) ?? UsualState(certificate ?? tokenFile, address, data ?? part),
+            StateDirectory = parsed.GetValue(State) ?? UsualState(certificate ?? tokenFile, address, source),
             Client = hasPartition ? client % clients : null,
             Members = parsed.GetValue(Members),
             AcceptedSites = parsed.GetValue(AcceptedSites),
@@ -129,10 +142,36 @@ internal static class ClientCommand
         };
     }
 
+    /// <summary>Returns the words after <c>--</c>; empty if the site trains one of Skein's models.</summary>
+    private static string[] ReadProgram(ParseResult parsed)
+    {
+        if (parsed.GetValue(Program) is not [var first, ..] program) return [];
+        int escaped = parsed.Tokens.SkipWhile(static token => token.Type != TokenType.DoubleDash).Skip(1).Count();
+        if (escaped < program.Length) throw new UsageException($"{CommandLine.DescribeUnknown(parsed, first)}: a program must follow --");
+        IEnumerable<Option> others = parsed.CommandResult.Command.Options.Except(ProgramOptions);
+        if (others.Append(CommonOptions.Seed).FirstOrDefault(parsed.IsWritten) is not { } unused) return program;
+        throw new UsageException($"{unused.Name} has no effect on a program, which has its own model and data: remove it");
+    }
+
+    private static async Task<int> RunProgramAsync(ParseResult parsed, DeviceJob job, string[] program, Interruption interruption)
+    {
+        try
+        {
+            DeviceResult result = await ProgramSite.RunAsync(job.Options, program, job.RunDirectory, interruption.Token);
+            return parsed.Print(result, DescribeTraining(result, model: ""));
+        }
+        catch (OperationCanceledException)
+        {
+            ResumeCommand.PrintUnchanged(parsed);
+            return interruption.SavedExitCode;
+        }
+    }
+
     private static async Task<int> RunAsync(ParseResult parsed)
     {
         using var interruption = Interruption.WithoutDeadline();
         DeviceJob job = Usage.Of(() => Read(parsed));
+        if (parsed.GetValue(Program) is [_, ..] program) return await RunProgramAsync(parsed, job, program, interruption);
         if (parsed.GetValue(Fetch))
         {
             PublishedModel model = await job.FetchModelAsync(interruption.Token);
@@ -143,12 +182,14 @@ internal static class ClientCommand
         DeviceResult result = await job.RunAsync(interruption.Token);
         if (result.ModelDirectory.Length == 0) return parsed.Print(result, DescribeScore(result));
         string personal = result.PersonalChecksum is { } checksum ? $" and this site's personal model is {checksum[..12]}," : "";
-        return parsed.Print(result,
-            $"client {result.Client} took part in {result.Rounds} rounds with {result.Samples} samples; the final model is "
-                + $"{result.ParameterChecksum[..12]},{personal} saved in {result.ModelDirectory}"
-                + (result.DescribePrivacy() is [_, ..] privacy ? $"\n{privacy}" : "")
-                + (result.ComparisonText is { } table ? $"\n{table}" : ""));
+        return parsed.Print(result, DescribeTraining(result, model: $",{personal} saved in {result.ModelDirectory}"));
     }
+
+    private static string DescribeTraining(DeviceResult result, string model) =>
+        $"client {result.Client} took part in {result.Rounds} rounds with {result.Samples} samples; the final model is "
+        + $"{result.ParameterChecksum[..12]}{model}"
+        + (result.DescribePrivacy() is [_, ..] privacy ? $"\n{privacy}" : "")
+        + (result.ComparisonText is { } table ? $"\n{table}" : "");
 
     private static string DescribeScore(DeviceResult result)
     {

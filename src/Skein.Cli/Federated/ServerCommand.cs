@@ -18,6 +18,9 @@ internal static class ServerCommand
         + "rediss://, postgres:// and postgresql:// URLs",
         "federation");
 
+    private static readonly Option<string?> Weights = NewOption.Text(
+        "--weights", "FILE",
+        "Initial weights, as loop.Save writes them, for sites that train with their own program; a round is then one epoch by default");
     private static readonly Option<int> MinimumClients = NewOption.WithDefault(
         "--min-clients", "M", "Minimum number of updates per round; no round starts until this many clients are connected", 2);
     private static readonly Option<int?> Clients = NewOption.Number<int?>(
@@ -57,7 +60,7 @@ internal static class ServerCommand
     public static Command Create() => NewCommand.Of(
         "server", "Run the coordinator that trains a model on remote devices",
         [
-            .. FederatedSyntax.Flags(Strategies.Coordinator), MinimumClients, Clients, RoundTime, ChangeBudget, State, Updates,
+            .. FederatedSyntax.Flags(Strategies.Coordinator), Weights, MinimumClients, Clients, RoundTime, ChangeBudget, State, Updates,
             CheckpointPlace.Endpoint, Listen, Certificate, CertificateKey, NewRun, LogScales, SiloPort, SiloAddress,
             RoundInterval, PublishEvery, AlwaysPublish, ServeFor,
         ],
@@ -69,6 +72,7 @@ internal static class ServerCommand
         CoordinatorJob job = FederatedJob.Of<CoordinatorJob>(spec) with
         {
             InstallLibTorch = LibTorchFetch.EnsureLoadedAsync,
+            Weights = parsed.GetValue(Weights),
             MinimumClients = parsed.GetValue(MinimumClients),
             Clients = parsed.GetValue(Clients),
             ChangesBudget = parsed.GetValue(ChangeBudget),

@@ -57,6 +57,11 @@ internal sealed class DeviceSessions(
             throw UpdateReceiver.Refusal($"joining needs a '{SessionHeader}' header and a name of at most {LongestName} characters");
         }
 
+        if (options.HasPrograms && request.Optimizers != Optimizers.Custom)
+        {
+            throw new RpcException(new Status(StatusCode.FailedPrecondition, WeightsModel.NeedsProgram));
+        }
+
         await runs.CheckJoinAsync(client, context).ConfigureAwait(false);
         await AwaitTrainingAsync(context).ConfigureAwait(false);
         if (request.Model != model.Value.Signature.Digest)
@@ -222,7 +227,7 @@ internal sealed class DeviceSessions(
         if (options.GrowsTrees) throw NeedsTrees();
         await watch.Started.WaitAsync(StartTime, context.CancellationToken).ConfigureAwait(ConfigureAwaitOptions.SuppressThrowing);
         if (watch.Started.IsCompleted) return;
-        throw new RpcException(model.Filled.IsCompleted
+        throw new RpcException(model.Filled.IsCompleted || options.HasPrograms
             ? new Status(StatusCode.Unavailable, "the coordinator is starting")
             : new Status(
                 StatusCode.FailedPrecondition,

@@ -25,12 +25,13 @@ internal sealed class OperatorPages(CoordinatorStore store, ModelSlot model, Fed
 
     private readonly string key = Convert.ToHexStringLower(RandomNumberGenerator.GetBytes(32));
 
+    // The training's grain answers only once the model exists.
+    private bool AwaitsFirstProgram => options.HasPrograms && !model.Filled.IsCompleted;
+
     public void Map(IEndpointRouteBuilder routes)
     {
         IGrainFactory grains = routes.ServiceProvider.GetRequiredService<IGrainFactory>();
-        routes.MapGet("/status", Page(_ => options.GrowsTrees && model.Filled.IsCompleted
-            ? grains.GetGrain<ISitesGrain>(0).DescribeAsync()
-            : model.CurrentGrain(grains).DescribeAsync()));
+        routes.MapGet("/status", Page(_ => DescribeAsync(grains)));
         routes.MapGet("/devices", Page(_ => grains.ListAsync()));
         routes.MapDelete("/devices/{client:int}", Page(context => RevokeAsync(grains, context)));
         routes.MapPost("/token", Page(_ => RotateTokenAsync(grains)));
@@ -60,6 +61,13 @@ internal sealed class OperatorPages(CoordinatorStore store, ModelSlot model, Fed
         await context.Response.WriteAsJsonAsync(await ask(context).ConfigureAwait(false), CoordinatorStore.Json).ConfigureAwait(false);
     };
 
+    private Task<CoordinatorStatus> DescribeAsync(IGrainFactory grains)
+    {
+        if (AwaitsFirstProgram) return Task.FromResult(new CoordinatorStatus(0, options.Rounds, null, 0, 0, 0));
+        bool growsTrees = options.GrowsTrees && model.Filled.IsCompleted;
+        return growsTrees ? grains.GetGrain<ISitesGrain>(0).DescribeAsync() : model.CurrentGrain(grains).DescribeAsync();
+    }
+
     private async Task<bool> RevokeAsync(IGrainFactory grains, HttpContext context)
     {
         int client = ReadNumber(context, "client");
@@ -72,7 +80,7 @@ internal sealed class OperatorPages(CoordinatorStore store, ModelSlot model, Fed
         if (rotates) await RotateTokenAsync(grains).ConfigureAwait(false);
         context.RequestServices.GetRequiredService<PublishedSource>().Release(client);
         context.RequestServices.GetRequiredService<FinalDelivery>().Release(client);
-        await model.CurrentGrain(grains).RemoveAsync(client, isRevoked: true).ConfigureAwait(false);
+        if (!AwaitsFirstProgram) await model.CurrentGrain(grains).RemoveAsync(client, isRevoked: true).ConfigureAwait(false);
         if (options.GrowsTrees) await grains.GetGrain<ISitesGrain>(0).RemoveAsync(client).ConfigureAwait(false);
         string token = device.HasTicket ? "its ticket is void"
             : rotates ? "there is a new enrolment token"

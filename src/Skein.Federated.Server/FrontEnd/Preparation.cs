@@ -35,6 +35,7 @@ internal sealed class Preparation(IGrainFactory grains, CoordinatorStore store, 
             DrownsModel = options.NoiseWarning is not null,
         };
         if (options.Description is { } description) reply.Description = description;
+        if (options.HasPrograms) reply.Roles.Add(await AgreeOnRolesAsync(request).ConfigureAwait(false) ?? []);
         if (request.HasModel && model.Plan is null && request.Model != model.Value.Signature.Digest)
         {
             options.Logger.LogWarning(
@@ -82,5 +83,21 @@ internal sealed class Preparation(IGrainFactory grains, CoordinatorStore store, 
         await grains.GetGrain<IDeviceGrain>(client).NoteEncodingAsync(encodesRows: true).ConfigureAwait(false);
         bool isCounted = options.OnlyScores && (await statistics.ListAnsweredAsync().ConfigureAwait(false)).Contains(client);
         return new QueryReply { Preprocessing = model.Preprocessing, IsCounted = isCounted };
+    }
+
+    private async Task<string[]?> AgreeOnRolesAsync(DescribeRequest request)
+    {
+        if (request.HasModel) throw new RpcException(new Status(StatusCode.FailedPrecondition, WeightsModel.NeedsProgram));
+        try
+        {
+            if (request.Roles.Count > 0) await WeightsModel.ProposeAsync(store, [.. request.Roles], options).ConfigureAwait(false);
+        }
+        catch (FederatedException error)
+        {
+            options.Logger.LogWarning("a site was refused: {Reason}", Notice.Printable(error.Message));
+            throw new RpcException(new Status(StatusCode.FailedPrecondition, error.Message));
+        }
+
+        return await WeightsModel.ReadRolesAsync(store).ConfigureAwait(false);
     }
 }

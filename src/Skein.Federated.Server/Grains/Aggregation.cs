@@ -118,11 +118,11 @@ internal sealed class Aggregation(
             result = result with
             {
                 // Devices withhold their losses under any protection, and their counts under differential privacy.
-                Loss = sum is null && round.Privacy is null
+                Loss = sum is null && round.Privacy is null && !options.HasPrograms
                     ? accepted.Sum(static one => one.Update.Loss * one.Update.Samples) / samples
                     : null,
                 Samples = round.Privacy is null ? (long)samples * round.Local.Epochs : 0,
-                Steps = privacy is null ? accepted.Sum(static one => (long)one.Update.Steps) : 0,
+                Steps = privacy is null && !options.HasPrograms ? accepted.Sum(static one => (long)one.Update.Steps) : 0,
                 LargestUpdate = privacy is null && sum is null
                     ? FederatedRound.LargestOf(accepted.Select(static one => (one.Client, (double)(one.Update.Norm / one.Update.Steps))))
                     : null,

@@ -92,6 +92,12 @@ public sealed record CoordinatorJob : FederatedJob
     /// </summary>
     public string? InitFrom { get => Spec.InitFrom; init => Spec = Spec with { InitFrom = value }; }
 
+    /// <summary>
+    /// A file that <c>DistributedLoop.Save</c> wrote, as the initial weights of sites that train with their own program. The job then has
+    /// no model, data or local optimizer, and a round is one epoch unless <see cref="FederatedJob.LocalEpochs"/> is set. Default null.
+    /// </summary>
+    public string? Weights { get; init; }
+
     /// <inheritdoc cref="FederatedServerOptions.Updates"/>
     public CheckpointStorage? Updates { get; init; }
 
@@ -138,8 +144,11 @@ public sealed record CoordinatorJob : FederatedJob
 
     /// <summary>Checks the settings as <see cref="RunAsync"/> does, without connecting to anything or loading LibTorch.</summary>
     /// <exception cref="UsageException">A setting is invalid.</exception>
-    public void Validate() =>
-        Boundary.Run(_ => (OnlyScores ? ScoreRequest.Of(this).Adapt(this) : Follow(Inherit(OpenInitialModel()))).Resolve());
+    public void Validate() => Boundary.Run(() =>
+    {
+        if (Weights is not null) WeightsCoordination.Resolve(this);
+        else (OnlyScores ? ScoreRequest.Of(this).Adapt(this) : Follow(Inherit(OpenInitialModel()))).Resolve();
+    });
 
     /// <inheritdoc/>
     public override Task<FederatedResult> RunAsync(CancellationToken cancellationToken = default) =>
@@ -148,6 +157,7 @@ public sealed record CoordinatorJob : FederatedJob
     private async Task<FederatedResult> TrainOrScoreAsync(CancellationToken cancellationToken)
     {
         NoticeLog.Begin();
+        if (Weights is not null) return await WeightsCoordination.RunAsync(this, cancellationToken);
         if (OnlyScores) return await ScoreAsync(cancellationToken);
         InitialModel? initial = OpenInitialModel();
         CoordinatorJob job = Inherit(initial);
@@ -262,11 +272,7 @@ public sealed record CoordinatorJob : FederatedJob
         ReportUnused(task, options.Local);
         Announce(server);
         run.ShowPlan(task);
-        foreach (Notice warning in PrivacyWarnings.OfServer(Privacy, options.CreatePrivacy?.Invoke(), Rounds, Fraction, options.Clients))
-        {
-            NoticeLog.Raise(warning);
-        }
-
+        WarnOfPrivacy(options);
         if (task.Plan is not null && !server.WasFinished) Messages.Inform("the sites' column statistics come before the first round");
         Started?.Invoke(server);
         FederatedResult result = await rounds.CoordinateAsync(server, options, run, cancellationToken);
@@ -289,7 +295,15 @@ public sealed record CoordinatorJob : FederatedJob
         }
     }
 
-    private void ReportEarlierTraining(FederatedServer server)
+    internal void WarnOfPrivacy(FederatedServerOptions options)
+    {
+        foreach (Notice warning in PrivacyWarnings.OfServer(Privacy, options.CreatePrivacy?.Invoke(), Rounds, Fraction, options.Clients))
+        {
+            NoticeLog.Raise(warning);
+        }
+    }
+
+    internal void ReportEarlierTraining(FederatedServer server)
     {
         if (NewRun) Messages.Inform($"training {server.Run + 1} of this federation begins; to resume it, restart without --new-run");
         if (server.WasFinished)
@@ -317,6 +331,12 @@ public sealed record CoordinatorJob : FederatedJob
     private (FederatedTask Task, FederatedServerOptions Options) Resolve()
     {
         FederatedTask task = CreateTask();
+        return (task, ResolveOptions(task));
+    }
+
+    /// <summary>Checks the settings of the rounds, and returns them. The task is null with <see cref="Weights"/>.</summary>
+    internal FederatedServerOptions ResolveOptions(FederatedTask? task)
+    {
         Usage.AtLeast("--min-clients", MinimumClients, 1);
         Usage.AtLeast("--publish-every", PublishEvery ?? 1, 1);
         if (ServeFor is not null && PublishEvery is null) throw new UsageException("--serve-for needs --publish-every");
@@ -329,9 +349,10 @@ public sealed record CoordinatorJob : FederatedJob
                 $"--strategy {Strategy} needs {needed} updates per round, but --min-clients is {MinimumClients}: use at least {needed}");
         }
 
-        LocalTraining local = Resolve(task);
-        var shape = new RunShape(Rounds, Fraction, strategy.Configure(local), task.Plan is not null);
-        if (ChooseCompactTarget(task, strategy) is { } target)
+        // A program reads only the number of epochs.
+        LocalTraining local = task is null ? new(LocalEpochs ?? 1, BatchSize: 1, LearningRate: 1) : Resolve(task);
+        var shape = new RunShape(Rounds, Fraction, strategy.Configure(local), task?.Plan is not null);
+        if (task is not null && ChooseCompactTarget(task, strategy) is { } target)
         {
             double heldOut = (double)(Privacy.DeviceSamples ?? 0) / CompactQuery.HeldOutOneIn;
             shape = AddScore(shape, target, sums: target.Width == 2 ? 2 : 1, ExpectedClients, heldOut);
@@ -339,7 +360,7 @@ public sealed record CoordinatorJob : FederatedJob
 
         var options = new FederatedServerOptions
         {
-            Rounds = task.Learner?.MaxRounds(stopsEarly: true) ?? Rounds,
+            Rounds = task?.Learner?.MaxRounds(stopsEarly: true) ?? Rounds,
             GrowsTrees = GrowsTrees,
             OnlyScores = OnlyScores,
             MinimumClients = MinimumClients,
@@ -364,14 +385,14 @@ public sealed record CoordinatorJob : FederatedJob
             AlwaysPublish = AlwaysPublish,
             HasSchema = Schema is not null,
             HasLaterDefaults = !OnlyScores && Spec.DataRules is null && (GrowsTrees || Schema?.Image is not null),
-            Augment = task.Augment,
+            Augment = task?.Augment,
             StartsNewRun = NewRun,
             Refits = Refit,
             OptionOfCurrentSites = Refit ? "--refit" : GrowsTrees && InitFrom is not null ? "--init-from" : null,
             OptionOfLatestSites = OnlyScores ? "--rounds 0" : null,
-            PadsImages = task.PadsImages,
-            PixelRange = task.PixelRange?.Bounds,
-            RequiresPixelRange = Schema?.Image?.Range is not null || task.PixelRange is { IncludesBytes: true },
+            PadsImages = task?.PadsImages == true,
+            PixelRange = task?.PixelRange?.Bounds,
+            RequiresPixelRange = Schema?.Image?.Range is not null || task?.PixelRange is { IncludesBytes: true },
             // Every release that has trees or anomaly detectors also has logarithmic scales.
             NeedsPlainScales = !LogScales && !GrowsTrees && Schema is { HasTarget: true },
             State = State,
@@ -387,6 +408,6 @@ public sealed record CoordinatorJob : FederatedJob
         bool isScored = Privacy.Scope is null ? shape.ScoreSums > 0 : options.ScoreNoise is not null;
         options = options with { HasCompactScore = isScored, HoldsOut = isScored && TimeColumn is null };
         Usage.Refusing(static error => error is FederatedException or ArgumentException, () => FederatedServer.Validate(options));
-        return (task, options);
+        return options;
     }
 }

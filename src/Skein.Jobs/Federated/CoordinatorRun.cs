@@ -84,12 +84,7 @@ internal sealed partial class CoordinatorRun(CoordinatorJob job, FederatedTask t
             rounds.Add(record);
             FederatedPlan.WarnOfSmallDevices(job, task, record.Round, options.Local);
             run.Results.AddRound(record.Round, record.Evaluation, clock.FindEnd(rounds.Count), record.ClientsBefore, after: null);
-            Messages.Inform(
-                $"round {record.Round.Round}/{server.LastRound}  {record.Round.Arrived} of {record.Round.Selected} clients"
-                + (record.Round.IsApplied
-                    ? record.Round.Loss is { } loss ? $"  loss {loss:0.0000}" : ""
-                    : $", {record.Round.Minimum} are needed, so the model is unchanged")
-                + FederatedSummary.Describe(record.Evaluation));
+            ReportRound(record, server.LastRound);
         }
 
         return await ConcludeAsync(server, options, run, rounds, clock, cancellationToken);
@@ -97,18 +92,34 @@ internal sealed partial class CoordinatorRun(CoordinatorJob job, FederatedTask t
 
     public void Dispose() => data?.Dispose();
 
+    public static void ReportRound(RoundRecord record, int lastRound) => Messages.Inform(
+        $"round {record.Round.Round}/{lastRound}  {record.Round.Arrived} of {record.Round.Selected} clients"
+        + (record.Round.IsApplied
+            ? record.Round.Loss is { } loss ? $"  loss {loss:0.0000}" : ""
+            : $", {record.Round.Minimum} are needed, so the model is unchanged")
+        + FederatedSummary.Describe(record.Evaluation));
+
+    public static void ReportSpentBudget(RoundPrivacy? privacy, int completed, int planned)
+    {
+        if (privacy is null || completed >= planned) return;
+        NoticeLog.Raise(NoticeCode.BudgetSpent,
+            $"epsilon {privacy.Epsilon:0.####} per {privacy.Unit} is spent after {completed} rounds, and another would exceed the "
+            + "budget: the training ends here");
+    }
+
+    /// <summary>Copies the ledger into the run directory, where an audit compares it with the summary.</summary>
+    public static async Task CopyLedgerAsync(FederatedServer server, FederatedRun run, CancellationToken cancellationToken)
+    {
+        byte[] ledger = await File.ReadAllBytesAsync(Path.Combine(server.Folder, RunFiles.Ledger), cancellationToken);
+        DurableFile.Write(Path.Combine(run.FullPath, RunFiles.Ledger), file => file.Write(ledger));
+    }
+
     private async Task<FederatedResult> ConcludeAsync(
         FederatedServer server, FederatedServerOptions options, FederatedRun run, List<RoundRecord> rounds, RoundClock clock,
         CancellationToken cancellationToken)
     {
         RoundPrivacy? privacy = rounds[^1].Round.Privacy;
-        if (privacy is not null && rounds.Count < job.Rounds)
-        {
-            NoticeLog.Raise(NoticeCode.BudgetSpent,
-                $"epsilon {privacy.Epsilon:0.####} per {privacy.Unit} is spent after {rounds.Count} rounds, and another would exceed the "
-                + "budget: the training ends here");
-        }
-
+        ReportSpentBudget(privacy, rounds.Count, job.Rounds);
         server.Model.eval();
         HeldOutSums? heldOut = await server.ReadHeldOutAsync(cancellationToken);
         FederatedRound[] all = [.. rounds.Select(static record => record.Round)];
@@ -155,9 +166,7 @@ internal sealed partial class CoordinatorRun(CoordinatorJob job, FederatedTask t
             using (no_grad()) summary = task.AddMetrics(summary, server.Model, data);
         }
 
-        // An audit compares the ledger with the summary.
-        byte[] ledger = await File.ReadAllBytesAsync(Path.Combine(server.Folder, RunFiles.Ledger), cancellationToken);
-        DurableFile.Write(Path.Combine(run.FullPath, RunFiles.Ledger), file => file.Write(ledger));
+        await CopyLedgerAsync(server, run, cancellationToken);
         FederatedStrategy strategy = options.CreateStrategy();
         if (strategy.HasPersonalHead) RoundNotices.UntrainedHead(scoresPersonalModels: server.DevicesHaveOwnData);
         var outcome = new FederatedOutcome(summary, description, server.Model)

@@ -3,6 +3,7 @@ using Skein.Data;
 using Skein.Data.Schemas;
 using Skein.Federated;
 using Skein.Federated.Devices;
+using Skein.Training;
 using Skein.Workloads;
 
 namespace Skein.Jobs;
@@ -183,6 +184,13 @@ public sealed record DeviceJob
     {
         NoticeLog.Begin();
         FederationInfo? info = Workload is null ? await FederationInfo.FetchAsync(Options, cancellationToken: cancellationToken) : null;
+        if (WeightsPlan.Parse(info?.Description) is not null)
+        {
+            throw new UsageException(
+                $"the coordinator at {Options.Server} has only --weights, and its sites train with their own program: end the command "
+                + "with -- PROGRAM");
+        }
+
         DeviceJob job = this with { Options = Options with { Run = info?.Run }, WasFinished = info is { WasFinished: true } };
         job = job with { HoldsOut = info is { SiteHoldsOut: true } };
         FederatedTask published = FederatedTask.Parse(info?.Description, Model) ?? new WorkloadTask(Workload, Model);

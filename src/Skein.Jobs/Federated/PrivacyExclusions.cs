@@ -6,7 +6,7 @@ namespace Skein.Jobs;
 /// <summary>The entries of <see cref="PrivacyStatement.NotCovered"/> that follow from a job's settings.</summary>
 internal static class PrivacyExclusions
 {
-    public static string[] List(FederatedJob job, FederatedTask task, int clients)
+    public static string[] List(FederatedJob job, FederatedTask? task, int clients)
     {
         PrivacySettings privacy = job.Privacy;
         bool hidesClients = privacy.Scope == PrivacyScope.Clients;
@@ -17,9 +17,10 @@ internal static class PrivacyExclusions
         (bool Applies, string Text)[] limits =
         [
             (job.Spec.InitFrom is not null, "the model of --init-from, and the data that it was trained on"),
+            (job is CoordinatorJob { Weights: not null }, "the initial --weights, and any data that they were trained on"),
             (PretrainedChoice.PathOf(job.Model) is not null, "the pretrained weights, and the data that they were trained on"),
-            (task.Custom is not null, "the workload's own preprocessing and division of its samples"),
-            (task.Calibration is not null && job is CoordinatorJob, "an anomaly threshold that a site sets from its own rows"),
+            (task?.Custom is not null, "the workload's own preprocessing and division of its samples"),
+            (task?.Calibration is not null && job is CoordinatorJob, "an anomaly threshold that a site sets from its own rows"),
             (job.CreateAlgorithm(clients).Personalization is not null, "the sites' personal models"),
             (usesExactCount, "the number of samples"),
             (hidesClients && job is CoordinatorJob { Clients: null }, "the number of connected sites"),

@@ -409,6 +409,10 @@ public sealed record TrainSummary
     /// <summary>The folder with the trained model.</summary>
     public string? ModelDirectory { get; init; }
 
+    /// <summary>The file with the final weights of a coordinator that had <c>--weights</c>, in the same format. Otherwise absent.</summary>
+    [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
+    public string? WeightsFile { get; init; }
+
     /// <summary>The model's task, such as <c>classification</c>. In C#, <see cref="Workloads.ModelTasks"/> has the names.</summary>
     public string? Task { get; init; }
 

@@ -5,10 +5,10 @@ namespace Skein.Jobs;
 
 /// <summary>Warns that the noise will drown a job's model, with the options that would pass the <see cref="NoiseRule"/>.</summary>
 /// <param name="job">The job.</param>
-/// <param name="task">What it trains.</param>
+/// <param name="task">What it trains; null for programs with their own loops.</param>
 /// <param name="size">Its public sizes.</param>
 /// <param name="run">Its rounds.</param>
-internal sealed class NoiseWarning(FederatedJob job, FederatedTask task, FederationSize size, RunShape run)
+internal sealed class NoiseWarning(FederatedJob job, FederatedTask? task, FederationSize size, RunShape run)
 {
     // A remedy must clear the rule by this factor.
     private const double Margin = 2;
@@ -25,10 +25,11 @@ internal sealed class NoiseWarning(FederatedJob job, FederatedTask task, Federat
     private readonly PrivacySettings privacy = job.Privacy;
 
     /// <summary>Returns null if the model will stand out from the noise. It builds a model, so LibTorch must be loaded.</summary>
-    public Notice? Find()
+    /// <param name="parameters">The number of trainable parameters; null for those of the task.</param>
+    public Notice? Find(long? parameters = null)
     {
         if (privacy.Scope is null) return null;
-        double min = NoiseRule.FindMinSignal(task.CountParameters());
+        double min = NoiseRule.FindMinSignal(parameters ?? task!.CountParameters());
         if (NoiseRule.EstimateSignal(privacy, size, run) >= min) return null;
         string?[] offers = [OfferSamples(min), OfferClients(min), OfferSmallModel(), OfferEpsilon(min)];
         string[] remedies = [.. offers.OfType<string>()];
@@ -57,7 +58,7 @@ internal sealed class NoiseWarning(FederatedJob job, FederatedTask task, Federat
 
     private string? OfferSamples(double min)
     {
-        if (privacy.Scope == PrivacyScope.Samples) return null;
+        if (privacy.Scope == PrivacyScope.Samples || task is null) return null;
         PrivacySettings ofSamples = privacy with { Scope = PrivacyScope.Samples };
         string protect = $"protect single {NameSamples()} with --privacy samples";
         if (privacy.Clip is null) protect += " --clip 1";
@@ -76,7 +77,7 @@ internal sealed class NoiseWarning(FederatedJob job, FederatedTask task, Federat
 
     private string? OfferSmallModel()
     {
-        if (task.SmallModel is not { } small || small == task.Model || job.Spec.InitFrom is not null || job.Lora is not null) return null;
+        if (task?.SmallModel is not { } small || small == task.Model || job.Spec.InitFrom is not null || job.Lora is not null) return null;
         double min = NoiseRule.FindMinSignal(SchemaFederation.Of(job with { Model = small }).CountParameters());
         return Clears(min, privacy, size) ? $"train a smaller model with --model {small}" : null;
     }

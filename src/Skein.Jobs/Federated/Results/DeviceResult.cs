@@ -14,7 +14,8 @@ namespace Skein.Jobs;
 /// <param name="Epsilon">The ε that the device has spent in all its runs with this kind of differential privacy, or null.</param>
 /// <param name="RunDirectory">The absolute path of the run directory.</param>
 /// <param name="ModelDirectory">
-/// The absolute path of the model folder, which holds the personal model if there is one; empty if the run only scored a model.
+/// The absolute path of the model folder, which holds the personal model if there is one; empty if the run only scored a model, or if
+/// the site ran its own program.
 /// </param>
 public sealed record DeviceResult(
     int Client, int Samples, int Rounds, string ParameterChecksum, double? Epsilon, string RunDirectory, string ModelDirectory)

@@ -31,7 +31,7 @@ internal sealed class PublishedResults(RunDirectory directory, JsonObject? confi
         "test_loss", "test_accuracy", "test_rmse", "accuracy_history", "elapsed_seconds", "wall_seconds", "compute_seconds",
         "communication_seconds", "bytes_sent_per_worker", "peak_rss_bytes", "test_data", "model_directory", "task", "test_metrics",
         "test_rows", "test_charts", "trainable_parameters", "test_intervals", "test_residuals", "column_importance", "decision_threshold",
-        "privacy_unit", "test_unit", "training_plan", "privacy_statement",
+        "privacy_unit", "test_unit", "training_plan", "privacy_statement", "weights_file",
     ];
 
     // Public unless the noise is to hide who participated.

@@ -54,7 +54,7 @@ internal sealed class LoopSite
 
     /// <summary>Returns the epochs of the federation's rounds; null for any later loop over epochs, which just counts.</summary>
     /// <param name="count">The number of epochs that the program asks for.</param>
-    public SiteRounds? CreateRounds(int count)
+    public LoopSource<int>? CreateRounds(int count)
     {
         if (rounds is not null) return null;
         if (FindUnsupported() is { } problem) Fail(new FederatedException(problem));

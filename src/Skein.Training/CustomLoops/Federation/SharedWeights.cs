@@ -5,6 +5,7 @@ using Skein.Federated.Devices;
 using Skein.Training.Checkpointing;
 using TorchSharp;
 using static TorchSharp.torch;
+using Tensor = TorchSharp.torch.Tensor;
 
 namespace Skein.Training;
 

@@ -49,7 +49,7 @@ internal sealed class SiteMemory(LoopJob job, DeviceState state)
             parts.AddRange(OptimizerState.Of(optimizer.Optimizer, holders, fields).Select(part => ($"{index}.{part.Name}", part)));
         }
 
-        foreach ((_, StateTensor part) in parts) scope.Include(part.Value);
+        foreach ((_, StateTensor part) in parts) scope.Attach(part.Value);
         return parts;
     }
 }
