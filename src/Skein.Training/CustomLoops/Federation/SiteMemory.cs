@@ -42,7 +42,8 @@ internal sealed class SiteMemory(LoopJob job, DeviceState state)
 
     private List<(string Name, StateTensor Part)> List(DisposeScope scope, HashSet<string>? fields)
     {
-        List<(string Name, StateTensor Part)> parts = [.. job.Extra.State().Select(static part => (part.Name, part))];
+        IEnumerable<StateTensor> extra = job.Extra.State(job.Generation.Strategy, saved: null);
+        List<(string Name, StateTensor Part)> parts = [.. extra.Select(static part => (part.Name, part))];
         foreach ((int index, LoopOptimizer optimizer) in job.Models.Optimizers.Index())
         {
             IReadOnlyList<ParameterHolder> holders = optimizer.Owner.Strategy!.LearnedHolders(optimizer.Owner.Module);
