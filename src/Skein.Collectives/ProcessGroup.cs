@@ -34,6 +34,7 @@ public sealed partial class ProcessGroup : IAsyncDisposable
     private readonly Algorithms.AlgorithmChoice algorithms;
     private readonly bool ownsCommunicator;
     private ProcessGroup[] lanes = [];
+    private ProcessGroup? controlLane;
     private long sequence;
     private long busyNanoseconds;
     private int splits;
@@ -165,6 +166,7 @@ public sealed partial class ProcessGroup : IAsyncDisposable
         {
             long bytes = (connections?.BytesSent ?? 0) + (messages?.BytesSent ?? 0);
             foreach (ProcessGroup lane in lanes) bytes += lane.BytesSent;
+            bytes += controlLane?.BytesSent ?? 0;
             return bytes;
         }
     }
@@ -268,6 +270,10 @@ public sealed partial class ProcessGroup : IAsyncDisposable
         return [this, .. lanes.Take(count - 1)];
     }
 
+    /// <summary>Returns a lane for small messages that must not wait behind the tensors on the other lanes. Collective.</summary>
+    internal async Task<ProcessGroup> OpenControlLaneAsync() =>
+        controlLane ??= await CreateAsync(communicator, $"{context}.control", members, ownsCommunicator: false).ConfigureAwait(false);
+
     /// <summary>
     /// Allocates a buffer that collectives can use without a staging copy. Every rank must call it, in the same order and with the same
     /// length.
@@ -301,6 +307,7 @@ public sealed partial class ProcessGroup : IAsyncDisposable
         if (Interlocked.Exchange(ref disposed, true)) return;
         Disposing?.Invoke();
         foreach (ProcessGroup lane in lanes) await lane.DisposeAsync().ConfigureAwait(false);
+        if (controlLane is not null) await controlLane.DisposeAsync().ConfigureAwait(false);
         queue.Close();
         messages?.Dispose();
         if (ownsCommunicator) await communicator.DisposeAsync().ConfigureAwait(false);

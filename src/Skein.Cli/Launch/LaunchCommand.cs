@@ -85,6 +85,7 @@ internal static class LaunchCommand
         var outcome = await (rollback?.LaunchAsync(options, cancellationToken) ?? LaunchStatus.LaunchAsync(options, cancellationToken));
         rollback?.RestoreIfRefused(outcome);
         if (outcome.ExitCode == 0 && options.NodeRank == 0 && !trains) LaunchCheckpointSyntax.WarnIfUnused(options.Environment);
+        if (outcome.ExitCode == 0 && options.NodeRank == 0) LaunchPrecisionSyntax.WarnIfUnused(options.Environment, outcome);
         // A preempted node is replaced.
         if (outcome is { IsStopped: true, Cause: not FailureCause.Preemption }) PrintResumeCommand();
         if (outcome.IsInterrupted || outcome.ExitCode == ExitCodes.Saved || outcome.Failure is not { } failure) return outcome.ExitCode;

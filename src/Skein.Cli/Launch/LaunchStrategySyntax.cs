@@ -12,15 +12,19 @@ internal static class LaunchStrategySyntax
     private const string Compression = "--compression";
 
     private static readonly Option<string?> Strategy = NewOption.Text(
-        "--strategy", "S", "Strategy of the program's DistributedLoop: ddp or sharded [default: ddp]");
+        "--strategy", "S", "Strategy of the program's DistributedLoop: ddp, sharded, local-sgd or auto [default: ddp]");
 
-    private static readonly string[] Served = [DataParallelTraining.Ddp, MeshTraining.Sharded];
+    private static readonly string[] Served =
+        [DataParallelTraining.Ddp, MeshTraining.Sharded, LocalSgdTraining.Kind.Name, AutoTraining.Auto];
 
     private static readonly string[] Settings =
-        ["--zero", "--offload-optimizer", "--bucket-mib", "--compression-warmup", "--compression-clip", "--backend"];
+    [
+        "--zero", "--offload-optimizer", "--bucket-mib", "--local-steps", "--outer", "--outer-learning-rate", "--outer-momentum",
+        "--synchronous-steps", "--fragments", "--compression-warmup", "--compression-clip", "--backend",
+    ];
 
     /// <summary>The options, apart from <c>--compression</c>, which parameter servers have too.</summary>
-    public static IReadOnlyList<Option> All { get; } = [Strategy, .. JobFlags.Named(Settings)];
+    public static IReadOnlyList<Option> All { get; } = [Strategy, .. JobFlags.Named(Settings), LaunchPrecisionSyntax.Option];
 
     /// <summary>Returns the variables for the ranks; none without these options.</summary>
     /// <exception cref="UsageException">The strategy cannot serve a custom loop, or does not take an option.</exception>
@@ -42,9 +46,16 @@ internal static class LaunchStrategySyntax
         StrategyTable.ReportUnused(spec, kind);
         Dictionary<string, string> variables = [];
         if (spec.Backend is { } backend) variables[BackendSettings.Variable] = backend;
-        bool choosesStrategy = Array.Exists(given, static option => option.Name != "--backend");
-        if (choosesStrategy) variables[LaunchedStrategy.Variable] = Describe(spec, kind).Format();
+        LaunchPrecisionSyntax.AddVariable(parsed, variables, FindObstacleToLossScaling(spec, kind));
+        bool choosesStrategy = Array.Exists(given, static option => option.Name is not ("--backend" or "--precision"));
+        if (choosesStrategy) variables[LaunchedStrategy.Variable] = Describe(spec, kind, ranks).Format();
         return variables;
+    }
+
+    private static string? FindObstacleToLossScaling(JobSpec spec, StrategyKind kind)
+    {
+        if (kind.Flag is Strategies.LocalSgd or Strategies.Auto) return $"{Strategy.Name} {kind.Name}";
+        return CompressionSettings.Read(spec) is null ? null : Compression;
     }
 
     private static JobSpec SelectOptions(JobSpec all) => new()
@@ -52,6 +63,12 @@ internal static class LaunchStrategySyntax
         Zero = all.Zero,
         OffloadOptimizer = all.OffloadOptimizer,
         BucketMib = all.BucketMib,
+        LocalSteps = all.LocalSteps,
+        Outer = all.Outer,
+        OuterLearningRate = all.OuterLearningRate,
+        OuterMomentum = all.OuterMomentum,
+        SynchronousSteps = all.SynchronousSteps,
+        Fragments = all.Fragments,
         Compression = all.Compression,
         CompressionWarmup = all.CompressionWarmup,
         CompressionClip = all.CompressionClip,
@@ -67,10 +84,15 @@ internal static class LaunchStrategySyntax
             throw new UsageException($"--strategy is {name}, but there are {ranks} ranks: use ddp or sharded, or -n 1");
         }
 
-        if (kind.Flag is Strategies.Single or Strategies.Ddp or Strategies.Sharded) return kind;
+        if (kind.Flag is Strategies.Single or Strategies.Ddp or Strategies.Sharded or Strategies.LocalSgd or Strategies.Auto) return kind;
+        string remedy = kind.Flag switch
+        {
+            Strategies.Simulation => "run it at each site with skein federated client ... -- PROGRAM",
+            Strategies.Gossip or Strategies.ParameterServer => "on a slow network, use local-sgd or auto",
+            _ => "for a large model, use sharded",
+        };
         throw new UsageException(
-            $"--strategy {name} cannot serve a DistributedLoop, whose ranks run the model themselves and have the same weights after every "
-            + "step: use ddp, with --compression on a slow network, or sharded");
+            $"--strategy {name} cannot serve a DistributedLoop, whose ranks run the whole model and synchronize together: {remedy}");
     }
 
     // The table's own refusals would advise strategies that no loop can use.
@@ -87,7 +109,7 @@ internal static class LaunchStrategySyntax
         StrategyTable.Check(spec, kind);
     }
 
-    private static LaunchedStrategy Describe(JobSpec spec, StrategyKind kind)
+    private static LaunchedStrategy Describe(JobSpec spec, StrategyKind kind, int ranks)
     {
         CompressionOptions? compression = CompressionSettings.Read(spec);
         if (compression is not null && spec.Backend == "nccl")
@@ -98,6 +120,8 @@ internal static class LaunchStrategySyntax
         return new LaunchedStrategy
         {
             Zero = kind.Flag == Strategies.Sharded ? (ZeroStage?)spec.Zero ?? ZeroStage.Parameters : null,
+            LocalSgd = kind.Flag == Strategies.LocalSgd ? LocalSgdRecipe.ChooseForProgram(spec, ranks) with { Compression = null } : null,
+            IsAuto = kind.Flag == Strategies.Auto,
             OffloadOptimizer = spec.OffloadOptimizer,
             BucketBytes = (int?)(spec.BucketMib * (1 << 20)),
             Compression = compression is null ? null : spec.Compression,

@@ -14,7 +14,7 @@ public sealed partial record JobSpec
     [JobOption(
         HelpGroup.Communication, Effect.Placement, "--backend", "B",
         "How GPU tensors travel between workers: host (through host memory) or nccl (from GPU to GPU) [default: host, or in skein "
-        + "train nccl where it works]",
+        + "train and a DistributedLoop nccl where it works]",
         Choices = ["host", "nccl"], Neutral = "host", For = Strategies.Single | Strategies.Ddp | Strategies.ModelParallel)]
     public string? Backend { get; init; }
 

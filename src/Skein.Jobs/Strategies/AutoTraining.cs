@@ -10,8 +10,7 @@ namespace Skein.Jobs;
 /// <c>--elastic-batch</c> or a C# optimizer is used as given. The strategy refuses <c>--deterministic</c>, <c>--verify-replicas</c>,
 /// <c>--compression</c>, <c>--local-steps</c>, <c>--fit-workers N</c>, <c>--sparsity</c>, NCCL and float16.
 /// <para>
-/// On a slow link, the larger batch reaches its final loss in less time than the usual batch does. In a custom training loop, the strategy
-/// never chooses local SGD.
+/// On a slow link, the larger batch reaches its final loss in less time than the usual batch does.
 /// </para>
 /// </remarks>
 internal sealed class AutoTraining() : TrainStrategy(Auto)

@@ -1,4 +1,5 @@
 using Skein.Training;
+using Skein.Training.Compression;
 using Skein.Workloads.Tasks;
 
 namespace Skein.Jobs;
@@ -22,10 +23,17 @@ internal sealed record LocalSgdRecipe(LocalSgdOptions Options, bool RaisesAdamRa
     /// <summary>Chooses the recipe for the optimizer of a job's plan, which is null until its data is read.</summary>
     /// <exception cref="UsageException">Two options conflict.</exception>
     /// <exception cref="ArgumentException">An option is out of range.</exception>
-    public static LocalSgdRecipe Choose(ValidatedJob asked, string? optimizer)
+    public static LocalSgdRecipe Choose(ValidatedJob asked, string? optimizer) =>
+        Choose(asked.Spec, ResolvedJob.OpenStrategy(asked, asked.Spec.Outer), asked.WorldSize, asked.Compression, optimizer);
+
+    /// <summary>Chooses the settings for a user's program, whose optimizer is unknown and whose learning rate stays as it is.</summary>
+    /// <inheritdoc cref="Choose(ValidatedJob, string)" path="/exception"/>
+    public static LocalSgdOptions ChooseForProgram(JobSpec spec, int ranks) =>
+        Choose(spec, ResolvedGroup.CreateEmpty(), ranks, CompressionSettings.Read(spec), optimizer: null).Options;
+
+    private static LocalSgdRecipe Choose(
+        JobSpec spec, ResolvedGroup resolved, int ranks, CompressionOptions? compression, string? optimizer)
     {
-        JobSpec spec = asked.Spec;
-        ResolvedGroup resolved = ResolvedJob.OpenStrategy(asked, spec.Outer);
         var usual = new LocalSgdOptions();
         // The run stores the rule instead of its results, because the number of workers may change.
         bool adaptsAdam = resolved.Choose("adapts-adam", true, earlier: false);
@@ -35,7 +43,7 @@ internal sealed record LocalSgdRecipe(LocalSgdOptions Options, bool RaisesAdamRa
         long synchronousSteps = resolved.Choose("synchronous-steps", usual.SynchronousSteps);
         fragments = spec.Fragments ?? fragments;
         // Muon's few, long steps part even two workers quickly.
-        int adaptedSteps = optimizer == OptimizerChoice.MuonName ? FewestAdamSteps : AdamStepsOfAllWorkers / asked.WorldSize;
+        int adaptedSteps = optimizer == OptimizerChoice.MuonName ? FewestAdamSteps : AdamStepsOfAllWorkers / ranks;
         if (shortensRounds) steps = Math.Min(steps, Math.Max(adaptedSteps, Math.Max(FewestAdamSteps, fragments)));
         steps = spec.LocalSteps ?? steps;
 
@@ -45,7 +53,7 @@ internal sealed record LocalSgdRecipe(LocalSgdOptions Options, bool RaisesAdamRa
         {
             SynchronousSteps = spec.SynchronousSteps ?? synchronousSteps,
             Fragments = fragments,
-            Compression = asked.Compression,
+            Compression = compression,
         };
         options.Validate();
         return new(options, adaptsAdam && isTunedHere);

@@ -6,7 +6,8 @@ namespace Skein.Training;
 
 /// <summary>
 /// Distributes an existing TorchSharp training loop. The program keeps its model, its loader, its mean loss and its loops, and then runs
-/// alone, on many ranks, sharded, with checkpoints or elastically, as the options of <c>skein launch</c> say. Not thread-safe.
+/// alone, on many ranks, sharded, with local SGD, with checkpoints or elastically, as the options of <c>skein launch</c> say. Not
+/// thread-safe.
 /// </summary>
 /// <example>
 /// <code>
@@ -63,6 +64,7 @@ public sealed class DistributedLoop : IDisposable
         // If only other ranks call an operation, such as Step or Mean, this rank "shadows" it: it joins the collectives without data.
         negotiator.ShadowOperation = steps.ShadowOperation;
         negotiator.ShadowOperation += results.ShadowOperation;
+        negotiator.JoinCommittedStep = steps.JoinCommittedStep;
         iterations = new LoopIterations(job, negotiator, recovery, steps);
         batches = new LoopBatches(job, negotiator, recovery, iterations, results);
         job.Models.BatchNorm = new LoopBatchNorm(job, negotiator);
@@ -106,7 +108,7 @@ public sealed class DistributedLoop : IDisposable
     public IEnumerable<int> Epochs(int count)
     {
         ArgumentOutOfRangeException.ThrowIfNegative(count);
-        return iterations.Run(LoopKind.Epochs, () => new CountedSource(count));
+        return iterations.Run(LoopKind.Epochs, () => job.Site?.CreateRounds(count) ?? new CountedSource(count));
     }
 
     /// <summary>
@@ -176,9 +178,12 @@ public sealed class DistributedLoop : IDisposable
     /// </summary>
     /// <param name="loss">The mean loss over this rank's samples; null to apply only the gradients of <see cref="Backward"/>.</param>
     /// <param name="maxNorm">The norm to clip each optimizer's gradient to, like <c>clip_grad_norm_</c>, above 0; or null.</param>
-    /// <param name="optimizer">The optimizer to step; null for all of them.</param>
+    /// <param name="optimizer">
+    /// The optimizer to step; null for all of them. The loss's gradients for another optimizer are discarded, unless that optimizer's
+    /// <c>Step</c> follows without a loss.
+    /// </param>
     /// <param name="weight">The number of terms in the mean, such as tokens, 0 or more; null for the number of samples.</param>
-    /// <returns>The mean loss over the global batch, the same on every rank.</returns>
+    /// <returns>The mean loss over the global batch, the same on every rank. Under local SGD, it is this rank's loss.</returns>
     /// <exception cref="ArgumentException">The optimizer is not one of the loop's.</exception>
     /// <exception cref="InvalidOperationException">The ranks are in different steps, or the model has become NaN or infinite.</exception>
     public float Step(Tensor? loss = null, double? maxNorm = null, optim.Optimizer? optimizer = null, double? weight = null)
@@ -202,11 +207,34 @@ public sealed class DistributedLoop : IDisposable
     /// Returns the rows of all ranks in rank order, without gradients; within a batch, that is the batch's order. Call it on every rank.
     /// </summary>
     /// <param name="rows">This rank's rows, [n, …], such as predictions. The other dimensions must be the same on every rank.</param>
-    public Tensor Gather(Tensor rows)
+    public Tensor Gather(Tensor rows) => Gather(rows, gradient: false);
+
+    /// <summary>
+    /// Returns the rows of all ranks in rank order; within a batch, that is the batch's order. Call it on every rank. A loss over gathered
+    /// outputs and labels, such as a Dice or contrastive loss, gives <see cref="Step"/> the gradient of one process.
+    /// </summary>
+    /// <param name="rows">This rank's rows, [n, …], such as outputs. The other dimensions must be the same on every rank.</param>
+    /// <param name="gradient">Whether gradients flow back to each rank's rows. Every rank must then run the backward pass.</param>
+    /// <exception cref="InvalidOperationException">The ranks' rows differ in size, or a rank is missing from the gradient.</exception>
+    public Tensor Gather(Tensor rows, bool gradient)
     {
         ArgumentNullException.ThrowIfNull(rows);
         if (rows.dim() == 0) throw new ArgumentException($"a scalar has no rows: use {nameof(Mean)} or {nameof(Sum)}", nameof(rows));
-        return results.Gather(rows);
+        return results.Gather(rows, gradient);
+    }
+
+    /// <summary>
+    /// Records a metric in the run directory's <c>metrics.jsonl</c>, for the dashboard and TensorBoard, which show the main rank's value.
+    /// It belongs to the current iteration's step or, between two loops, to the next step. A step has one value for each name, the latest.
+    /// </summary>
+    /// <param name="name">The metric's name, of at most 128 characters. A built-in name such as <c>loss</c> gets <c>custom_</c>.</param>
+    /// <param name="value">The value, which is not combined over the ranks: use <see cref="Mean"/> or <see cref="Sum"/> for that.</param>
+    /// <exception cref="ArgumentException">The name is empty or too long, or has a control character.</exception>
+    /// <exception cref="InvalidOperationException">The step already has 256 metrics.</exception>
+    public void Log(string name, double value)
+    {
+        // Code that a recovery repeats, or that a resumed program only passes through, has no valid metrics.
+        if (!job.IsRecovering && !job.Position.IsFastForwarding) job.Metrics.Set(name, value);
     }
 
     /// <summary>
@@ -215,12 +243,12 @@ public sealed class DistributedLoop : IDisposable
     /// on the main one; when it returns, the file exists on that rank's host.
     /// </summary>
     /// <param name="path">The file.</param>
-    /// <param name="model">One of the loop's models; null for the first.</param>
+    /// <param name="model">One of the loop's models, or a module in <see cref="ExtraState"/>; null for the first model.</param>
     /// <exception cref="IOException">The file cannot be written.</exception>
     public void Save(string path, nn.Module? model = null)
     {
         ArgumentException.ThrowIfNullOrEmpty(path);
-        results.Save(path, model is null ? 0 : job.Models.IndexOf(model));
+        results.Save(path, model ?? job.Models.First);
     }
 
     /// <summary>Completes the run's records and leaves the job. Under ZeRO stage 3, the models have no weights afterwards.</summary>

@@ -1,4 +1,5 @@
 using Skein.Collectives;
+using Skein.Federated;
 using Skein.Training.Checkpointing;
 
 namespace Skein.Training;
@@ -9,14 +10,30 @@ namespace Skein.Training;
 public sealed record DistributedLoopOptions
 {
     /// <summary>
-    /// Creates each model's strategy, as in <c>group => new ShardedDataParallel(group)</c>. Its ranks must have the same weights after
-    /// every step. Null (the default) takes the launcher's <c>--strategy</c>, or else <see cref="DataParallel"/>.
+    /// Creates each model's strategy, as in <c>group => new ShardedDataParallel(group)</c>. It is <see cref="LocalSgd"/>,
+    /// <see cref="AutoStrategy"/>, or one whose ranks have the same weights after every step. Null (the default) takes the launcher's
+    /// <c>--strategy</c>, or else <see cref="DataParallel"/>.
     /// </summary>
     public Func<ProcessGroup, Strategy>? Strategy { get; init; }
 
     /// <summary>When and where to save, and whether to resume. Null (the default) takes the launcher's checkpoint options.</summary>
     public CheckpointOptions? Checkpoints { get; init; }
 
-    /// <summary>How to join the other ranks. Null (the default) reads the launcher's environment variables.</summary>
+    /// <summary>
+    /// Trains in mixed precision: the models' calls run under <see cref="Autocast"/>, and return float32. Null (the default) takes the
+    /// launcher's <c>--precision</c>, or else computes in the parameters' type.
+    /// </summary>
+    public MixedPrecision? MixedPrecision { get; init; }
+
+    /// <summary>
+    /// How to join the other ranks, and which backend to use. Null (the default) reads the launcher's environment variables, and uses NCCL
+    /// on GPUs where it works.
+    /// </summary>
     public ProcessGroupOptions? Group { get; init; }
+
+    /// <summary>
+    /// Makes the program a site of a federation whose coordinator has <c>--weights</c>. Its epochs are then the federation's rounds, and
+    /// a refusal throws a <see cref="FederatedException"/>. Null (the default) joins one only under <c>skein federated client</c>.
+    /// </summary>
+    public FederatedClientOptions? Federation { get; init; }
 }

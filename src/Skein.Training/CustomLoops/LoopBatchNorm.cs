@@ -22,10 +22,14 @@ internal sealed class LoopBatchNorm(LoopJob job, LoopNegotiator negotiator) : IB
 
     public BackwardFailure Failure => globalNorm!.Failure;
 
+    /// <summary>Whether any layer is synchronized.</summary>
+    public bool HasLayers => removeHooks is not null;
+
     /// <summary>Synchronizes a model's layers until <see cref="Release"/>, if there are other ranks.</summary>
     public void Synchronize(nn.Module model)
     {
-        if (job.Group.WorldSize == 1) return;
+        // Synchronizing in every pass would defeat local SGD.
+        if (job.Group.WorldSize == 1 || job.Generation.Strategy is LocalSgd) return;
         globalNorm ??= new GlobalBatchNorm(job.Group);
         foreach ((string name, nn.Module module) in ModuleTree.Named(model).ToArray())
         {
@@ -74,7 +78,7 @@ internal sealed class LoopBatchNorm(LoopJob job, LoopNegotiator negotiator) : IB
     /// <summary>Returns whether all ranks run the current forward pass. Collective at the first layer of a pass.</summary>
     private bool NegotiateForwardPass(BatchNorm norm)
     {
-        if (!negotiator.CanNegotiate) return false;
+        if (!negotiator.CanNegotiate || job.LocalSteps.AreActive) return false;
         bool hasGradients = is_grad_enabled();
         bool isSamePass = pass.FirstLayer is not null && pass.FirstLayer != norm && pass.HasGradients == hasGradients
             && pass.Round == negotiator.Round && pass.LogicalTime == job.Position.LogicalTime;

@@ -5,7 +5,7 @@ namespace Skein.Training;
 /// <list type="number">
 /// <item>Records the boundary as the resume point, the position from which a restored program would continue.</item>
 /// <item>Negotiates with the other ranks, unless this iteration's step has shown that they are in sync and have nothing to do.</item>
-/// <item>Compares the ranks' weights.</item>
+/// <item>Compares the ranks' weights. Under local SGD, it averages them instead, at the start and the end of every loop.</item>
 /// <item>Captures an elastic job's rollback snapshot, saves a checkpoint, and handles requests to stop or resize, if those are due.</item>
 /// </list>
 /// </summary>
@@ -34,8 +34,10 @@ internal sealed class LoopBoundaries(LoopJob job, LoopNegotiator negotiator, Loo
         if (level.Kind == LoopKind.Epochs && level.Index != LoopPosition.AfterBreak) Generation.Records?.BeginEpoch((int)level.Index);
 
         if (!TryNegotiate(level, hasNext, isMajor, isResumable) || job.Position.IsFastForwarding) return;
-        replicas.Synchronize(level, isMajor);
-        if (!hasNext) CompleteTraining(level);
+        job.Extra.Local.Compare(negotiator.Proposals, job);
+        if (!job.LocalSteps.HaveDiverged) SynchronizeReplicas(level, isMajor);
+        if (!hasNext && level.HasTrained) CompleteTraining(level);
+        else if (isMajor) job.LocalSteps.Average();
 
         // Nothing is saved during gradient accumulation, because a saved state would lose the accumulated gradients.
         if (!Generation.IsRestorable || AnyRankHasGradients()) return;
@@ -49,12 +51,19 @@ internal sealed class LoopBoundaries(LoopJob job, LoopNegotiator negotiator, Loo
     /// <summary>Gives all ranks the same model after a loop that has trained, and checks the final weights. Collective.</summary>
     public void CompleteTraining(LoopLevel level)
     {
-        if (!level.HasTrained) return;
+        job.Gradients.WarnIfNeverStepped();
+        job.LocalSteps.HaveDiverged = false;
         foreach (LoopModel model in job.Models.All)
         {
             model.Strategy!.CompleteFit();
             if (level.Depth == 1) model.Strategy.CheckFinite(LoopRecords.DivergenceRemedy);
         }
+    }
+
+    private void SynchronizeReplicas(LoopLevel level, bool isMajor)
+    {
+        replicas.Synchronize(level, isMajor);
+        job.LocalSteps.AcceptWeights();
     }
 
     /// <summary>
@@ -63,7 +72,7 @@ internal sealed class LoopBoundaries(LoopJob job, LoopNegotiator negotiator, Loo
     /// </summary>
     private bool TryNegotiate(LoopLevel level, bool hasNext, bool isMajor, bool isResumable)
     {
-        bool comparesWeights = isMajor || replicas.IsDue(level);
+        bool comparesWeights = isMajor || (replicas.IsDue(level) && !job.LocalSteps.AreActive);
         LoopOperation operation = hasNext ? LoopOperation.NextIteration : LoopOperation.EndLoop;
         // If this rank has skipped a step, the other ranks' proposal of that step wins the round. This rank then joins the step's
         // collectives without data, which changes the state, and proposes the boundary again in another round.
@@ -75,11 +84,14 @@ internal sealed class LoopBoundaries(LoopJob job, LoopNegotiator negotiator, Loo
             if (isResumable && !hasGradients) Generation.UpdateResumePoint();
 
             // The usual case costs no communication: this iteration's step has already negotiated, and nothing is due. A rank that has
-            // skipped the step always negotiates here, which matches the other ranks' negotiation of that step.
-            if (steps.HasSteppedAll && !comparesWeights && !hasWork) return false;
+            // skipped the step always negotiates here, which matches the other ranks' negotiation of that step. Under local SGD,
+            // the ranks negotiate only every few seconds.
+            bool isInSync = job.LocalSteps.AreActive && level.HasTrained ? !negotiator.IsCheckDue : steps.HasSteppedAll;
+            if (isInSync && !comparesWeights && !hasWork) return false;
 
             uint checksum = comparesWeights ? replicas.ComputeChecksum() : 0;
-            var proposal = new LoopProposal(operation, Subject: level.Depth, Value: checksum) { HasGradients = hasGradients };
+            uint extraChecksum = isResumable && job.Group.WorldSize > 1 ? job.Extra.Local.ComputeChecksum() : 0;
+            var proposal = new LoopProposal(operation, level.Depth, Weight: extraChecksum, Value: checksum) { HasGradients = hasGradients };
             bool isAccepted = negotiator.NegotiateOnce(proposal);
             if (negotiator.PendingBreak is not null) return false;
             if (isAccepted) return negotiator.IsUnanimous;

@@ -48,6 +48,9 @@ internal sealed class LoopGeneration(
 
     public ProcessGroup Group => group;
 
+    /// <summary>The same ranks, for negotiations. On a network it is another group, which works beside a step's collectives.</summary>
+    public ProcessGroup ControlGroup { get => field ?? group; private set; }
+
     /// <summary>The first model's strategy.</summary>
     public Strategy Strategy { get; } = CheckSupported(createStrategy(group), group);
 
@@ -104,8 +107,12 @@ internal sealed class LoopGeneration(
         // The program may be inside a dispose scope, which must not free the strategies' tensors.
         using TorchSharp.DisposeScope scope = NewDisposeScope();
         using var detaching = new Core.OnDispose(() => scope.Detach(scope.DisposablesView));
+        job.Precision.BeginGeneration();
+        LoopBackend.Choose(job);
         trainerState = CreateTrainerState();
         job.Models.Attach(trainerState, () => createStrategy(Group), job.HandleFailure);
+        // A sharded model's passes have collectives, whose order depends on whether all ranks run them.
+        if (!Strategy.ShardsParameters && BucketLanes.CanOpen(group)) ControlGroup = group.OpenControlLaneAsync().Block();
         Checkpoints = trainerState.Checkpoints.Open();
         trainerState.PrepareOptimizer();
         job.Models.WatchOptimizers();
@@ -137,7 +144,8 @@ internal sealed class LoopGeneration(
     public void Start()
     {
         trainerState!.StartFit(State!);
-        Records = new LoopRecords(State!, job.Position);
+        Records = new LoopRecords(State!, job.Position, job.Metrics);
+        job.LocalSteps.HaveDiverged = job.LocalSteps.AreActive && Steps > 0;
         if (job.IsElastic) Snapshots = new RollbackSnapshots(trainerState, supervision.Mirror);
     }
 
@@ -206,15 +214,17 @@ internal sealed class LoopGeneration(
         return default;
     }
 
-    /// <summary>Returns the strategy if its ranks step in lockstep, as a custom loop requires. Otherwise disposes it and throws.</summary>
+    /// <summary>Returns the strategy if its ranks synchronize at the same steps. Otherwise disposes it and throws.</summary>
     private static Strategy CheckSupported(Strategy strategy, ProcessGroup group)
     {
         bool isSingleProcess = strategy is SingleProcess && group.WorldSize == 1;
-        if (isSingleProcess || strategy is GroupStrategy and { Traits.StepsInLockstep: true }) return strategy;
+        bool stepsInLockstep = strategy is GroupStrategy and { Traits.StepsInLockstep: true };
+        if (isSingleProcess || stepsInLockstep || strategy is LocalSgd or AutoStrategy) return strategy;
         strategy.Dispose();
         throw new NotSupportedException(
-            $"{strategy.GetType().Name} cannot serve a {nameof(DistributedLoop)}, whose ranks run the model themselves and have the same "
-            + $"weights after every step: use {nameof(DataParallel)} or {nameof(ShardedDataParallel)}, or a {nameof(Trainer)}");
+            $"{strategy.GetType().Name} cannot serve a {nameof(DistributedLoop)}, whose ranks run the whole model and synchronize "
+            + $"together: use {nameof(DataParallel)}, {nameof(ShardedDataParallel)}, {nameof(LocalSgd)} or {nameof(AutoStrategy)}, or a "
+            + $"{nameof(Trainer)}");
     }
 
     private TrainerState CreateTrainerState()
@@ -224,6 +234,7 @@ internal sealed class LoopGeneration(
             Strategy = Strategy,
             Control = supervision.Control,
             Extra = job.Extra,
+            Scaler = job.Precision.Scale?.Scaler,
             DivergenceRemedy = LoopRecords.DivergenceRemedy,
             ListAddedState = ListAddedState,
         };

@@ -34,6 +34,7 @@ internal sealed class LoopIterations(LoopJob job, LoopNegotiator negotiator, Loo
     public IEnumerable<T> Run<T>(LoopKind kind, Func<LoopSource<T>> createSource)
     {
         recovery.EnsureAttached();
+        using IDisposable? noAutocast = job.Precision.BeginLoop();
         LoopLevel level = position.EnterLoop(kind);
         // A fast-forward skips a loop that had ended before the save, and jumps ahead in the loop that contains the target.
         if (!job.IsRecovering && position.IsAlreadyTrained(level))
@@ -55,7 +56,13 @@ internal sealed class LoopIterations(LoopJob job, LoopNegotiator negotiator, Loo
         {
             while (CrossBoundary(level, source))
             {
-                if (BeginIteration(level, source, out T item)) yield return item;
+                if (BeginIteration(level, source, out T item))
+                {
+                    using IDisposable? autocast = job.Precision.BeginBody(kind);
+                    yield return item;
+                }
+
+                steps.EndIteration(level);
                 level.Advance();
             }
 
@@ -73,6 +80,8 @@ internal sealed class LoopIterations(LoopJob job, LoopNegotiator negotiator, Loo
     /// <summary>Does the work between two iterations, and returns whether the loop has another iteration. Collective.</summary>
     private bool CrossBoundary<T>(LoopLevel level, LoopSource<T> source)
     {
+        // An inner loop may be a long evaluation, during which the run should already show its latest step.
+        job.Generation.Records?.Flush();
         if (position.Current != level)
         {
             job.Fail(new InvalidOperationException(
@@ -139,6 +148,7 @@ internal sealed class LoopIterations(LoopJob job, LoopNegotiator negotiator, Loo
     /// </summary>
     private void BroadcastBreak(LoopLevel level)
     {
+        steps.EndLoopBody();
         // During a recovery, an inner loop does nothing here, because the enclosing loop rewinds and repeats it.
         while (!job.IsRecovering || level.Depth == 1)
         {
@@ -180,7 +190,11 @@ internal sealed class LoopIterations(LoopJob job, LoopNegotiator negotiator, Loo
         if (position.IsFastForwarding && position.LeadsToTarget(level)) recovery.TryEndFastForward(level, hasNext: false);
         // If all ranks end the loop together, they finish its training as they would after its last iteration.
         negotiator.Negotiate(new LoopProposal(LoopOperation.EndLoop, Subject: level.Depth));
-        if (negotiator.IsUnanimous && !position.IsFastForwarding) boundaries.CompleteTraining(level);
+        if (negotiator.IsUnanimous && !position.IsFastForwarding && level.HasTrained)
+        {
+            steps.AlignLocalSteps();
+            boundaries.CompleteTraining(level);
+        }
 
         // After an outermost loop, an in-memory snapshot keeps a later failure from rolling back into that loop. No checkpoint is written
         // here: a resume repeats the last iterations, and then decides again whether to stop.

@@ -47,7 +47,24 @@ internal sealed class LoopJob(DistributedLoopOptions options) : IDisposable
 
     public ExtraState Extra { get; } = new();
 
+    public LoopGradients Gradients => field ??= new(this);
+
+    public GatheredGradients Gathers => field ??= new(this);
+
+    public LoopLocalSteps LocalSteps => field ??= new(this);
+
+    /// <summary>The program's metrics that have not been recorded with a step yet.</summary>
+    public LoggedMetrics Metrics { get; } = new();
+
+    public LoopPrecision Precision => field ??= new LoopPrecision(this, options.MixedPrecision);
+
+    /// <summary>Whether the program has passed its own options for the process group.</summary>
+    public bool HasOwnGroup => options.Group is not null;
+
     public CheckpointOptions? Checkpoints { get; private set; }
+
+    /// <summary>The loop's part in a federation; null unless the program is a site.</summary>
+    public LoopSite? Site { get; private set; }
 
     /// <summary>The current generation.</summary>
     public LoopGeneration Generation => current!;
@@ -76,6 +93,9 @@ internal sealed class LoopJob(DistributedLoopOptions options) : IDisposable
     /// <summary>Starts the supervisor, and waits until it has joined the other ranks in the first generation.</summary>
     public void Join()
     {
+        RefuseServers();
+        Site = LoopSite.Find(this, options, options.Federation);
+        if (Site is not null) options = options with { Strategy = null, Checkpoints = null };
         var launched = LaunchedStrategy.Read();
         Func<ProcessGroup, Strategy> createStrategy = options.Strategy ?? (launched ?? new LaunchedStrategy()).Create;
         Checkpoints = options.Checkpoints ?? LauncherCheckpoints.ReadNext();
@@ -176,6 +196,16 @@ internal sealed class LoopJob(DistributedLoopOptions options) : IDisposable
         supervisor?.DisposeAsync().AsTask().Block();
         supervisor = null;
         signals?.Dispose();
+        Precision.Dispose();
+    }
+
+    // The launcher cannot know that the program has no Trainer, and would report the unused servers only after the training.
+    private static void RefuseServers()
+    {
+        if (Environment.GetEnvironmentVariable(ParameterServerOptions.CoordinatorVariable) is null or "") return;
+        throw new NotSupportedException(
+            $"--servers cannot serve a {nameof(DistributedLoop)}, whose ranks step their own optimizers: remove it, and on a slow network "
+            + "use --strategy auto");
     }
 
     private static void ReportGeneration(TrainingGeneration generation)

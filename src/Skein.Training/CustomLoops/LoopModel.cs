@@ -19,6 +19,16 @@ internal sealed class LoopModel(nn.Module module)
     /// <summary>The strategy; null between generations.</summary>
     public Strategy? Strategy { get; private set; }
 
+    /// <summary>The strategy, or the current method of <c>auto</c>, if that is local SGD; otherwise null.</summary>
+    public LocalSgd? LocalSgd => Strategy is AutoStrategy auto ? auto.LocalSgd : Strategy as LocalSgd;
+
+    /// <summary>Whether the next step has collectives. Under <c>auto</c>, the first step of a round may review the method.</summary>
+    public bool DoesStepCommunicate =>
+        LocalSgd is not { } local || local.IsSynchronizationNext || (Strategy is AutoStrategy && !local.HasUnsynchronizedSteps);
+
+    /// <summary>Whether the program has unfrozen a parameter since the model was attached.</summary>
+    public bool HasUnfrozen => Array.Exists(frozen, static entry => entry.Parameter.requires_grad);
+
     /// <summary>The GPU that holds the model; null if the model is on the CPU or on several GPUs.</summary>
     public Device? Gpu { get; private set; }
 

@@ -20,8 +20,7 @@ internal static class LoopModelFile
         using IEnumerator<(string Name, Tensor Value)> state = model.Strategy!.FullState(model.Module).GetEnumerator();
         try
         {
-            if (path?.EndsWith(".safetensors", StringComparison.OrdinalIgnoreCase) == true) SafeTensors.Write(path, ListRemaining());
-            else if (path is not null) DurableFile.Write(path, file => WriteTorchSharp(file, model.Module, ListRemaining()));
+            if (path is not null) Write(model.Module, path, ListRemaining());
         }
         finally
         {
@@ -33,6 +32,30 @@ internal static class LoopModelFile
         {
             while (state.MoveNext()) yield return state.Current;
         }
+    }
+
+    /// <summary>Writes a module that no strategy holds, such as an EMA model.</summary>
+    public static void Write(nn.Module module, string path)
+    {
+        using DisposeScope scope = NewDisposeScope();
+        Write(module, path, module.state_dict().Select(static entry => (entry.Key, entry.Value)));
+    }
+
+    /// <summary>Writes a model with the parameters that it had after the last synchronization of local SGD.</summary>
+    public static void WriteLastAverage(LoopModel model, string path)
+    {
+        using DisposeScope scope = NewDisposeScope();
+        Dictionary<string, Tensor> anchors = model.LocalSgd!.Anchors.ToDictionary();
+        Write(model.Module, path, model.Strategy!.FullState(model.Module).Select(ReplaceByAnchor));
+
+        (string, Tensor) ReplaceByAnchor((string Name, Tensor Value) entry) =>
+            anchors.TryGetValue(entry.Name, out Tensor? anchor) ? (entry.Name, anchor.to(entry.Value.dtype)) : entry;
+    }
+
+    private static void Write(nn.Module module, string path, IEnumerable<(string Name, Tensor Value)> state)
+    {
+        if (path.EndsWith(".safetensors", StringComparison.OrdinalIgnoreCase)) SafeTensors.Write(path, state);
+        else DurableFile.Write(path, file => WriteTorchSharp(file, module, state));
     }
 
     // The format of Module.save. The strategy lists a tied parameter once, but Module.load expects it under each of its names.

@@ -38,6 +38,8 @@ internal sealed class LoopModels
 
     public bool HaveGradients => models.Exists(static model => Array.Exists(model.Parameters, LoopModel.HasGradient));
 
+    public bool HaveUnfrozen => models.Exists(static model => model.HasUnfrozen);
+
     /// <summary>Whether the program is evaluating: it is under <c>no_grad</c>, or all models are in <c>eval</c> mode.</summary>
     public bool AreEvaluating => !is_grad_enabled() || models.TrueForAll(static model => !model.Module.training);
 
@@ -69,11 +71,8 @@ internal sealed class LoopModels
         return index >= 0 ? index : throw new ArgumentException("the loop lacks this optimizer: pass it to Add first", nameof(optimizer));
     }
 
-    public int IndexOf(nn.Module model)
-    {
-        int index = models.FindIndex(known => known.Module == model);
-        return index >= 0 ? index : throw new ArgumentException("the loop lacks this model: pass it to Add first", nameof(model));
-    }
+    /// <summary>Returns a model's index; -1 if it is not one of the loop's.</summary>
+    public int IndexOf(nn.Module model) => models.FindIndex(known => known.Module == model);
 
     public OptimizerBinding BindFirstOptimizer() => optimizers[0].Bind();
 

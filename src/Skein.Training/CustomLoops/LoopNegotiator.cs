@@ -1,5 +1,7 @@
 using System.Diagnostics;
+using System.Diagnostics.CodeAnalysis;
 using System.Runtime.InteropServices;
+using Skein.Collectives;
 
 namespace Skein.Training;
 
@@ -14,14 +16,33 @@ namespace Skein.Training;
 /// </list>
 /// So one rank can skip a step, break out of a loop or save the model alone, and a real mismatch is an error instead of a hang.
 /// </summary>
-/// <remarks>The negotiation costs one small all-gather per step.</remarks>
+/// <remarks>
+/// The negotiation costs one small all-gather per step. On a network, it has a process group of its own, so that a rank can <em>commit</em>
+/// to a step: the rank runs the step's collectives at once, and negotiates on another thread. The other ranks must then join those
+/// collectives, even if a <c>break</c> is selected instead.
+/// </remarks>
 internal sealed class LoopNegotiator(LoopJob job)
 {
     private LoopProposal[] proposals = [];
     private long skippedSteps;
 
+    // The negotiation of the step to which this rank has committed.
+    private Task? background;
+
+    // Whether ranks have committed to the selected step, and the schedules have yet to be compared.
+    private bool isStepIncomplete;
+
+    // The logical time from which ranks of local SGD negotiate again at a boundary.
+    private long nextCheck;
+
+    /// <summary>The ranks, for negotiations and for the collectives that a rank may have to shadow in the background.</summary>
+    public ProcessGroup Group => job.Generation.ControlGroup;
+
     /// <summary>Runs this rank's side of the collectives of an operation that only other ranks have proposed.</summary>
     public Action<LoopProposal>? ShadowOperation { get; set; }
+
+    /// <summary>Joins the collectives of a step to which other ranks have committed, although a <c>break</c> is selected.</summary>
+    public Action<LoopProposal>? JoinCommittedStep { get; set; }
 
     /// <summary>The proposals of the latest round, indexed by rank.</summary>
     public ReadOnlySpan<LoopProposal> Proposals => proposals;
@@ -31,6 +52,18 @@ internal sealed class LoopNegotiator(LoopJob job)
 
     /// <summary>Whether every rank is a participant of the selected operation.</summary>
     public bool IsUnanimous { get; private set; }
+
+    /// <summary>The total weight that the committed ranks of the latest round have assumed; null if no rank has committed.</summary>
+    public double? AssumedWeight { get; private set; }
+
+    /// <summary>Whether this rank may commit to a step.</summary>
+    public bool CanRunInBackground => Group != job.Group && !MayLag;
+
+    /// <summary>Whether this rank has committed to a step that is still being negotiated.</summary>
+    public bool IsInBackground { get; private set; }
+
+    /// <summary>Whether ranks of local SGD must negotiate at this boundary; see <see cref="LoopLocalSteps"/>.</summary>
+    public bool IsCheckDue => job.Position.LogicalTime >= nextCheck;
 
     /// <summary>The number of rounds so far.</summary>
     public long Round { get; private set; }
@@ -72,17 +105,69 @@ internal sealed class LoopNegotiator(LoopJob job)
         local = AddStatus(local);
         AllGatherProposals(local);
         SelectEarliestProposal();
+        MergeRequests();
         if (!IsUnanimous) CheckAbsentRanks();
 
         bool isStep = Selected.Operation == LoopOperation.Step;
         bool isCommonBoundary = IsUnanimous && Selected.Operation is LoopOperation.NextIteration or LoopOperation.EndLoop;
-        if (isStep || isCommonBoundary) SynchronizeSchedules();
+        // A committed rank is still using its learning rates.
+        isStepIncomplete = isStep && AssumedWeight is not null;
+        if ((isStep && !isStepIncomplete) || isCommonBoundary) SynchronizeSchedules();
+        bool mustJoin = Selected.Operation == LoopOperation.Break && AssumedWeight is not null && !IsInBackground;
+        if (mustJoin) JoinCommittedStep?.Invoke(Array.Find(proposals, static proposal => proposal.AssumedWeight > 0));
         if (IsParticipant(local)) return true;
 
         if (isStep) skippedSteps++;
         if (Selected.Operation == LoopOperation.Break) PendingBreak = Selected;
         else ShadowOperation?.Invoke(Selected);
         return false;
+    }
+
+    /// <summary>Commits to a step, and negotiates it on another thread. Collective.</summary>
+    public void BeginInBackground(LoopProposal step)
+    {
+        IsInBackground = true;
+        background = Task.Run(() => Negotiate(step));
+    }
+
+    /// <summary>Waits for the negotiation of this rank's committed step, if there is one, and throws its error.</summary>
+    public void WaitForBackground()
+    {
+        if (background is not { } negotiation) return;
+        try
+        {
+            using (job.Generation.Strategy.TimeCommunication()) negotiation.Block();
+        }
+        catch (InvalidOperationException mismatch)
+        {
+            job.Fail(mismatch);
+        }
+        finally
+        {
+            background = null;
+            IsInBackground = false;
+        }
+    }
+
+    /// <summary>Completes the negotiation of a step to which any rank has committed, once its gradients are reduced. Collective.</summary>
+    public void CompleteCommittedStep()
+    {
+        WaitForBackground();
+        if (!isStepIncomplete) return;
+        isStepIncomplete = false;
+        SynchronizeSchedules();
+    }
+
+    /// <summary>Records a step of local SGD that this rank has skipped, and with it perhaps its scheduler's step.</summary>
+    public void CountSkippedStep() => skippedSteps++;
+
+    /// <summary>Ends the job. In the background it only throws, because the program's thread is still using the strategy.</summary>
+    [DoesNotReturn]
+    public void Fail(string message)
+    {
+        var error = new InvalidOperationException(message);
+        if (!IsInBackground) job.Fail(error);
+        throw error;
     }
 
     /// <summary>Returns whether a proposal is for the selected operation, in the same iteration.</summary>
@@ -123,6 +208,7 @@ internal sealed class LoopNegotiator(LoopJob job)
         LogicalTime = local.Operation == LoopOperation.AwaitFastForward ? long.MaxValue : job.Position.LogicalTime,
         LearningRatesHash = job.Models.HashLearningRates(),
         SkippedSteps = skippedSteps,
+        IterationsPerCheck = job.LocalSteps.IterationsPerCheck,
         Requests = job.Generation.State!.ReadLocalRequests(),
         WantsSnapshot = job.Generation.Snapshots?.IsCopyDue == true,
         MayLag = MayLag || job.Position.IsFastForwarding,
@@ -134,23 +220,22 @@ internal sealed class LoopNegotiator(LoopJob job)
         proposals[0] = local;
         if (proposals.Length == 1) return;
         long start = Stopwatch.GetTimestamp();
-        job.Group.AllGather(MemoryMarshal.AsBytes(new ReadOnlySpan<LoopProposal>(in local)), MemoryMarshal.AsBytes(proposals.AsSpan()));
-        job.Generation.Strategy.AddCommunicationTime(Stopwatch.GetElapsedTime(start));
+        Group.AllGather(MemoryMarshal.AsBytes(new ReadOnlySpan<LoopProposal>(in local)), MemoryMarshal.AsBytes(proposals.AsSpan()));
+        if (!IsInBackground) job.Generation.Strategy.AddCommunicationTime(Stopwatch.GetElapsedTime(start));
     }
 
-    /// <summary>Selects a proposal, merges the ranks' requests, and checks that the participants mean the same optimizer or loop.</summary>
+    /// <summary>Selects a proposal, and checks that the participants mean the same optimizer or loop.</summary>
     private void SelectEarliestProposal()
     {
         Round++;
         Selected = proposals[0];
-        Requests = ControlRequests.None;
+        AssumedWeight = null;
         foreach (LoopProposal proposal in proposals)
         {
             bool isEarlier = proposal.LogicalTime < Selected.LogicalTime
                 || (proposal.LogicalTime == Selected.LogicalTime && proposal.Operation < Selected.Operation);
             if (isEarlier) Selected = proposal;
-            Requests |= proposal.Requests;
-            IsSnapshotRequested |= proposal.WantsSnapshot;
+            if (proposal.AssumedWeight > 0) AssumedWeight = proposal.AssumedWeight;
         }
 
         IsUnanimous = true;
@@ -162,6 +247,28 @@ internal sealed class LoopNegotiator(LoopJob job)
         }
 
         if (IsUnanimous && Selected.Operation != LoopOperation.AwaitFastForward) MayLag = false;
+    }
+
+    /// <summary>
+    /// Adopts the ranks' requests, which the next boundary handles. If a rank has already crossed that boundary, they wait for a later
+    /// round.
+    /// </summary>
+    private void MergeRequests()
+    {
+        ControlRequests requests = ControlRequests.None;
+        bool wantsSnapshot = false;
+        int iterationsPerCheck = int.MaxValue;
+        foreach (LoopProposal proposal in proposals)
+        {
+            if (proposal.LogicalTime != Selected.LogicalTime) return;
+            requests |= proposal.Requests;
+            wantsSnapshot |= proposal.WantsSnapshot;
+            iterationsPerCheck = Math.Min(iterationsPerCheck, proposal.IterationsPerCheck);
+        }
+
+        Requests = requests;
+        IsSnapshotRequested |= wantsSnapshot;
+        nextCheck = Selected.Operation == LoopOperation.AwaitFastForward ? 0 : Selected.LogicalTime + iterationsPerCheck;
     }
 
     /// <summary>Ends the job if the ranks that are not participants cannot shadow the selected operation.</summary>
@@ -180,10 +287,10 @@ internal sealed class LoopNegotiator(LoopJob job)
             IsAbsent(proposal) && (proposal.LogicalTime != Selected.LogicalTime || proposal.Operation == LoopOperation.Step);
     }
 
-    private void FailWithMismatch(Func<LoopProposal, bool> differs) => job.Fail(new InvalidOperationException(
+    private void FailWithMismatch(Func<LoopProposal, bool> differs) => Fail(
         $"{FormatRanks(proposal => !differs(proposal))} {Describe(Selected.Operation)} after step {job.Generation.Steps}, but "
         + $"{FormatRanks(differs)} went on to another step or loop: run the same loops on every rank, not only if IsMain, and instead of "
-        + "skipping a step, pass weight: 0"));
+        + "skipping a step, pass weight: 0");
 
     /// <summary>
     /// Broadcasts the learning-rate schedules if the ranks' rates differ, because the replicas would drift apart. A rank that has skipped a
@@ -203,7 +310,7 @@ internal sealed class LoopNegotiator(LoopJob job)
         }
 
         if (!ratesDiffer) return;
-        job.Models.BroadcastSchedules(job.Group, source);
+        job.Models.BroadcastSchedules(Group, source);
         skippedSteps = 0;
         if (hasAnyRankSkipped) return;
         job.Warn("the ranks' learning rates differ, so all take those of rank 0: step the scheduler on every rank, and give it a metric "

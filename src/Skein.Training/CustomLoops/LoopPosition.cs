@@ -39,7 +39,7 @@ internal sealed class LoopPosition
     public long LogicalTime { get; set; }
 
     /// <summary>The number of completed training loops over batches. It is the epoch that seeds a loader's shuffle.</summary>
-    public int TrainedPasses { get; private set; }
+    public int TrainedPasses { get; set; }
 
     /// <summary>The checksum of the run's first batch that did not come from a <c>DataLoader</c>; 0 before that batch.</summary>
     public long FirstBatchChecksum { get; set; }

@@ -56,10 +56,21 @@ internal readonly record struct LoopProposal(LoopOperation Operation, int Subjec
     /// <summary>The number of iteration boundaries that the rank has crossed. A rank with a lower number is behind.</summary>
     public long LogicalTime { get; init; }
 
+    /// <summary>
+    /// The total weight with which the rank has already begun its step, while it negotiates in the background; 0 if it is waiting.
+    /// </summary>
+    public double AssumedWeight { get; init; }
+
     public long LearningRatesHash { get; init; }
 
     /// <summary>The number of steps that the rank has skipped since the learning rates were last synchronized.</summary>
     public long SkippedSteps { get; init; }
+
+    /// <inheritdoc cref="LoopLocalSteps.IterationsPerCheck"/>
+    public int IterationsPerCheck { get; init; }
+
+    /// <summary>Whether the step is one of local SGD in which the ranks communicate.</summary>
+    public bool Synchronizes { get; init; }
 
     /// <summary>The rank's requests to save, stop or resize the job.</summary>
     public ControlRequests Requests { get; init; }

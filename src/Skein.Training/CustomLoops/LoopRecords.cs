@@ -6,12 +6,20 @@ namespace Skein.Training;
 /// Counts the steps of a <see cref="DistributedLoop"/>, and reports them to the same callbacks as a <see cref="Trainer"/>: telemetry, the
 /// run's recorder, and the check for non-finite weights.
 /// </summary>
-internal sealed class LoopRecords(FitState fit, LoopPosition position)
+/// <param name="fit">The state that the callbacks see.</param>
+/// <param name="position">The program's position in its loops.</param>
+/// <param name="metrics">The program's metrics that have not been recorded yet.</param>
+internal sealed class LoopRecords(FitState fit, LoopPosition position, LoggedMetrics metrics)
 {
     public const string DivergenceRemedy = "lower the learning rate, or pass maxNorm to Step";
 
     private readonly TrainerState state = fit.Trainer;
     private ITrainerCallback[]? callbacks;
+    private ITrainerCallback? recorder;
+
+    // The latest step, and whether the recorder has yet to get it. It waits for the metrics that the program logs after its Step.
+    private StepInfo? latest;
+    private bool isLatestPending;
 
     /// <summary>Begins an epoch, or continues it after a resume.</summary>
     public void BeginEpoch(int epoch)
@@ -22,6 +30,7 @@ internal sealed class LoopRecords(FitState fit, LoopPosition position)
 
     public void BeginStep()
     {
+        Flush();
         foreach (ITrainerCallback callback in callbacks ??= StartCallbacks()) callback.OnStepStart(fit);
     }
 
@@ -44,17 +53,32 @@ internal sealed class LoopRecords(FitState fit, LoopPosition position)
             OwnLossIsFinite = double.IsFinite(step.LocalLoss ?? 0),
             OwnSamples = sizes.Local,
             LocalGradient = step.ConsumeLocalGradient(),
-            Metrics = fit.Metrics,
+            Metrics = metrics.Values,
         };
         state.Membership?.OnStepEnd(fit, info);
-        foreach (ITrainerCallback callback in callbacks!) callback.OnStepEnd(fit, info);
-        foreach (ITrainerCallback callback in callbacks) callback.OnStepBoundary(fit);
-        state.Metrics.Clear();
+        latest = info;
+        isLatestPending = true;
+        foreach (ITrainerCallback callback in callbacks!)
+        {
+            if (callback != recorder) callback.OnStepEnd(fit, info);
+        }
+    }
+
+    /// <summary>Records the latest step with the metrics so far, unless it is already recorded.</summary>
+    public void Flush()
+    {
+        if (!isLatestPending) return;
+        isLatestPending = false;
+        latest = latest!.Value with { Metrics = metrics.Values };
+        metrics.Clear();
+        recorder?.OnStepEnd(fit, latest.Value);
+        recorder?.OnStepBoundary(fit);
     }
 
     /// <summary>Reports the end of training to the callbacks, which write the run's summary. Collective.</summary>
     public TrainingReport End(FitEnd end)
     {
+        FlushLastMetrics();
         TrainingReport report = fit.Report(fit.Steps, state.Position.Epoch, end);
         // A finished run that is resumed takes no step, but still has a model and a summary.
         if (fit.Steps > 0) callbacks ??= StartCallbacks();
@@ -64,7 +88,22 @@ internal sealed class LoopRecords(FitState fit, LoopPosition position)
 
     public void Interrupt(Exception? error)
     {
+        FlushLastMetrics();
         foreach (ITrainerCallback callback in fit.Callbacks.Concat(callbacks ?? [])) callback.OnFitInterrupted(fit, error);
+    }
+
+    // No step will carry the metrics of the last evaluation, so the last step is recorded again. Readers use a step's last line.
+    private void FlushLastMetrics()
+    {
+        Flush();
+        if (latest is not { } step || metrics.Values.Count == 0) return;
+        foreach ((string name, double value) in step.Metrics.ExceptBy(metrics.Values.Keys, static metric => metric.Key))
+        {
+            metrics.Set(name, value);
+        }
+
+        isLatestPending = true;
+        Flush();
     }
 
     // Deferred to the first step, because only then are the batch size and the lengths of the loops known.
@@ -82,7 +121,7 @@ internal sealed class LoopRecords(FitState fit, LoopPosition position)
         bool stepsInEveryIteration = position.Current.Index == 0 && position.Current.Kind is LoopKind.Steps or LoopKind.Batches;
         fit.Plan(epochs, stepsInEveryIteration && position.Current.Depth > 0 ? iterations : null);
         fit.BatchSize = position.BatchSizes?.Global ?? 0;
-        ITrainerCallback? recorder = ProgramRecorder.For(fit) ?? (ITrainerCallback?)ShardedModelGather.For(fit);
+        recorder = ProgramRecorder.For(fit) ?? (ITrainerCallback?)ShardedModelGather.For(fit);
         ITrainerCallback?[] all = [new TelemetryCallback(null), recorder, new FiniteWeightsCallback(DivergenceRemedy)];
         ITrainerCallback[] started = [.. all.OfType<ITrainerCallback>()];
         foreach (ITrainerCallback callback in started) callback.OnFitStart(fit);

@@ -63,6 +63,7 @@ internal sealed class LoopResults(LoopJob job, LoopNegotiator negotiator, LoopRe
     /// <summary>Returns the sum of the participants' values.</summary>
     public double Sum(double value)
     {
+        job.Extra.Local.CheckSummand(value, job);
         if (!NegotiateReduction(new LoopProposal(LoopOperation.Reduce, Value: IsDummy ? 0 : value))) return double.NaN;
         double sum = 0;
         foreach (LoopProposal proposal in negotiator.Proposals) sum += negotiator.IsParticipant(proposal) ? proposal.Value : 0;
@@ -70,14 +71,20 @@ internal sealed class LoopResults(LoopJob job, LoopNegotiator negotiator, LoopRe
     }
 
     /// <summary>Concatenates the participants' rows. A proposal carries the number of rows, and the bytes of one row.</summary>
-    public Tensor Gather(Tensor rows)
+    public Tensor Gather(Tensor rows, bool withGradient)
     {
         using DisposeScope scope = NewDisposeScope();
-        Tensor local = rows.detach().narrow(0, 0, IsDummy ? 0 : rows.shape[0]);
+        bool cutsGraph = !withGradient && DifferentiableCollectives.IsInGraph(rows);
+        if (!withGradient) rows = rows.detach();
+        Tensor local = rows.narrow(0, 0, IsDummy ? 0 : rows.shape[0]);
         try
         {
             var proposal = new LoopProposal(LoopOperation.Gather, Weight: local.shape[0], Value: UnevenRows.CountRowBytes(rows));
-            if (NegotiateReduction(proposal)) return GatherRows(local).MoveToOuterDisposeScope();
+            if (NegotiateReduction(proposal))
+            {
+                Tensor all = GatherRows(local);
+                return (cutsGraph ? job.Gathers.RecordCut(all) : all).MoveToOuterDisposeScope();
+            }
         }
         catch (SkeinException error)
         {
@@ -85,20 +92,28 @@ internal sealed class LoopResults(LoopJob job, LoopNegotiator negotiator, LoopRe
         }
 
         // This code will be repeated, or the loop is ending, so the local rows are only a placeholder.
-        return rows.detach().clone().MoveToOuterDisposeScope();
+        return rows.clone().MoveToOuterDisposeScope();
     }
 
-    /// <summary>Writes the model with the given index to a file, from one rank.</summary>
-    public void Save(string path, int model)
+    /// <summary>Writes one of the loop's models, or a registered one, to a file, from one rank.</summary>
+    public void Save(string path, nn.Module model)
     {
+        int index = job.Models.IndexOf(model);
+        if (index < 0 && !job.Extra.Contains(model))
+        {
+            throw new ArgumentException(
+                "the loop lacks this model: pass it to Add with its optimizer or, if it has none, to ExtraState.Register", nameof(model));
+        }
+
         do
         {
             recovery.EnsureAttached();
             if (!negotiator.CanNegotiate) return;
             try
             {
-                if (AreParametersSharded) SaveSharded(path, model);
-                else SaveUnsharded(path, model);
+                if (index >= 0 && AreParametersSharded) SaveSharded(path, index);
+                else if (index >= 0 && job.LocalSteps.HaveDiverged) SaveAverage(path, index);
+                else SaveUnsharded(path, model, index);
                 return;
             }
             catch (SkeinException error)
@@ -130,7 +145,8 @@ internal sealed class LoopResults(LoopJob job, LoopNegotiator negotiator, LoopRe
     /// <summary>Takes part, without data, in a save or gather that only other ranks have called. Collective.</summary>
     public void ShadowOperation(LoopProposal selected)
     {
-        if (selected.Operation == LoopOperation.Save && AreParametersSharded) GatherAndWriteModel(selected.Subject, null);
+        bool savesLoopModel = selected is { Operation: LoopOperation.Save, Subject: >= 0 };
+        if (savesLoopModel && AreParametersSharded) GatherAndWriteModel(selected.Subject, null);
         if (selected.Operation == LoopOperation.Gather)
         {
             using Tensor noRows = empty([0, (long)selected.Value], uint8);
@@ -147,13 +163,36 @@ internal sealed class LoopResults(LoopJob job, LoopNegotiator negotiator, LoopRe
     private bool AreParametersSharded => job.Generation.Strategy.Layout.ForwardIsCollective;
 
     // The main rank writes before it negotiates, so that the file exists when any rank returns, even if the other ranks have exited.
-    private void SaveUnsharded(string path, int model)
+    private void SaveUnsharded(string path, nn.Module model, int index)
     {
         int rank = job.Group.Rank;
-        if (rank == 0) LoopModelFile.Write(job.Models.All[model], path);
-        if (!negotiator.Negotiate(new LoopProposal(LoopOperation.Save, model))) return;
+        if (rank == 0) Write();
+        if (!negotiator.Negotiate(new LoopProposal(LoopOperation.Save, index))) return;
         // Rank 0 has not called Save, so the first rank that has writes the file.
-        if (rank > 0 && rank == FindFirstParticipant()) LoopModelFile.Write(job.Models.All[model], path);
+        if (rank > 0 && rank == FindFirstParticipant()) Write();
+
+        void Write()
+        {
+            if (index >= 0) LoopModelFile.Write(job.Models.All[index], path);
+            else LoopModelFile.Write(model, path);
+        }
+    }
+
+    // Between two synchronizations of local SGD.
+    private void SaveAverage(string path, int index)
+    {
+        LoopModel model = job.Models.All[index];
+        if (!negotiator.Negotiate(new LoopProposal(LoopOperation.Save, index))) return;
+        if (negotiator.IsUnanimous)
+        {
+            job.LocalSteps.Average();
+            SaveUnsharded(path, model.Module, index);
+            return;
+        }
+
+        // The other ranks have already taken further steps, so the latest average is that of the last synchronization.
+        job.Inform("under local SGD, a Save that only some ranks call between two steps writes the weights of the last synchronization");
+        if (job.Group.Rank == FindFirstParticipant()) LoopModelFile.WriteLastAverage(model, path);
     }
 
     private void SaveSharded(string path, int model)
@@ -216,11 +255,19 @@ internal sealed class LoopResults(LoopJob job, LoopNegotiator negotiator, LoopRe
         LoopProposal[] all = negotiator.Proposals.ToArray();
         if (Array.Exists(all, proposal => negotiator.IsParticipant(proposal) && proposal.Value != negotiator.Selected.Value))
         {
-            job.Fail(new InvalidOperationException("the ranks gather rows of different sizes: pad them to the same shape"));
+            negotiator.Fail("the ranks gather rows of different sizes: pad them to the same shape");
         }
 
+        bool isInGraph = DifferentiableCollectives.IsInGraph(local);
+        if (isInGraph && !negotiator.IsUnanimous)
+        {
+            negotiator.Fail($"{negotiator.FormatAbsentRanks()} did not call Gather with the others, but with gradient: true every rank "
+                + "must: call it on every rank, or evaluate under no_grad()");
+        }
+
+        job.Gathers.IsBackwardCollective |= isInGraph;
         long[] counts = Array.ConvertAll(all, proposal => negotiator.IsParticipant(proposal) ? (long)proposal.Weight : 0);
-        return UnevenRows.Gather(job.Group, local, counts);
+        return DifferentiableCollectives.GatherRows(negotiator.Group, local, counts);
     }
 
     private int FindFirstParticipant() => Array.FindIndex(negotiator.Proposals.ToArray(), proposal => negotiator.IsParticipant(proposal));

@@ -15,6 +15,7 @@ internal sealed class LoopStepChecks(LoopJob job, LoopNegotiator negotiator)
 
     // The squared norm of the gradients after the last Backward; null if this step is not checked.
     private double? accumulatedNorm;
+    private int inspectedCalls;
 
     public static void CheckArguments(Tensor? loss, double? weight)
     {
@@ -29,13 +30,23 @@ internal sealed class LoopStepChecks(LoopJob job, LoopNegotiator negotiator)
         }
     }
 
-    /// <summary>Ends the job if only some ranks make the current call under ZeRO stage 3, whose backward pass is collective.</summary>
-    public void FailIfShardedRankSkips()
+    /// <summary>Called if only some ranks make the current call. Ends the job if its backward pass needs all of them.</summary>
+    public void FailIfBackwardIsCollective()
     {
-        if (negotiator.IsUnanimous || !job.Generation.Strategy.Layout.ForwardIsCollective) return;
+        bool isSharded = job.Generation.Strategy.Layout.ForwardIsCollective;
+        if (!isSharded && !job.Gathers.IsBackwardCollective) return;
+        string cause = isSharded ? "under ZeRO stage 3" : "after a Gather with a gradient";
         job.Fail(new InvalidOperationException(
-            $"{negotiator.FormatAbsentRanks()} skipped step {job.Generation.Steps + 1}, but under ZeRO stage 3 "
-            + "every rank must run the backward pass: call Step with weight: 0 instead, or use --zero 2"));
+            $"{negotiator.FormatAbsentRanks()} skipped step {job.Generation.Steps + 1}, but {cause} every rank must run the backward "
+            + $"pass: call Step with weight: 0 instead{(isSharded ? ", or use --zero 2" : "")}"));
+    }
+
+    /// <summary>Inspects the code around the program's first calls of <c>Step</c> and <c>Backward</c>.</summary>
+    public void WarnOfLeftoverCalls()
+    {
+        if (inspectedCalls == CheckedSteps || job.Group.Rank > 0) return;
+        inspectedCalls++;
+        LeftoverCalls.WarnOfCaller(job.Warn);
     }
 
     /// <summary>Warns if one epoch has drawn more batches than the checkpoint interval, in a plain <c>for</c> loop.</summary>
@@ -62,7 +73,8 @@ internal sealed class LoopStepChecks(LoopJob job, LoopNegotiator negotiator)
     /// <summary>Warns of a step that is outside all loops, whose batch is not split, or whose gradients the program has changed.</summary>
     /// <param name="loss">The loss that the program has passed; or null.</param>
     /// <param name="hasAccumulated">Whether <c>Backward</c> has accumulated gradients since the last step.</param>
-    public void WarnOfMistakes(Tensor? loss, bool hasAccumulated)
+    /// <param name="hasNegotiated">Whether the ranks have negotiated the call, so that their weights are known.</param>
+    public void WarnOfMistakes(Tensor? loss, bool hasAccumulated, bool hasNegotiated)
     {
         if (job.Position.Current.Depth == 0 && job.Generation.IsRestorable)
         {
@@ -82,6 +94,7 @@ internal sealed class LoopStepChecks(LoopJob job, LoopNegotiator negotiator)
                 + "clip_grad_norm_, pass maxNorm to Step");
         }
 
+        if (!hasNegotiated) return;
         // If all ranks have the same weight, the gradients of a plain loss.backward() average correctly, unless the program clips them.
         double totalWeight = negotiator.SumWeights();
         bool mayBeWrong = totalWeight == 0 || totalWeight != negotiator.Selected.Weight * job.Group.WorldSize;

@@ -2,9 +2,6 @@ using System.Diagnostics;
 using Skein.Collectives;
 using Skein.Collectives.Chaos;
 using Skein.Training.LibTorch;
-using Skein.Training.Telemetry;
-using TorchSharp;
-using TorchSharp.Modules;
 using static TorchSharp.torch;
 
 namespace Skein.Training;
@@ -14,9 +11,8 @@ namespace Skein.Training;
 /// <c>optimizer.step</c> in Hugging Face Accelerate. A step has these parts:
 /// <list type="number">
 /// <item>The ranks negotiate: they all-gather that they want to step, and the weights of their losses (by default, their samples).</item>
-/// <item>Each rank scales its mean loss by its fraction of the total weight, so that the reduced gradient is the global batch's.</item>
-/// <item>The strategy runs the backward pass, reduces and clips the gradients, and steps the optimizer.</item>
-/// <item>The gradients are cleared, and the step is recorded.</item>
+/// <item>Each rank computes its fraction of the total weight, by which its mean loss counts in the global batch's.</item>
+/// <item><see cref="LoopUpdates"/> runs the backward pass, reduces the gradients, and steps the optimizers.</item>
 /// </list>
 /// </summary>
 /// <remarks>
@@ -27,32 +23,77 @@ namespace Skein.Training;
 /// <c>Join</c>: it takes part in the collectives without a loss. A negotiation is <em>unanimous</em> if no rank shadows.
 /// </para>
 /// <para>
-/// A job can resume only between two iterations, and the latest such boundary is its <em>resume point</em>. After a restore, the program
-/// <em>fast-forwards</em>: it runs on to the saved iteration, and its calls on the way have no effect.
+/// On a network, negotiating first would add a round trip to the step. So a rank <em>commits</em> to a plain step: it assumes that all
+/// ranks take it, and negotiates in the background. Before the update, it corrects the gradient for any rank that has shadowed. Under local
+/// SGD, a step that does not communicate is not negotiated at all.
+/// </para>
+/// <para>
+/// After a restore, the program <em>fast-forwards</em>: it runs on to the saved iteration, and its calls on the way have no effect.
 /// </para>
 /// </remarks>
-internal sealed class LoopSteps(LoopJob job, LoopNegotiator negotiator, LoopRecovery recovery)
+internal sealed class LoopSteps
 {
-    private readonly LoopStepChecks checks = new(job, negotiator);
+    private readonly LoopJob job;
+    private readonly LoopNegotiator negotiator;
+    private readonly LoopRecovery recovery;
+    private readonly LoopStepChecks checks;
+    private readonly LoopUpdates updates;
 
-    // Measures this rank's gradient norm before the reduction, which can reveal a faulty machine.
-    private readonly LocalGradientNorm localNorm = new();
-
-    // The optimizers that have stepped in the current training step, and the set of ranks (the elastic generation) in which they did.
-    private readonly HashSet<LoopOptimizer> stepped = [];
-    private LoopGeneration? steppedGeneration;
-
-    // Whether Backward has accumulated gradients since the last step.
+    // Whether Backward has accumulated gradients: since the last step, and ever.
     private bool hasAccumulated;
+    private bool hasEverAccumulated;
+
+    // Whether the current call is the first of its loop, and whether the current iteration has called Step or Backward.
+    private bool isFirstCall;
+    private bool hasIterationTrained;
     private long lastStepEnd = Stopwatch.GetTimestamp();
 
-    /// <summary>Whether every optimizer has stepped in the current iteration, with the current set of ranks.</summary>
-    public bool HasSteppedAll => stepped.Count == job.Models.Optimizers.Count && steppedGeneration == job.Generation;
+    public LoopSteps(LoopJob job, LoopNegotiator negotiator, LoopRecovery recovery)
+    {
+        this.job = job;
+        this.negotiator = negotiator;
+        this.recovery = recovery;
+        checks = new LoopStepChecks(job, negotiator);
+        updates = new LoopUpdates(job, checks);
+    }
 
-    // The position, clock and metrics of the training run.
-    private FitState State => job.Generation.State!;
+    /// <inheritdoc cref="LoopUpdates.HasSteppedAll"/>
+    public bool HasSteppedAll => updates.HasSteppedAll;
 
-    public void BeginIteration() => stepped.Clear();
+    private LoopLocalSteps LocalSteps => job.LocalSteps;
+
+    // Whether the call needs collectives besides the strategy's, or must tell a rank that skips it that its loop trains.
+    private bool NeedsNegotiationFirst => isFirstCall || job.Gathers.IsBackwardCollective || job.Models.HaveUnfrozen;
+
+    public void BeginIteration()
+    {
+        hasIterationTrained = false;
+        updates.BeginIteration();
+        job.Gathers.Reset();
+        LocalSteps.BeginIteration();
+    }
+
+    /// <summary>Called after the program's loop body. Under local SGD, it makes up for a step that this rank has skipped.</summary>
+    public void EndIteration(LoopLevel level)
+    {
+        LocalSteps.EndIteration(hasIterationTrained);
+        bool stepsInEveryIteration = level is { HasTrained: true, Kind: not LoopKind.Epochs, InnerLoopCount: 0 } && !hasEverAccumulated;
+        // The ranks synchronize after the same number of steps, and this rank cannot know whether the others have skipped too.
+        if (stepsInEveryIteration && !hasIterationTrained && !job.HasEnded && LocalSteps.AreActive)
+        {
+            negotiator.CountSkippedStep();
+            Step(loss: null, maxNorm: null, LoopModels.AllOptimizers, weight: null);
+        }
+
+        EndLoopBody();
+    }
+
+    /// <summary>Releases what the loop body's last step has left, also after a <c>break</c>.</summary>
+    public void EndLoopBody()
+    {
+        job.Gradients.DiscardSetAside();
+        job.Generation.Records?.Flush();
+    }
 
     /// <inheritdoc cref="DistributedLoop.Step"/>
     public float Step(Tensor? loss, double? maxNorm, int optimizer, double? weight)
@@ -65,7 +106,10 @@ internal sealed class LoopSteps(LoopJob job, LoopNegotiator negotiator, LoopReco
                 double localWeight = loss is null ? 0 : ComputeWeight(weight);
                 // The proposal carries the call's arguments to the ranks that shadow it. A maxNorm of 0 stands for no clipping.
                 var proposal = new LoopProposal(LoopOperation.Step, Subject: optimizer, Weight: localWeight, Value: maxNorm ?? 0);
-                if (negotiator.Negotiate(proposal)) return RunStep(loss, ComputeFraction(localWeight));
+                float? result = LocalSteps.AreActive
+                    ? StepLocally(loss, proposal, hasWeight: weight is not null)
+                    : StepTogether(loss, proposal, hasWeight: weight is not null);
+                if (result is { } meanLoss) return meanLoss;
             }
         }
         catch (SkeinException error)
@@ -74,7 +118,7 @@ internal sealed class LoopSteps(LoopJob job, LoopNegotiator negotiator, LoopReco
         }
 
         // The step has no effect: a restored checkpoint contains it, a recovery will repeat it, or another rank has left the loop.
-        ClearGradients(except: []);
+        DiscardGradients();
         return (float)(loss?.ReadNumber() ?? 0);
     }
 
@@ -84,16 +128,18 @@ internal sealed class LoopSteps(LoopJob job, LoopNegotiator negotiator, LoopReco
         if (!TryBeginCall(loss, weight)) return;
         try
         {
+            hasEverAccumulated = true;
             double localWeight = ComputeWeight(weight);
-            if (!negotiator.Negotiate(new LoopProposal(LoopOperation.Backward, Weight: localWeight))) return;
-            PrepareModels(loss);
+            bool negotiates = !LocalSteps.AreActive || NeedsNegotiationFirst;
+            if (negotiates && !negotiator.Negotiate(new LoopProposal(LoopOperation.Backward, Weight: localWeight))) return;
+            bool runsOnAllRanks = !negotiates || negotiator.IsUnanimous;
+            PrepareModels(loss, runsOnAllRanks, hasNegotiated: negotiates);
             hasAccumulated = true;
 
-            // The next Step averages the gradients over the ranks, which cancels the world size.
-            using Tensor scaled = loss * (job.Group.WorldSize * ComputeFraction(localWeight));
-            StepPhase previousPhase = State.Clock.Enter(StepPhase.Backward);
-            RunBackward(() => scaled.backward(), modelToSync: null);
-            State.Clock.Enter(previousPhase);
+            double fraction = LocalSteps.AreActive
+                ? LocalSteps.EstimateFraction(localWeight, isGiven: weight is not null)
+                : ComputeFraction(localWeight);
+            updates.Accumulate(loss, fraction, runsOnAllRanks);
             checks.RecordAccumulatedGradients();
         }
         catch (SkeinException error)
@@ -102,139 +148,158 @@ internal sealed class LoopSteps(LoopJob job, LoopNegotiator negotiator, LoopReco
         }
     }
 
-    /// <summary>Runs the step that the ranks have just negotiated, and returns the mean loss of the global batch. Collective.</summary>
-    /// <param name="loss">This rank's mean loss; null if it has none.</param>
-    /// <param name="fraction">This rank's fraction of the total weight.</param>
-    private float RunStep(Tensor? loss, double fraction)
+    /// <summary>Takes part, without a loss, in a <c>Backward</c> or <c>Step</c> that only other ranks have called. Collective.</summary>
+    public void ShadowOperation(LoopProposal selected)
     {
-        using DisposeScope scope = NewDisposeScope();
-        // A shadowing rank has no arguments of its own, so all ranks use those of the selected proposal.
-        int optimizerIndex = negotiator.Selected.Subject;
-        double? maxNorm = negotiator.Selected.Value > 0 ? negotiator.Selected.Value : null;
-        PrepareModels(loss);
+        // A committed rank is already in its step.
+        if (selected.Operation is not (LoopOperation.Backward or LoopOperation.Step) || negotiator.IsInBackground) return;
+        // The operation changes this rank's state, and makes the current loop a training loop, as the rank's own call would have.
+        job.Generation.IsAtResumePoint = false;
+        job.Position.RecordTraining();
+        if (selected.Operation == LoopOperation.Backward)
+        {
+            PrepareModels(loss: null, runsOnAllRanks: false, hasNegotiated: true);
+            hasAccumulated = true;
+            hasEverAccumulated = true;
+            return;
+        }
 
-        float meanLoss = job.Models.Optimizers.Count == 1
-            ? RunSingleOptimizerStep(loss, fraction, maxNorm) : RunMultiOptimizerStep(optimizerIndex, loss, fraction, maxNorm);
-        State.Clock.Enter(StepPhase.Other);
+        if (selected.Synchronizes) SkipToSynchronization(selected.Subject);
+        RunNegotiatedStep(loss: null, fraction: 0);
+    }
+
+    /// <summary>Joins the collectives of a step to which other ranks had committed when a rank left the loop. Collective.</summary>
+    public void JoinCommittedStep(LoopProposal committed)
+    {
+        DiscardGradients();
+        if (committed.Synchronizes) SkipToSynchronization(committed.Subject);
+        RunStep(loss: null, UpdatePlan.Of(committed, fraction: 0) with { Confirm = LocalSteps.AreActive ? null : static () => 0 });
+    }
+
+    /// <summary>
+    /// Brings all ranks to the same step after a <c>break</c> under local SGD, of which the other ranks have learned only later.
+    /// Collective.
+    /// </summary>
+    public void AlignLocalSteps()
+    {
+        if (!LocalSteps.AreActive) return;
+        TrainerState state = job.Generation.State!.Trainer;
+        long[] position = state.Position.ToNumbers();
+        double[] stepsByRank = [.. job.Generation.Strategy.Gather([state.Position.TotalSteps]).Select(static values => values[0])];
+        job.Group.Broadcast<long>(position, root: Array.IndexOf(stepsByRank, stepsByRank.Max()));
+        for (int optimizer = 0; optimizer < job.Models.Optimizers.Count; optimizer++)
+        {
+            LocalSgd strategy = job.Models.Optimizers[optimizer].Owner.LocalSgd!;
+            long maxSteps = state.AllReduceMax(strategy.Steps);
+            while (strategy.Steps < maxSteps) RunEmptyStep(optimizer);
+        }
+
+        state.Position = TrainingPosition.OfNumbers(position);
+    }
+
+    /// <summary>Takes a step whose gradients the ranks average. Returns null if another rank has left the loop. Collective.</summary>
+    private float? StepTogether(Tensor? loss, LoopProposal proposal, bool hasWeight)
+    {
+        // The correction for a shadowing rank scales the whole gradient, which must therefore come from this loss alone.
+        bool isPlainStep = loss is not null && !hasWeight && !hasEverAccumulated && !job.Models.BatchNorm.HasLayers;
+        if (!isPlainStep || !MayCommit() || job.Position.BatchSizes is not { Global: > 0 and int samples })
+        {
+            return negotiator.Negotiate(proposal) ? RunNegotiatedStep(loss, ComputeFraction(proposal.Weight)) : null;
+        }
+
+        UpdatePlan plan = UpdatePlan.Of(proposal, proposal.Weight / samples) with { Confirm = ConfirmStep };
+        float meanLoss = RunCommittedStep(loss, proposal with { AssumedWeight = samples }, plan);
+        return negotiator.PendingBreak is null ? meanLoss : null;
+    }
+
+    /// <summary>Takes a step of local SGD. Returns null if another rank has left the loop.</summary>
+    private float? StepLocally(Tensor? loss, LoopProposal proposal, bool hasWeight)
+    {
+        double fraction = loss is null ? 0 : LocalSteps.EstimateFraction(proposal.Weight, hasWeight);
+        proposal = proposal with { Synchronizes = LocalSteps.DoesStepCommunicate(proposal.Subject) };
+        if (proposal.Synchronizes && MayCommit())
+        {
+            return RunCommittedStep(loss, proposal with { AssumedWeight = 1 }, UpdatePlan.Of(proposal, fraction));
+        }
+
+        bool negotiates = proposal.Synchronizes || NeedsNegotiationFirst;
+        if (negotiates) return negotiator.Negotiate(proposal) ? RunNegotiatedStep(loss, fraction) : null;
+        PrepareModels(loss, runsOnAllRanks: true, hasNegotiated: false);
+        return RunStep(loss, UpdatePlan.Of(proposal, fraction));
+    }
+
+    private bool MayCommit() => negotiator.CanRunInBackground && job.Models.Optimizers.Count == 1 && !NeedsNegotiationFirst;
+
+    /// <summary>Runs a step while it is being negotiated in the background. Collective.</summary>
+    private float RunCommittedStep(Tensor? loss, LoopProposal proposal, UpdatePlan plan)
+    {
+        PrepareModels(loss, runsOnAllRanks: true, hasNegotiated: false);
+        negotiator.BeginInBackground(proposal);
+        float meanLoss;
+        try
+        {
+            meanLoss = RunStep(loss, plan);
+        }
+        catch (SkeinException)
+        {
+            // If the negotiation has found a mismatch, that is the cause.
+            negotiator.WaitForBackground();
+            throw;
+        }
+
+        negotiator.CompleteCommittedStep();
+        return meanLoss;
+    }
+
+    /// <summary>Runs the step that the ranks have just negotiated. Collective.</summary>
+    private float RunNegotiatedStep(Tensor? loss, double fraction)
+    {
+        PrepareModels(loss, negotiator.IsUnanimous, hasNegotiated: true);
+        bool followsCommitted = negotiator.AssumedWeight is not null && !LocalSteps.AreActive;
+        // A shadowing rank has no arguments of its own, so all ranks use those of the selected proposal.
+        UpdatePlan plan = UpdatePlan.Of(negotiator.Selected, fraction) with
+        {
+            RunsOnAllRanks = negotiator.IsUnanimous,
+            Confirm = followsCommitted ? ConfirmStep : null,
+        };
+        float meanLoss = RunStep(loss, plan);
+        negotiator.CompleteCommittedStep();
+        return meanLoss;
+    }
+
+    private float RunStep(Tensor? loss, UpdatePlan plan)
+    {
+        float meanLoss = updates.Run(loss, plan with { HasAccumulated = hasAccumulated });
+        hasAccumulated = false;
+        checks.ForgetAccumulatedGradients();
         lastStepEnd = Stopwatch.GetTimestamp();
         return meanLoss;
     }
 
-    /// <summary>The usual step: steps the loop's only optimizer, clears the gradients, and records the step.</summary>
-    private float RunSingleOptimizerStep(Tensor? loss, double fraction, double? maxNorm)
+    /// <inheritdoc cref="UpdatePlan.Confirm"/>
+    private double ConfirmStep()
     {
-        stepped.Clear();
-        steppedGeneration = job.Generation;
-        job.Generation.Records!.BeginStep();
-        (LossStep step, float meanLoss) = StepOptimizer(job.Models.Optimizers[0], loss, fraction, maxNorm);
-        ClearGradients(except: []);
-        job.Generation.Records!.EndStep(meanLoss, step, job.Position.BatchSizes ?? default);
-        return meanLoss;
+        negotiator.CompleteCommittedStep();
+        return negotiator.PendingBreak is null ? negotiator.SumWeights() / negotiator.AssumedWeight!.Value : 0;
     }
 
-    /// <summary>Has the strategy run the backward pass, reduce and clip the gradients, and step one optimizer. Collective.</summary>
-    private (LossStep Step, float MeanLoss) StepOptimizer(LoopOptimizer optimizer, Tensor? loss, double fraction, double? maxNorm)
+    // A rank of local SGD that has taken fewer steps than the others must count them, to synchronize the same parameters.
+    private void SkipToSynchronization(int optimizer)
     {
-        checks.WarnIfResumeWouldDiffer(optimizer);
-        Strategy strategy = optimizer.Owner.Strategy!;
-        // Reductions can overlap the backward pass only if every rank runs one. If a rank shadows, they follow the pass in a fixed order.
-        LoopModel? modelToSync = negotiator.IsUnanimous ? optimizer.Owner : null;
-        var step = new LossStep(optimizer.Optimizer, optimizer.UpdatedParameters, loss, fraction)
-        {
-            Position = State.Position,
-            // The norm to clip the reduced gradient to, and whether that gradient's norm is measured for the log.
-            MaxNorm = maxNorm,
-            MeasuresNorm = TrainingStep.IsNormDue(State.Position, strategy),
-            // The local norm must belong to this loss alone: an earlier Backward or another optimizer would distort it.
-            Norm = !hasAccumulated && job.Models.Optimizers.Count == 1 ? localNorm : null,
-            WrapBackward = backward => RunBackward(backward, modelToSync),
-            BeforeUpdate = _ => OnBeforeUpdate(),
-        };
-        State.Clock.Enter(StepPhase.Backward);
-        strategy.Layout.BeginCustomStep();
-        StepOutcome outcome = strategy.Run(step);
-        stepped.Add(optimizer);
-        return (step, outcome.Loss);
+        while (!LocalSteps.DoesStepCommunicate(optimizer)) RunEmptyStep(optimizer);
     }
 
-    /// <summary>Runs a backward pass with every model except <paramref name="modelToSync"/> under <c>no_sync</c>.</summary>
-    private void RunBackward(Action backward, LoopModel? modelToSync)
+    private void RunEmptyStep(int optimizer)
     {
-        job.Models.BatchNorm.BeginBackward(runsOnAllRanks: negotiator.IsUnanimous);
-        IDisposable?[] noSyncScopes = [.. job.Models.All.Select(model => model == modelToSync ? null : model.Strategy!.NoSync())];
-        try
-        {
-            backward();
-        }
-        finally
-        {
-            foreach (IDisposable? noSync in noSyncScopes) noSync?.Dispose();
-            job.Models.BatchNorm.BeginBackward(runsOnAllRanks: true);
-        }
-
-        // Autograd hooks must not throw, so they have only recorded their errors.
-        foreach (LoopModel model in job.Models.All)
-        {
-            foreach (BackwardFailure failure in model.Failures) failure.ThrowIfAny();
-        }
+        DiscardGradients();
+        RunStep(loss: null, new UpdatePlan(optimizer, MaxNorm: null, Fraction: 0));
     }
 
-    /// <summary>Like <c>zero_grad(set_to_none=True)</c> for all parameters except those of the given optimizers.</summary>
-    private void ClearGradients(LoopOptimizer[] except)
+    private void DiscardGradients()
     {
         hasAccumulated = false;
         checks.ForgetAccumulatedGradients();
-        foreach (LoopModel model in job.Models.All)
-        {
-            foreach (Parameter parameter in model.Parameters)
-            {
-                if (except.Length == 0 || !except.Any(optimizer => optimizer.Parameters.Contains(parameter))) parameter.grad = null;
-            }
-        }
-    }
-
-    /// <summary>Takes part, without a loss, in a <c>Backward</c> or <c>Step</c> that only other ranks have called. Collective.</summary>
-    public void ShadowOperation(LoopProposal selected)
-    {
-        if (selected.Operation is not (LoopOperation.Backward or LoopOperation.Step)) return;
-        // The operation changes this rank's state, and makes the current loop a training loop, as the rank's own call would have.
-        job.Generation.IsAtResumePoint = false;
-        job.Position.RecordTraining();
-        if (selected.Operation == LoopOperation.Step) RunStep(loss: null, fraction: 0);
-        else PrepareModels(loss: null);
-        hasAccumulated = selected.Operation == LoopOperation.Backward;
-    }
-
-    /// <summary>
-    /// Steps one or all optimizers of a loop that has several. For example, a GAN's iteration calls <c>Step</c> for the discriminator's
-    /// optimizer and then for the generator's. Both calls count as one training step, which ends when an optimizer steps again.
-    /// </summary>
-    private float RunMultiOptimizerStep(int optimizerIndex, Tensor? loss, double fraction, double? maxNorm)
-    {
-        IReadOnlyList<LoopOptimizer> all = job.Models.Optimizers;
-        IReadOnlyList<LoopOptimizer> optimizers = optimizerIndex == LoopModels.AllOptimizers ? all : [all[optimizerIndex]];
-
-        // 1. Find the other optimizers that the program is accumulating gradients for. The rest must not retain what this loss gives them,
-        // as the generator's loss does to the discriminator.
-        LoopOptimizer[] accumulating = optimizers.Count == all.Count ? [] : [.. all.Except(optimizers).Where(HasGradients)];
-
-        // 2. Begin a new training step, unless this call continues one. A step does not continue after the set of ranks has changed.
-        if (steppedGeneration != job.Generation || stepped.Overlaps(optimizers)) stepped.Clear();
-        steppedGeneration = job.Generation;
-        bool isNewStep = stepped.Count == 0;
-        if (isNewStep) job.Generation.Records!.BeginStep();
-
-        // 3. Step. The first optimizer's step runs the backward pass, which also computes the gradients of the other optimizers.
-        (LossStep firstStep, float meanLoss) = StepOptimizer(optimizers[0], loss, fraction, maxNorm);
-        for (int i = 1; i < optimizers.Count; i++) StepOptimizer(optimizers[i], loss: null, fraction: 0, maxNorm);
-        ClearGradients(except: accumulating);
-
-        // 4. Record the first call's loss as the training step's loss, and a later call's as a metric.
-        if (isNewStep) job.Generation.Records!.EndStep(meanLoss, firstStep, job.Position.BatchSizes ?? default);
-        else State.Log($"loss_{optimizerIndex + 1}", meanLoss);
-        return meanLoss;
-
-        static bool HasGradients(LoopOptimizer optimizer) => optimizer.Parameters.Any(LoopModel.HasGradient);
+        job.Gradients.Clear(except: []);
     }
 
     /// <summary>Returns the weight of this rank's loss: by default its number of samples, and 0 if its only sample is a dummy.</summary>
@@ -245,34 +310,35 @@ internal sealed class LoopSteps(LoopJob job, LoopNegotiator negotiator, LoopReco
         null => given ?? 1,
     };
 
-    private double ComputeFraction(double localWeight) => localWeight > 0 ? localWeight / negotiator.SumWeights() : 0;
+    private double ComputeFraction(double localWeight) =>
+        localWeight > 0 ? localWeight / (negotiator.AssumedWeight ?? negotiator.SumWeights()) : 0;
 
     /// <summary>Validates a call, and attaches the models if necessary. Returns false if the call must have no effect.</summary>
     private bool TryBeginCall(Tensor? loss, double? weight)
     {
         LoopStepChecks.CheckArguments(loss, weight);
         recovery.EnsureAttached();
+        job.Site?.RecordStep(loss, weight);
         if (job.Position.IsFastForwarding) return false;
+        hasIterationTrained = true;
         // This tells training loops, which a resumed program must not repeat, from evaluation loops.
+        isFirstCall = !job.Position.Current.HasTrained;
         job.Position.RecordTraining();
         checks.WarnIfCheckpointsAreDelayed();
+        checks.WarnOfLeftoverCalls();
         return negotiator.CanNegotiate;
     }
 
     /// <summary>Registers newly unfrozen parameters with the strategies, and checks the call for common mistakes. Collective.</summary>
-    private void PrepareModels(Tensor? loss)
+    private void PrepareModels(Tensor? loss, bool runsOnAllRanks, bool hasNegotiated)
     {
-        checks.FailIfShardedRankSkips();
+        if (!runsOnAllRanks) checks.FailIfBackwardIsCollective();
+        LocalSteps.CheckSupported();
+        job.Gathers.CheckLoss(loss);
+        // Attaching again starts a new round of local SGD, from equal weights.
+        if (job.Models.HaveUnfrozen) LocalSteps.Average();
         foreach (LoopModel model in job.Models.All) model.ReattachIfUnfrozen();
-        checks.WarnOfMistakes(loss, hasAccumulated);
-    }
-
-    // From here on the weights change, so after a failure they can no longer serve as the weights of the resume point.
-    private void OnBeforeUpdate()
-    {
-        State.Clock.Enter(StepPhase.Optimizer);
-        State.Trainer.Membership?.BeforeUpdate();
-        job.Generation.WeightsMatchResumePoint = false;
+        checks.WarnOfMistakes(loss, hasAccumulated, hasNegotiated);
     }
 
     private void HandleFailure(SkeinException error)

@@ -16,9 +16,16 @@ internal sealed class LossStep(optim.Optimizer optimizer, IReadOnlyList<Paramete
     : TrainingStep(optimizer, updated, weight: 1, stop: false)
 {
     private double lossScale;
+    private bool hasOverflowed;
 
     /// <summary>Runs the given backward pass, with the loop's other models under <c>no_sync</c>.</summary>
     public required Action<Action> WrapBackward { get; init; }
+
+    /// <summary>The loss scale of float16, by which the gradients are too large until the update; otherwise 1.</summary>
+    public double LossFactor { get; init; } = 1;
+
+    /// <summary>Returns whether the reduced gradients have overflowed, so that the update is skipped; null without a loss scale.</summary>
+    public Func<bool>? DetectOverflow { get; init; }
 
     /// <summary>This rank's loss, once the step has run; null if it has no weight.</summary>
     public double? LocalLoss { get; private set; }
@@ -26,26 +33,49 @@ internal sealed class LossStep(optim.Optimizer optimizer, IReadOnlyList<Paramete
     /// <summary>Measures the norm of this rank's gradient; null if earlier backward passes or other optimizers would distort it.</summary>
     public LocalGradientNorm? Norm { get; init; }
 
+    /// <inheritdoc cref="UpdatePlan.Confirm"/>
+    public Func<double>? Confirm { get; init; }
+
+    /// <summary>Whether the step has changed nothing, because <see cref="Confirm"/> has returned 0.</summary>
+    public bool IsDiscarded { get; private set; }
+
     internal override LocalGradientNorm? LocalNorm => Norm;
+
+    internal override bool IsOfDistributedLoop => true;
 
     /// <summary>Returns the measurement of the gradient of this rank's unscaled loss; null if this step has not measured it.</summary>
     public LocalGradient? ConsumeLocalGradient()
     {
-        if (Norm?.ReadAndReset(modelPart: 0) is not { } scaled || LocalLoss is not { } localLoss) return null;
-        return scaled with { Norm = scaled.Norm / lossScale, Loss = localLoss };
+        if (Norm?.ReadAndReset(modelPart: 0) is not { } scaled || LocalLoss is not { } localLoss || hasOverflowed) return null;
+        return scaled with { Norm = scaled.Norm / (lossScale * LossFactor), Loss = localLoss };
     }
 
     internal override StepOutcome Run(double scale, Action<Tensor, bool> backward, int passes)
     {
-        lossScale = scale * fraction;
+        // Local SGD averages the ranks' updates instead of their gradients, which cancels the world size in the same way.
+        lossScale = (Owner.UpdatesLocally ? Owner.WorldSize : scale) * fraction;
         if (loss is not null)
         {
-            using Tensor? scaled = lossScale == 1 ? null : loss * lossScale;
+            using Tensor? scaled = lossScale * LossFactor == 1 ? null : loss * (lossScale * LossFactor);
             WrapBackward(() => backward(scaled ?? loss, true));
             if (fraction > 0) LocalLoss = loss.ReadNumber();
         }
 
         if (!Owner.KeepsSparseGradients) DenseGradients.Make(Owner.Trained);
         return new StepOutcome((float)(lossScale * (LocalLoss ?? 0)), Stop: false);
+    }
+
+    internal override StepOutcome Apply(StepOutcome outcome)
+    {
+        double weight = Confirm?.Invoke() ?? 1;
+        IsDiscarded = weight == 0;
+        if (IsDiscarded) return outcome;
+        outcome = outcome with { Loss = (float)(outcome.Loss / weight) };
+
+        hasOverflowed = DetectOverflow?.Invoke() == true;
+        // A skipped step still advances the state. An update divides the gradients by the weight, which also unscales them.
+        if (hasOverflowed) BeforeUpdate?.Invoke(outcome);
+        else base.Apply(outcome with { Weight = (float)(outcome.Weight * weight * LossFactor) });
+        return outcome;
     }
 }

@@ -56,12 +56,18 @@ internal static class DifferentiableCollectives
         using DisposeScope scope = NewDisposeScope();
         Tensor own = role == PassRole.Dummy ? rows.narrow(0, 0, 0) : rows;
         long[] counts = UnevenRows.Count(group, own);
-        long before = counts[..group.Rank].Sum();
-        first = role == PassRole.Dummy ? 0 : before;
-        if (!IsInGraph(rows)) return UnevenRows.Gather(group, own, counts).MoveToOuterDisposeScope();
+        first = role == PassRole.Dummy ? 0 : counts[..group.Rank].Sum();
+        return GatherRows(group, own, counts).MoveToOuterDisposeScope();
+    }
+
+    /// <summary>Concatenates the ranks' rows, given every rank's number of rows. Collective.</summary>
+    public static Tensor GatherRows(ProcessGroup group, Tensor rows, long[] counts)
+    {
+        if (!IsInGraph(rows)) return UnevenRows.Gather(group, rows, counts);
 
         // As a sum of tensors that are zero outside a rank's own rows, the gather needs no backward function of its own.
-        Tensor placed = cat([Zeros(before), own, Zeros(counts[(group.Rank + 1)..].Sum())]);
+        using DisposeScope scope = NewDisposeScope();
+        Tensor placed = cat([Zeros(counts[..group.Rank].Sum()), rows, Zeros(counts[(group.Rank + 1)..].Sum())]);
         return Sum(group, placed).MoveToOuterDisposeScope();
 
         Tensor Zeros(long count) => zeros([count, .. rows.shape[1..]], rows.dtype, rows.device);

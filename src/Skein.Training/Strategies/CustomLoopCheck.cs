@@ -43,6 +43,11 @@ internal sealed class CustomLoopCheck(Strategy strategy)
             Warn($"--strategy has no effect on this training: it applies only to a {nameof(DistributedLoop)}");
         }
 
+        if (!hasStepped && !IsOfDistributedLoop && LoopPrecision.Launched is not null)
+        {
+            Warn($"--precision has no effect on this training: it applies only to a {nameof(DistributedLoop)}");
+        }
+
         hasStepped = true;
     }
 

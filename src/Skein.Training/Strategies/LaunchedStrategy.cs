@@ -12,8 +12,14 @@ internal sealed record LaunchedStrategy
 {
     public const string Variable = "SKEIN_LOOP_STRATEGY";
 
-    /// <summary>The ZeRO stage; null for data parallel.</summary>
+    /// <summary>The ZeRO stage; null for another strategy.</summary>
     public ZeroStage? Zero { get; init; }
+
+    /// <summary>The settings of local SGD, apart from its compression; null for another strategy.</summary>
+    public LocalSgdOptions? LocalSgd { get; init; }
+
+    /// <summary>Whether the strategy is <see cref="AutoStrategy"/>.</summary>
+    public bool IsAuto { get; init; }
 
     public bool OffloadOptimizer { get; init; }
 
@@ -35,17 +41,18 @@ internal sealed record LaunchedStrategy
 
     public Strategy Create(ProcessGroup group)
     {
+        if (IsAuto) return new AutoStrategy(group);
         if (Zero is { } stage) return new ShardedDataParallel(group, new() { Stage = stage, OffloadOptimizer = OffloadOptimizer });
-        var options = new DataParallelOptions();
-        if (BucketBytes is { } bytes) options = options with { BucketBytes = bytes, RefinesBuckets = false };
-        if (Compression is null) return new DataParallel(group, options);
-
-        var compression = new CompressionOptions
+        CompressionOptions? compression = Compression is null ? null : new CompressionOptions
         {
             Rules = CompressionRules.Parse(Compression),
             WarmupSteps = CompressionWarmup,
             ClipNorm = CompressionClip,
         };
+        if (LocalSgd is not null) return new LocalSgd(group, LocalSgd with { Compression = compression });
+
+        var options = new DataParallelOptions();
+        if (BucketBytes is { } bytes) options = options with { BucketBytes = bytes, RefinesBuckets = false };
         return new DataParallel(group, options with { Compression = compression });
     }
 }

@@ -100,6 +100,9 @@ public class TrainingStep
     /// <summary>This rank's local batch; null in a custom training loop.</summary>
     internal StepBatch? Batch => batch;
 
+    /// <summary>Whether a <see cref="DistributedLoop"/> takes the step, which keeps its ranks in step and weights their losses.</summary>
+    internal virtual bool IsOfDistributedLoop => false;
+
     /// <summary>Measures this rank's gradient before it is averaged; null if nothing records that.</summary>
     internal virtual LocalGradientNorm? LocalNorm => batch?.LocalNorm;
 

@@ -66,7 +66,7 @@ internal static class EnvironmentPage
             new("SKEIN_TRANSPORT", "The transport between ranks: `auto` (the default), `tcp`, `shm` (shared memory) or `mpi`."),
             new("SKEIN_BACKEND", """
                 The way in which strategies send GPU tensors: `host` (through host memory) or `nccl`. All processes need the same value. The
-                default is `host`, but `skein train` uses [NCCL](../scale/gpus.md) where it works.
+                default is `host`, but `skein train` and a `DistributedLoop` use [NCCL](../scale/gpus.md) where it works.
                 """),
             new("SKEIN_ALGORITHM", """
                 The algorithm of the [collectives](collectives.md): `auto` (the default), `ring`, `halving-doubling`, `tree`,
@@ -125,6 +125,10 @@ internal static class EnvironmentPage
             new("SKEIN_RESTARTS", "The number of times that this rank has been restarted."),
             new("SKEIN_LOOP_STRATEGY", """
                 The launcher's `--strategy` and its options, for a [`DistributedLoop`](../own-model/distributed-loop.md).
+                """),
+            new("SKEIN_LOOP_PRECISION", "The launcher's `--precision`, for a `DistributedLoop`: `fp32`, `bf16-mixed` or `fp16-mixed`."),
+            new("SKEIN_LOOP_SITE", """
+                The options of `skein federated client`, for [a program that is a site](../federate/own-program.md). It holds no token.
                 """),
             new("SKEIN_SERVER_SETTINGS", """
                 The settings of the parameter servers, as JSON. Without this variable, their workers do not divide the data among them.

@@ -79,7 +79,8 @@ public sealed class DistributedLoopTests : IDisposable
     }
 
     [Theory]
-    [InlineData("--strategy local-sgd cannot serve a DistributedLoop", "--strategy", "local-sgd")]
+    [InlineData("on a slow network, use local-sgd or auto", "--strategy", "gossip")]
+    [InlineData("--local-steps needs --strategy local-sgd", "--local-steps", "4")]
     [InlineData("--zero needs --strategy sharded", "--zero", "2")]
     [InlineData("--compression", "--strategy", "sharded", "--compression", "fp16")]
     [InlineData("--zero", "--strategy", "sharded", "--zero", "4")]

@@ -23,6 +23,12 @@ internal sealed class LoopKit : IDisposable
     /// <summary>The ZeRO stage; 0 for data parallel.</summary>
     public int Zero { get; set; }
 
+    /// <summary>Replaces the strategy of <see cref="Zero"/>.</summary>
+    public Func<ProcessGroup, Strategy>? Strategy { get; set; }
+
+    /// <summary>Whether the ranks act as if they were on different hosts.</summary>
+    public bool IsOnNetwork { get; set; }
+
     public CheckpointOptions? Checkpoints { get; set; }
 
     public ElasticSize? Elastic { get; set; }
@@ -94,7 +100,8 @@ internal sealed class LoopKit : IDisposable
             {
                 HostProcess.Enter(lines.Enqueue, handlesSignals: false);
                 await Task.CompletedTask;
-                return program(new DistributedLoopOptions { Group = place, Strategy = CreateStrategy, Checkpoints = Checkpoints });
+                place = place with { StandsForCluster = IsOnNetwork };
+                return program(new() { Group = place, Strategy = Strategy ?? CreateStrategy, Checkpoints = Checkpoints });
             },
             Restarts);
     }

@@ -221,11 +221,11 @@ public sealed class LoopMistakeTests : IDisposable
     public void A_strategy_whose_ranks_have_different_weights_is_refused_by_name()
     {
         using Sequential model = CreateModel();
-        var options = new DistributedLoopOptions { Strategy = static group => new LocalSgd(group) };
+        var options = new DistributedLoopOptions { Strategy = static group => new Gossip(group) };
         using var optimizer = optim.SGD(model.parameters(), 0.1);
 
         var error = Assert.Throws<NotSupportedException>(() => new DistributedLoop(model, optimizer, null, options));
 
-        Assert.StartsWith("LocalSgd cannot serve a DistributedLoop", error.Message);
+        Assert.StartsWith("Gossip cannot serve a DistributedLoop", error.Message);
     }
 }

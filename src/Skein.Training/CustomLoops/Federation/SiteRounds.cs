@@ -43,6 +43,7 @@ internal sealed class SiteRounds(LoopJob job, LoopSite site, FederatedClientOpti
         if (!site.Run(Advance)) return false;
         long epoch = ((long)(round!.Round - 1) * plan.LocalEpochs) + epochsBegun++;
         level.MoveTo(epoch, level.Samples);
+        job.Position.TrainedPasses = Math.Max(job.Position.TrainedPasses, (int)epoch);
         level.Length = (long)plan.Rounds * plan.LocalEpochs;
         return true;
     }

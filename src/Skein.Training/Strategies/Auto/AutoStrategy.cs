@@ -11,14 +11,15 @@ namespace Skein.Training;
 /// <summary>
 /// Data parallelism that adapts to the network. It measures the links and the steps, and uses the least lossy method whose steps take at
 /// most a tenth longer than their computation: exact <see cref="DataParallel"/>, then with <c>int8</c> or <c>qsgd:4</c> compression, then
-/// <see cref="LocalSgd"/> with 2 to 64 local steps. It chooses again when the link changes. Ranks on one host always stay exact.
+/// <see cref="Training.LocalSgd"/> with 2 to 64 local steps. It chooses again when the link changes. Ranks on one host always stay exact.
 /// </summary>
 /// <remarks>
-/// Local steps need a <see cref="Trainer"/> whose ranks share one shuffled dataset. Their interval grows with the fit, up to an eighth of
-/// the steps that are done with SGD, and a 128th with other optimizers. It is halved if averaging the models raises the loss. During
-/// local steps, <see cref="StepInfo.Loss"/> is this rank's alone, so a callback must not derive the learning rate from it. The choices
-/// depend on timing, so two runs may differ. Checkpoints hold the current choice. Like <see cref="LocalSgd"/>, it does not support NCCL,
-/// float16 loss scaling, pruning or <see cref="Trainer{TBatch}.VerifyReplicas"/>. Not thread-safe.
+/// Local steps need a <see cref="Trainer"/> whose ranks share one shuffled dataset, or a <see cref="DistributedLoop"/> with one optimizer.
+/// Their interval grows with the fit, up to an eighth of the steps that are done with SGD, and a 128th with other optimizers. It is halved
+/// if averaging the models raises the loss. During local steps, <see cref="StepInfo.Loss"/> is this rank's alone, so a callback must not
+/// derive the learning rate from it. The choices depend on timing, so two runs may differ. Checkpoints hold the current choice. Like
+/// <see cref="Training.LocalSgd"/>, it does not support NCCL, float16 loss scaling, pruning or
+/// <see cref="Trainer{TBatch}.VerifyReplicas"/>. Not thread-safe.
 /// <para>
 /// Streams, per-rank data and sorted image shards rule local steps out, as do a learning rate that follows the training loss and
 /// <c>MaxGradientValue</c>. Weights in bfloat16 are not compressed.
@@ -65,6 +66,9 @@ public sealed class AutoStrategy : GroupStrategy, IChoosesMethod, IDeclaresTrait
     public long Seed { get; init; }
 
     internal SyncMethod Method { get; private set; } = SyncMethod.Exact;
+
+    /// <summary>The strategy of the current method, if that is local SGD; otherwise null.</summary>
+    internal LocalSgd? LocalSgd => inner as LocalSgd;
 
     /// <summary>The number of steps with compression or local SGD, including those before a resume.</summary>
     internal long LossySteps { get; private set; }
@@ -245,7 +249,7 @@ public sealed class AutoStrategy : GroupStrategy, IChoosesMethod, IDeclaresTrait
 
     private string? FindObstacleToLocalSteps(TrainingStep step)
     {
-        if (step.Batch is null) return "local steps need a Trainer";
+        if (step.Batch is null && !step.IsOfDistributedLoop) return "local steps need a Trainer or a DistributedLoop";
         if (step.MaxValue is not null) return "local steps cannot clip the global batch's gradient by value, only by its norm";
         return step.Optimizer is OptimizerHelper ? ObstacleToLocalSteps : "local steps need an optimizer whose state can be averaged";
     }

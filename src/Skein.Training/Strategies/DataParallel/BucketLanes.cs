@@ -27,11 +27,13 @@ internal sealed class BucketLanes(ProcessGroup[] groups, int buckets) : IDisposa
     /// <summary>Opens lanes for the buckets if the group uses TCP, and otherwise uses only the group itself. Collective.</summary>
     public static BucketLanes Open(ProcessGroup group, int buckets, bool mayOverlap)
     {
-        // NCCL has channels of its own, and MPI is not known to be thread-safe.
-        bool usesTcp = group is { UsesNetwork: true, Backend: not CollectiveBackend.Nccl, TransportName: not "mpi" };
-        int count = mayOverlap && usesTcp ? Math.Clamp(buckets, 1, MaxLanes) : 1;
+        int count = mayOverlap && CanOpen(group) ? Math.Clamp(buckets, 1, MaxLanes) : 1;
         return new(group.OpenLanesAsync(count).Block(), buckets);
     }
+
+    /// <summary>Returns whether a group uses TCP. NCCL has channels of its own, and MPI is not known to be thread-safe.</summary>
+    public static bool CanOpen(ProcessGroup group) =>
+        group is { UsesNetwork: true, Backend: not CollectiveBackend.Nccl, TransportName: not "mpi" };
 
     /// <summary>Returns the maximum number of buckets that one lane carries.</summary>
     public static int CountTurns(int buckets) => (buckets + MaxLanes - 1) / MaxLanes;

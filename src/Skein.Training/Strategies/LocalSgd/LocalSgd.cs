@@ -57,6 +57,15 @@ public sealed class LocalSgd : GroupStrategy, IDeclaresTraits
 
     internal bool HasUnsynchronizedSteps => outer.HasPending;
 
+    /// <inheritdoc cref="OuterOptimizer.Steps"/>
+    internal long Steps => outer.Steps;
+
+    /// <summary>Whether the next step ends with a synchronization.</summary>
+    internal bool IsSynchronizationNext => outer.StepsToSynchronization == 1;
+
+    /// <summary>The trainable parameters as they were after their last synchronization, and so the same on all ranks.</summary>
+    internal IEnumerable<(string Name, Tensor Value)> Anchors => outer.Fragments.SelectMany(static fragment => fragment.Anchors);
+
     /// <summary>Whether all ranks know of a stop request, and so will stop after the next step.</summary>
     internal bool IsStopScheduled { get; private set; }
 
@@ -84,6 +93,9 @@ public sealed class LocalSgd : GroupStrategy, IDeclaresTraits
         pacer = null;
     }
 
+    /// <summary>Makes the parameters the baseline for the next synchronization, unless they have unsynchronized steps.</summary>
+    internal void AcceptParameters() => outer.UpdateAnchors();
+
     /// <inheritdoc/>
     public override IEnumerable<StateTensor> State(nn.Module model) => [.. base.State(model), .. outer.State()];
 
@@ -92,7 +104,7 @@ public sealed class LocalSgd : GroupStrategy, IDeclaresTraits
     {
         ArgumentNullException.ThrowIfNull(step);
         ThrowIfLost();
-        if (needsPacer) pacer ??= new RoundPacer(Group, Time);
+        if (needsPacer && !step.IsOfDistributedLoop) pacer ??= new RoundPacer(Group, Time);
         stopRequested = step.StopRequested;
         bool stopsAfterThisStep = IsStopScheduled;
 

@@ -62,8 +62,7 @@ internal sealed class OuterOptimizer : IDisposable
     {
         if (!isChanged)
         {
-            IEnumerable<ParameterFragment> synchronized = fragments.Where(static fragment => !fragment.HasStepped);
-            foreach (ParameterFragment fragment in synchronized) fragment.CopyParametersToAnchor();
+            UpdateAnchors();
             return;
         }
 
@@ -77,6 +76,13 @@ internal sealed class OuterOptimizer : IDisposable
         }
 
         audit = new CompressionAudit(group, [.. fragments.Select(static fragment => fragment.Compressed).OfType<CompressedAverage>()]);
+    }
+
+    /// <summary>Copies the current parameters into the anchors of the fragments that have no local steps to synchronize.</summary>
+    public void UpdateAnchors()
+    {
+        IEnumerable<ParameterFragment> synchronized = fragments.Where(static fragment => !fragment.HasStepped);
+        foreach (ParameterFragment fragment in synchronized) fragment.CopyParametersToAnchor();
     }
 
     /// <summary>Counts a local step, and returns the fragments that synchronize after it.</summary>

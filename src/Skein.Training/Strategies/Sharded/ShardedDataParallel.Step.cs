@@ -159,6 +159,14 @@ public sealed partial class ShardedDataParallel
         return outcome;
     }
 
+    /// <summary>Multiplies the reduced gradients that a custom loop's step has left in the shards for its other optimizers.</summary>
+    internal void ScaleReducedGradients(double factor)
+    {
+        using var noGradient = no_grad();
+        passes!.FinishReductions();
+        foreach (ShardedUnit unit in units) unit.Shard.ScaleGradient(factor);
+    }
+
     /// <inheritdoc/>
     protected override IDisposable BeginNoSync()
     {

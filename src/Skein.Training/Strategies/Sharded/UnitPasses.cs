@@ -122,6 +122,9 @@ internal sealed partial class UnitPasses : IDisposable
         reducer.Finish();
     }
 
+    /// <summary>Waits for the reductions that have started.</summary>
+    public void FinishReductions() => reducer.Finish();
+
     /// <summary>After a backward pass, starts to reduce the units that no hook has reduced.</summary>
     public void ReduceRemainingUnits()
     {

@@ -88,6 +88,12 @@ internal sealed class UnitShard(UnitLayout layout, IReadOnlyList<NamedParameter>
         destination.add_(moved ?? part);
     }
 
+    /// <summary>Multiplies the gradient, if there is one. No reduction may be under way.</summary>
+    public void ScaleGradient(double factor)
+    {
+        if (HasGradient) gradient!.mul_(factor);
+    }
+
     /// <summary>Clears the gradient of some parameters, given by their indices. No reduction may be under way.</summary>
     public void ClearGradient(int[] cleared)
     {

@@ -1,0 +1,266 @@
+using Skein.Collectives;
+using Skein.Training.Compression;
+using TorchSharp;
+using TorchSharp.Modules;
+using static Skein.Training.Tests.LoopKit;
+using static TorchSharp.torch;
+
+namespace Skein.Training.Tests;
+
+/// <summary>Under local SGD, a <see cref="DistributedLoop"/> equals two plain models that are averaged by hand.</summary>
+public sealed class LoopLocalSgdTests : IDisposable
+{
+    private const int LocalSteps = 3, Steps = 8;
+
+    private readonly LoopKit kit = new() { IsOnNetwork = true, Strategy = static group => new LocalSgd(group, Options) };
+
+    private static LocalSgdOptions Options => new() { LocalSteps = LocalSteps };
+
+    public void Dispose() => kit.Dispose();
+
+    [Theory]
+    [InlineData("plain", true)]
+    [InlineData("plain", false)]
+    [InlineData("accumulated", true)]
+    [InlineData("evaluated", true)]
+    [InlineData("saved", true)]
+    [InlineData("skipped", true)]
+    [InlineData("skipped", false)]
+    [InlineData("main-metric", true)]
+    public async Task The_ranks_step_alone_and_average_at_rounds_and_at_the_edges_of_loops(string habit, bool isOnNetwork)
+    {
+        using var truth = new Replicas();
+        for (int step = 0; step < Steps; step++)
+        {
+            truth.Step(step, skipsSecond: habit == "skipped" && step is 0 or 2 or 4);
+            if (step % LocalSteps == LocalSteps - 1 || (step == 3 && habit is "evaluated" or "saved")) truth.Average();
+        }
+
+        truth.Average();
+        kit.IsOnNetwork = isOnNetwork;
+        (float[] Losses, float[] Values)[] ranks = await kit.RunAsync(2, options =>
+        {
+            using Sequential model = CreateModel();
+            using var loop = new DistributedLoop(model, CreateOptimizer(model), null, options);
+            List<float> losses = [];
+            foreach (int step in loop.Steps(Steps))
+            {
+                Tensor loss = Loss(model, loop.Batch(() => BatchOf(step)));
+                if (habit == "skipped" && step is 0 or 2 or 4 && !loop.IsMain) continue;
+                if (habit == "accumulated") loop.Backward(loss);
+                float stepped = loop.Step(habit == "accumulated" ? null : loss);
+                losses.Add(habit == "accumulated" ? loss.ToSingle() : stepped);
+                if (step == 3 && habit == "evaluated") loop.Sum(loop.Batches(CreateLoader()).Count());
+                if (step == 3 && habit == "saved") loop.Save(Path.Combine(kit.Folder, "model.bin"));
+                if (step == 3 && habit == "main-metric" && loop.IsMain) loop.Mean(1);
+            }
+
+            return (losses.ToArray(), ValuesOf(model));
+        });
+
+        AssertClose(truth.Values, ranks[0].Values);
+        Assert.Equal(ranks[0].Values, ranks[1].Values);
+        AssertClose(truth.Losses[0], ranks[0].Losses);
+        AssertClose(truth.Losses[1], ranks[1].Losses);
+        Assert.Equal(habit == "main-metric" ? 1 : 0, kit.Warnings.Length);
+    }
+
+    [Fact]
+    public async Task A_save_on_the_main_rank_within_a_round_writes_the_last_average()
+    {
+        using var truth = new Replicas();
+        for (int step = 0; step < LocalSteps; step++) truth.Step(step);
+        truth.Average();
+
+        string path = Path.Combine(kit.Folder, "model.bin");
+        await kit.RunAsync(2, options =>
+        {
+            using Sequential model = CreateModel();
+            using var loop = new DistributedLoop(model, CreateOptimizer(model), null, options);
+            foreach (int step in loop.Steps(Steps))
+            {
+                loop.Step(Loss(model, loop.Batch(() => BatchOf(step))));
+                if (step == LocalSteps && loop.IsMain) loop.Save(path);
+            }
+
+            return 0;
+        });
+
+        AssertClose(truth.Values, ValuesOf(CreateModel().load(path)));
+    }
+
+    // How far the other rank gets depends on where it next negotiates.
+    [Theory]
+    [InlineData(0, 2, true)]
+    [InlineData(1, 4, true)]
+    [InlineData(0, 4, false)]
+    [InlineData(1, 6, true)]
+    public async Task A_break_on_one_rank_leaves_one_model_that_can_train_on(int rank, int lastStep, bool isOnNetwork)
+    {
+        kit.IsOnNetwork = isOnNetwork;
+        kit.Checkpoints = kit.SaveEvery(2);
+        float[][] values = await kit.RunAsync(2, options =>
+        {
+            using Sequential model = CreateModel();
+            using var loop = new DistributedLoop(model, CreateOptimizer(model), null, options);
+            foreach (int epoch in loop.Epochs(2))
+            {
+                foreach (int step in loop.Steps(Steps))
+                {
+                    loop.Step(Loss(model, loop.Batch(() => BatchOf(step))));
+                    if (step == lastStep && loop.Rank == rank) break;
+                }
+            }
+
+            return ValuesOf(model);
+        });
+
+        Assert.Equal(values[0], values[1]);
+        Assert.NotEqual(ValuesOf(CreateModel()), values[0]);
+    }
+
+    [Theory]
+    [InlineData("average")]
+    [InlineData("diloco")]
+    public async Task A_resume_within_a_round_ends_with_the_same_bits(string outer)
+    {
+        var compression = new CompressionOptions { Rules = CompressionRules.Parse("topk:0.5") };
+        LocalSgdOptions diloco = LocalSgdOptions.DiLoCo(LocalSteps) with { Fragments = 2, Compression = compression };
+        if (outer == "diloco") kit.Strategy = group => new LocalSgd(group, diloco);
+        float[][] expected = await kit.RunAsync(2, options => Train(options, diesAt: -1));
+
+        kit.Checkpoints = kit.SaveEvery(5, resumes: true);
+        await kit.RunAsync(2, options => Train(options, diesAt: 11));
+        float[][] resumed = await kit.RunAsync(2, options => Train(options, diesAt: -1));
+
+        Assert.Equal(expected, resumed);
+        Assert.Equal(resumed[0], resumed[1]);
+    }
+
+    [Theory]
+    [InlineData(10, false)]
+    [InlineData(11, true)]
+    [InlineData(13, false)]
+    public async Task An_elastic_job_that_loses_a_rank_ends_with_one_model_of_all_its_steps(int diesAt, bool restarts)
+    {
+        (kit.Elastic, kit.Restarts) = (new ElasticSize(restarts ? 3 : 2, 3), restarts);
+        float[][] values = await kit.RunAsync(3, options => Train(options, options.Group is { Rank: 1, Restarts: 0 } ? diesAt : -1));
+
+        Assert.All(values, rank => Assert.Equal(values[0], rank));
+        // The last value is the count of steps.
+        Assert.Equal(2 * Steps, values[0][^1]);
+        Assert.Contains(kit.Lines, static line => line.StartsWith("elastic: training continues", StringComparison.Ordinal));
+    }
+
+    [Fact]
+    public async Task Weights_that_the_main_rank_loads_between_epochs_begin_the_next_round()
+    {
+        kit.Strategy = static group => new LocalSgd(group, Options with { OuterLearningRate = 0.5 });
+        float[][] values = await kit.RunAsync(2, options =>
+        {
+            using Sequential model = CreateModel();
+            using var loop = new DistributedLoop(model, optim.SGD(model.parameters(), 0), null, options);
+            foreach (int epoch in loop.Epochs(2))
+            {
+                foreach (IList<Tensor> batch in loop.Batches(CreateLoader())) loop.Step(Loss(model, batch));
+                if (epoch == 0 && loop.IsMain) Initialize(model, phase: 5);
+            }
+
+            return ValuesOf(model);
+        });
+
+        Assert.All(values, static rank => Assert.Equal(ValuesOf(Initialize(CreateModel(), phase: 5)), rank));
+    }
+
+    [Fact]
+    public async Task Auto_takes_local_steps_on_a_slow_link_and_ends_with_one_model()
+    {
+        var link = new LinkSpeed(Latency: 1e-4, BytesPerSecond: 1000);
+        kit.Strategy = group => new AutoStrategy(group) { MeasureLink = () => link };
+        float[][] values = await kit.RunAsync(2, options =>
+        {
+            using Sequential model = CreateModel(hasBatchNorm: true);
+            using var loop = new DistributedLoop(model, optim.SGD(model.parameters(), 0.01), null, options);
+            foreach (int step in loop.Steps(400))
+            {
+                using var scope = NewDisposeScope();
+                loop.Step(Loss(model, loop.Batch(() => BatchOf(step % Steps))));
+                if (step == 300 && loop.IsMain) break;
+            }
+
+            return ValuesOf(model);
+        });
+
+        Assert.Equal(values[0], values[1]);
+        Assert.Contains(kit.Lines, static line => line.Contains("chose local SGD", StringComparison.Ordinal));
+    }
+
+    [Fact]
+    public async Task A_step_outside_all_loops_is_refused_by_name()
+    {
+        string[] errors = await kit.RunAsync(2, options =>
+        {
+            using Sequential model = CreateModel();
+            using var loop = new DistributedLoop(model, CreateOptimizer(model), null, options);
+            return Assert.Throws<NotSupportedException>(() => loop.Step(Loss(model, loop.Batch(() => BatchOf(0))))).Message;
+        });
+
+        Assert.All(errors, static error => Assert.Contains("local SGD needs every Step to be inside", error));
+    }
+
+    private static SGD CreateOptimizer(nn.Module model) => optim.SGD(model.parameters(), 0.05, momentum: 0.5);
+
+    private static Tensor[] BatchOf(int step) => [Features.narrow(0, 2 * step, 8), Labels.narrow(0, 2 * step, 8)];
+
+    private static float[] Train(DistributedLoopOptions options, int diesAt)
+    {
+        using Sequential model = CreateModel(hasBatchNorm: true);
+        using var loop = new DistributedLoop(model, CreateOptimizer(model), null, options);
+        int steps = 0;
+        loop.ExtraState.Register(() => steps);
+        foreach (int epoch in loop.Epochs(2))
+        {
+            foreach (int step in loop.Steps(Steps))
+            {
+                if (steps == diesAt) throw new ThreadJob.Death();
+                loop.Step(Loss(model, loop.Batch(() => BatchOf(step))), maxNorm: 1, weight: 1 + ((step + loop.Rank) % 3));
+                steps++;
+            }
+        }
+
+        return [.. ValuesOf(model), steps];
+    }
+
+    /// <summary>Two models without Skein, each of which trains on its half of a batch.</summary>
+    private sealed class Replicas : IDisposable
+    {
+        private readonly Sequential[] models = [CreateModel(), CreateModel()];
+        private readonly SGD[] optimizers;
+
+        public Replicas() => optimizers = Array.ConvertAll(models, CreateOptimizer);
+
+        public List<float>[] Losses { get; } = [[], []];
+
+        public float[] Values => ValuesOf(models[0]);
+
+        public void Step(int step, bool skipsSecond = false)
+        {
+            for (int rank = 0; rank < (skipsSecond ? 1 : 2); rank++)
+            {
+                Tensor[] half = Array.ConvertAll(BatchOf(step), rows => rows.narrow(0, 4 * rank, 4));
+                Losses[rank].Add(StepAlone(Loss(models[rank], half), optimizers[rank]));
+            }
+        }
+
+        public void Average()
+        {
+            using var noGradient = no_grad();
+            foreach ((Parameter first, Parameter second) in models[0].parameters().Zip(models[1].parameters()))
+            {
+                second.copy_(first.add_(second).div_(2));
+            }
+        }
+
+        public void Dispose() => Array.ForEach(models, static model => model.Dispose());
+    }
+}
