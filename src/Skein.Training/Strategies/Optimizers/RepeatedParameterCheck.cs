@@ -39,18 +39,24 @@ internal sealed class RepeatedParameterCheck(Strategy strategy)
 
     private void WarnOfTiedWeights(ParamGroup[] groups, nn.Module model)
     {
-        Parameter[] tied = [.. groups.SelectMany(ListRepeats)];
+        Parameter[] tied = [.. groups.SelectMany(static group => ListRepeats(group.Parameters, static parameter => parameter))];
         if (tied.Length == 0) return;
+        // Two layers may wrap one tensor in different objects, which Distinct() would not recognize.
+        var aliases = ListRepeats(model.named_parameters(), static entry => entry.parameter);
+        string filter = string.Join(" && ", aliases.Select(static entry => $"p.name != \"{entry.name}\""));
+        string source = filter.Length == 0
+            ? "model.parameters()"
+            : $"model.named_parameters().Where(p => {filter}).Select(p => p.parameter)";
         strategy.LoopCheck.Warn(
-            $"the optimizer lists {FormatNames(tied, model)} once for each layer that shares it. Skein updates such a tied weight once in "
-            + "a step, as PyTorch does, but plain TorchSharp updates it repeatedly, so the results differ: for the same result in both, "
-            + "create the optimizer from model.parameters().Distinct()");
+            $"the optimizer lists a tied weight repeatedly: {FormatNames(tied, model)}. Skein updates it once in a step, as PyTorch does, "
+            + "but plain TorchSharp updates it each time, so the results differ: for the same result in both, create the optimizer from "
+            + source);
+    }
 
-        static IEnumerable<Parameter> ListRepeats(ParamGroup group)
-        {
-            var seen = new HashSet<Parameter>(ModelParameters.Identity);
-            return group.Parameters.Where(parameter => !parameter.IsInvalid && parameter.requires_grad && !seen.Add(parameter));
-        }
+    private static IEnumerable<T> ListRepeats<T>(IEnumerable<T> items, Func<T, Parameter> select)
+    {
+        var seen = new HashSet<Parameter>(ModelParameters.Identity);
+        return items.Where(item => select(item) is { IsInvalid: false, requires_grad: true } parameter && !seen.Add(parameter));
     }
 
     private string FormatNames(IEnumerable<Parameter> parameters, nn.Module model)
