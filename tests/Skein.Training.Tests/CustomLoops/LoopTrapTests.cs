@@ -1,0 +1,274 @@
+using Skein.Collectives;
+using Skein.TestKit;
+using TorchSharp.Modules;
+using static Skein.Training.Tests.LoopKit;
+using static TorchSharp.torch;
+
+namespace Skein.Training.Tests;
+
+/// <summary>A hurried port to a <see cref="DistributedLoop"/> survives or is told what differs, and a careful port gets no alarm.</summary>
+public sealed class LoopTrapTests : IDisposable
+{
+    private readonly LoopKit kit = new();
+
+    public void Dispose() => kit.Dispose();
+
+    [Theory]
+    [InlineData("epoch", false)]
+    [InlineData("step", false)]
+    [InlineData("after-step", false)]
+    [InlineData("halving", false)]
+    [InlineData("counter-after-step", true)]
+    [InlineData("epoch-counter", true)]
+    public async Task A_hand_set_rate_is_named_only_if_it_starts_again(string source, bool restarts)
+    {
+        kit.Checkpoints = kit.SaveEvery(1, resumes: true);
+        await kit.RunAsync(1, options => Train(options, dies: true));
+        await kit.RunAsync(1, options => Train(options, dies: false));
+
+        Assert.Equal(restarts ? 1 : 0, kit.Warnings.Length);
+        Assert.All(kit.Warnings, static line => Assert.Contains("changes the learning rate itself", line));
+
+        int Train(DistributedLoopOptions options, bool dies)
+        {
+            using Sequential model = CreateModel();
+            using var optimizer = optim.SGD(model.parameters(), 0.1);
+            using var loop = new DistributedLoop(model, optimizer, null, options);
+            var group = optimizer.ParamGroups.First();
+            int counter = 0;
+            foreach (int epoch in loop.Epochs(5))
+            {
+                if (source == "epoch") group.LearningRate = 0.1 / (1 + epoch);
+                if (source == "epoch-counter") group.LearningRate = 0.1 / ++counter;
+                foreach (int step in loop.Steps(3))
+                {
+                    if (dies && (epoch, step) == (3, 1)) throw new ThreadJob.Death();
+                    if (source == "step") group.LearningRate = 0.1 / (1 + ((3 * epoch) + step) / 2);
+                    loop.Step(model.call(loop.Batch(() => Features[step..(step + 4)].roll(epoch, 1))).mean());
+                    if (source == "after-step") group.LearningRate = 0.1 / (2 + (3 * epoch) + step);
+                    if (source == "counter-after-step") group.LearningRate = 0.1 / (1 + ++counter);
+                }
+
+                if (source == "halving") group.LearningRate *= 0.5;
+            }
+
+            return 0;
+        }
+    }
+
+    [Theory]
+    [InlineData(2)]
+    [InlineData(4)]
+    public async Task An_unregistered_scheduler_is_named_before_and_after_its_first_decay(int savedSteps)
+    {
+        kit.Checkpoints = kit.SaveEvery(1, resumes: true);
+        await kit.RunAsync(1, options => Train(options, savedSteps));
+        await kit.RunAsync(1, options => Train(options, steps: 9));
+
+        Assert.Contains("pass the scheduler to the loop", Assert.Single(kit.Warnings));
+
+        static int Train(DistributedLoopOptions options, int steps)
+        {
+            using Sequential model = CreateModel();
+            using var optimizer = optim.SGD(model.parameters(), 0.1);
+            var scheduler = optim.lr_scheduler.StepLR(optimizer, 3, 0.5);
+            using var loop = new DistributedLoop(model, optimizer, null, options);
+            foreach (int step in loop.Steps(steps))
+            {
+                loop.Step(model.call(loop.Batch(() => Features[step..(step + 4)])).mean());
+                scheduler.step();
+            }
+
+            return 0;
+        }
+    }
+
+    [Fact]
+    public async Task A_resume_after_the_last_iteration_says_that_variables_are_not_restored()
+    {
+        kit.Checkpoints = kit.SaveEvery(2, resumes: true);
+        await kit.RunAsync(1, Train);
+        await kit.RunAsync(1, Train);
+
+        Assert.Single(kit.Lines, static line => line.Contains("variables are not restored", StringComparison.Ordinal));
+
+        static int Train(DistributedLoopOptions options)
+        {
+            using Sequential model = CreateModel();
+            using var loop = new DistributedLoop(model, optim.SGD(model.parameters(), 0.05), null, options);
+            foreach (IList<Tensor> batch in loop.Batches(CreateLoader())) loop.Step(Loss(model, batch));
+            return 0;
+        }
+    }
+
+    [Theory]
+    [InlineData(false, 0)]
+    [InlineData(false, 3)]
+    [InlineData(true, 0)]
+    [InlineData(true, 3)]
+    public async Task Tied_weights_are_named_until_the_advice_makes_both_programs_agree(bool followsAdvice, int zero)
+    {
+        kit.Zero = zero;
+        var logger = new RecordingLogger();
+        float[][] values = await kit.RunAsync(1, options =>
+        {
+            using Sequential model = CreateTiedModel();
+            var optimizer = optim.SGD(followsAdvice ? FollowAdvice(model) : model.parameters(), 0.1);
+            using var loop = new DistributedLoop(model, optimizer, null, new() { Group = options.Group, Strategy = CreateStrategy });
+            foreach (int _ in loop.Steps(2)) loop.Step(model.call(arange(4)).square().mean());
+            return kit.SaveValues(loop, CreateTiedModel());
+
+            Strategy CreateStrategy(ProcessGroup group)
+            {
+                Strategy strategy = options.Strategy!(group);
+                strategy.LoopCheck.Logger = logger;
+                return strategy;
+            }
+        });
+
+        using Sequential plain = CreateTiedModel();
+        using var plainOptimizer = optim.SGD(FollowAdvice(plain), 0.1);
+        for (int step = 0; step < 2; step++) StepAlone(plain.call(arange(4)).square().mean(), plainOptimizer);
+        AssertClose(ValuesOf(plain), values[0]);
+        Assert.Equal(followsAdvice ? 0 : 1, logger.Warnings.Length);
+        Assert.All(logger.Warnings, static line => Assert.Contains("p.name != \"second.weight\"", line));
+
+        static IEnumerable<Parameter> FollowAdvice(Sequential model) =>
+            model.named_parameters().Where(static p => p.name != "second.weight").Select(static p => p.parameter);
+
+        static Sequential CreateTiedModel()
+        {
+            Embedding first = nn.Embedding(4, 4);
+            Linear second = nn.Linear(4, 4);
+            second.weight = first.weight!;
+            return Initialize(nn.Sequential(("first", first), ("tanh", nn.Tanh()), ("second", second)));
+        }
+    }
+
+    [Theory]
+    [InlineData("draw", false)]
+    [InlineData("draw", true)]
+    [InlineData("shuffle", false)]
+    [InlineData("shuffle", true)]
+    [Trait("Tier", "Full")]
+    public async Task A_seeded_Random_survives_a_lost_rank_and_the_advice_makes_it_exact(string kind, bool followsAdvice)
+    {
+        float[] expected = (await kit.RunAsync(1, options => Train(options, dies: false)))[0];
+
+        kit.Restarts = true;
+        kit.Elastic = new ElasticSize(2, 2);
+        float[][] values = await kit.RunAsync(2, options => Train(options, dies: options.Group is { Rank: 1, Restarts: 0 }));
+
+        Assert.Equal(values[0], values[1]);
+        if (followsAdvice) AssertClose(expected, values[0]);
+        if (followsAdvice) Assert.Empty(kit.Warnings);
+        else Assert.Contains(kit.Warnings, static line => line.Contains("new Random(step)", StringComparison.Ordinal));
+
+        float[] Train(DistributedLoopOptions options, bool dies)
+        {
+            using Sequential model = CreateModel();
+            using var loop = new DistributedLoop(model, optim.SGD(model.parameters(), 0.02), null, options);
+            var shared = new Random(1);
+            foreach (int epoch in loop.Epochs(5))
+            {
+                long[] order = [.. Enumerable.Range(0, Samples).Select(static row => (long)row)];
+                (followsAdvice ? new Random(epoch) : shared).Shuffle(order);
+                IEnumerable<long[]> batches = kind == "draw" ? [loop.Batch(() => order[..6])] : loop.Batches(order.Chunk(7));
+                foreach (long[] rows in batches)
+                {
+                    if (dies && epoch == 2) throw new ThreadJob.Death();
+                    loop.Step(Loss(model, [Features[tensor(rows)], Labels[tensor(rows)]]));
+                }
+            }
+
+            return ValuesOf(model);
+        }
+    }
+
+    [Fact]
+    public async Task An_elastic_job_whose_batches_never_were_equal_still_fails()
+    {
+        kit.Elastic = new ElasticSize(2, 2);
+        string[] errors = await kit.RunAsync(2, static options =>
+        {
+            using Sequential model = CreateModel();
+            using var loop = new DistributedLoop(model, optim.SGD(model.parameters(), 0.05), null, options);
+            return Assert.Throws<InvalidDataException>(() => loop.Batch(() => Features + loop.Rank)).Message;
+        });
+
+        Assert.All(errors, static error => Assert.Contains("the ranks have different batches", error));
+    }
+
+    [Theory]
+    [InlineData(0)]
+    [InlineData(1)]
+    public async Task Samples_of_a_custom_type_are_compared_by_their_fields(int shift)
+    {
+        await kit.RunAsync(2, options =>
+        {
+            using Sequential model = CreateModel();
+            using var loop = new DistributedLoop(model, optim.SGD(model.parameters(), 0.05), null, options);
+            IEnumerable<Sample> samples = Enumerable.Range(shift * loop.Rank, 4).Select(static row => new Sample(row));
+            foreach (Sample[] batch in loop.Batches(samples.Chunk(2))) loop.Step(model.call(Features[batch[0].Row]).mean());
+            return 0;
+        });
+
+        Assert.Equal(shift, kit.Warnings.Length);
+    }
+
+    [Fact]
+    public async Task A_loop_without_dispose_scopes_frees_its_tensors_but_not_those_that_it_holds()
+    {
+        const int steps = 1500;
+        const int droppedPerStep = 20;
+        long[] peaks = await kit.RunAsync(1, static options =>
+        {
+            using Sequential model = CreateModel();
+            using var loop = new DistributedLoop(model, optim.SGD(model.parameters(), 0.01), null, options);
+            using Tensor features = Features;
+            Tensor? held = null;
+            long start = Tensor.TotalCount;
+            long peak = 0;
+            foreach (int step in loop.Steps(steps))
+            {
+                held ??= features + step;
+                Tensor input = features;
+                for (int i = 0; i < droppedPerStep; i++) input = input.neg();
+                loop.Step(model.call(input).square().mean());
+                peak = Math.Max(peak, Tensor.TotalCount - start);
+            }
+
+            Assert.True(held!.Equals(features));
+            return peak;
+        });
+
+        Assert.InRange(peaks[0], 0, steps * droppedPerStep / 2);
+    }
+
+    [Fact]
+    public void One_slow_run_does_not_delay_the_next_but_two_do()
+    {
+        var throttle = new Throttle(factor: 50);
+        throttle.Record(TimeSpan.FromMinutes(1));
+        Assert.True(throttle.IsDue);
+        throttle.Record(TimeSpan.FromMinutes(1));
+        Assert.False(throttle.IsDue);
+    }
+
+    [Theory]
+    [InlineData(2, false, false, "has no Strategy")]
+    [InlineData(2, true, true, "--elastic")]
+    [InlineData(2, true, false, null)]
+    [InlineData(1, false, false, null)]
+    public void A_trainer_names_what_it_ignores_of_the_launcher(int ranks, bool hasStrategy, bool isElastic, string? expected)
+    {
+        var launcher = new ProcessGroupOptions { WorldSize = ranks, Elastic = isElastic ? new ElasticSize(1, 2) : null };
+
+        string? warning = IgnoredLauncher.Describe(launcher, hasStrategy);
+
+        if (expected is null) Assert.Null(warning);
+        else Assert.Contains(expected, warning);
+    }
+
+    private sealed record Sample(int Row);
+}
