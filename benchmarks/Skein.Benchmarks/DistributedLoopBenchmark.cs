@@ -25,15 +25,7 @@ internal static class DistributedLoopBenchmark
         return command;
     }
 
-    public static Command WorkerCommand()
-    {
-        Argument<string> output = new("output"), work = new("work");
-        var command = new Command(WorkerName) { output, work };
-        command.Hidden = true;
-        command.SetAction((parsed, token) =>
-            MeasureAsync(JsonSerializer.Deserialize<Work>(parsed.GetRequiredValue(work))!, parsed.GetRequiredValue(output), token));
-        return command;
-    }
+    public static Command WorkerCommand() => MeasuredRanks.CreateWorker<Work>(WorkerName, MeasureAsync);
 
     private static async Task RunAsync(ParseResult parsed, CancellationToken cancellationToken)
     {

@@ -1,3 +1,4 @@
+using System.CommandLine;
 using System.Diagnostics;
 using System.Text.Json;
 using Skein.Collectives;
@@ -39,6 +40,17 @@ internal static class MeasuredRanks
         {
             File.Delete(path);
         }
+    }
+
+    /// <summary>Creates the hidden command for <see cref="RunAsync"/>. It passes the work and the result's file to a function.</summary>
+    public static Command CreateWorker<TWork>(string name, Func<TWork, string, CancellationToken, Task> measure)
+    {
+        Argument<string> output = new("output"), work = new("work");
+        var command = new Command(name) { output, work };
+        command.Hidden = true;
+        command.SetAction((parsed, token) =>
+            measure(JsonSerializer.Deserialize<TWork>(parsed.GetRequiredValue(work))!, parsed.GetRequiredValue(output), token));
+        return command;
     }
 
     /// <summary>Lets all ranks begin together, and returns how many seconds the slowest takes. Collective.</summary>

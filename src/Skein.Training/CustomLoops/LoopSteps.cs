@@ -62,8 +62,9 @@ internal sealed class LoopSteps
 
     private LoopLocalSteps LocalSteps => job.LocalSteps;
 
-    // Whether the call needs collectives besides the strategy's, or must tell a rank that skips it that its loop trains.
-    private bool NeedsNegotiationFirst => isFirstCall || job.Gathers.IsBackwardCollective || job.Models.HaveUnfrozen;
+    // Whether the call needs collectives besides the strategy's, or must tell a rank of local SGD that skips it that its loop trains.
+    private bool NeedsNegotiationFirst =>
+        job.Gathers.IsBackwardCollective || job.Models.HaveUnfrozen || (isFirstCall && LocalSteps.AreActive);
 
     public void BeginIteration()
     {
