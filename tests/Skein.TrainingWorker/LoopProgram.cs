@@ -32,6 +32,7 @@ internal static class LoopProgram
                 if (mode == "wait" && (epoch, index) == (1, 3)) Console.WriteLine("waiting");
                 if (mode == "wait" && epoch > 0 && index >= 3) Task.Delay(100).Wait();
                 loop.Step(nn.functional.mse_loss(model.call(batch[0]), batch[1]));
+                loop.Log("batch", index);
                 scheduler.step();
             }
 
@@ -42,6 +43,7 @@ internal static class LoopProgram
             }
 
             loop.Mean(model.call(x).mean().item<float>());
+            loop.Log("completed_epochs", epoch + 1);
         }
 
         loop.Save(path);

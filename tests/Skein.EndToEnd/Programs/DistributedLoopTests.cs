@@ -31,6 +31,37 @@ public sealed class DistributedLoopTests : IDisposable
         Assert.Equal(Assert.Single(ReadValues(whole.Output, "result")), Assert.Single(ReadValues(resumed.Output, "result")));
     }
 
+    [Fact]
+    [Trait("Platform", "Unix")]
+    public async Task Local_SGD_on_a_slow_link_resumes_to_the_same_bits_and_records_the_programs_metrics()
+    {
+        string run = Path.Combine(directory, "run");
+        string[] strategy = ["--strategy", "local-sgd", "--local-steps", "4", "--outer", "diloco", "--compression", "int8"];
+        string[] saving = [.. strategy, "--emulate-latency", "1ms", "--run-dir", run, "--checkpoint-every", "1000"];
+        await using (SkeinProcess job = SkeinProcess.Start(Launch(saving, "wait")))
+        {
+            await job.WaitForLinesAsync(2, static line => line.Contains("waiting", StringComparison.Ordinal));
+            job.Signal(SkeinProcess.Terminate);
+            Assert.Equal(75, await job.ExitAsync());
+        }
+
+        var resumed = await SkeinProcess.RunAsync(Launch([.. saving, "--resume"], "run"));
+        var whole = await SkeinProcess.RunAsync(Launch(strategy, "run"));
+
+        Assert.True((resumed.ExitCode, whole.ExitCode) == (0, 0), string.Join('\n', [.. resumed.Errors, .. whole.Errors]));
+        Assert.Equal(Assert.Single(ReadValues(whole.Output, "result")), Assert.Single(ReadValues(resumed.Output, "result")));
+        JsonElement[] lines = [.. File.ReadLines(Path.Combine(run, "metrics.jsonl")).Select(static line => JsonElement.Parse(line))];
+        // An epoch has 45 steps. Its last metric is recorded with the next step, or with the last one.
+        Assert.All(ReadMetric("batch"), static point => Assert.Equal((point.Step - 1) % 45, point.Value));
+        Assert.Equal(135, ReadMetric("batch").Distinct().Count());
+        Assert.Equal([(46, 1), (91, 2), (135, 3)], ReadMetric("completed_epochs"));
+
+        IEnumerable<(int Step, double Value)> ReadMetric(string name) =>
+            from line in lines
+            where line.TryGetProperty(name, out _)
+            select (line.GetProperty("step").GetInt32(), line.GetProperty(name).GetDouble());
+    }
+
     [Theory]
     [InlineData(SkeinProcess.Interrupt, 130, "sharded")]
     [InlineData(SkeinProcess.Terminate, 75, "ddp")]
