@@ -21,6 +21,12 @@ if (args is ["loop-on", string device])
     return 0;
 }
 
+if (args is ["gan-on", string ganDevice, string zero])
+{
+    GanProgram.Run(TorchSharp.torch.device(ganDevice), int.Parse(zero));
+    return 0;
+}
+
 if (args is ["trainer-on-gpu"])
 {
     await LoopProgram.RunTrainerOnGpuAsync();

@@ -52,6 +52,39 @@ public sealed class GpuLoopTests : IDisposable
         }
     }
 
+    [Theory]
+    [InlineData("Nccl", "0")]
+    [InlineData("Nccl", "3")]
+    [InlineData("Nccl", "0", "--elastic", "2:2")]
+    [InlineData("Nccl", "2", "--elastic", "2:2")]
+    [InlineData("Nccl", "0", "--precision", "fp16-mixed")]
+    [InlineData("Nccl", "3", "--precision", "bf16-mixed")]
+    [InlineData("Host", "0", "--backend", "host")]
+    [InlineData("Host", "0", "--emulate-latency", "1ms")]
+    public async Task Two_models_use_nccl_where_it_applies_with_the_losses_of_the_CPU(string backend, string zero, params string[] options)
+    {
+        string[] precision = options is ["--precision", ..] ? options : [];
+        string[] onCpu = await LaunchAsync(["-n", "2", .. precision, "--", "dotnet", Worker, "gan-on", "cpu", "0"]);
+        string[] onGpus = await LaunchAsync(["-n", "2", .. options, "--", "dotnet", Worker, "gan-on", "cuda", zero]);
+
+        // An elastic job may repeat a step.
+        Assert.Equal(ReadLosses(onCpu), ReadLosses(onGpus.Distinct()), static (cpu, gpu) => Math.Abs(cpu - gpu) < 1e-3 * cpu);
+        Assert.Equal(6, onCpu.Count(static line => line.Contains("Host loss", StringComparison.Ordinal)));
+        Assert.All(onGpus, line => Assert.Contains($"{backend} loss", line));
+    }
+
+    [Fact]
+    public async Task Failed_check_of_nccl_leaves_the_host_backend_with_a_note()
+    {
+        await using var job = SkeinProcess.Start(
+            [("STAND_IN_NCCL_FAULT", "1:1")], "launch", "-n", "2", "--", "dotnet", Worker, "gan-on", "cuda", "0");
+
+        Assert.Equal(0, await job.ExitAsync());
+        Assert.SkipWhen(job.Output[0].Contains("Nccl", StringComparison.Ordinal), "only the stand-in for NCCL can fail on request");
+        Assert.Equal(6, job.Output.Count(static line => line.Contains("Host loss", StringComparison.Ordinal)));
+        Assert.Contains("NCCL has failed its check, so the GPUs exchange their tensors through host memory", Assert.Single(job.Errors));
+    }
+
     [Fact]
     public async Task Program_on_the_CPU_may_have_more_ranks_than_GPUs()
     {
