@@ -52,11 +52,12 @@ internal sealed class LoopBoundaries(LoopJob job, LoopNegotiator negotiator, Loo
     public void CompleteTraining(LoopLevel level)
     {
         job.Gradients.WarnIfNeverStepped();
-        job.LocalSteps.HaveDiverged = false;
+        bool isAveraged = job.LocalSteps.HaveDiverged;
+        job.LocalSteps.Average();
         foreach (LoopModel model in job.Models.All)
         {
-            model.Strategy!.CompleteFit();
-            if (level.Depth == 1) model.Strategy.CheckFinite(LoopRecords.DivergenceRemedy);
+            if (!isAveraged) model.Strategy!.CompleteFit();
+            if (level.Depth == 1) model.Strategy!.CheckFinite(LoopRecords.DivergenceRemedy);
         }
     }
 

@@ -203,7 +203,7 @@ internal sealed class LoopJob(DistributedLoopOptions options) : IDisposable
     private static void RefuseServers()
     {
         if (Environment.GetEnvironmentVariable(ParameterServerOptions.CoordinatorVariable) is null or "") return;
-        throw new NotSupportedException(
+        throw StopExit.Refuse(
             $"--servers cannot serve a {nameof(DistributedLoop)}, whose ranks step their own optimizers: remove it, and on a slow network "
             + "use --strategy auto");
     }

@@ -1,4 +1,7 @@
 using System.Diagnostics;
+using Skein.Collectives;
+using TorchSharp;
+using static TorchSharp.torch;
 
 namespace Skein.Training;
 
@@ -60,7 +63,7 @@ internal sealed class LoopLocalSteps(LoopJob job)
     {
         if (!HaveDiverged) return;
         job.Generation.WeightsMatchResumePoint = false;
-        foreach (LoopModel model in job.Models.All) model.Strategy!.CompleteFit();
+        foreach (LoopModel model in job.Models.All) model.Strategy!.CompleteFit(updateBuffers: () => AverageStatistics(model.Module));
         HaveDiverged = false;
     }
 
@@ -82,7 +85,22 @@ internal sealed class LoopLocalSteps(LoopJob job)
             // The models' strategies would choose their methods independently.
             model.Strategy!.ObstacleToLocalSteps ??= job.Models.All.Count > 1 ? "local steps need a single model" : obstacle;
             if (obstacle is null || !model.Strategy.UpdatesLocally) continue;
-            job.Fail(new NotSupportedException($"{obstacle}: change the program, or use --strategy ddp with --compression"));
+            job.Fail(StopExit.Refuse($"{obstacle}: change the program, or use --strategy ddp with --compression"));
         }
+    }
+
+    // One rank's running statistics describe its own weights. The ranks' mean fits the averaged weights better.
+    private void AverageStatistics(nn.Module model)
+    {
+        using DisposeScope scope = NewDisposeScope();
+        using IDisposable noGradient = no_grad();
+        var buffers = FederatedTensors.ListStatistics(model, static _ => false);
+        Tensor[] statistics = [.. buffers.Select(static entry => entry.Buffer).Where(static buffer => buffer.is_floating_point())];
+        if (statistics.Length == 0) return;
+
+        Tensor flat = cat([.. statistics.Select(static buffer => HostStaging.ToHost(buffer.to(float64)).view(-1))]);
+        job.Group.AllReduce(flat, ReduceOperation.Average);
+        Tensor[] means = flat.split([.. statistics.Select(static buffer => buffer.numel())]);
+        foreach ((Tensor buffer, Tensor mean) in statistics.Zip(means)) HostStaging.Upload(mean.view(buffer.shape), buffer);
     }
 }

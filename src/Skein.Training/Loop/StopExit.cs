@@ -10,6 +10,7 @@ internal static class StopExit
 {
     public const int InterruptedCode = 130;
 
+    private const int RefusedCode = 2;
     private const int SavedCode = 75;
     private const int TerminatedCode = 143;
 
@@ -36,5 +37,21 @@ internal static class StopExit
         HostProcess.WriteLine(saved is null
             ? $"skein: stopped by {signal} without a new checkpoint; --resume continues from the latest one, if there is one"
             : $"skein: stopped by {signal}; step {saved} is saved: continue with --resume");
+    }
+
+    /// <summary>
+    /// Creates the error for a launcher's option that the program cannot follow. If the program does not catch it, the process prints only
+    /// the message, and exits like a refused command.
+    /// </summary>
+    public static NotSupportedException Refuse(string message)
+    {
+        var refusal = new NotSupportedException(message);
+        AppDomain.CurrentDomain.UnhandledException += (_, unhandled) =>
+        {
+            if (unhandled.ExceptionObject != refusal) return;
+            HostProcess.WriteLine($"skein: {message}");
+            Environment.Exit(RefusedCode);
+        };
+        return refusal;
     }
 }
