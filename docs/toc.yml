@@ -80,6 +80,7 @@
     - href: reference/onnx-export.md
     - href: reference/limits.md
     - href: reference/trainer.md
+    - href: reference/strategy-loop.md
     - href: reference/collectives.md
     - href: reference/support-matrix.md
     - href: reference/security.md
