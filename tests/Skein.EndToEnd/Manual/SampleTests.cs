@@ -1,5 +1,6 @@
 using System.Collections.Concurrent;
 using System.Globalization;
+using System.IO.Compression;
 using System.Text.RegularExpressions;
 using Skein.TestKit;
 
@@ -31,6 +32,34 @@ public sealed partial class SampleTests
     [Trait("Duration", "Long")]
     public Task A_loop_of_ones_own_ends_with_the_same_numbers_on_one_rank_and_on_three() =>
         HasEqualNumbersAsync("OwnLoop", ("loss", 0, 0.25, 0.0001), ("accuracy", 0.97, 1, 0.001));
+
+    [Fact]
+    [Trait("Duration", "Long")]
+    public async Task The_fashion_sample_learns_under_local_SGD()
+    {
+        string folder = Directory.CreateTempSubdirectory("skein-fashion-").FullName;
+        using var cleanup = new Core.OnDispose(() => Directory.Delete(folder, recursive: true));
+        // Each class is a bright row of its own.
+        byte[] labels = [.. Enumerable.Range(0, 1280).Select(static sample => (byte)(sample % 10))];
+        byte[] images = [.. from label in labels from pixel in Enumerable.Range(0, 28 * 28) select (byte)(pixel / 56 == label ? 255 : 0)];
+        foreach (string prefix in (string[])["train", "t10k"])
+        {
+            WriteCompressed($"{prefix}-images-idx3-ubyte.gz", [.. new byte[16], .. images]);
+            WriteCompressed($"{prefix}-labels-idx1-ubyte.gz", [.. new byte[8], .. labels]);
+        }
+
+        await using var job = SkeinProcess.StartWarmIn(
+            folder, "launch", "-n", "2", "--strategy", "local-sgd", "--", "dotnet", PathOf("Fashion"), ".", "5");
+
+        Assert.Equal(0, await job.ExitAsync());
+        Assert.Equal("[0] 2 ranks, accuracy 1.0000", Assert.Single(job.Output));
+
+        void WriteCompressed(string name, byte[] bytes)
+        {
+            using var file = new GZipStream(File.Create(Path.Combine(folder, name)), CompressionLevel.Fastest);
+            file.Write(bytes);
+        }
+    }
 
     [Fact]
     [Trait("Duration", "Long")]

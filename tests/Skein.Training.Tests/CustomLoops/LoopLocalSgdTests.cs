@@ -173,26 +173,50 @@ public sealed class LoopLocalSgdTests : IDisposable
     }
 
     [Fact]
-    public async Task Auto_takes_local_steps_on_a_slow_link_and_ends_with_one_model()
+    public async Task Auto_changes_between_data_parallelism_and_local_steps()
     {
-        var link = new LinkSpeed(Latency: 1e-4, BytesPerSecond: 1000);
-        kit.Strategy = group => new AutoStrategy(group) { MeasureLink = () => link };
+        using var truth = new Replicas(momentum: 0);
+        for (int step = 0; step < Steps; step++)
+        {
+            truth.Step(step);
+            // Without momentum, a step of data parallelism is a local step and an average.
+            if (step is not (2 or 3 or 6)) truth.Average();
+        }
+
+        kit.Strategy = ReplayAuto;
+        float[][] values = await kit.RunAsync(2, options =>
+        {
+            using Sequential model = CreateModel();
+            using var loop = new DistributedLoop(model, CreateOptimizer(model, momentum: 0), null, options);
+            foreach (int step in loop.Steps(Steps)) loop.Step(Loss(model, loop.Batch(() => BatchOf(step))));
+            return ValuesOf(model);
+        });
+
+        Assert.All(values, rank => AssertClose(truth.Values, rank));
+        Assert.Contains(kit.Lines, static line => line.Contains("chose local SGD with 3 local steps", StringComparison.Ordinal));
+    }
+
+    [Theory]
+    [InlineData(1)]
+    [InlineData(4)]
+    [InlineData(6)]
+    public async Task A_break_on_one_rank_leaves_one_model_whichever_method_auto_takes_next(int lastStep)
+    {
+        kit.Strategy = ReplayAuto;
         float[][] values = await kit.RunAsync(2, options =>
         {
             using Sequential model = CreateModel(hasBatchNorm: true);
-            using var loop = new DistributedLoop(model, optim.SGD(model.parameters(), 0.01), null, options);
-            foreach (int step in loop.Steps(400))
+            using var loop = new DistributedLoop(model, CreateOptimizer(model), null, options);
+            foreach (int step in loop.Steps(Steps))
             {
-                using var scope = NewDisposeScope();
-                loop.Step(Loss(model, loop.Batch(() => BatchOf(step % Steps))));
-                if (step == 300 && loop.IsMain) break;
+                loop.Step(Loss(model, loop.Batch(() => BatchOf(step))));
+                if (step == lastStep && loop.IsMain) break;
             }
 
             return ValuesOf(model);
         });
 
         Assert.Equal(values[0], values[1]);
-        Assert.Contains(kit.Lines, static line => line.Contains("chose local SGD", StringComparison.Ordinal));
     }
 
     [Fact]
@@ -208,7 +232,16 @@ public sealed class LoopLocalSgdTests : IDisposable
         Assert.All(errors, static error => Assert.Contains("local SGD needs every Step to be inside", error));
     }
 
-    private static SGD CreateOptimizer(nn.Module model) => optim.SGD(model.parameters(), 0.05, momentum: 0.5);
+    private static SGD CreateOptimizer(nn.Module model, double momentum = 0.5) => optim.SGD(model.parameters(), 0.05, momentum);
+
+    // Two steps of data parallelism, a round of local SGD, one step of data parallelism, and then local SGD again.
+    private static AutoStrategy ReplayAuto(ProcessGroup group)
+    {
+        var strategy = new AutoStrategy(group);
+        const string name = AutoStrategy.ChoiceName;
+        strategy.Choices.Replay([new(2, name, "none 3 0"), new(5, name, "none 1 0"), new(6, name, "none 3 0")]);
+        return strategy;
+    }
 
     private static Tensor[] BatchOf(int step) => [Features.narrow(0, 2 * step, 8), Labels.narrow(0, 2 * step, 8)];
 
@@ -237,7 +270,7 @@ public sealed class LoopLocalSgdTests : IDisposable
         private readonly Sequential[] models = [CreateModel(), CreateModel()];
         private readonly SGD[] optimizers;
 
-        public Replicas() => optimizers = Array.ConvertAll(models, CreateOptimizer);
+        public Replicas(double momentum = 0.5) => optimizers = Array.ConvertAll(models, model => CreateOptimizer(model, momentum));
 
         public List<float>[] Losses { get; } = [[], []];
 
