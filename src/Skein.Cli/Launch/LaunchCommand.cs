@@ -68,12 +68,14 @@ internal static class LaunchCommand
         "launch", "Run a program as N ranks, like torchrun; by default, all ranks stop when one fails",
         [
             Processes, Nodes, NodeRank, Rendezvous, Ports, Advertise, WaitForNodes, TolerateLosses, Restarts, EmulateBandwidth,
-            EmulateLatency, Show, LeaveCode.Option, Program, .. LaunchStrategySyntax.All,
+            EmulateLatency, Show, LaunchCheck.Option, LeaveCode.Option, Program, .. LaunchStrategySyntax.All,
             .. JobFlags.Named("--elastic", "--preemptible", "--grace"), .. LaunchCheckpointSyntax.All, .. ServerSyntax.All,
             .. JobFlags.Named(Watching), LaunchStorage.Endpoint,
         ],
         static parsed => (Parsed: parsed, Options: ReadOptions(parsed)),
-        static (asked, token) => LaunchStorage.RunAsync(asked.Options, staged => RunAsync(asked.Parsed, staged, token)));
+        static (asked, token) => asked.Parsed.GetValue(LaunchCheck.Option)
+            ? LaunchCheck.RunAsync(asked.Parsed, asked.Options, token)
+            : LaunchStorage.RunAsync(asked.Options, staged => RunAsync(asked.Parsed, staged, token)));
 
     private static async Task<int> RunAsync(ParseResult parsed, LaunchOptions options, CancellationToken cancellationToken)
     {
@@ -185,7 +187,9 @@ internal static class LaunchCommand
         LeaveCode.Check(parsed, isElastic: size is not null);
         bool resumesItself = NodeCommand.RunsTraining(program)
             && program.Any(static word => word.StartsWith("--resume", StringComparison.Ordinal));
-        var checkpoints = LaunchCheckpointSyntax.Read(parsed, directory, checksDirectory: nodeRank == 0 && !resumesItself);
+        var checkpoints = parsed.GetValue(LaunchCheck.Option)
+            ? []
+            : LaunchCheckpointSyntax.Read(parsed, directory, checksDirectory: nodeRank == 0 && !resumesItself);
         var launch = new LaunchOptions
         {
             Program = program[0],

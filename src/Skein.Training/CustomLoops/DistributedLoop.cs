@@ -72,8 +72,8 @@ public sealed class DistributedLoop : IDisposable
         job.Join();
     }
 
-    /// <summary>Whether this is the one rank that should print and write files.</summary>
-    public bool IsMain => Rank == 0 && !job.IsRecovering;
+    /// <summary>Whether this is the one rank that should print and write files. Under <c>skein launch --check</c>, none is.</summary>
+    public bool IsMain => Rank == 0 && job.Probe is null && !job.IsRecovering;
 
     /// <summary>This process's rank, from 0. It may change in an elastic job.</summary>
     public int Rank => job.Group.Rank;
@@ -248,7 +248,7 @@ public sealed class DistributedLoop : IDisposable
     public void Save(string path, nn.Module? model = null)
     {
         ArgumentException.ThrowIfNullOrEmpty(path);
-        results.Save(path, model ?? job.Models.First);
+        if (job.Probe is null) results.Save(path, model ?? job.Models.First);
     }
 
     /// <summary>Completes the run's records and leaves the job. Under ZeRO stage 3, the models have no weights afterwards.</summary>

@@ -88,8 +88,10 @@ internal sealed class LoaderSource<TSample, TBatch>(LoopBatches batches, DataLoa
             return (IEnumerable<TBatch>)TensorRows.Read(tensors, indices, ChooseDevice(), loader.DisposeBatch);
         }
 
+        // A check must be able to repeat the random numbers of an augmentation.
+        int threads = Job.Probe is null ? loader.num_workers : 1;
         return new DataLoader<TSample, TBatch>(
-            loader.dataset, indices.Length, loader.collate_fn, indices, ChooseDevice(), loader.num_workers, drop_last: false,
+            loader.dataset, indices.Length, loader.collate_fn, indices, ChooseDevice(), threads, drop_last: false,
             loader.DisposeBatch, disposeDataset: false);
     }
 

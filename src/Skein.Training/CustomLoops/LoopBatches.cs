@@ -75,7 +75,7 @@ internal sealed class LoopBatches(
     /// </summary>
     public (int Start, BatchSizes Sizes) Split(int samples)
     {
-        (int start, int count) = DistributedSampler.Split(samples, job.Group.WorldSize, job.Group.Rank);
+        (int start, int count) = job.Probe?.Split(samples) ?? DistributedSampler.Split(samples, job.Group.WorldSize, job.Group.Rank);
         return (Math.Min(start, samples - 1), new BatchSizes(count, samples));
     }
 

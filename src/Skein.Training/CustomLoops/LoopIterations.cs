@@ -106,7 +106,7 @@ internal sealed class LoopIterations(LoopJob job, LoopNegotiator negotiator, Loo
                 if (negotiator.PendingBreak is not null) return ApplyBreak(level);
                 // 3. Move to the next item.
                 job.Generation.State!.Clock.Enter(StepPhase.Data);
-                bool hasNext = level.Index != LoopPosition.AfterBreak && source.MoveTo(level);
+                bool hasNext = level.Index != LoopPosition.AfterBreak && source.MoveTo(level) && job.Probe?.Cuts(level) != true;
                 job.Generation.State.Clock.Enter(StepPhase.Other);
 
                 // 4. Synchronize and save, unless the program is only passing through on its way to a target in an inner loop.
@@ -217,6 +217,7 @@ internal sealed class LoopIterations(LoopJob job, LoopNegotiator negotiator, Loo
     private void ExitLoop(LoopLevel level)
     {
         if (job.HasEnded) return;
+        job.Probe?.ExitLoop(level);
         job.Generation.IsAtResumePoint = false;
         position.ExitLoop(level);
         // The time of an evaluation must not count towards the next step.

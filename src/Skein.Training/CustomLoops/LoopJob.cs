@@ -61,7 +61,10 @@ internal sealed class LoopJob(DistributedLoopOptions options) : IDisposable
     /// <summary>Whether the program has passed its own options for the process group.</summary>
     public bool HasOwnGroup => options.Group is not null;
 
-    public CheckpointOptions? Checkpoints { get; private set; }
+    public CheckpointOptions? Checkpoints { get; set; }
+
+    /// <summary>Steers and records the loop under <c>skein launch --check</c>; null otherwise.</summary>
+    public LoopProbe? Probe { get; private set; }
 
     /// <summary>The loop's part in a federation; null unless the program is a site.</summary>
     public LoopSite? Site { get; private set; }
@@ -94,11 +97,13 @@ internal sealed class LoopJob(DistributedLoopOptions options) : IDisposable
     public void Join()
     {
         RefuseServers();
-        Site = LoopSite.Find(this, options, options.Federation);
+        Probe = LoopProbe.Create(this);
+        Site = Probe is null ? LoopSite.Find(this, options, options.Federation) : null;
         if (Site is not null) options = options with { Strategy = null, Checkpoints = null };
         var launched = LaunchedStrategy.Read();
         Func<ProcessGroup, Strategy> createStrategy = options.Strategy ?? (launched ?? new LaunchedStrategy()).Create;
-        Checkpoints = options.Checkpoints ?? LauncherCheckpoints.ReadNext();
+        if (Probe is not null) createStrategy = LoopProbe.KeepExact(createStrategy);
+        Checkpoints = Probe is null ? options.Checkpoints ?? LauncherCheckpoints.ReadNext() : Probe.CreateCheckpoints();
         if (Checkpoints is not null && HostProcess.HandlesSignals) signals = new LoopSignals(control.RequestCheckpoint);
         CancellationToken token = signals?.Token ?? default;
         GenerationLog? log = IsElastic ? new GenerationLog(ReportGeneration) : null;

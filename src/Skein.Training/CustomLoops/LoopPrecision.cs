@@ -35,7 +35,7 @@ internal sealed class LoopPrecision(LoopJob job, MixedPrecision? given) : IDispo
         if (Launched is not null && given is not null) job.Warn("--precision has no effect: the program sets its own MixedPrecision");
         MixedPrecision? precision = given ?? Parse(Launched);
         CheckSameOnAllRanks(precision);
-        if (precision is null) return;
+        if (precision is null || job.Probe is not null) return;
         autocast ??= new LoopAutocast(job, precision.Type);
         if (precision.Type != ScalarType.Float16) return;
         LossScaler.CheckSupport(job.Generation.Strategy);

@@ -34,6 +34,7 @@ internal sealed class LoopUpdates(LoopJob job, LoopStepChecks checks)
     public void Accumulate(Tensor loss, double fraction, bool runsOnAllRanks)
     {
         job.Gradients.DiscardSetAside();
+        job.Probe?.AddLoss(loss, fraction);
         // The next step averages over the ranks, which cancels the world size.
         using Tensor scaled = loss * (job.Group.WorldSize * fraction * job.Precision.LossFactor);
         StepPhase previousPhase = State.Clock.Enter(StepPhase.Backward);
@@ -125,6 +126,7 @@ internal sealed class LoopUpdates(LoopJob job, LoopStepChecks checks)
             LossFactor = job.Precision.LossFactor,
             DetectOverflow = job.Precision.Scale is { } scale ? () => scale.DetectOverflow(optimizer) : null,
             BeforeUpdate = _ => OnBeforeUpdate(),
+            ObserveUpdate = job.Probe?.Observe(optimizer, isNewStep: stepped.Count == 0),
         };
         State.Clock.Enter(StepPhase.Backward);
         strategy.Layout.BeginCustomStep();

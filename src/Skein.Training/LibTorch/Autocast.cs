@@ -97,7 +97,8 @@ public sealed unsafe class Autocast : IDisposable
     {
         // A cached copy of a weight would outlive its ZeRO shard, and would have no graph if it was first made without gradients.
         Exports.Instance.Value.SetCaching(0);
-        var setting = new Setting(isEnabled, Type);
+        // The rounding of 16 bits would hide the differences that skein launch --check looks for.
+        var setting = new Setting(isEnabled && CheckPlan.Current is null, Type);
         if (cpuBefore is not null) setting.Write(DeviceType.CPU);
         if (cudaBefore is not null) setting.Write(DeviceType.CUDA);
     }

@@ -86,6 +86,7 @@ public static class NativeLibTorch
         HandleLifetimes.Extend();
         ProcessTuning.Apply();
         if (!AppContext.TryGetSwitch(Switch, out bool loads) || loads) _ = Status;
+        if (CheckPlan.OfProcess is not null && Status.Problem is null) CheckedProcess.Prepare();
     }
 
     private static LibTorchStatus Attempt()

@@ -72,6 +72,9 @@ public class TrainingStep
     /// <summary>Called with the all-reduced outcome, before anything is updated.</summary>
     internal Action<StepOutcome>? BeforeUpdate { get; init; }
 
+    /// <summary>Called like <see cref="BeforeUpdate"/>. It returns an action to run as soon as the optimizer has stepped.</summary>
+    internal Func<StepOutcome, Action>? ObserveUpdate { get; init; }
+
     /// <summary>Finds layers that bypass their LoRA adapters; null without adapters.</summary>
     internal AdapterProbe? Probe { get; set; }
 
@@ -210,6 +213,7 @@ public class TrainingStep
     {
         Probe?.Check();
         BeforeUpdate?.Invoke(outcome);
+        Action? afterUpdate = ObserveUpdate?.Invoke(outcome);
         StepPhase previousPhase = batch?.Clock?.Enter(StepPhase.Optimizer) ?? default;
         LossScaler? scaler = batch?.Scaler;
         if (Owner.KeepsSparseGradients) PrepareSparseGradients();
@@ -229,6 +233,7 @@ public class TrainingStep
         if (scaler is not null) Owner.ConfirmCollectives();
         bool isApplied = scaler is null || scaler.Update(double.IsFinite(squaredNorm!.Value), batchWeight);
         if (isApplied) Optimize(divisor > 0 ? 1 / divisor : 1, squaredNorm);
+        afterUpdate?.Invoke();
         batch?.Clock?.Enter(previousPhase);
         return outcome;
     }

@@ -123,6 +123,7 @@ internal static class EnvironmentPage
             new("SKEIN_GRACE_SECONDS", "The launcher's `--grace`: the time that a worker has to save after SIGTERM."),
             new("SKEIN_ELASTIC", "The minimum and the maximum number of ranks of an elastic job, such as `1:3`."),
             new("SKEIN_RESTARTS", "The number of times that this rank has been restarted."),
+            new("SKEIN_LOOP_CHECK", "The instructions for one run of `skein launch --check`, as JSON."),
             new("SKEIN_LOOP_STRATEGY", """
                 The launcher's `--strategy` and its options, for a [`DistributedLoop`](../own-model/distributed-loop.md).
                 """),

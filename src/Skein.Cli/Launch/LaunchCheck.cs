@@ -1,0 +1,79 @@
+using System.CommandLine;
+using Skein.Cli.Servers;
+using Skein.Hosting;
+using Skein.Hosting.Clusters;
+using Skein.Training;
+
+namespace Skein.Cli.Launch;
+
+/// <summary>The <c>--check</c> of <c>skein launch</c>: reads its options, and prints the result of <see cref="LoopCheckRuns"/>.</summary>
+internal static class LaunchCheck
+{
+    // A run of the check is short, and private. These options belong to a long job.
+    private static readonly string[] Unused =
+    [
+        CommonOptions.RunDirectory.Name, .. LaunchCheckpointSyntax.All.Select(static option => option.Name), "--elastic", "--preemptible",
+        "--tolerate-losses", "--restarts", "--wait-for-nodes", "--grace", "--trace", "--hang-after", "--on-hang", "--show", "--precision",
+    ];
+
+    public static Option<bool> Option { get; } = NewOption.Flag(
+        "--check",
+        "Instead of training, compare a few steps of the program's DistributedLoop alone, on N ranks and resumed; exit with 3 if they "
+        + "differ, and with 1 if that cannot be judged");
+
+    /// <exception cref="UsageException">An option cannot be combined with the check.</exception>
+    public static async Task<int> RunAsync(ParseResult parsed, LaunchOptions options, CancellationToken cancellationToken)
+    {
+        Refuse(options);
+        string[] unused = [.. Unused.Where(name => parsed.GetResult(name) is System.CommandLine.Parsing.OptionResult { Implicit: false })];
+        if (unused.Length > 0) Messages.Inform($"note: {Option.Name} runs without {string.Join(", ", unused)}");
+        Messages.Inform("note: the check runs the program's first training loop in float32, and without dropout, saving, or the code under "
+            + "if (loop.IsMain)");
+
+        using var launcher = new LaunchCheckLauncher(options, cancellationToken);
+        LoopCheckResult result = LacksSkein(options)
+            ? LoopCheckRuns.CannotJudge(CheckedProcess.NoLoop)
+            : await new LoopCheckRuns(options.ProcessesPerNode, launcher.StartAsync).RunAsync();
+
+        string[] lines = [result.Message, .. ListCauses(result)];
+        if (parsed.GetValue(CommonOptions.Json)) Array.ForEach(lines, Messages.Inform);
+        parsed.Print(result, lines);
+        return result.Verdict switch
+        {
+            LoopCheckResult.Agree => ExitCodes.Done,
+            LoopCheckResult.Differ => CommandLine.Found,
+            _ => ExitCodes.Failed,
+        };
+    }
+
+    private static void Refuse(LaunchOptions options)
+    {
+        if (options.Nodes > 1) throw new UsageException($"{Option.Name} runs on one node: remove --nodes, and pass -n 3");
+        if (options.Servers is not null) throw Conflict(ServerSyntax.ServersName);
+        if (options.Faults is not null) throw Conflict("--chaos");
+        if (!NodeCommand.RunsTraining([options.Program, .. options.Arguments])) return;
+        throw new UsageException($"{Option.Name} applies only to a {nameof(DistributedLoop)}, not to skein train: remove it");
+
+        static UsageException Conflict(string name) => new($"{name} cannot be combined with {Option.Name}: remove one of the two");
+    }
+
+    // Nothing could stop such a program before it has trained, and has replaced its model.
+    private static bool LacksSkein(LaunchOptions options)
+    {
+        bool isHosted = Path.GetFileNameWithoutExtension(options.Program) == "dotnet" && options.Arguments.Count > 0;
+        string file = Path.GetFullPath(isHosted ? options.Arguments[0] : options.Program);
+        string name = Path.GetExtension(file) is ".dll" or ".exe" ? file[..^4] : file;
+        string library = Path.Combine(Path.GetDirectoryName(file)!, $"{typeof(DistributedLoop).Assembly.GetName().Name}.dll");
+        return File.Exists($"{name}.runtimeconfig.json") && !File.Exists(library);
+    }
+
+    private static IEnumerable<string> ListCauses(LoopCheckResult result)
+    {
+        if (result.Causes.Count > 0) yield return "The usual causes:";
+        foreach (CheckCause cause in result.Causes)
+        {
+            yield return $"- {cause.Cause}";
+            yield return $"    {cause.Code}";
+        }
+    }
+}

@@ -1,0 +1,78 @@
+using System.Text.Json;
+using System.Text.Json.Serialization;
+
+namespace Skein.Training;
+
+/// <summary>The record of a run under <c>skein launch --check</c>: that of one rank, or the sum over all ranks.</summary>
+internal sealed class CheckTrace
+{
+    private static readonly JsonSerializerOptions Json = new() { NumberHandling = JsonNumberHandling.AllowNamedFloatingPointLiterals };
+
+    public List<TracedUpdate> Updates { get; init; } = [];
+
+    /// <inheritdoc cref="CheckPlan.Cuts"/>
+    public List<string> Cuts { get; init; } = [];
+
+    /// <summary>The last step that other runs should take. It is beyond the updates if the program's loop has ended by itself.</summary>
+    public long LastStep { get; set; }
+
+    /// <summary>The step from which the run has started: 0, or that of a checkpoint.</summary>
+    public long FirstStep { get; set; }
+
+    /// <summary>Whether the run has saved a checkpoint.</summary>
+    public bool HasSaved { get; set; }
+
+    /// <summary>Whether a model has 16-bit weights, whose rounding hides small faults.</summary>
+    public bool HasHalfWeights { get; set; }
+
+    /// <summary>Why the program cannot pass the check, with the remedy; null if it can.</summary>
+    public string? Obstacle { get; set; }
+
+    /// <summary>Returns the sum of the ranks' traces; null if a rank has not reached the end of the check.</summary>
+    public static CheckTrace? Read(string folder, int ranks)
+    {
+        string[] files = [.. Enumerable.Range(0, ranks).Select(rank => PathOf(folder, rank))];
+        if (!Array.TrueForAll(files, File.Exists)) return null;
+        CheckTrace sum = ReadFile(files[0]);
+        foreach (CheckTrace part in files.Skip(1).Select(ReadFile))
+        {
+            foreach ((TracedUpdate total, TracedUpdate added) in sum.Updates.Zip(part.Updates)) total.Add(added);
+        }
+
+        return sum;
+
+        static CheckTrace ReadFile(string file) => JsonSerializer.Deserialize<CheckTrace>(File.ReadAllBytes(file), Json)!;
+    }
+
+    public void Write(string folder, int rank) =>
+        Collectives.Files.DurableFile.Write(PathOf(folder, rank), file => JsonSerializer.Serialize(file, this, Json), ownerOnly: true);
+
+    private static string PathOf(string folder, int rank) => Path.Combine(folder, $"rank-{rank}.json");
+}
+
+/// <summary>One update of an optimizer. Its measurements are linear, so that the ranks' parts add up to those of the full model.</summary>
+/// <param name="Step">The training step, from 1.</param>
+/// <param name="Position">The program's position in its loops: the innermost loop, an @, and the index of its iteration.</param>
+/// <param name="Optimizer">The optimizer's index in its loop.</param>
+/// <param name="Rates">The learning rate of each parameter group.</param>
+internal sealed record TracedUpdate(long Step, string Position, int Optimizer, double[] Rates)
+{
+    /// <summary>The loss of the global batch, plus those of the accumulated micro-batches.</summary>
+    public double Loss { get; set; }
+
+    /// <summary>The sum of |gradient × change| over the weights. Weights whose gradient is only noise hardly count in it.</summary>
+    public double Movement { get; set; }
+
+    /// <summary>A random projection of each parameter's gradient before clipping, which roughly preserves distances.</summary>
+    public Dictionary<string, double[]> Gradients { get; init; } = [];
+
+    public void AddGradient(string name, double[] projection) =>
+        Gradients[name] = Gradients.TryGetValue(name, out double[]? sum) ? [.. sum.Zip(projection, static (a, b) => a + b)] : projection;
+
+    public void Add(TracedUpdate part)
+    {
+        Loss += part.Loss;
+        Movement += part.Movement;
+        foreach ((string name, double[] projection) in part.Gradients) AddGradient(name, projection);
+    }
+}

@@ -1,0 +1,60 @@
+using System.Runtime.InteropServices;
+using Skein.Training.LibTorch;
+using static TorchSharp.torch;
+
+namespace Skein.Training;
+
+/// <summary>
+/// Prepares a process that <c>skein launch --check</c> has started, before the program's first line: makes its runs comparable, and keeps
+/// it from training without a <see cref="DistributedLoop"/>.
+/// </summary>
+internal static class CheckedProcess
+{
+    public const string NoLoop = "the program trains without a DistributedLoop, and only such a loop can be checked: create one before the "
+        + "first backward pass, and call loop.Step(loss)";
+
+    // Gradients are off until the program creates a loop, also after an await. Any other training thus fails in its first backward pass.
+    private static readonly AsyncLocal<bool> IsProgramThread =
+        new(static change => set_grad_enabled(LoopCount > 0 || !change.CurrentValue));
+
+    private static int loopCount;
+
+    /// <summary>The number of loops that the program has created; always 0 if the ranks are threads.</summary>
+    public static int LoopCount => loopCount;
+
+    private static int Rank => int.TryParse(Environment.GetEnvironmentVariable("RANK"), out int rank) ? rank : 0;
+
+    public static void Prepare()
+    {
+        if (CheckPlan.OfProcess is not { } plan) return;
+        if (Rank == 0) plan.ReportProgress();
+
+        // Without manual_seed, every process has a random seed of 53 bits. Each rank still gets its own, but the same in every run.
+        if (random.initial_seed() > uint.MaxValue) DeviceGenerator.SeedAll(uint.MaxValue - Rank);
+
+        IsProgramThread.Value = true;
+        AppDomain.CurrentDomain.FirstChanceException += static (_, thrown) =>
+        {
+            bool lacksGraph = thrown.Exception is ExternalException { Message: var text }
+                && text.Contains("does not require grad", StringComparison.Ordinal);
+            if (lacksGraph) RequireLoop();
+        };
+    }
+
+    public static void BeginLoop()
+    {
+        if (CheckPlan.OfProcess is not null && Interlocked.Increment(ref loopCount) == 1) set_grad_enabled(true);
+    }
+
+    /// <summary>Ends a checked program that is about to train, unless it has created a loop.</summary>
+    public static void RequireLoop()
+    {
+        if (LoopCount == 0 && CheckPlan.OfProcess is { } plan) Refuse(plan, NoLoop);
+    }
+
+    private static void Refuse(CheckPlan plan, string obstacle)
+    {
+        new CheckTrace { Obstacle = obstacle }.Write(plan.Folder, Rank);
+        plan.Exit();
+    }
+}

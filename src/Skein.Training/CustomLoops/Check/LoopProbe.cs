@@ -1,0 +1,200 @@
+using System.Diagnostics;
+using Skein.Collectives;
+using Skein.Core;
+using Skein.Training.Checkpointing;
+using Skein.Training.LibTorch;
+using static TorchSharp.torch;
+
+namespace Skein.Training;
+
+/// <summary>
+/// Steers and records one rank's <see cref="DistributedLoop"/> under <c>skein launch --check</c>; an ordinary run has no probe. It splits
+/// the batches unequally, shortens the epochs, records each update, and ends the process before the program leaves its first training loop.
+/// </summary>
+/// <remarks>
+/// The <em>reference</em> run, on one rank, decides where loops are cut short and when to stop. The other runs repeat those decisions.
+/// </remarks>
+internal sealed class LoopProbe(LoopJob job, CheckPlan plan)
+{
+    // The first epoch ends early, so that the checkpoint follows a scheduler's step. The second reaches its end if it is short. Later ones
+    // have a single step, because a schedule may change the rate only after dozens of epochs.
+    private const int FirstEpochSteps = 8, FullEpochSteps = 40, MaxSteps = 96;
+
+    // A slow program stops after these steps, once it has used its time. An evaluation that takes as long is cut short.
+    private const int MinSteps = 16;
+    private static readonly TimeSpan Budget = TimeSpan.FromSeconds(6);
+
+    // A few units in the last place of a float, which make all later operations round differently.
+    private const double Nudge = 1 + 2.4e-7;
+
+    private readonly Stopwatch sinceFirstStep = new();
+    private readonly Stopwatch sinceLastStep = new();
+    private long step;
+    private bool hasJustStepped;
+    private double accumulatedLoss;
+
+    private CheckTrace Trace => plan.TraceOf(job.Group.Rank);
+
+    /// <summary>Returns the probe of a new loop; null in an ordinary run.</summary>
+    public static LoopProbe? Create(LoopJob job)
+    {
+        if (CheckPlan.Current is not { } plan) return null;
+        CheckedProcess.BeginLoop();
+        job.Position.FirstStream = plan.IsControl ? 1 : 0;
+        return new LoopProbe(job, plan);
+    }
+
+    /// <summary>Returns the options that replace those of the program and the launcher.</summary>
+    public CheckpointOptions? CreateCheckpoints() => plan.CheckpointFolder is { } folder
+        ? new(Path.Combine(folder, $"loop-{CheckedProcess.LoopCount}"))
+        {
+            EverySteps = plan.SaveStep,
+            Resume = plan.SaveStep is null,
+            IsSynchronous = true,
+        }
+        : null;
+
+    /// <summary>Replaces a lossy strategy, whose ranks are not meant to equal one process.</summary>
+    public static Func<ProcessGroup, Strategy> KeepExact(Func<ProcessGroup, Strategy> create) => group =>
+    {
+        Strategy strategy = create(group);
+        if (strategy.Traits.IsExact) return strategy;
+        strategy.Dispose();
+        HostProcess.WriteLine("note: the strategy is lossy by design, so the check uses exact data parallelism instead");
+        return new DataParallel(group);
+    };
+
+    /// <summary>Returns this rank's first sample and sample count, after half of the last rank's samples have moved to rank 0.</summary>
+    public (int Start, int Count) Split(int samples)
+    {
+        int ranks = job.Group.WorldSize;
+        int rank = job.Group.Rank;
+        (int start, int count) = Data.DistributedSampler.Split(samples, ranks, rank);
+        // A program may squeeze a batch of one sample, so that size is avoided if the parts are unequal anyway.
+        bool movesSamples = ranks > 1 && (samples % ranks == 0 || samples / ranks > 2);
+        int moved = movesSamples ? samples / ranks / 2 : 0;
+        if (rank == 0) return (start, count + moved);
+        return (start + moved, rank == ranks - 1 ? count - moved : count);
+    }
+
+    /// <summary>Returns whether a loop ends before its next iteration.</summary>
+    public bool Cuts(LoopLevel level)
+    {
+        if (job.Group.Rank == 0) plan.ReportProgress();
+        if (job.Generation.Checkpoints?.Latest is not null) StopSaving();
+        if (plan.LastStep is not null) return plan.Cuts.Contains(Describe(level));
+        bool cuts = DecideCut(level);
+        if (cuts) Trace.Cuts.Add(Describe(level));
+        return cuts;
+    }
+
+    /// <summary>Adds this rank's fraction of a micro-batch's loss to the next update's.</summary>
+    public void AddLoss(Tensor loss, double fraction) => accumulatedLoss += fraction > 0 ? fraction * loss.ReadNumber() : 0;
+
+    /// <summary>Returns the <see cref="TrainingStep.ObserveUpdate"/> of an optimizer's step.</summary>
+    /// <param name="optimizer">The optimizer.</param>
+    /// <param name="isNewStep">False if another optimizer has begun the training step.</param>
+    public Func<StepOutcome, Action> Observe(LoopOptimizer optimizer, bool isNewStep) => outcome =>
+    {
+        if (isNewStep) BeginStep();
+        UpdateMeasurement measurement = BeginUpdate(optimizer, outcome);
+        return () => EndUpdate(measurement);
+    };
+
+    /// <summary>Ends the process if the program is about to run the code after its training loop. Collective.</summary>
+    public void ExitLoop(LoopLevel level)
+    {
+        if (level.Depth > 1 || LoopJob.IsExceptionInFlight) return;
+        // A loop with gradients, but without a step, trains by its own means.
+        if (level.HasTrained || level.Kind == LoopKind.Epochs || job.Models.HaveGradients) Stop(lastStep: step + 1);
+    }
+
+    private static string Describe(LoopLevel level) =>
+        level.Parent is { } parent ? $"{Describe(parent)}/{level.Ordinal}@{level.Index}" : "@";
+
+    private bool DecideCut(LoopLevel level)
+    {
+        if (level.Index == 0) sinceLastStep.Restart();
+        if (!level.HasTrained) return sinceLastStep.Elapsed > Budget && !job.Models.HaveGradients;
+        if (level.Kind == LoopKind.Epochs || level.Parent is not { Kind: LoopKind.Epochs } epochs) return false;
+
+        // An epoch ends only directly after a step, so that no gradients are half accumulated.
+        bool mayEnd = hasJustStepped && epochs.Index + 1 < epochs.Length;
+        hasJustStepped = false;
+        return mayEnd && step >= (epochs.Index == 0 ? FirstEpochSteps : FullEpochSteps);
+    }
+
+    private void BeginStep()
+    {
+        if (step == 0) Trace.FirstStep = job.Generation.Steps;
+        sinceFirstStep.Start();
+        step = job.Generation.Steps + 1;
+        bool isOutOfTime = plan.LastStep is null && step > MinSteps && sinceFirstStep.Elapsed > Budget;
+        if (isOutOfTime || step > (plan.LastStep ?? MaxSteps)) Stop(lastStep: step - 1);
+        if (job.Group.Rank == 0) plan.ReportProgress();
+    }
+
+    private UpdateMeasurement BeginUpdate(LoopOptimizer optimizer, StepOutcome outcome)
+    {
+        LoopModel model = optimizer.Owner;
+        bool isFirstRank = job.Group.Rank == 0;
+        double[] rates = [.. optimizer.Optimizer.ParamGroups.Select(static group => group.LearningRate)];
+        var update = new TracedUpdate(step, Describe(job.Position.Current), job.Models.IndexOf(optimizer.Optimizer), rates)
+        {
+            Loss = accumulatedLoss + (isFirstRank ? outcome.Loss : 0),
+        };
+        accumulatedLoss = 0;
+        Trace.Updates.Add(update);
+        Trace.HasHalfWeights |= Array.Exists(model.Parameters, static weights => weights.ElementSize == 2);
+
+        IModelLayout layout = model.Strategy!.Layout;
+        HashSet<Tensor> updated = new(optimizer.UpdatedParameters, ModelParameters.Identity);
+        int modelIndex = job.Models.IndexOf(model.Module);
+        var measurement = new UpdateMeasurement(update, isRecorded: isFirstRank || layout.OptimizesPieces);
+        measurement.Begin(
+            layout.Holders(model.Module).Where(holder => updated.Contains(holder.Parameter)),
+            prefix: modelIndex == 0 ? "" : $"model-{modelIndex + 1}.", divisor: outcome.Weight > 0 ? outcome.Weight : 1);
+        return measurement;
+    }
+
+    private void EndUpdate(UpdateMeasurement measurement)
+    {
+        // The weights grow and shrink by up to a tenth.
+        double factor = 1 + (0.01 * Math.Cos(0.1 * step));
+        measurement.End(plan.IsControl && step == 1 ? factor * Nudge : factor);
+        hasJustStepped = true;
+        sinceLastStep.Restart();
+        if (job.Position.Current.Depth > 0) return;
+
+        // Any step may be the last one before the code that must not run.
+        Trace.Obstacle = "the program steps outside the loop's Epochs, Steps and Batches, where it cannot resume: count the steps with "
+            + "loop.Steps(n), and pass a second model to loop.Add";
+        Stop(lastStep: step);
+    }
+
+    // One checkpoint is enough, and a large model's further ones could fill the disk.
+    private void StopSaving()
+    {
+        Trace.HasSaved = true;
+        job.Checkpoints = job.Checkpoints! with { EverySteps = null };
+        job.Generation.State!.Trainer.Checkpoints.Options = job.Checkpoints;
+    }
+
+    private void Stop(long lastStep)
+    {
+        if (step == 0) Trace.FirstStep = job.Generation.Steps;
+        Trace.HasSaved |= job.Generation.Checkpoints?.Latest is not null;
+        Trace.LastStep = lastStep;
+        Trace.Write(plan.Folder, job.Group.Rank);
+        try
+        {
+            job.Group.Barrier();
+        }
+        catch (PeerLostException)
+        {
+            // That rank has passed the barrier, and has exited.
+        }
+
+        plan.Exit();
+    }
+}

@@ -1,0 +1,76 @@
+using Skein.Training.Checkpointing;
+using TorchSharp;
+using TorchSharp.Modules;
+using static TorchSharp.torch;
+
+namespace Skein.Training;
+
+/// <summary>
+/// Measures one update of an optimizer, from its reduced gradients to the changed weights, and then replaces the change by a fixed one.
+/// </summary>
+/// <remarks>
+/// ReLU and Adam magnify rounding, so two correct runs that really train soon differ as much as a wrong one. With the fixed change, all
+/// runs have the same weights in every step. The weights must still move, or a teacher that follows them would not show that it is lost.
+/// </remarks>
+internal sealed class UpdateMeasurement(TracedUpdate update, bool isRecorded)
+{
+    // The length of a projection. It is a prime, so that the columns of a weight matrix spread over all its elements.
+    private const int Buckets = 31;
+
+    private readonly List<(Parameter Weights, Tensor Before)> saved = [];
+
+    /// <summary>Projects the gradients, and copies the weights that are about to change.</summary>
+    /// <param name="holders">This rank's parameters or shards that the optimizer updates.</param>
+    /// <param name="prefix">Precedes the parameters' names.</param>
+    /// <param name="divisor">The factor by which the gradients are too large.</param>
+    public void Begin(IEnumerable<ParameterHolder> holders, string prefix, double divisor)
+    {
+        foreach (ParameterHolder holder in holders)
+        {
+            using DisposeScope scope = NewDisposeScope();
+            if (ReadGradient(holder.Parameter) is not { } gradient) continue;
+            saved.Add((holder.Parameter, holder.Parameter.detach().clone().DetachFromDisposeScope()));
+            if (!isRecorded) continue;
+            Tensor flat = gradient.reshape(-1);
+            foreach (ParameterPiece piece in holder.Pieces)
+            {
+                TensorSlice slice = piece.Placement.Slice;
+                update.AddGradient(prefix + piece.Name, Project(flat.narrow(0, piece.Offset, slice.Count), slice.First, divisor));
+            }
+        }
+    }
+
+    /// <summary>Measures the optimizer's change, and replaces it: the weights become their earlier values times a factor.</summary>
+    public void End(double factor)
+    {
+        using var noGradient = no_grad();
+        foreach ((Parameter weights, Tensor before) in saved)
+        {
+            using DisposeScope scope = NewDisposeScope();
+            scope.Attach(before);
+            if (isRecorded && ReadGradient(weights) is { } gradient)
+            {
+                update.Movement += (weights - before).mul_(gradient).abs().sum(float64).ToDouble();
+            }
+
+            weights.copy_(before.mul_(factor));
+        }
+    }
+
+    private static Tensor? ReadGradient(Parameter weights) => weights.grad is { is_sparse: true } sparse ? sparse.to_dense() : weights.grad;
+
+    /// <summary>Lays the full parameter out in rows of <see cref="Buckets"/> elements, and sums them with pseudo-random factors.</summary>
+    /// <param name="values">This rank's consecutive elements.</param>
+    /// <param name="first">The index of the first of them in the full parameter.</param>
+    /// <param name="divisor">Divides the result.</param>
+    private static double[] Project(Tensor values, long first, double divisor)
+    {
+        (long firstRow, long offset) = Math.DivRem(first, Buckets);
+        long rows = (offset + values.numel() + Buckets - 1) / Buckets;
+        Tensor padded = zeros([rows * Buckets], float32, values.device);
+        padded.narrow(0, offset, values.numel()).copy_(values);
+        Tensor factors = arange(firstRow, firstRow + rows, float64, values.device).square().cos_().to(float32);
+        Tensor sums = padded.view(rows, Buckets).mul_(factors.unsqueeze(1)).sum(dim: 0);
+        return [.. sums.cpu().data<float>().Select(sum => sum / divisor)];
+    }
+}
