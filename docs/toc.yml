@@ -60,6 +60,7 @@
     - href: federate/simulate.md
     - href: federate/coordinate.md
     - href: federate/join.md
+    - href: federate/own-program.md
     - href: federate/standing.md
     - href: federate/personal.md
     - href: federate/segmentation.md

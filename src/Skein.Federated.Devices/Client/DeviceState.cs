@@ -114,14 +114,13 @@ internal sealed class DeviceState : IDisposable
     public string? FindPersonalBefore(int round) => ListBefore(PersonalName, round).FirstOrDefault();
 
     /// <summary>Stores a round's <see cref="PersonalState"/> beside the previous one, from which a repeated round starts.</summary>
-    public void KeepPersonal(int round, Action<FileStream> write) =>
-        KeepRound(PersonalName, round, path => DeviceFiles.Write(path, write, ownerOnly: true));
+    public void KeepPersonal(int round, Action<FileStream> write) => KeepRound(PersonalName, round, write);
 
     /// <summary>Returns the file with a program's optimizer state from its latest round before this one, or null.</summary>
     public string? FindLoopBefore(int round) => ListBefore(LoopName, round).FirstOrDefault();
 
-    /// <summary>Stores that state like <see cref="KeepPersonal"/>, with an action that writes a path atomically.</summary>
-    public void KeepLoop(int round, Action<string> write) => KeepRound(LoopName, round, write);
+    /// <summary>Stores that state like <see cref="KeepPersonal"/>.</summary>
+    public void KeepLoop(int round, Action<FileStream> write) => KeepRound(LoopName, round, write);
 
     /// <summary>Opens the update that is kept; null when there is none, or what is there is none.</summary>
     /// <returns>The update, and its change from the current position of the stream on.</returns>
@@ -180,10 +179,10 @@ internal sealed class DeviceState : IDisposable
     /// <summary>Returns the line by which a list of members names a device.</summary>
     public static string DescribeMember(int client, ReadOnlySpan<byte> key) => $"{client} {Convert.ToHexStringLower(key)}";
 
-    private void KeepRound(string prefix, int round, Action<string> write)
+    private void KeepRound(string prefix, int round, Action<FileStream> write)
     {
         string path = PathOf($"{prefix}{round}");
-        write(path);
+        DeviceFiles.Write(path, write, ownerOnly: true);
         string? previous = ListBefore(prefix, round).FirstOrDefault();
         foreach (string file in ListBefore(prefix, int.MaxValue))
         {

@@ -19,6 +19,7 @@ internal sealed class PolicyGuard
     private readonly string path;
     private readonly bool knowsMembers, hasGroups;
     private readonly SentRecord? sent;
+    private readonly Func<int, int>? countRemainingRounds;
     private Action? checkRowPrivacy;
     private PrivacyAccount account;
     private int? run;
@@ -31,6 +32,7 @@ internal sealed class PolicyGuard
         sent = options.Sent;
         Sites = new KnownSites(options);
         hasGroups = options.HasGroups;
+        countRemainingRounds = options.CountRemainingRounds;
         checkRowPrivacy = options.CheckRowPrivacy;
         account = PrivacyAccount.Load(path);
         if (options.Run is { } joined) JoinRun(joined);
@@ -178,10 +180,13 @@ internal sealed class PolicyGuard
         }
 
         double delta = account.Delta;
-        double epsilon = accountant.CostWith(release.ToMechanism(), release.Steps, delta).Epsilon;
+        // A site spends nothing on a training that it could not finish.
+        int rounds = countRemainingRounds?.Invoke(task.Round) ?? 1;
+        double epsilon = accountant.CostWith(release.ToMechanism(), release.Steps * rounds, delta).Epsilon;
         if (epsilon <= maximum) return;
+        string subject = rounds == 1 ? "it" : $"the remaining {rounds} rounds";
         throw Refusal(
-            task, $"it would raise this device's epsilon from {accountant.CostAt(delta).Epsilon:0.####} to {epsilon:0.####} per "
+            task, $"{subject} would raise this device's epsilon from {accountant.CostAt(delta).Epsilon:0.####} to {epsilon:0.####} per "
             + $"{release.Unit} at delta {delta}, above its maximum of {maximum}{HintFor(release)}; to take part, raise --max-epsilon, or "
             + "have the coordinator lower --target-epsilon");
     }

@@ -51,7 +51,9 @@ internal static class OutcomeChecks
     {
         JsonElement summary = RunReader.ReadObject(run.Directory, RunFiles.Summary);
         bool isUnscored = run.Rounds.Count > 0 && summary.Number("rounds") > 0 && summary.Number("test_loss") is null;
-        return isUnscored ? "the run has no test score, so its model was not judged: each site can measure it with --compare" : null;
+        if (!isUnscored) return null;
+        string means = summary.TryGetProperty("weights_file", out _) ? "in its program, after the loop" : "with --compare";
+        return $"the run has no test score, so its model was not judged: each site can measure it {means}";
     }
 
     /// <summary>Adds the run's lossy methods, if it has any, to the usual remedy for a loss that grows.</summary>

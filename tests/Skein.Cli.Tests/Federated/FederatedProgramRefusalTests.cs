@@ -89,6 +89,20 @@ public sealed class FederatedProgramRefusalTests : IDisposable
     }
 
     [Fact]
+    public async Task A_site_spends_nothing_on_a_run_that_it_cannot_afford_to_finish()
+    {
+        // One round costs an epsilon of about 0.8, and all of them about 4.
+        var job = new CoordinatorJob { Weights = federation.Save(CreateModel()), Rounds = 20, MinimumClients = 1 };
+        await federation.Jobs.StartAsync(job with { Privacy = new() { Scope = PrivacyScope.Updates, NoiseMultiplier = 10 } });
+
+        await AssertRefusedAsync("the remaining 20 rounds would raise this device's epsilon from 0 to", static options =>
+        {
+            FederatedClientOptions site = options.Federation! with { Policy = new() { MaximumEpsilon = 2 } };
+            return TrainSite(new() { Federation = site }, CreateModel(), site: 0);
+        });
+    }
+
+    [Fact]
     public async Task A_loop_whose_model_would_not_be_the_shared_one_is_refused()
     {
         Task<FederatedResult> server =

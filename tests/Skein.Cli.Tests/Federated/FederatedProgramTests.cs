@@ -198,6 +198,36 @@ public sealed class FederatedProgramTests : IDisposable
         Assert.All(sites, values => Assert.Equal(final, values));
     }
 
+    [Fact]
+    public async Task Two_models_in_one_module_train_like_the_program_alone()
+    {
+        float[] alone = TrainBoth(new());
+        string start = federation.Save(nn.Sequential(CreateModel(), CreateModel(phase: 1)));
+        Task<FederatedResult> server = await federation.Jobs.StartAsync(new() { Weights = start, Rounds = 2, MinimumClients = 1 });
+
+        AssertClose(alone, await federation.RunSiteAsync(0, TrainBoth));
+        await server;
+
+        static float[] TrainBoth(DistributedLoopOptions options)
+        {
+            Sequential[] models = [CreateModel(), CreateModel(phase: 1)];
+            optim.Optimizer[] optimizers = [.. models.Select(static model => optim.SGD(model.parameters(), 0.05, momentum: 0.5))];
+            Sequential both = nn.Sequential(models[0], models[1]);
+            using var loop = new DistributedLoop(both, optimizers[0], options: options);
+            loop.Add(both, optimizers[1]);
+            foreach (int _ in loop.Epochs(2))
+            {
+                foreach (IList<Tensor> batch in loop.Batches(CreateLoader(site: 1)))
+                {
+                    loop.Step(nn.functional.mse_loss(models[0].call(batch[0]), batch[1]), optimizer: optimizers[0]);
+                    loop.Step(nn.functional.mse_loss(models[1].call(batch[0]), batch[1]), optimizer: optimizers[1]);
+                }
+            }
+
+            return ValuesOf(both);
+        }
+    }
+
     private static void StepAlone(Sequential model, optim.Optimizer optimizer, Tensor features, Tensor labels)
     {
         optimizer.zero_grad();

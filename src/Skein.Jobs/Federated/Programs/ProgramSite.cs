@@ -34,6 +34,7 @@ internal static class ProgramSite
                 ProcessesPerNode = 1,
                 Output = LaunchOutput.RankZero,
                 RunDirectory = runDirectory,
+                Resumes = true,
                 Environment = new Dictionary<string, string> { [SiteLaunch.Variable] = site.Format() },
             };
             LaunchOutcome outcome = await Launcher.RunAsync(launch, cancellationToken);
@@ -43,6 +44,8 @@ internal static class ProgramSite
             var result = new DeviceResult(report.Client, report.Samples, report.Rounds, report.Checksum, null, run, ModelDirectory: "")
             {
                 PrivacyStatement = report.Statement,
+                // The program has printed this warning, but the result must have it too.
+                Notices = info.DrownsModel ? [new(NoticeCode.LargeNoise, FederationInfo.NoiseWarning)] : [],
                 Sent = SentSummary.Read(options.StateDirectory),
             };
             return result.With(report.Spending, options);

@@ -87,6 +87,14 @@ internal sealed class LoopSite
         if (loss is not null) rounds.CountBatch(weight);
     }
 
+    /// <summary>Says that a model which is saved inside a round, such as the best one so far, is not the shared one.</summary>
+    public void RecordSave()
+    {
+        if (rounds is not { IsInRound: true }) return;
+        job.Inform("inside an epoch, the model has this site's own training since the round began, and Save writes that: for the shared "
+            + "weights, save after the loop, and load no earlier file before that");
+    }
+
     /// <summary>Runs a part of the federation, and ends the job if that fails.</summary>
     public bool Run(Func<bool> work)
     {
@@ -134,8 +142,8 @@ internal sealed class LoopSite
 
         if (job.Models.All.Count > 1)
         {
-            return $"a federation shares one model, but the loop has {job.Models.All.Count}: put them into one module, such as a "
-                + "ModuleList, and pass that module to the loop and to Add, with each optimizer";
+            return $"a federation shares one model, but the loop has {job.Models.All.Count}: put them into one module, such as "
+                + "nn.Sequential(first, second), and pass that module to the loop and to Add, with each optimizer";
         }
 
         return launch?.ReadReport() is null

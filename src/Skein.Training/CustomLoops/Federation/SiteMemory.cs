@@ -20,7 +20,7 @@ internal sealed class SiteMemory(LoopJob job, DeviceState state)
         using DisposeScope scope = NewDisposeScope();
         (string Name, Tensor Value)[] tensors = [.. List(scope, fields: null).Select(static entry => (entry.Name, entry.Part.Value))];
         (string, Tensor) schedules = (SchedulesName, tensor(job.Models.SaveSchedules()));
-        state.KeepLoop(round, path => SafeTensors.Write(path, [.. tensors, schedules]));
+        state.KeepLoop(round, file => WeightsFile.WriteTorchSharp(file, [.. tensors, schedules]));
     }
 
     /// <summary>Restores the latest state before a round. Returns false if the site has trained in no earlier round.</summary>
@@ -28,7 +28,7 @@ internal sealed class SiteMemory(LoopJob job, DeviceState state)
     {
         if (state.FindLoopBefore(round) is not { } path) return false;
         using DisposeScope scope = NewDisposeScope();
-        Dictionary<string, Tensor> saved = SafeTensors.Read(path).ToDictionary();
+        Dictionary<string, Tensor> saved = WeightsFile.ReadTorchSharp(path).ToDictionary();
         // An optimizer creates some of its state only in its first step, so it must be told which fields to list.
         HashSet<string> fields = [.. saved.Keys.Select(static name => name[(name.LastIndexOf('.') + 1)..])];
         foreach ((string name, StateTensor part) in List(scope, fields))

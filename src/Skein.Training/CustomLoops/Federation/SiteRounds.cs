@@ -125,7 +125,7 @@ internal sealed class SiteRounds(LoopJob job, LoopSite site, FederatedClientOpti
         if (info.Roles.Count == 0) model.CheckRoles(FederationInfo.FetchAsync(recorded with { Roles = model.Roles }).Block().Roles);
         site.IsAccepted = true;
         ReportPlan(info);
-        var client = new DeviceClient(recorded with { Run = info.Run });
+        var client = new DeviceClient(recorded with { Run = info.Run, CountRemainingRounds = plan.CountRemainingRounds });
         memory = new SiteMemory(job, client.State);
         return new RoundExchange(client, model.Weights.Signature, model.Weights.Length);
     }

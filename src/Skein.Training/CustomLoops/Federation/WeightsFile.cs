@@ -37,13 +37,26 @@ internal sealed class WeightsFile : IDisposable
     public void Write(string path)
     {
         if (Extension == SafeTensorsExtension) SafeTensors.Write(path, tensors);
-        else DurableFile.Write(path, WriteTorchSharp);
+        else DurableFile.Write(path, file => WriteTorchSharp(file, tensors));
     }
 
     public void Dispose() => tensors.ForEach(static entry => entry.Value.Dispose());
 
-    // The format of Module.save: a count, and then each tensor's name, dtype, shape and values.
-    private static List<(string Name, Tensor Value)> ReadTorchSharp(string path)
+    /// <summary>Writes tensors in the format of <c>Module.save</c>: their count, then each one's name, dtype, shape and values.</summary>
+    public static void WriteTorchSharp(Stream file, IReadOnlyList<(string Name, Tensor Value)> tensors)
+    {
+        using var writer = new BinaryWriter(file, Encoding.UTF8, leaveOpen: true);
+        writer.Write7BitEncodedInt(tensors.Count);
+        foreach ((string name, Tensor value) in tensors)
+        {
+            writer.Write(name);
+            value.Save(writer);
+        }
+    }
+
+    /// <summary>Reads that format. The caller owns the tensors.</summary>
+    /// <exception cref="InvalidDataException">The file is damaged, or has another format.</exception>
+    public static List<(string Name, Tensor Value)> ReadTorchSharp(string path)
     {
         using var reader = new BinaryReader(File.OpenRead(path));
         try
@@ -83,16 +96,5 @@ internal sealed class WeightsFile : IDisposable
         Stream file = reader.BaseStream;
         if (shape.Any(static size => size < 0) || bytes > file.Length - file.Position) throw new FormatException("it ends inside a tensor");
         return TensorStream.Read(file, name, shape, (ScalarType)type);
-    }
-
-    private void WriteTorchSharp(FileStream file)
-    {
-        using var writer = new BinaryWriter(file, Encoding.UTF8, leaveOpen: true);
-        writer.Write7BitEncodedInt(tensors.Count);
-        foreach ((string name, Tensor value) in tensors)
-        {
-            writer.Write(name);
-            value.Save(writer);
-        }
     }
 }

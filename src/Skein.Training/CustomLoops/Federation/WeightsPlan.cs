@@ -7,7 +7,8 @@ namespace Skein.Training;
 /// <param name="Weights">The tensors of the coordinator's file, in its order.</param>
 /// <param name="Rounds">The number of rounds. A privacy budget may end the training earlier.</param>
 /// <param name="LocalEpochs">The program's epochs in each round.</param>
-internal sealed record WeightsPlan(IReadOnlyList<PlannedTensor> Weights, int Rounds, int LocalEpochs)
+/// <param name="Fraction">The fraction of the sites that a round selects.</param>
+internal sealed record WeightsPlan(IReadOnlyList<PlannedTensor> Weights, int Rounds, int LocalEpochs, double Fraction)
 {
     private static readonly JsonSerializerOptions Json = new(JsonSerializerDefaults.Web) { RespectRequiredConstructorParameters = true };
 
@@ -23,6 +24,9 @@ internal sealed record WeightsPlan(IReadOnlyList<PlannedTensor> Weights, int Rou
             return null;
         }
     }
+
+    /// <summary>Returns the expected number of rounds that select a site, from a round that has selected it to the end.</summary>
+    public int CountRemainingRounds(int round) => 1 + (int)(Fraction * Math.Max(0, Rounds - round));
 
     public string Format() => JsonSerializer.Serialize(this, Json);
 }
