@@ -21,7 +21,6 @@ internal sealed class ModuleCode
     private readonly nn.Module module;
     private readonly HashSet<MethodBase> read = [];
     private readonly HashSet<MemberInfo> used = [];
-    private bool isUnreadable;
 
     private ModuleCode(nn.Module module, Func<MethodInfo, bool> isEntry)
     {
@@ -59,9 +58,15 @@ internal sealed class ModuleCode
     /// <summary>The methods, fields and types that the code names.</summary>
     public IReadOnlySet<MemberInfo> Members => used;
 
+    /// <summary>Whether some of the code could not be read.</summary>
+    public bool IsUnreadable { get; private set; }
+
     /// <summary>Returns whether the code may run a module, or reach its parameters or children, without running its hooks.</summary>
-    public bool Bypasses(nn.Module other) =>
-        isUnreadable || used.Any(member => member.DeclaringType?.IsInstanceOfType(other) == true && Opens(member, other));
+    public bool Bypasses(nn.Module other) => IsUnreadable || FindBypass(other) is not null;
+
+    /// <summary>Returns a member through which the readable code <see cref="Bypasses"/> a module; null if there is none.</summary>
+    public MemberInfo? FindBypass(nn.Module other) =>
+        used.FirstOrDefault(member => member.DeclaringType?.IsInstanceOfType(other) == true && Opens(member, other));
 
     /// <summary>
     /// Returns the module whose hooks tell when a submodule runs. That is the submodule itself, unless the nearest module around it uses an
@@ -115,7 +120,7 @@ internal sealed class ModuleCode
         }
         catch (Exception error) when (CompiledCode.IsUnreadable(error))
         {
-            isUnreadable = true;
+            IsUnreadable = true;
         }
     }
 

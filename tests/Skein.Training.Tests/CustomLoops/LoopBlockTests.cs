@@ -71,6 +71,30 @@ public sealed class LoopBlockTests : IDisposable
     });
 
     [Fact]
+    public Task A_penalty_on_a_list_of_tensors_still_trains() => CheckAsync(hasPenalty: true, freesBlocks: false, options =>
+    {
+        using var model = new Tower();
+        List<Tensor> weights = [.. model.parameters()];
+        using var loop = new DistributedLoop(model, optim.SGD(model.parameters(), 0.1), null, options);
+        foreach (int _ in loop.Steps(Steps))
+        {
+            loop.Step(model.call(loop.Batch(static () => Features, dimension: 0)).square().mean() + Penalize(weights[0]));
+        }
+
+        return Finish(loop, model.HasFreedBlock);
+    });
+
+    [Fact]
+    public Task A_penalty_in_a_loss_module_still_trains() => CheckAsync(hasPenalty: true, freesBlocks: false, options =>
+    {
+        using var model = new Tower();
+        using var criterion = new PenalizedLoss(model.parameters());
+        using var loop = new DistributedLoop(model, optim.SGD(model.parameters(), 0.1), null, options);
+        foreach (int _ in loop.Steps(Steps)) loop.Step(criterion.call(model.call(loop.Batch(static () => Features, dimension: 0))));
+        return Finish(loop, model.HasFreedBlock);
+    });
+
+    [Fact]
     public Task A_model_that_bypasses_its_blocks_still_trains() => CheckAsync(hasPenalty: false, freesBlocks: false, options =>
     {
         using var model = new BypassingTower();
@@ -130,6 +154,11 @@ public sealed class LoopBlockTests : IDisposable
             foreach (Linear block in Blocks) hidden = block.call(hidden).tanh();
             return hidden;
         }
+    }
+
+    private sealed class PenalizedLoss(IEnumerable<Parameter> weights) : nn.Module<Tensor, Tensor>(nameof(PenalizedLoss))
+    {
+        public override Tensor forward(Tensor input) => input.square().mean() + Penalize(weights.First());
     }
 
     private sealed class BypassingTower : Tower

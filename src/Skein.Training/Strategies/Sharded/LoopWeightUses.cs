@@ -16,49 +16,61 @@ namespace Skein.Training;
 /// <para>
 /// In each method, the <em>loop code</em> begins at the first call of <c>Epochs</c>, <c>Steps</c> or <c>Batches</c>. It must not reach into
 /// the model, or handle a <see cref="Parameter"/>. The <em>setup code</em> before it may enumerate the parameters, as for the optimizer,
-/// but must not pick one. The loop may invoke any <em>callback</em> that the setup creates, so those must not reach into the model either.
+/// but must not pick one or store them as tensors. The lambdas and objects that the setup creates count as loop code, which may call them.
 /// </para>
 /// </remarks>
-internal sealed class LoopWeightUses
+internal sealed class LoopWeightUses(nn.Module model)
 {
     private const BindingFlags Declared = BindingFlags.Instance | BindingFlags.Public | BindingFlags.NonPublic | BindingFlags.DeclaredOnly;
 
+    // A collection of tensors that a method names this soon after the parameters probably receives them.
+    private const int MaxMembersToStore = 4;
+
+    private readonly HashSet<Type> modelTypes = [.. model.modules().Append(model).Select(static module => module.GetType())];
     private readonly HashSet<MethodBase> visited = [];
     private readonly List<MemberInfo> loopCode = [];
-    private readonly List<MemberInfo> callbacks = [];
-    private bool setupPicksWeight;
+    private MemberInfo? pickedWeight;
 
-    /// <summary>Returns whether the program on the calling thread's stack may use the model's weights outside the model's call.</summary>
-    public static bool MayExist(nn.Module model)
+    /// <summary>
+    /// Describes how the program on the calling thread's stack may use the model's weights outside the model's call; null if it does not.
+    /// </summary>
+    public string? Find()
     {
-        var uses = new LoopWeightUses();
+        const string unreadable = "the loop's code cannot be read";
         try
         {
-            foreach (MethodBase caller in ProgramCode.ListCallers()) uses.ReadMethod(caller);
+            foreach (MethodBase caller in ProgramCode.ListCallers()) ReadMethod(caller);
         }
         catch (Exception error) when (CompiledCode.IsUnreadable(error))
         {
-            return true;
+            return unreadable;
         }
 
-        if (uses.loopCode.Count == 0 || uses.setupPicksWeight) return true;
-        if (ModuleCode.OfMembers(model, uses.loopCode).Members.Any(HandlesParameters)) return true;
-        var code = ModuleCode.OfMembers(model, uses.loopCode.Concat(uses.callbacks).Where(static member => !IsHarmless(member)));
-        return model.modules().Append(model).Any(code.Bypasses);
+        var code = ModuleCode.OfMembers(model, loopCode.Where(static member => !IsHarmless(member)));
+        if (loopCode.Count == 0 || code.IsUnreadable) return unreadable;
+        MemberInfo? use = model.modules().Append(model).Select(code.FindBypass).FirstOrDefault(static member => member is not null)
+            ?? code.Members.FirstOrDefault(static member => Handles(member, typeof(Parameter)))
+            ?? pickedWeight;
+        return use is null ? null : $"the loop may use weights outside the model's call, through {use.DeclaringType?.Name}.{use.Name}";
     }
 
     // These return the module, but no program calls them between a forward pass and its step.
     private static bool IsHarmless(MemberInfo member) => member.DeclaringType == typeof(nn.Module) && member.Name is "save" or "load";
 
-    private static bool HandlesParameters(MemberInfo member) =>
-        HoldsParameters(member.DeclaringType) || HoldsParameters(FindResultType(member))
-        || (member is MethodInfo method && Array.Exists(method.GetGenericArguments(), HoldsParameters));
+    private static bool Handles(MemberInfo member, Type element)
+    {
+        Type[] typeArguments = member is MethodInfo method ? method.GetGenericArguments() : [];
+        return typeArguments.Append(member.DeclaringType).Append(FindResultType(member)).Any(type => Holds(type, element));
+    }
 
-    private static bool HoldsParameters(Type? type)
+    private static bool Holds(Type? type, Type element)
     {
         if (type is null) return false;
-        return type == typeof(Parameter) || type.GenericTypeArguments.Append(type.GetElementType()).Any(HoldsParameters);
+        return type == element || type.GenericTypeArguments.Append(type.GetElementType()).Any(inner => Holds(inner, element));
     }
+
+    private static bool IsTensorCollection(MemberInfo member) =>
+        member.DeclaringType?.Namespace is "System.Linq" or "System.Collections.Generic" && Handles(member, typeof(Tensor));
 
     // The loop code could use such a result through a local variable, which names no member.
     private static bool PicksWeight(MemberInfo member)
@@ -80,34 +92,49 @@ internal sealed class LoopWeightUses
     {
         if (!ProgramCode.IsProgram(method) || !visited.Add(method)) return;
         bool isInLoop = false;
+        int membersToStore = 0;
         foreach ((OpCode instruction, MemberInfo member) in CompiledCode.ListMembers(method))
         {
             string? loopCall = member.DeclaringType == typeof(DistributedLoop) ? member.Name : null;
             isInLoop |= loopCall is nameof(DistributedLoop.Epochs) or nameof(DistributedLoop.Steps) or nameof(DistributedLoop.Batches);
-            if (isInLoop) loopCode.Add(member);
+            if (isInLoop)
+            {
+                loopCode.Add(member);
+                continue;
+            }
+
             // A method that steps without enumerating a loop is loop code from its beginning.
-            else if (loopCall is nameof(DistributedLoop.Step) or nameof(DistributedLoop.Backward)) loopCode.Add(method);
-            else ReadSetup(instruction, member);
+            if (loopCall is nameof(DistributedLoop.Step) or nameof(DistributedLoop.Backward)) loopCode.Add(method);
+            membersToStore = Handles(member, typeof(Parameter)) ? MaxMembersToStore : membersToStore - 1;
+            if (typeof(optim.Optimizer).IsAssignableFrom(FindResultType(member))) membersToStore = 0;
+            bool storesTensors = membersToStore > 0 && IsTensorCollection(member);
+            if (storesTensors || (instruction != OpCodes.Ldftn && PicksWeight(member))) pickedWeight ??= member;
+            if (member is MethodBase callee && ProgramCode.IsProgram(callee)) ReadSetupCall(instruction, callee);
         }
 
         Type? stateMachine = method.GetCustomAttribute<StateMachineAttribute>()?.StateMachineType;
         foreach (MethodInfo step in stateMachine?.GetMethods(Declared) ?? []) ReadMethod(step);
     }
 
-    private void ReadSetup(OpCode instruction, MemberInfo member)
+    private void ReadSetupCall(OpCode instruction, MethodBase callee)
     {
-        setupPicksWeight |= PicksWeight(member);
-        if (member is not MethodBase method || !ProgramCode.IsProgram(method)) return;
         if (instruction == OpCodes.Ldftn || instruction == OpCodes.Ldvirtftn)
         {
-            callbacks.Add(method);
+            // To invoke a lambda over parameters, the loop code would have to handle parameters itself.
+            bool isOverParameters = Array.Exists(callee.GetParameters(), static input => Holds(input.ParameterType, typeof(Parameter)));
+            if (!isOverParameters) loopCode.Add(callee);
             return;
         }
 
-        // A module's constructor initializes its weights. Its fields are seen when the loop code or UnitFinder reads them.
-        if (method.IsConstructor && typeof(nn.Module).IsAssignableFrom(method.DeclaringType)) return;
-        // The loop may call an object through an interface. An F# closure is such an object.
-        if (method.IsConstructor) callbacks.AddRange(method.DeclaringType!.GetMethods(Declared).Where(static own => own.IsVirtual));
-        ReadMethod(method);
+        if (callee is ConstructorInfo { DeclaringType: { } type })
+        {
+            // The loop may call an object through its virtual methods: a module outside the model, such as a loss, or an F# closure.
+            bool isCallable = !modelTypes.Any(type.IsAssignableFrom) && !typeof(IAsyncStateMachine).IsAssignableFrom(type);
+            if (isCallable) loopCode.AddRange(type.GetMethods(Declared).Where(static method => method.IsVirtual));
+            // A module's constructor initializes its weights. The fields that it sets are seen when other code reads them.
+            if (typeof(nn.Module).IsAssignableFrom(type)) return;
+        }
+
+        ReadMethod(callee);
     }
 }

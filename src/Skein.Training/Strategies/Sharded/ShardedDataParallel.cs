@@ -191,7 +191,7 @@ public sealed partial class ShardedDataParallel : GroupStrategy, IModelLayout, I
     /// <summary>Partitions the model's parameters into units, and shards each unit.</summary>
     private void CreateUnits(nn.Module model, TensorBackend backend)
     {
-        IReadOnlyList<UnitPlan> plan = PlanUnits(model);
+        (IReadOnlyList<UnitPlan> plan, string? obstacle) = PlanUnits(model);
         var unitOf = new Dictionary<Parameter, ShardedUnit>(ModelParameters.Identity);
         foreach (UnitPlan planned in plan)
         {
@@ -204,22 +204,23 @@ public sealed partial class ShardedDataParallel : GroupStrategy, IModelLayout, I
             .Select(entry => (entry.name, unitOf[entry.parameter], entry.parameter))];
 
         bool checksUnitSizes = options.Stage != ZeroStage.OptimizerState && WorldSize > 1 && !IsInnerStrategy && model is not ILayeredModel;
-        if (checksUnitSizes && UnitPlan.DescribeOversized(plan) is { } warning) LoopCheck.Warn(warning);
+        if (checksUnitSizes && UnitPlan.DescribeOversized(plan, obstacle) is { } warning) LoopCheck.Warn(warning);
     }
 
     /// <summary>
     /// Chooses the units, and splits large ones into blocks (see <see cref="HasAutoBlocks"/>) if that is safe. A custom loop may read a
     /// block's weights between the passes, so it must be known not to. Collective.
     /// </summary>
-    private IReadOnlyList<UnitPlan> PlanUnits(nn.Module model)
+    /// <returns>The units, and the reason why the loop prevents a split, if it does.</returns>
+    private (IReadOnlyList<UnitPlan> Plan, string? Obstacle) PlanUnits(nn.Module model)
     {
         bool isLoop = LoopCheck.IsOfDistributedLoop && IsStage3;
         // An inner strategy, which tensor or pipeline parallelism wraps, sees only a part of the model.
         IReadOnlyList<UnitPlan> plan = UnitPlan.Of(model, options, findsBlocks: (IsAttachingForTrainer || isLoop) && !IsInnerStrategy);
-        if (!isLoop || plan.All(static unit => unit.Outer is null)) return plan;
+        if (!isLoop || plan.All(static unit => unit.Outer is null)) return (plan, null);
         // The ranks may have come here through different methods of the program, but need the same units.
-        bool isSafe = ValueCollectives.AllTrue(Group, !LoopWeightUses.MayExist(model));
-        return isSafe ? plan : UnitPlan.Of(model, options, findsBlocks: false);
+        string? use = Group.GatherObjects(new LoopWeightUses(model).Find()).FirstOrDefault(static found => found is not null);
+        return use is null ? (plan, null) : (UnitPlan.Of(model, options, findsBlocks: false), use);
     }
 
     private void InstallHooks(nn.Module model, TensorBackend backend, bool overlaps)

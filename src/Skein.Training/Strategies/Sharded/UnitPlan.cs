@@ -65,7 +65,9 @@ internal sealed record UnitPlan(string Name, IReadOnlyList<nn.Module> Modules, I
     }
 
     /// <summary>Returns a warning if one unit holds most of a large model and could be split; otherwise null.</summary>
-    public static string? DescribeOversized(IReadOnlyList<UnitPlan> plan)
+    /// <param name="plan">The units.</param>
+    /// <param name="obstacle">The reason why the unit was not split; null if that is unknown.</param>
+    public static string? DescribeOversized(IReadOnlyList<UnitPlan> plan, string? obstacle = null)
     {
         long total = plan.SelectMany(static unit => unit.Parameters).Sum(static entry => entry.Bytes);
         if (total < UnitFinder.LargeModelBytes) return null;
@@ -74,10 +76,14 @@ internal sealed record UnitPlan(string Name, IReadOnlyList<nn.Module> Modules, I
         long bytes = largest.Sum();
         bool isOneTensor = largest.Max() > bytes / 2;
         if (bytes <= total / 2 || isOneTensor) return null;
+        string remedy = obstacle is not null
+            ? $"it is not split into its blocks, because {obstacle}. If the loop reads no weight between the model's call and its Step, "
+                + "choose smaller units with ShardedOptions.Units"
+            : "choose smaller units with ShardedOptions.Units. A block becomes a unit by itself only if a Trainer or a DistributedLoop "
+                + "attaches the model, both are invoked with call(), and the block's parents use neither its forward() nor its "
+                + "parameters. Wrap a layer that is called with a mask in a module of your own";
         return $"the sharding unit '{largest.Key}' holds {bytes >> 20} of the model's {total >> 20} MiB, and every rank needs memory for "
-            + "all of it: choose smaller units with ShardedOptions.Units. A block becomes a unit by itself only under a Trainer or a "
-            + "DistributedLoop, if it and the model are invoked with call(), and neither its parents nor the loop's code use its "
-            + "forward() or its parameters. Wrap a layer that is called with a mask in a module of your own";
+            + $"all of it: {remedy}";
     }
 
     // Returns the modules that the user's policy selects, except the model itself, which is the unit of all other parameters anyway.
