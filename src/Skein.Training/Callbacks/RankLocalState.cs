@@ -86,7 +86,7 @@ internal sealed class RankLocalState(IReadOnlyDictionary<string, Func<IEnumerabl
         string more = inexactNames.Count > MaxNames ? $" and {inexactNames.Count - MaxNames} more" : "";
         job.Warn($"each rank has its own value of {string.Join(", ", inexactNames.Take(MaxNames))}{more}, but the set of ranks has changed "
             + "since the save, so these values may be wrong until the program resets them: register only values that are the same on "
-            + "every rank, such as a total of the results of loop.Step or loop.Sum, and draw random numbers with torch's own generator");
+            + "every rank, such as a total of the results of loop.Sum or loop.Mean, and draw random numbers with torch's own generator");
         inexactNames.Clear();
     }
 

@@ -2,7 +2,6 @@ using System.Numerics;
 using System.Runtime.CompilerServices;
 using System.Runtime.InteropServices;
 using Skein.Collectives;
-using Skein.Training.Data;
 using TorchSharp;
 using static TorchSharp.torch;
 
