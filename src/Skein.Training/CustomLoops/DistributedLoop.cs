@@ -248,6 +248,7 @@ public sealed class DistributedLoop : IDisposable
     public void Save(string path, nn.Module? model = null)
     {
         ArgumentException.ThrowIfNullOrEmpty(path);
+        job.Site?.RecordSave();
         if (job.Probe is null) results.Save(path, model ?? job.Models.First);
     }
 

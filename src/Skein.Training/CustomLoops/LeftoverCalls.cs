@@ -1,6 +1,4 @@
-using System.Diagnostics;
 using System.Reflection;
-using Skein.Training.Optimizers;
 using static TorchSharp.torch;
 
 namespace Skein.Training;
@@ -15,15 +13,14 @@ internal static class LeftoverCalls
     /// <summary>Warns of the leftover calls in the program's innermost method on the stack.</summary>
     public static void WarnOfCaller(Action<string> warn)
     {
-        IEnumerable<MethodBase> callers = new StackTrace().GetFrames().Select(static frame => frame.GetMethod()).OfType<MethodBase>();
-        if (callers.FirstOrDefault(ReachableCode.IsCustom) is not { } caller) return;
+        if (ProgramCode.ListCallers() is not [MethodBase caller, ..]) return;
 
         // The method may also train without Skein, in another branch. The calls there follow a backward pass.
         bool mayClip = false;
         bool mayStep = false;
-        foreach (Instruction instruction in ReachableCode.ReadBody(caller))
+        foreach (MemberInfo member in ProgramCode.ListMembers(caller))
         {
-            if (instruction.Member is not MethodInfo { DeclaringType: { } type, Name: var name }) continue;
+            if (member is not MethodInfo { DeclaringType: { } type, Name: var name }) continue;
             bool isOfLoop = type == typeof(DistributedLoop);
             if ((type == typeof(Tensor) && name == nameof(Tensor.backward)) || (isOfLoop && name == nameof(DistributedLoop.Backward)))
             {

@@ -107,6 +107,8 @@ internal sealed class LoopGeneration(
         // The program may be inside a dispose scope, which must not free the strategies' tensors.
         using TorchSharp.DisposeScope scope = NewDisposeScope();
         using var detaching = new Core.OnDispose(() => scope.Detach(scope.DisposablesView));
+        // A survivor must pass through the program like a new rank, which has taken no local steps.
+        job.LocalSteps.HaveDiverged = false;
         job.Precision.BeginGeneration();
         LoopBackend.Choose(job);
         trainerState = CreateTrainerState();

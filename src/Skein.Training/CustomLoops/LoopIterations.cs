@@ -179,8 +179,8 @@ internal sealed class LoopIterations(LoopJob job, LoopNegotiator negotiator, Loo
         if (negotiator.Proposals[0].Operation != LoopOperation.Break && level.HasTrained)
         {
             string ranks = negotiator.FormatRanks(static proposal => proposal.Operation == LoopOperation.Break);
-            job.Warn($"only {ranks} left a loop, and the others follow: to stop "
-                + "where one process would, decide by a value from Step, Mean or Sum");
+            job.Warn($"only {ranks} left a loop, and the others follow: to stop where one process would, decide by a value from "
+                + (job.LocalSteps.AreActive ? "Mean or Sum" : "Step, Mean or Sum"));
         }
 
         // The ranks may have been in different iterations. All move to the same position, just after the loop.
