@@ -99,7 +99,8 @@ internal sealed class LoopWeightUses(nn.Module model)
             isInLoop |= loopCall is nameof(DistributedLoop.Epochs) or nameof(DistributedLoop.Steps) or nameof(DistributedLoop.Batches);
             if (isInLoop)
             {
-                loopCode.Add(member);
+                // In a debug build, an async method ends by clearing the fields that hold its variables.
+                if (instruction != OpCodes.Stfld) loopCode.Add(member);
                 continue;
             }
 
