@@ -18,7 +18,7 @@ public sealed class ExtraState
     private const string Kind = StateKinds.Extra;
 
     private readonly SortedDictionary<string, Func<IEnumerable<StateTensor>>> entries = new(StringComparer.Ordinal);
-    private readonly Dictionary<string, nn.Module> modules = [];
+    private readonly SortedDictionary<string, nn.Module> modules = new(StringComparer.Ordinal);
 
     internal ExtraState() => Local = new RankLocalState(entries);
 
@@ -30,6 +30,9 @@ public sealed class ExtraState
 
     /// <summary>The registered names, in alphabetical order.</summary>
     internal IReadOnlyCollection<string> Names => entries.Keys;
+
+    /// <summary>The registered modules, in the order of their names.</summary>
+    internal IEnumerable<nn.Module> Modules => modules.Values;
 
     /// <summary>Registers variables under their own names, as in <c>Register(() => bestLoss, () => patience)</c>.</summary>
     /// <param name="variables">

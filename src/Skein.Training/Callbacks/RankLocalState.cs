@@ -82,6 +82,8 @@ internal sealed class RankLocalState(IReadOnlyDictionary<string, Func<IEnumerabl
     /// <summary>Names the local tensors that a restore could not give back exactly.</summary>
     public void WarnIfInexact(LoopJob job)
     {
+        // Under local SGD, the ranks' averages of their weights differ slightly by design, and any of them will do.
+        if (!job.Generation.Strategy.Traits.StepsInLockstep) inexactNames.RemoveWhere(IsOfModule);
         if (inexactNames.Count == 0) return;
         string more = inexactNames.Count > MaxNames ? $" and {inexactNames.Count - MaxNames} more" : "";
         job.Warn($"each rank has its own value of {string.Join(", ", inexactNames.Take(MaxNames))}{more}, but the set of ranks has changed "
@@ -124,11 +126,16 @@ internal sealed class RankLocalState(IReadOnlyDictionary<string, Func<IEnumerabl
         localNames.Add(part.Parameter);
         bool isExact = copies.Length == strategy.WorldSize && copies[0].WorldSize == strategy.WorldSize;
         if (!isExact) inexactNames.Add(part.Parameter);
-        if (strategy.Rank >= copies.Length) return part;
-        StateTensor target = NameCopy(part, copies[strategy.Rank].Rank, copies[strategy.Rank].WorldSize);
+        // A sum must not be counted twice, but another rank's module is better than an untrained one.
+        if (strategy.Rank >= copies.Length && !IsOfModule(part.Parameter)) return part;
+        SavedCopy copy = copies[strategy.Rank % copies.Length];
+        StateTensor target = NameCopy(part, copy.Rank, copy.WorldSize);
         // A tensor with a row for each local sample has another shape on another number of ranks.
         return isExact || saved.DifferenceFrom(target) is null ? target : part;
     }
+
+    // Any other tensor has its registered name.
+    private bool IsOfModule(string name) => !entries.ContainsKey(name);
 
     private IEnumerable<StateTensor> ListParts() => entries.Values.SelectMany(static parts => parts());
 

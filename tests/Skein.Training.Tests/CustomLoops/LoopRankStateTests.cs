@@ -66,6 +66,32 @@ public sealed class LoopRankStateTests : IDisposable
         Assert.Equal(130, results[0][1]);
     }
 
+    [Fact]
+    public async Task An_added_rank_gets_a_trained_copy_of_a_module_that_differs()
+    {
+        kit.Checkpoints = kit.SaveEvery(2, resumes: true);
+        await kit.RunAsync(2, Average);
+        float[] biases = await kit.RunAsync(3, Average);
+
+        Assert.Equal([2f, 4f, 2f], biases);
+
+        static float Average(DistributedLoopOptions options)
+        {
+            using Sequential model = CreateModel();
+            using Linear average = nn.Linear(1, 1);
+            using Tensor bias = average.bias!.detach().zero_();
+            using var loop = new DistributedLoop(model, optim.SGD(model.parameters(), 0.01), null, options);
+            loop.ExtraState.Register("average", average);
+            foreach (int _ in loop.Steps(2))
+            {
+                loop.Step(model.call(loop.Batch(static () => Features, dimension: 0)).mean());
+                bias.add_(loop.Rank + 1);
+            }
+
+            return bias.item<float>();
+        }
+    }
+
     /// <summary>Returns the samples of all ranks, the steps, and this rank's carried state.</summary>
     private static double[] Train(DistributedLoopOptions options, int batchSize, int steps, bool carriesRows = true, bool dies = false)
     {
