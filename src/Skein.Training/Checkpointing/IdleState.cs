@@ -77,7 +77,8 @@ internal sealed class IdleState
     /// replace a good checkpoint by a bad one.
     /// </summary>
     public static bool IsSoundAfter(Exception error) => error is IOException or UnauthorizedAccessException or InvalidDataException
-        or PeerLostException or CollectiveTimeoutException or RendezvousException or ParameterServerException { IsDivergence: false };
+        or PeerLostException or CollectiveTimeoutException or RendezvousException or ParameterServerException { IsDivergence: false }
+        or InvalidOperationException { InnerException: CollectiveMismatchException };
 
     private sealed record HeldState(EmergencyCheckpoint Checkpoint, TrainingPosition Position, Func<TrainingState> Read);
 }

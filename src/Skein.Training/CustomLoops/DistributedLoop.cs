@@ -174,7 +174,8 @@ public sealed class DistributedLoop : IDisposable
 
     /// <summary>
     /// Runs the backward pass, averages the gradients over the ranks, clips them, updates the parameters and clears the gradients. If a
-    /// rank skips the call, the step is that of the other ranks' samples.
+    /// rank skips the call, the step is that of the other ranks' samples. Under local SGD, a loop that calls <see cref="Backward"/> must
+    /// not skip it.
     /// </summary>
     /// <param name="loss">The mean loss over this rank's samples; null to apply only the gradients of <see cref="Backward"/>.</param>
     /// <param name="maxNorm">The norm to clip each optimizer's gradient to, like <c>clip_grad_norm_</c>, above 0; or null.</param>
@@ -225,7 +226,7 @@ public sealed class DistributedLoop : IDisposable
 
     /// <summary>
     /// Records a metric in the run directory's <c>metrics.jsonl</c>, for the dashboard and TensorBoard, which show the main rank's value.
-    /// It belongs to the current iteration's step or, between two loops, to the next step. A step has one value for each name, the latest.
+    /// It belongs to the current iteration's step or, after an epoch's training, to its last step. A step keeps each name's latest value.
     /// </summary>
     /// <param name="name">The metric's name, of at most 128 characters. A built-in name such as <c>loss</c> gets <c>custom_</c>.</param>
     /// <param name="value">The value, which is not combined over the ranks: use <see cref="Mean"/> or <see cref="Sum"/> for that.</param>

@@ -30,7 +30,7 @@ internal sealed class LoopBatchNorm(LoopJob job, LoopNegotiator negotiator) : IB
     {
         // Synchronizing in every pass would defeat local SGD.
         if (job.Group.WorldSize == 1 || job.Generation.Strategy is LocalSgd) return;
-        globalNorm ??= new GlobalBatchNorm(job.Group);
+        globalNorm ??= new GlobalBatchNorm(job.Group) { ReportWait = AddWait };
         foreach ((string name, nn.Module module) in ModuleTree.Named(model).ToArray())
         {
             if (module is not BatchNorm norm) continue;
@@ -73,6 +73,12 @@ internal sealed class LoopBatchNorm(LoopJob job, LoopNegotiator negotiator) : IB
         globalNorm!.IsAlone = true;
         using var alone = new Core.OnDispose(() => globalNorm.IsAlone = false);
         return globalNorm.Normalize(norm, input);
+    }
+
+    private void AddWait(TimeSpan waited)
+    {
+        job.Generation.Strategy.AddCommunicationTime(waited);
+        (job.Generation.Strategy as AutoStrategy)?.CountPassAllReduce();
     }
 
     /// <summary>Returns whether all ranks run the current forward pass. Collective at the first layer of a pass.</summary>

@@ -73,7 +73,8 @@ internal sealed class LoopBoundaries(LoopJob job, LoopNegotiator negotiator, Loo
     /// </summary>
     private bool TryNegotiate(LoopLevel level, bool hasNext, bool isMajor, bool isResumable)
     {
-        bool comparesWeights = isMajor || (replicas.IsDue(level) && !job.LocalSteps.AreActive);
+        // Ranks of local SGD can compare their weights only between an average and the next step.
+        bool comparesWeights = isMajor || (job.LocalSteps.AreActive ? !job.LocalSteps.HaveDiverged : replicas.IsDue(level));
         LoopOperation operation = hasNext ? LoopOperation.NextIteration : LoopOperation.EndLoop;
         // If this rank has skipped a step, the other ranks' proposal of that step wins the round. This rank then joins the step's
         // collectives without data, which changes the state, and proposes the boundary again in another round.

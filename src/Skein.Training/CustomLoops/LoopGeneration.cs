@@ -109,6 +109,7 @@ internal sealed class LoopGeneration(
         using var detaching = new Core.OnDispose(() => scope.Detach(scope.DisposablesView));
         // A survivor must pass through the program like a new rank, which has taken no local steps.
         job.LocalSteps.HaveDiverged = false;
+        LaunchedStrategy.CheckSameOnAllRanks(group);
         job.Precision.BeginGeneration();
         LoopBackend.Choose(job);
         trainerState = CreateTrainerState();

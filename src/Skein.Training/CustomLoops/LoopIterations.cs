@@ -80,8 +80,6 @@ internal sealed class LoopIterations(LoopJob job, LoopNegotiator negotiator, Loo
     /// <summary>Does the work between two iterations, and returns whether the loop has another iteration. Collective.</summary>
     private bool CrossBoundary<T>(LoopLevel level, LoopSource<T> source)
     {
-        // An inner loop may be a long evaluation, during which the run should already show its latest step.
-        job.Generation.Records?.Flush();
         if (position.Current != level)
         {
             job.Fail(new InvalidOperationException(
@@ -108,6 +106,8 @@ internal sealed class LoopIterations(LoopJob job, LoopNegotiator negotiator, Loo
                 job.Generation.State!.Clock.Enter(StepPhase.Data);
                 bool hasNext = level.Index != LoopPosition.AfterBreak && source.MoveTo(level) && job.Probe?.Cuts(level) != true;
                 job.Generation.State.Clock.Enter(StepPhase.Other);
+                // An epoch's last step waits for the metrics of the evaluation that follows it.
+                if (level.HasTrained && (hasNext || level.Depth == 1)) job.Generation.Records?.Flush();
 
                 // 4. Synchronize and save, unless the program is only passing through on its way to a target in an inner loop.
                 bool isTargetInsideIteration = position.IsFastForwarding && !recovery.TryEndFastForward(level, hasNext);
@@ -148,7 +148,7 @@ internal sealed class LoopIterations(LoopJob job, LoopNegotiator negotiator, Loo
     /// </summary>
     private void BroadcastBreak(LoopLevel level)
     {
-        steps.EndLoopBody();
+        job.Gradients.DiscardSetAside();
         // During a recovery, an inner loop does nothing here, because the enclosing loop rewinds and repeats it.
         while (!job.IsRecovering || level.Depth == 1)
         {
@@ -182,6 +182,10 @@ internal sealed class LoopIterations(LoopJob job, LoopNegotiator negotiator, Loo
             job.Warn($"only {ranks} left a loop, and the others follow: to stop where one process would, decide by a value from "
                 + (job.LocalSteps.AreActive ? "Mean or Sum" : "Step, Mean or Sum"));
         }
+
+        // Under local SGD, the other ranks have taken further steps, and have stepped their schedulers.
+        bool hasLeftEarly = !negotiator.IsUnanimous && negotiator.IsParticipant(negotiator.Proposals[job.Group.Rank]);
+        if (hasLeftEarly && job.LocalSteps.AreActive) negotiator.CountSkippedStep();
 
         // The ranks may have been in different iterations. All move to the same position, just after the loop.
         negotiator.PendingBreak = null;

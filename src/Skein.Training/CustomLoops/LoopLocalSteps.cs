@@ -16,9 +16,11 @@ namespace Skein.Training;
 internal sealed class LoopLocalSteps(LoopJob job)
 {
     private const double SecondsBetweenChecks = 3;
+    private const double LatestWeight = 0.25;
     private const string WeightName = "loop";
 
     private readonly Dictionary<string, double> weights = [];
+    private double? iterationSeconds;
     private long iterationStart = Stopwatch.GetTimestamp();
 
     /// <summary>Whether each of several ranks now updates its own copy of the models. <c>auto</c> may change this in any step.</summary>
@@ -27,14 +29,17 @@ internal sealed class LoopLocalSteps(LoopJob job)
     /// <summary>Whether the ranks' weights or buffers may differ, because of local steps since the last <see cref="Average"/>.</summary>
     public bool HaveDiverged { get; set; }
 
-    /// <summary>The number of iterations that this rank can run between two checks, judging by its latest one.</summary>
+    /// <summary>The number of iterations that this rank can run between two checks, judging by its latest ones.</summary>
     public int IterationsPerCheck { get; private set; } = 1;
 
     /// <summary>Times an iteration.</summary>
     public void EndIteration(bool hasTrained)
     {
+        if (!hasTrained) return;
         double seconds = Stopwatch.GetElapsedTime(iterationStart).TotalSeconds;
-        if (hasTrained) IterationsPerCheck = (int)Math.Clamp(SecondsBetweenChecks / seconds, 1, int.MaxValue);
+        // An epoch's last batch may be much smaller than the others.
+        iterationSeconds = double.Lerp(iterationSeconds ?? seconds, seconds, LatestWeight);
+        IterationsPerCheck = (int)Math.Clamp(SecondsBetweenChecks / iterationSeconds.Value, 1, int.MaxValue);
     }
 
     public void BeginIteration() => iterationStart = Stopwatch.GetTimestamp();
@@ -64,6 +69,7 @@ internal sealed class LoopLocalSteps(LoopJob job)
         if (!HaveDiverged) return;
         job.Generation.WeightsMatchResumePoint = false;
         foreach (LoopModel model in job.Models.All) model.Strategy!.CompleteFit(updateBuffers: () => AverageStatistics(model.Module));
+        foreach (nn.Module module in job.Extra.Modules) AverageIfDifferent(module);
         HaveDiverged = false;
     }
 
@@ -93,14 +99,27 @@ internal sealed class LoopLocalSteps(LoopJob job)
     private void AverageStatistics(nn.Module model)
     {
         using DisposeScope scope = NewDisposeScope();
-        using IDisposable noGradient = no_grad();
-        var buffers = FederatedTensors.ListStatistics(model, static _ => false);
-        Tensor[] statistics = [.. buffers.Select(static entry => entry.Buffer).Where(static buffer => buffer.is_floating_point())];
-        if (statistics.Length == 0) return;
+        AllReduceMean(FederatedTensors.ListStatistics(model, static _ => false).Select(static entry => entry.Buffer));
+    }
 
-        Tensor flat = cat([.. statistics.Select(static buffer => HostStaging.ToHost(buffer.to(float64)).view(-1))]);
+    // An EMA model has followed its rank's weights, and the mean of such averages is the average of the mean weights. A frozen teacher is
+    // equal everywhere, and is not sent.
+    private void AverageIfDifferent(nn.Module module)
+    {
+        using DisposeScope scope = NewDisposeScope();
+        Tensor[] tensors = [.. module.state_dict().Values];
+        if (!ValueCollectives.AllEqual(job.Group, BatchParts.ComputeChecksum(tensors))) AllReduceMean(tensors);
+    }
+
+    /// <summary>Replaces each floating-point tensor by its mean over the ranks, with one all-reduce. Collective.</summary>
+    private void AllReduceMean(IEnumerable<Tensor> tensors)
+    {
+        using IDisposable noGradient = no_grad();
+        Tensor[] values = [.. tensors.Where(static value => value.is_floating_point())];
+        if (values.Length == 0) return;
+        Tensor flat = cat([.. values.Select(static value => HostStaging.ToHost(value.detach().to(float32)).reshape(-1))]);
         job.Group.AllReduce(flat, ReduceOperation.Average);
-        Tensor[] means = flat.split([.. statistics.Select(static buffer => buffer.numel())]);
-        foreach ((Tensor buffer, Tensor mean) in statistics.Zip(means)) HostStaging.Upload(mean.view(buffer.shape), buffer);
+        Tensor[] means = flat.split([.. values.Select(static value => value.numel())]);
+        foreach ((Tensor value, Tensor mean) in values.Zip(means)) HostStaging.Upload(mean.view(value.shape), value);
     }
 }

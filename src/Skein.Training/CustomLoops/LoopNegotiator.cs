@@ -165,7 +165,8 @@ internal sealed class LoopNegotiator(LoopJob job)
     [DoesNotReturn]
     public void Fail(string message)
     {
-        var error = new InvalidOperationException(message);
+        // The inner exception tells the job that its state is still worth saving.
+        var error = new InvalidOperationException(message, new CollectiveMismatchException("the ranks call different operations"));
         if (!IsInBackground) job.Fail(error);
         throw error;
     }
@@ -287,10 +288,15 @@ internal sealed class LoopNegotiator(LoopJob job)
             IsAbsent(proposal) && (proposal.LogicalTime != Selected.LogicalTime || proposal.Operation == LoopOperation.Step);
     }
 
-    private void FailWithMismatch(Func<LoopProposal, bool> differs) => Fail(
-        $"{FormatRanks(proposal => !differs(proposal))} {Describe(Selected.Operation)} after step {job.Generation.Steps}, but "
-        + $"{FormatRanks(differs)} went on to another step or loop: run the same loops on every rank, not only if IsMain, and instead of "
-        + "skipping a step, pass weight: 0");
+    private void FailWithMismatch(Func<LoopProposal, bool> differs)
+    {
+        string localRemedy = job.LocalSteps.AreActive
+            ? ". Under local SGD, Step returns each rank's own loss, so decide by loop.Mean(loss)"
+            : "";
+        Fail($"{FormatRanks(proposal => !differs(proposal))} {Describe(Selected.Operation)} after step {job.Generation.Steps}, but "
+            + $"{FormatRanks(differs)} went on to another step or loop: run the same loops on every rank, not only if IsMain, and instead "
+            + $"of skipping a step, pass weight: 0{localRemedy}");
+    }
 
     /// <summary>
     /// Broadcasts the learning-rate schedules if the ranks' rates differ, because the replicas would drift apart. A rank that has skipped a
@@ -311,7 +317,8 @@ internal sealed class LoopNegotiator(LoopJob job)
 
         if (!ratesDiffer) return;
         job.Models.BroadcastSchedules(Group, source);
-        skippedSteps = 0;
+        // If this rank is shadowing the current step, that skip has yet to affect its schedule.
+        skippedSteps -= proposals[job.Group.Rank].SkippedSteps;
         if (hasAnyRankSkipped) return;
         job.Warn("the ranks' learning rates differ, so all take those of rank 0: step the scheduler on every rank, and give it a metric "
             + "from Mean or Sum");

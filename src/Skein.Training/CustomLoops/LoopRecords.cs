@@ -92,7 +92,7 @@ internal sealed class LoopRecords(FitState fit, LoopPosition position, LoggedMet
         foreach (ITrainerCallback callback in fit.Callbacks.Concat(callbacks ?? [])) callback.OnFitInterrupted(fit, error);
     }
 
-    // No step will carry the metrics of the last evaluation, so the last step is recorded again. Readers use a step's last line.
+    // No step will carry the metrics from after the loops, so the last step is recorded again. Readers use a step's last line.
     private void FlushLastMetrics()
     {
         Flush();

@@ -145,6 +145,12 @@ internal sealed class LoopResults(LoopJob job, LoopNegotiator negotiator, LoopRe
     /// <summary>Takes part, without data, in a save or gather that only other ranks have called. Collective.</summary>
     public void ShadowOperation(LoopProposal selected)
     {
+        if (selected.Operation == LoopOperation.Save && job.LocalSteps.HaveDiverged)
+        {
+            job.Warn("under local SGD, each rank has its own weights between two steps, and only some ranks have decided to save: "
+                + "evaluate with loop.Batches, which averages the weights, and decide by a value from Mean or Sum");
+        }
+
         bool savesLoopModel = selected is { Operation: LoopOperation.Save, Subject: >= 0 };
         if (savesLoopModel && AreParametersSharded) GatherAndWriteModel(selected.Subject, null);
         if (selected.Operation == LoopOperation.Gather)
@@ -191,7 +197,7 @@ internal sealed class LoopResults(LoopJob job, LoopNegotiator negotiator, LoopRe
         }
 
         // The other ranks have already taken further steps, so the latest average is that of the last synchronization.
-        job.Inform("under local SGD, a Save that only some ranks call between two steps writes the weights of the last synchronization");
+        job.Inform("under local SGD, a Save on only some ranks between two steps writes the weights of the last synchronization");
         if (job.Group.Rank == FindFirstParticipant()) LoopModelFile.WriteLastAverage(model, path);
     }
 

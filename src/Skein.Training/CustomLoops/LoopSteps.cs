@@ -46,6 +46,9 @@ internal sealed class LoopSteps
     // Whether the current call is the first of its loop, and whether the current iteration has called Step or Backward.
     private bool isFirstCall;
     private bool hasIterationTrained;
+
+    // The optimizer of each Step in the latest iteration that has trained.
+    private readonly List<int> steppedOptimizers = [LoopModels.AllOptimizers];
     private long lastStepEnd = Stopwatch.GetTimestamp();
 
     public LoopSteps(LoopJob job, LoopNegotiator negotiator, LoopRecovery recovery)
@@ -83,17 +86,10 @@ internal sealed class LoopSteps
         if (stepsInEveryIteration && !hasIterationTrained && !job.HasEnded && LocalSteps.AreActive)
         {
             negotiator.CountSkippedStep();
-            Step(loss: null, maxNorm: null, LoopModels.AllOptimizers, weight: null);
+            foreach (int optimizer in steppedOptimizers.ToArray()) Step(loss: null, maxNorm: null, optimizer, weight: null);
         }
 
-        EndLoopBody();
-    }
-
-    /// <summary>Releases what the loop body's last step has left, also after a <c>break</c>.</summary>
-    public void EndLoopBody()
-    {
         job.Gradients.DiscardSetAside();
-        job.Generation.Records?.Flush();
     }
 
     /// <inheritdoc cref="DistributedLoop.Step"/>
@@ -103,6 +99,7 @@ internal sealed class LoopSteps
         {
             if (TryBeginCall(loss, weight))
             {
+                steppedOptimizers.Add(optimizer);
                 InjectFaults();
                 double localWeight = loss is null ? 0 : ComputeWeight(weight);
                 // The proposal carries the call's arguments to the ranks that shadow it. A maxNorm of 0 stands for no clipping.
@@ -321,6 +318,7 @@ internal sealed class LoopSteps
         recovery.EnsureAttached();
         job.Site?.RecordStep(loss, weight);
         if (job.Position.IsFastForwarding) return false;
+        if (!hasIterationTrained || job.Position.Current.Kind is LoopKind.Program or LoopKind.Epochs) steppedOptimizers.Clear();
         hasIterationTrained = true;
         // This tells training loops, which a resumed program must not repeat, from evaluation loops.
         isFirstCall = !job.Position.Current.HasTrained;

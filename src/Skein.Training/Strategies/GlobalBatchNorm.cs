@@ -1,3 +1,4 @@
+using System.Diagnostics;
 using Skein.Collectives;
 using TorchSharp;
 using TorchSharp.Modules;
@@ -18,6 +19,9 @@ internal sealed class GlobalBatchNorm(ProcessGroup group) : IBatchNormalizer, ID
 
     /// <summary>Whether the running pass must use only local statistics, because some rank does not run that pass.</summary>
     public bool IsAlone { get; set; }
+
+    /// <summary>Receives the duration of each all-reduce; or null.</summary>
+    public Action<TimeSpan>? ReportWait { get; init; }
 
     public Tensor Normalize(BatchNorm norm, Tensor input) => Normalize(
         new BatchNormValues(norm.weight, norm.bias, norm.running_mean, norm.running_var, norm.num_batches_tracked, norm.eps, norm.momentum),
@@ -85,6 +89,14 @@ internal sealed class GlobalBatchNorm(ProcessGroup group) : IBatchNormalizer, ID
 
     private Tensor Sum(Tensor part) => SumOverRanks.apply(part, this);
 
+    private Tensor AllReduce(Tensor part)
+    {
+        long start = Stopwatch.GetTimestamp();
+        Tensor sum = collectives.AllReduce(part);
+        ReportWait?.Invoke(Stopwatch.GetElapsedTime(start));
+        return sum;
+    }
+
     /// <summary>
     /// A differentiable all-reduce. The gradient is all-reduced too, since every rank's loss depends on every rank's input.
     /// </summary>
@@ -95,7 +107,7 @@ internal sealed class GlobalBatchNorm(ProcessGroup group) : IBatchNormalizer, ID
         public override Tensor forward(autograd.AutogradContext ctx, params object[] vars)
         {
             ctx.save_data(nameof(GlobalBatchNorm), vars[1]);
-            return ((GlobalBatchNorm)vars[1]).collectives.AllReduce((Tensor)vars[0]);
+            return ((GlobalBatchNorm)vars[1]).AllReduce((Tensor)vars[0]);
         }
 
         public override List<Tensor> backward(autograd.AutogradContext ctx, Tensor grad_output)
@@ -104,7 +116,7 @@ internal sealed class GlobalBatchNorm(ProcessGroup group) : IBatchNormalizer, ID
             if (norm.IsAlone) return [grad_output, null!];
             Tensor? sum = null;
             // With create_graph, the sum must be differentiable itself, as a gradient penalty needs.
-            norm.Failure.Run(() => sum = is_grad_enabled() ? norm.Sum(grad_output) : norm.collectives.AllReduce(grad_output));
+            norm.Failure.Run(() => sum = is_grad_enabled() ? norm.Sum(grad_output) : norm.AllReduce(grad_output));
             // After an error, which Failure throws later, any tensor of the right shape will do.
             return [sum ?? grad_output, null!];
         }

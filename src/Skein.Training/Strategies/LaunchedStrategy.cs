@@ -36,6 +36,20 @@ internal sealed record LaunchedStrategy
     public static LaunchedStrategy? Read() =>
         Environment.GetEnvironmentVariable(Variable) is { Length: > 0 } text ? JsonSerializer.Deserialize<LaunchedStrategy>(text) : null;
 
+    /// <summary>Checks that the launchers of all nodes have made the same choice. Collective.</summary>
+    /// <exception cref="NotSupportedException">The choices differ.</exception>
+    public static void CheckSameOnAllRanks(ProcessGroup group)
+    {
+        if (group.WorldSize == 1) return;
+        string[] choices = group.GatherObjects((Read() ?? new()).Format());
+        int other = Array.FindIndex(choices, choice => choice != choices[0]);
+        if (other < 0) return;
+        IEnumerable<string> settings = choices[other].Split(',', '{', '}').Except(choices[0].Split(',', '{', '}'));
+        throw StopExit.Refuse(
+            $"the launcher of rank {other} has other strategy options than that of rank 0 ({string.Join(", ", settings)}): pass the same "
+            + "--strategy and settings on every node");
+    }
+
     /// <summary>Returns the value of <see cref="Variable"/>.</summary>
     public string Format() => JsonSerializer.Serialize(this);
 

@@ -51,10 +51,10 @@ public sealed class DistributedLoopTests : IDisposable
         Assert.True((resumed.ExitCode, whole.ExitCode) == (0, 0), string.Join('\n', [.. resumed.Errors, .. whole.Errors]));
         Assert.Equal(Assert.Single(ReadValues(whole.Output, "result")), Assert.Single(ReadValues(resumed.Output, "result")));
         JsonElement[] lines = [.. File.ReadLines(Path.Combine(run, "metrics.jsonl")).Select(static line => JsonElement.Parse(line))];
-        // An epoch has 45 steps. Its last metric is recorded with the next step, or with the last one.
+        // An epoch has 45 steps.
         Assert.All(ReadMetric("batch"), static point => Assert.Equal((point.Step - 1) % 45, point.Value));
         Assert.Equal(135, ReadMetric("batch").Distinct().Count());
-        Assert.Equal([(46, 1), (91, 2), (135, 3)], ReadMetric("completed_epochs"));
+        Assert.Equal([(45, 1), (90, 2), (135, 3)], ReadMetric("completed_epochs"));
 
         IEnumerable<(int Step, double Value)> ReadMetric(string name) =>
             from line in lines

@@ -173,6 +173,95 @@ public sealed class LoopLocalSgdTests : IDisposable
     }
 
     [Fact]
+    public async Task Weights_that_the_main_rank_loads_after_an_evaluation_within_a_loop_reach_all_ranks()
+    {
+        float[][] values = await kit.RunAsync(2, options =>
+        {
+            using Sequential model = CreateModel();
+            using var loop = new DistributedLoop(model, optim.SGD(model.parameters(), 0), null, options);
+            foreach (int step in loop.Steps(Steps))
+            {
+                loop.Step(Loss(model, loop.Batch(() => BatchOf(step))));
+                if (step != 3) continue;
+                loop.Sum(loop.Batches(CreateLoader()).Count());
+                if (loop.IsMain) Initialize(model, phase: 5);
+            }
+
+            return ValuesOf(model);
+        });
+
+        Assert.All(values, static rank => Assert.Equal(ValuesOf(Initialize(CreateModel(), phase: 5)), rank));
+    }
+
+    [Fact]
+    public async Task Two_models_survive_a_skipped_iteration_and_a_registered_module_is_averaged_with_them()
+    {
+        float[][] values = await kit.RunAsync(2, options =>
+        {
+            using Sequential first = CreateModel(), second = CreateModel(), average = CreateModel();
+            using SGD ofFirst = CreateOptimizer(first), ofSecond = CreateOptimizer(second);
+            using var loop = new DistributedLoop(first, ofFirst, null, options);
+            loop.Add(second, ofSecond);
+            loop.ExtraState.Register("average", average);
+            foreach (int step in loop.Steps(Steps))
+            {
+                Tensor[] batch = loop.Batch(() => BatchOf(step));
+                if (step == 2 && !loop.IsMain) continue;
+                loop.Step(Loss(first, batch), optimizer: ofFirst);
+                loop.Step(Loss(second, batch), optimizer: ofSecond);
+                average.load_state_dict(first.state_dict());
+            }
+
+            return ValuesOf(first, second, average);
+        });
+
+        using var truth = new Replicas();
+        for (int step = 0; step < Steps; step++)
+        {
+            truth.Step(step, skipsSecond: step == 2);
+            if (step % LocalSteps == LocalSteps - 1) truth.Average();
+        }
+
+        truth.Average();
+        Assert.All(values, rank => AssertClose([.. truth.Values, .. truth.Values, .. truth.Values], rank));
+    }
+
+    [Fact]
+    public async Task A_loop_that_the_ranks_own_losses_divide_is_named_and_its_steps_are_saved()
+    {
+        kit.Checkpoints = kit.SaveEvery(1000, resumes: true);
+        string[] errors = await kit.RunAsync(2, options => Assert.Throws<InvalidOperationException>(() => Run(options, true)).Message);
+        int[] firstEpochs = await kit.RunAsync(2, options => Run(options, evaluatesOnMain: false));
+
+        Assert.All(errors, static error => Assert.Contains("decide by loop.Mean(loss)", error));
+        Assert.All(firstEpochs, static epoch => Assert.InRange(epoch, 1, 2));
+
+        static int Run(DistributedLoopOptions options, bool evaluatesOnMain)
+        {
+            using Sequential model = CreateModel();
+            using var loop = new DistributedLoop(model, CreateOptimizer(model), null, options);
+            List<int> epochs = [];
+            foreach (int epoch in loop.Epochs(3))
+            {
+                epochs.Add(epoch);
+                foreach (IList<Tensor> batch in loop.Batches(CreateLoader())) loop.Step(Loss(model, batch));
+                if (epoch == 1 && (loop.IsMain || !evaluatesOnMain)) loop.Sum(loop.Batches(CreateLoader()).Count());
+            }
+
+            return epochs[0];
+        }
+    }
+
+    [Fact]
+    public void Auto_counts_the_all_reduces_of_batch_norm_against_data_parallelism()
+    {
+        var costs = new SyncCosts(Ranks: 2, GradientBytes: 1000, new LinkSpeed(Latency: 0.002, BytesPerSecond: 1e9), ComputeSeconds: 0.05);
+
+        Assert.True(costs.Choose(maxLocalSteps: 16).IsExact);
+        Assert.True((costs with { PassAllReduces = 48 }).Choose(maxLocalSteps: 16).IsLocal);
+    }
+
+    [Fact]
     public async Task Auto_changes_between_data_parallelism_and_local_steps()
     {
         using var truth = new Replicas(momentum: 0);

@@ -15,6 +15,7 @@ public sealed class LoopNetworkTests : IDisposable
 
     [Theory]
     [InlineData("skip")]
+    [InlineData("skip-twice")]
     [InlineData("weight")]
     [InlineData("break")]
     [InlineData("save")]
@@ -27,9 +28,9 @@ public sealed class LoopNetworkTests : IDisposable
         List<float> losses = [];
         for (int step = 0; step < (habit == "break" ? Unusual : Steps); step++)
         {
-            // The last rank has the last two of a batch's eight samples.
-            int samples = step == Unusual && habit is "skip" or "weight" ? 6 : 8;
-            losses.Add(StepAlone(Loss(expected, BatchOf(step, samples)), alone, maxNorm: 2));
+            // The first rank has the first three of a batch's eight samples.
+            int lost = IsUnusual(step) && habit is "skip" or "skip-twice" or "weight" ? 3 : 0;
+            losses.Add(StepAlone(Loss(expected, BatchOf(step + lost, 8 - lost)), alone, maxNorm: 2));
             scheduler.step();
         }
 
@@ -43,8 +44,8 @@ public sealed class LoopNetworkTests : IDisposable
             foreach (int step in loop.Steps(Steps))
             {
                 Tensor loss = Loss(model, loop.Batch(() => BatchOf(step, 8)));
-                string? unusual = step == Unusual && loop.Rank == 2 ? habit : null;
-                if (unusual == "skip") continue;
+                string? unusual = IsUnusual(step) && loop.Rank == 0 ? habit : null;
+                if (unusual is "skip" or "skip-twice") continue;
                 if (unusual == "save") loop.Save(Path.Combine(kit.Folder, "model.bin"));
                 own.Add(loop.Step(loss, maxNorm: 2, weight: unusual == "weight" ? 0 : null));
                 schedule.step();
@@ -56,8 +57,10 @@ public sealed class LoopNetworkTests : IDisposable
         });
 
         AssertClose(ValuesOf(expected), ranks[0].Values);
-        AssertClose(losses, ranks[0].Losses.Take(losses.Count));
+        AssertClose(losses, ranks[1].Losses.Take(losses.Count));
         Assert.All(ranks, rank => Assert.Equal(ranks[0].Values, rank.Values));
+
+        bool IsUnusual(int step) => step == Unusual || (habit == "skip-twice" && step == Unusual + 1);
     }
 
     [Fact]

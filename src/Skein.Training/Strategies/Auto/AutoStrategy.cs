@@ -44,6 +44,8 @@ public sealed class AutoStrategy : GroupStrategy, IChoosesMethod, IDeclaresTrait
     private TimeSpan copyTimeOfEarlierMethods;
     private long steps;
     private long lastStepEnd;
+    private TimeSpan communicationAtLastStepEnd;
+    private int passAllReduces;
     private bool isMethodRecorded;
 
     /// <summary>Creates the strategy for the ranks of <paramref name="group"/>. The caller disposes the group after the strategy.</summary>
@@ -122,6 +124,9 @@ public sealed class AutoStrategy : GroupStrategy, IChoosesMethod, IDeclaresTrait
 
         static long CountBytes(Parameter parameter) => parameter.numel() * parameter.ElementSize;
     }
+
+    /// <summary>Counts an all-reduce in the passes of the current step, which local steps would not need.</summary>
+    internal void CountPassAllReduce() => passAllReduces++;
 
     void IChoosesMethod.PrepareToRestore(TrainingState saved)
     {
@@ -213,14 +218,19 @@ public sealed class AutoStrategy : GroupStrategy, IChoosesMethod, IDeclaresTrait
     {
         // A custom training loop runs its passes before it calls the strategy, so its step began when the previous one ended.
         TimeSpan elapsed = Stopwatch.GetElapsedTime(step.Batch is null && lastStepEnd > 0 ? lastStepEnd : start);
+        // A DistributedLoop also reports the waits in its passes and negotiations.
+        if (step.IsOfDistributedLoop) waited = CommunicationTime - communicationAtLastStepEnd;
         lastStepEnd = Stopwatch.GetTimestamp();
+        communicationAtLastStepEnd = CommunicationTime;
         double loss = step.IsSum && outcome.Weight > 0 ? outcome.Loss / outcome.Weight : outcome.Loss;
         if (inner is DataParallel parallel)
         {
             chooser?.UsedRowBytes = parallel.UsedRowBytes;
             chooser?.ResultBytes = parallel.ResultBytes;
+            chooser?.PassAllReduces = passAllReduces;
         }
 
+        passAllReduces = 0;
         chooser?.AddStep((elapsed - waited).TotalSeconds, waited.TotalSeconds, loss, endsRound: Method.IsLocal && ReplicasAreEqual);
     }
 

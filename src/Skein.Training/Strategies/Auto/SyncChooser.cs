@@ -78,6 +78,9 @@ internal sealed class SyncChooser(ProcessGroup group, SyncCosts initialCosts, Fu
     /// <summary>The latest <see cref="SyncCosts.ResultBytes"/>; the same on all ranks.</summary>
     public long ResultBytes { get; set; }
 
+    /// <inheritdoc cref="SyncCosts.PassAllReduces"/>
+    public int PassAllReduces { get; set; }
+
     /// <summary>The measurements for the first choice; null to measure the link and assume a compute time.</summary>
     public TrialTimes? Trial { get; init; }
 
@@ -149,7 +152,7 @@ internal sealed class SyncChooser(ProcessGroup group, SyncCosts initialCosts, Fu
         if (current.IsLocal && drift.AveragingRaisesLoss(group)) harmlessLocalSteps = current.LocalSteps / 2;
         if (DifferSignificantly(compute, costs!.ComputeSeconds)) costs = costs with { ComputeSeconds = compute };
         if (DifferSignificantly(UsedRowBytes, costs.UsedRowBytes)) costs = costs with { UsedRowBytes = UsedRowBytes };
-        costs = costs with { ResultBytes = ResultBytes };
+        costs = costs with { ResultBytes = ResultBytes, PassAllReduces = PassAllReduces };
 
         double slowdown = 1 + (wait / compute);
         // The link is measured again when that fits the time budget, which is larger if the steps are much slower than estimated.

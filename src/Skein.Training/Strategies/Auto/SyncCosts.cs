@@ -47,6 +47,9 @@ internal sealed record SyncCosts(int Ranks, long GradientBytes, LinkSpeed Link, 
     /// <summary>The bytes of Muon's orthogonalized updates that a rank sends after averaging the gradients. Local SGD sends none.</summary>
     public long ResultBytes { get; init; }
 
+    /// <summary>The small all-reduces in a step's passes, such as those of synchronized batch norm. Local SGD has none.</summary>
+    public int PassAllReduces { get; init; }
+
     /// <summary>The number of the default buckets; null to estimate it from the model's size.</summary>
     public int? DefaultBuckets { get; init; }
 
@@ -103,21 +106,22 @@ internal sealed record SyncCosts(int Ranks, long GradientBytes, LinkSpeed Link, 
         double hidden = BackwardFraction * ComputeSeconds * (buckets - 1) / buckets;
         double last = PredictTransfer(method, LastGradientBytes, buckets: 1);
         double exposed = Math.Max(last, PredictTransfer(method, GradientBytes, buckets) - hidden);
-        return 1 + ((exposed + PredictUsedRows(method) + PredictResults(method) + PredictOverhead(method)) / ComputeSeconds);
+        return 1 + ((exposed + PredictUsedRows(method) + PredictOtherTraffic(method) + PredictOverhead(method)) / ComputeSeconds);
     }
 
     /// <summary>Returns the seconds that a method's transfers and codecs would add to the average step, if nothing were hidden.</summary>
     public double PredictSyncSeconds(SyncMethod method)
     {
         double transfer = PredictTransfer(method, CountBytes(method), CountBuckets(method)) + PredictUsedRows(method);
-        return (transfer + PredictResults(method) + PredictOverhead(method)) / method.LocalSteps;
+        return (transfer + PredictOtherTraffic(method) + PredictOverhead(method)) / method.LocalSteps;
     }
 
     private double PredictUsedRows(SyncMethod method) =>
         method.IsLocal || UsedRowBytes == 0 ? 0 : PredictTransfer(SyncMethod.Exact, UsedRowBytes, buckets: 1);
 
-    /// <summary>Returns the seconds for sending Muon's updates.</summary>
-    private double PredictResults(SyncMethod method) => method.IsLocal ? 0 : ResultBytes / Link.BytesPerSecond;
+    /// <summary>Returns the seconds for sending Muon's updates, and for the all-reduces in the passes.</summary>
+    private double PredictOtherTraffic(SyncMethod method) =>
+        method.IsLocal ? 0 : (ResultBytes / Link.BytesPerSecond) + (PassAllReduces * CountTreeHops() * Link.Latency);
 
     private long CountBytes(SyncMethod method) => method.IsLocal ? GradientBytes + EmbeddingBytes : GradientBytes;
 
