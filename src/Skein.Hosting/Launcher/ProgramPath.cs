@@ -9,6 +9,11 @@ internal static class ProgramPath
     /// <exception cref="LaunchException">There is no such program, or it is not executable.</exception>
     public static string Find(string program)
     {
+        if (program.EndsWith(".dll", StringComparison.OrdinalIgnoreCase) && File.Exists(program))
+        {
+            throw new LaunchException($"{program} is not a program of its own; start it as: dotnet {ShellWord.Quote(program)}");
+        }
+
         if (Path.GetFileName(program) != program)
         {
             return Path.GetFullPath(SystemProcesses.Current.FindExecutable(program) ?? throw new LaunchException(

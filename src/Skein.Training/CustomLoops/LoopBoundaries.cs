@@ -73,13 +73,13 @@ internal sealed class LoopBoundaries(LoopJob job, LoopNegotiator negotiator, Loo
     /// </summary>
     private bool TryNegotiate(LoopLevel level, bool hasNext, bool isMajor, bool isResumable)
     {
-        // Ranks of local SGD can compare their weights only between an average and the next step.
-        bool comparesWeights = isMajor || (job.LocalSteps.AreActive ? !job.LocalSteps.HaveDiverged : replicas.IsDue(level));
         LoopOperation operation = hasNext ? LoopOperation.NextIteration : LoopOperation.EndLoop;
         // If this rank has skipped a step, the other ranks' proposal of that step wins the round. This rank then joins the step's
         // collectives without data, which changes the state, and proposes the boundary again in another round.
         while (true)
         {
+            // Ranks of local SGD can compare their weights only between an average and the next step.
+            bool comparesWeights = isMajor || (job.LocalSteps.AreActive ? !job.LocalSteps.HaveDiverged : replicas.IsDue(level));
             bool hasWork = Generation.IsRestorable && (isMajor || IsWorkDue);
             // Looking for gradients visits every parameter, so it is skipped if a step has just cleared them and no work is due.
             bool hasGradients = (hasWork || (isResumable && !steps.HasSteppedAll)) && job.Models.HaveGradients;

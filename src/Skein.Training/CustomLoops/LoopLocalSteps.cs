@@ -108,7 +108,7 @@ internal sealed class LoopLocalSteps(LoopJob job)
     {
         using DisposeScope scope = NewDisposeScope();
         Tensor[] tensors = [.. module.state_dict().Values];
-        if (!ValueCollectives.AllEqual(job.Group, BatchParts.ComputeChecksum(tensors))) AllReduceMean(tensors);
+        if (!ValueCollectives.AllEqual<long>(job.Group, BatchParts.ComputeChecksum(tensors))) AllReduceMean(tensors);
     }
 
     /// <summary>Replaces each floating-point tensor by its mean over the ranks, with one all-reduce. Collective.</summary>

@@ -55,7 +55,7 @@ internal sealed class SiteRounds(LoopJob job, LoopSite site, FederatedClientOpti
     }
 
     /// <summary>Adds the current batch to the round's samples, once, however many losses the program computes from it.</summary>
-    /// <param name="weight">The weight that the program has given its loss, or null.</param>
+    /// <param name="weight">The number of terms in the loss, such as tokens, which then count instead of the samples; or null.</param>
     public void CountBatch(double? weight)
     {
         if (job.Position.BatchSizes is not { } sizes)
@@ -68,7 +68,7 @@ internal sealed class SiteRounds(LoopJob job, LoopSite site, FederatedClientOpti
         }
 
         (long, int) batch = (job.Position.LogicalTime, job.Position.Current.Draws);
-        if (batch != countedBatch) samples += sizes.Global;
+        if (batch != countedBatch) samples += weight ?? sizes.Global;
         countedBatch = batch;
     }
 
