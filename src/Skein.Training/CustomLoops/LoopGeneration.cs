@@ -115,7 +115,8 @@ internal sealed class LoopGeneration(
         trainerState = CreateTrainerState();
         job.Models.Attach(trainerState, () => createStrategy(Group), job.HandleFailure);
         // A sharded model's passes have collectives, whose order depends on whether all ranks run them.
-        if (!Strategy.ShardsParameters && BucketLanes.CanOpen(group)) ControlGroup = group.OpenControlLaneAsync().Block();
+        bool negotiatesInBackground = !Strategy.ShardsParameters && BucketLanes.CanOpen(group);
+        if (negotiatesInBackground) ControlGroup = group.OpenControlLaneAsync().Block();
         Checkpoints = trainerState.Checkpoints.Open();
         trainerState.PrepareOptimizer();
         job.Models.WatchOptimizers();

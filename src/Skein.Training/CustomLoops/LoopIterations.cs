@@ -196,7 +196,7 @@ internal sealed class LoopIterations(LoopJob job, LoopNegotiator negotiator, Loo
         negotiator.Negotiate(new LoopProposal(LoopOperation.EndLoop, Subject: level.Depth));
         if (negotiator.IsUnanimous && !position.IsFastForwarding && level.HasTrained)
         {
-            steps.AlignLocalSteps();
+            steps.CatchUp.AlignRanks();
             boundaries.CompleteTraining(level);
         }
 

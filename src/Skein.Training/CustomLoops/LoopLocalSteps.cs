@@ -11,7 +11,8 @@ namespace Skein.Training;
 /// </summary>
 /// <remarks>
 /// The checks matter only in long rounds. They keep a fast rank from waiting until it times out, and let a request to stop or save reach
-/// all ranks within its grace period. They do not average the models, so their timing changes no result.
+/// all ranks within its grace period. They do not average the models, so their timing matters only if one rank alone skips a step or
+/// leaves a loop.
 /// </remarks>
 internal sealed class LoopLocalSteps(LoopJob job)
 {

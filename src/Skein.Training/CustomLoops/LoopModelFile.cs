@@ -41,17 +41,6 @@ internal static class LoopModelFile
         Write(module, path, module.state_dict().Select(static entry => (entry.Key, entry.Value)));
     }
 
-    /// <summary>Writes a model with the parameters that it had after the last synchronization of local SGD.</summary>
-    public static void WriteLastAverage(LoopModel model, string path)
-    {
-        using DisposeScope scope = NewDisposeScope();
-        Dictionary<string, Tensor> anchors = model.LocalSgd!.Anchors.ToDictionary();
-        Write(model.Module, path, model.Strategy!.FullState(model.Module).Select(ReplaceByAnchor));
-
-        (string, Tensor) ReplaceByAnchor((string Name, Tensor Value) entry) =>
-            anchors.TryGetValue(entry.Name, out Tensor? anchor) ? (entry.Name, anchor.to(entry.Value.dtype)) : entry;
-    }
-
     private static void Write(nn.Module module, string path, IEnumerable<(string Name, Tensor Value)> state)
     {
         if (path.EndsWith(".safetensors", StringComparison.OrdinalIgnoreCase)) SafeTensors.Write(path, state);

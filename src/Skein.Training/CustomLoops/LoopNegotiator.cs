@@ -53,7 +53,7 @@ internal sealed class LoopNegotiator(LoopJob job)
     /// <summary>Whether every rank is a participant of the selected operation.</summary>
     public bool IsUnanimous { get; private set; }
 
-    /// <summary>The total weight that the committed ranks of the latest round have assumed; null if no rank has committed.</summary>
+    /// <summary>The total weight that committed ranks have assumed in the latest round; null if no rank has assumed one.</summary>
     public double? AssumedWeight { get; private set; }
 
     /// <summary>Whether this rank may commit to a step.</summary>
@@ -110,11 +110,12 @@ internal sealed class LoopNegotiator(LoopJob job)
 
         bool isStep = Selected.Operation == LoopOperation.Step;
         bool isCommonBoundary = IsUnanimous && Selected.Operation is LoopOperation.NextIteration or LoopOperation.EndLoop;
+        int committed = Array.FindIndex(proposals, static proposal => proposal.IsCommitted);
         // A committed rank is still using its learning rates.
-        isStepIncomplete = isStep && AssumedWeight is not null;
+        isStepIncomplete = isStep && committed >= 0;
         if ((isStep && !isStepIncomplete) || isCommonBoundary) SynchronizeSchedules();
-        bool mustJoin = Selected.Operation == LoopOperation.Break && AssumedWeight is not null && !IsInBackground;
-        if (mustJoin) JoinCommittedStep?.Invoke(Array.Find(proposals, static proposal => proposal.AssumedWeight > 0));
+        bool mustJoin = Selected.Operation == LoopOperation.Break && committed >= 0 && !IsInBackground;
+        if (mustJoin) JoinCommittedStep?.Invoke(proposals[committed]);
         if (IsParticipant(local)) return true;
 
         if (isStep) skippedSteps++;
@@ -127,7 +128,7 @@ internal sealed class LoopNegotiator(LoopJob job)
     public void BeginInBackground(LoopProposal step)
     {
         IsInBackground = true;
-        background = Task.Run(() => Negotiate(step));
+        background = Task.Run(() => Negotiate(step with { IsCommitted = true }));
     }
 
     /// <summary>Waits for the negotiation of this rank's committed step, if there is one, and throws its error.</summary>

@@ -56,9 +56,7 @@ internal readonly record struct LoopProposal(LoopOperation Operation, int Subjec
     /// <summary>The number of iteration boundaries that the rank has crossed. A rank with a lower number is behind.</summary>
     public long LogicalTime { get; init; }
 
-    /// <summary>
-    /// The total weight with which the rank has already begun its step, while it negotiates in the background; 0 if it is waiting.
-    /// </summary>
+    /// <summary>The total weight that a committed step of data parallelism assumes for the global batch; otherwise 0.</summary>
     public double AssumedWeight { get; init; }
 
     public long LearningRatesHash { get; init; }
@@ -68,6 +66,9 @@ internal readonly record struct LoopProposal(LoopOperation Operation, int Subjec
 
     /// <inheritdoc cref="LoopLocalSteps.IterationsPerCheck"/>
     public int IterationsPerCheck { get; init; }
+
+    /// <summary>Whether the rank has already begun its step, and negotiates in the background.</summary>
+    public bool IsCommitted { get; init; }
 
     /// <summary>Whether the step is one of local SGD in which the ranks communicate.</summary>
     public bool Synchronizes { get; init; }

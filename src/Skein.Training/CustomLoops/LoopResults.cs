@@ -145,13 +145,8 @@ internal sealed class LoopResults(LoopJob job, LoopNegotiator negotiator, LoopRe
     /// <summary>Takes part, without data, in a save or gather that only other ranks have called. Collective.</summary>
     public void ShadowOperation(LoopProposal selected)
     {
-        if (selected.Operation == LoopOperation.Save && job.LocalSteps.HaveDiverged)
-        {
-            job.Warn("under local SGD, each rank has its own weights between two steps, and only some ranks have decided to save: "
-                + "evaluate with loop.Batches, which averages the weights, and decide by a value from Mean or Sum");
-        }
-
         bool savesLoopModel = selected is { Operation: LoopOperation.Save, Subject: >= 0 };
+        if (savesLoopModel && job.LocalSteps.HaveDiverged) WarnOfLocalSave();
         if (savesLoopModel && AreParametersSharded) GatherAndWriteModel(selected.Subject, null);
         if (selected.Operation == LoopOperation.Gather)
         {
@@ -187,19 +182,23 @@ internal sealed class LoopResults(LoopJob job, LoopNegotiator negotiator, LoopRe
     // Between two synchronizations of local SGD.
     private void SaveAverage(string path, int index)
     {
-        LoopModel model = job.Models.All[index];
-        if (!negotiator.Negotiate(new LoopProposal(LoopOperation.Save, index))) return;
-        if (negotiator.IsUnanimous)
+        bool isSelected = negotiator.Negotiate(new LoopProposal(LoopOperation.Save, index));
+        if (isSelected && negotiator.IsUnanimous)
         {
             job.LocalSteps.Average();
-            SaveUnsharded(path, model.Module, index);
+            SaveUnsharded(path, job.Models.All[index].Module, index);
             return;
         }
 
-        // The other ranks have already taken further steps, so the latest average is that of the last synchronization.
-        job.Inform("under local SGD, a Save on only some ranks between two steps writes the weights of the last synchronization");
-        if (job.Group.Rank == FindFirstParticipant()) LoopModelFile.WriteLastAverage(model, path);
+        // The other ranks have already taken further steps. The last average could be a whole round old, or even the untrained model.
+        WarnOfLocalSave();
+        int writer = isSelected ? FindFirstParticipant() : 0;
+        if (job.Group.Rank == writer) LoopModelFile.Write(job.Models.All[index], path);
     }
+
+    private void WarnOfLocalSave() => job.Warn(
+        "under local SGD, only some ranks have called Save between two steps, so the file has one rank's weights instead of the average: "
+        + "call Save on every rank, and decide by a value from Mean or Sum");
 
     private void SaveSharded(string path, int model)
     {

@@ -39,8 +39,7 @@ internal sealed class LoopSteps
     private readonly LoopStepChecks checks;
     private readonly LoopUpdates updates;
 
-    // Whether Backward has accumulated gradients: since the last step, and ever.
-    private bool hasAccumulated;
+    // Whether the program has ever called Backward.
     private bool hasEverAccumulated;
 
     // Whether the current call is the first of its loop, and whether the current iteration has called Step or Backward.
@@ -49,7 +48,6 @@ internal sealed class LoopSteps
 
     // The optimizer of each Step in the latest iteration that has trained.
     private readonly List<int> steppedOptimizers = [LoopModels.AllOptimizers];
-    private long lastStepEnd = Stopwatch.GetTimestamp();
 
     public LoopSteps(LoopJob job, LoopNegotiator negotiator, LoopRecovery recovery)
     {
@@ -58,7 +56,10 @@ internal sealed class LoopSteps
         this.recovery = recovery;
         checks = new LoopStepChecks(job, negotiator);
         updates = new LoopUpdates(job, checks);
+        CatchUp = new LoopCatchUp(job, updates);
     }
+
+    public LoopCatchUp CatchUp { get; }
 
     /// <inheritdoc cref="LoopUpdates.HasSteppedAll"/>
     public bool HasSteppedAll => updates.HasSteppedAll;
@@ -116,7 +117,7 @@ internal sealed class LoopSteps
         }
 
         // The step has no effect: a restored checkpoint contains it, a recovery will repeat it, or another rank has left the loop.
-        DiscardGradients();
+        updates.DiscardGradients();
         return (float)(loss?.ReadNumber() ?? 0);
     }
 
@@ -132,13 +133,11 @@ internal sealed class LoopSteps
             if (negotiates && !negotiator.Negotiate(new LoopProposal(LoopOperation.Backward, Weight: localWeight))) return;
             bool runsOnAllRanks = !negotiates || negotiator.IsUnanimous;
             PrepareModels(loss, runsOnAllRanks, hasNegotiated: negotiates);
-            hasAccumulated = true;
 
             double fraction = LocalSteps.AreActive
                 ? LocalSteps.EstimateFraction(localWeight, isGiven: weight is not null)
                 : ComputeFraction(localWeight);
             updates.Accumulate(loss, fraction, runsOnAllRanks);
-            checks.RecordAccumulatedGradients();
         }
         catch (SkeinException error)
         {
@@ -157,42 +156,21 @@ internal sealed class LoopSteps
         if (selected.Operation == LoopOperation.Backward)
         {
             PrepareModels(loss: null, runsOnAllRanks: false, hasNegotiated: true);
-            hasAccumulated = true;
+            updates.HasAccumulated = true;
             hasEverAccumulated = true;
             return;
         }
 
-        if (selected.Synchronizes) SkipToSynchronization(selected.Subject);
+        if (selected.Synchronizes) CatchUp.SkipToSynchronization(selected.Subject);
         RunNegotiatedStep(loss: null, fraction: 0);
     }
 
     /// <summary>Joins the collectives of a step to which other ranks had committed when a rank left the loop. Collective.</summary>
     public void JoinCommittedStep(LoopProposal committed)
     {
-        DiscardGradients();
-        if (committed.Synchronizes) SkipToSynchronization(committed.Subject);
-        RunStep(loss: null, UpdatePlan.Of(committed, fraction: 0) with { Confirm = LocalSteps.AreActive ? null : static () => 0 });
-    }
-
-    /// <summary>
-    /// Brings all ranks to the same step after a <c>break</c> under local SGD, of which the other ranks have learned only later.
-    /// Collective.
-    /// </summary>
-    public void AlignLocalSteps()
-    {
-        if (!LocalSteps.AreActive) return;
-        TrainerState state = job.Generation.State!.Trainer;
-        long[] position = state.Position.ToNumbers();
-        double[] stepsByRank = [.. job.Generation.Strategy.Gather([state.Position.TotalSteps]).Select(static values => values[0])];
-        job.Group.Broadcast<long>(position, root: Array.IndexOf(stepsByRank, stepsByRank.Max()));
-        for (int optimizer = 0; optimizer < job.Models.Optimizers.Count; optimizer++)
-        {
-            LocalSgd strategy = job.Models.Optimizers[optimizer].Owner.LocalSgd!;
-            long maxSteps = state.AllReduceMax(strategy.Steps);
-            while (strategy.Steps < maxSteps) RunEmptyStep(optimizer);
-        }
-
-        state.Position = TrainingPosition.OfNumbers(position);
+        updates.DiscardGradients();
+        if (committed.Synchronizes) CatchUp.SkipToSynchronization(committed.Subject);
+        updates.Run(loss: null, UpdatePlan.Of(committed, fraction: 0) with { Confirm = LocalSteps.AreActive ? null : static () => 0 });
     }
 
     /// <summary>Takes a step whose gradients the ranks average. Returns null if another rank has left the loop. Collective.</summary>
@@ -202,7 +180,8 @@ internal sealed class LoopSteps
         bool isPlainStep = loss is not null && !hasWeight && !hasEverAccumulated && !job.Models.BatchNorm.HasLayers;
         if (!isPlainStep || !MayCommit() || job.Position.BatchSizes is not { Global: > 0 and int samples })
         {
-            return negotiator.Negotiate(proposal) ? RunNegotiatedStep(loss, ComputeFraction(proposal.Weight)) : null;
+            if (!negotiator.Negotiate(proposal)) return null;
+            return RunNegotiatedStep(loss, ComputeFraction(proposal.Weight));
         }
 
         UpdatePlan plan = UpdatePlan.Of(proposal, proposal.Weight / samples) with { Confirm = ConfirmStep };
@@ -215,15 +194,15 @@ internal sealed class LoopSteps
     {
         double fraction = loss is null ? 0 : LocalSteps.EstimateFraction(proposal.Weight, hasWeight);
         proposal = proposal with { Synchronizes = LocalSteps.DoesStepCommunicate(proposal.Subject) };
-        if (proposal.Synchronizes && MayCommit())
+        if (proposal.Synchronizes && MayCommit()) return RunCommittedStep(loss, proposal, UpdatePlan.Of(proposal, fraction));
+        if (proposal.Synchronizes || NeedsNegotiationFirst)
         {
-            return RunCommittedStep(loss, proposal with { AssumedWeight = 1 }, UpdatePlan.Of(proposal, fraction));
+            if (!negotiator.Negotiate(proposal)) return null;
+            return RunNegotiatedStep(loss, fraction);
         }
 
-        bool negotiates = proposal.Synchronizes || NeedsNegotiationFirst;
-        if (negotiates) return negotiator.Negotiate(proposal) ? RunNegotiatedStep(loss, fraction) : null;
         PrepareModels(loss, runsOnAllRanks: true, hasNegotiated: false);
-        return RunStep(loss, UpdatePlan.Of(proposal, fraction));
+        return updates.Run(loss, UpdatePlan.Of(proposal, fraction));
     }
 
     private bool MayCommit() => negotiator.CanRunInBackground && job.Models.Optimizers.Count == 1 && !NeedsNegotiationFirst;
@@ -236,11 +215,11 @@ internal sealed class LoopSteps
         float meanLoss;
         try
         {
-            meanLoss = RunStep(loss, plan);
+            meanLoss = updates.Run(loss, plan);
         }
-        catch (SkeinException)
+        catch
         {
-            // If the negotiation has found a mismatch, that is the cause.
+            // The negotiation must not outlive the step. If it has found a mismatch, that is the cause.
             negotiator.WaitForBackground();
             throw;
         }
@@ -253,24 +232,15 @@ internal sealed class LoopSteps
     private float RunNegotiatedStep(Tensor? loss, double fraction)
     {
         PrepareModels(loss, negotiator.IsUnanimous, hasNegotiated: true);
-        bool followsCommitted = negotiator.AssumedWeight is not null && !LocalSteps.AreActive;
+        bool followsCommitted = negotiator.AssumedWeight is not null;
         // A shadowing rank has no arguments of its own, so all ranks use those of the selected proposal.
         UpdatePlan plan = UpdatePlan.Of(negotiator.Selected, fraction) with
         {
             RunsOnAllRanks = negotiator.IsUnanimous,
             Confirm = followsCommitted ? ConfirmStep : null,
         };
-        float meanLoss = RunStep(loss, plan);
+        float meanLoss = updates.Run(loss, plan);
         negotiator.CompleteCommittedStep();
-        return meanLoss;
-    }
-
-    private float RunStep(Tensor? loss, UpdatePlan plan)
-    {
-        float meanLoss = updates.Run(loss, plan with { HasAccumulated = hasAccumulated });
-        hasAccumulated = false;
-        checks.ForgetAccumulatedGradients();
-        lastStepEnd = Stopwatch.GetTimestamp();
         return meanLoss;
     }
 
@@ -279,25 +249,6 @@ internal sealed class LoopSteps
     {
         negotiator.CompleteCommittedStep();
         return negotiator.PendingBreak is null ? negotiator.SumWeights() / negotiator.AssumedWeight!.Value : 0;
-    }
-
-    // A rank of local SGD that has taken fewer steps than the others must count them, to synchronize the same parameters.
-    private void SkipToSynchronization(int optimizer)
-    {
-        while (!LocalSteps.DoesStepCommunicate(optimizer)) RunEmptyStep(optimizer);
-    }
-
-    private void RunEmptyStep(int optimizer)
-    {
-        DiscardGradients();
-        RunStep(loss: null, new UpdatePlan(optimizer, MaxNorm: null, Fraction: 0));
-    }
-
-    private void DiscardGradients()
-    {
-        hasAccumulated = false;
-        checks.ForgetAccumulatedGradients();
-        job.Gradients.Clear(except: []);
     }
 
     /// <summary>Returns the weight of this rank's loss: by default its number of samples, and 0 if its only sample is a dummy.</summary>
@@ -337,7 +288,7 @@ internal sealed class LoopSteps
         // Attaching again starts a new round of local SGD, from equal weights.
         if (job.Models.HaveUnfrozen) LocalSteps.Average();
         foreach (LoopModel model in job.Models.All) model.ReattachIfUnfrozen();
-        checks.WarnOfMistakes(loss, hasAccumulated, hasNegotiated);
+        checks.WarnOfMistakes(loss, updates.HasAccumulated, hasNegotiated);
     }
 
     private void HandleFailure(SkeinException error)
@@ -352,6 +303,6 @@ internal sealed class LoopSteps
     {
         InjectedFaults faults = InjectedFaults.OfThisProcess;
         faults.BeforeStep(job.Generation.Steps + 1, draw => BitFlip.In(job.Generation.Strategy.Layout.Holders(job.Models.First), draw));
-        if (faults.Slowdown > 1) Task.Delay(Stopwatch.GetElapsedTime(lastStepEnd) * (faults.Slowdown - 1)).Block();
+        if (faults.Slowdown > 1) Task.Delay(Stopwatch.GetElapsedTime(updates.LastStepEnd) * (faults.Slowdown - 1)).Block();
     }
 }

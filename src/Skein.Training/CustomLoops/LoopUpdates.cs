@@ -1,3 +1,4 @@
+using System.Diagnostics;
 using System.Runtime.InteropServices;
 using Skein.Training.Telemetry;
 using TorchSharp;
@@ -25,6 +26,12 @@ internal sealed class LoopUpdates(LoopJob job, LoopStepChecks checks)
     /// <summary>Whether every optimizer has stepped in the current iteration, with the current set of ranks.</summary>
     public bool HasSteppedAll => stepped.Count == job.Models.Optimizers.Count && steppedGeneration == job.Generation;
 
+    /// <summary>Whether <c>Backward</c> has accumulated gradients on any rank since the last step.</summary>
+    public bool HasAccumulated { get; set; }
+
+    /// <summary>The timestamp at which the last step ended.</summary>
+    public long LastStepEnd { get; private set; } = Stopwatch.GetTimestamp();
+
     // The position, clock and metrics of the training run.
     private FitState State => job.Generation.State!;
 
@@ -33,6 +40,7 @@ internal sealed class LoopUpdates(LoopJob job, LoopStepChecks checks)
     /// <summary>Adds the gradient of this rank's fraction of a micro-batch's loss, without reducing it.</summary>
     public void Accumulate(Tensor loss, double fraction, bool runsOnAllRanks)
     {
+        HasAccumulated = true;
         job.Gradients.DiscardSetAside();
         job.Probe?.AddLoss(loss, fraction);
         // The next step averages over the ranks, which cancels the world size.
@@ -40,6 +48,14 @@ internal sealed class LoopUpdates(LoopJob job, LoopStepChecks checks)
         StepPhase previousPhase = State.Clock.Enter(StepPhase.Backward);
         using (job.Precision.BeginBackward(loss)) RunBackward(() => scaled.backward(), runsOnAllRanks, modelToSync: null);
         State.Clock.Enter(previousPhase);
+        checks.RecordAccumulatedGradients();
+    }
+
+    /// <summary>Clears the gradients of a step that has no effect.</summary>
+    public void DiscardGradients()
+    {
+        EndAccumulation();
+        job.Gradients.Clear(except: []);
     }
 
     /// <summary>Runs a step, and returns the mean loss of the global batch, or under local SGD this rank's. Collective.</summary>
@@ -50,7 +66,15 @@ internal sealed class LoopUpdates(LoopJob job, LoopStepChecks checks)
         using DisposeScope scope = NewDisposeScope();
         float meanLoss = job.Models.Optimizers.Count == 1 ? StepOnlyOptimizer(loss, plan) : StepSeveralOptimizers(loss, plan);
         State.Clock.Enter(StepPhase.Other);
+        EndAccumulation();
+        LastStepEnd = Stopwatch.GetTimestamp();
         return meanLoss;
+    }
+
+    private void EndAccumulation()
+    {
+        HasAccumulated = false;
+        checks.ForgetAccumulatedGradients();
     }
 
     /// <summary>The usual step: steps the loop's only optimizer, clears the gradients, and records the step.</summary>
@@ -120,7 +144,7 @@ internal sealed class LoopUpdates(LoopJob job, LoopStepChecks checks)
             MaxNorm = plan.MaxNorm,
             MeasuresNorm = TrainingStep.IsNormDue(State.Position, strategy),
             // The local norm must belong to this loss alone: an earlier Backward or another optimizer would distort it.
-            Norm = !plan.HasAccumulated && job.Models.Optimizers.Count == 1 ? localNorm : null,
+            Norm = !HasAccumulated && job.Models.Optimizers.Count == 1 ? localNorm : null,
             WrapBackward = backward => RunBackward(backward, plan.RunsOnAllRanks, modelToSync),
             Confirm = plan.Confirm,
             LossFactor = job.Precision.LossFactor,
@@ -142,7 +166,7 @@ internal sealed class LoopUpdates(LoopJob job, LoopStepChecks checks)
 
         job.LocalSteps.HaveDiverged = true;
         if (step.LocalLoss is { } localLoss) lastLocalLoss = (float)localLoss;
-        return (step, plan.HasAccumulated && loss is null ? outcome.Loss : lastLocalLoss);
+        return (step, HasAccumulated && loss is null ? outcome.Loss : lastLocalLoss);
     }
 
     /// <summary>Runs a backward pass with every model except <paramref name="modelToSync"/> under <c>no_sync</c>.</summary>

@@ -9,9 +9,6 @@ internal readonly record struct UpdatePlan(int Optimizer, double? MaxNorm, doubl
     /// <summary>Whether every rank runs the backward pass, as far as this rank knows.</summary>
     public bool RunsOnAllRanks { get; init; } = true;
 
-    /// <summary>Whether <c>Backward</c> has accumulated gradients for this step.</summary>
-    public bool HasAccumulated { get; init; }
-
     /// <summary>
     /// Waits for the negotiation of a step to which ranks have committed. Returns the actual weight of the global batch divided by the
     /// assumed one, or 0 if the step must have no effect.

@@ -41,6 +41,34 @@ public sealed class FederatedProgramTests : IDisposable
         Assert.All(summary.LossHistory, static loss => Assert.True(float.IsNaN(loss)));
     }
 
+    [Fact]
+    public async Task A_site_counts_by_the_weights_that_it_gives_its_losses()
+    {
+        Sequential pooled = CreateModel();
+        Task<FederatedResult> server = await federation.Jobs.StartAsync(
+            new() { Weights = federation.Save(pooled), Rounds = 2, MinimumClients = 3 });
+        var optimizer = optim.SGD(pooled.parameters(), 0.05);
+        // Every site has the same four rows, but its loss covers only the first one, two or three.
+        Tensor rows = tensor((long[])[0, 0, 1, 0, 1, 2]);
+        for (int step = 0; step < 2; step++) StepAlone(pooled, optimizer, Features[rows], Labels[rows]);
+
+        float[][] sites = await federation.RunSitesAsync(static (options, site) =>
+        {
+            Sequential model = CreateModel();
+            using var loop = new DistributedLoop(model, optim.SGD(model.parameters(), 0.05), options: options);
+            foreach (int _ in loop.Epochs(2))
+            {
+                Tensor outputs = model.call(loop.Batch(static () => Features[..4]));
+                loop.Step(nn.functional.mse_loss(outputs[..(site + 1)], Labels[..(site + 1)]), weight: site + 1);
+            }
+
+            return ValuesOf(model);
+        });
+
+        await server;
+        AssertClose(ValuesOf(pooled), sites[0]);
+    }
+
     [Theory]
     [InlineData("start.bin", "topk:0.5", null)]
     [InlineData("start.safetensors", null, 0.05)]

@@ -66,11 +66,12 @@ public sealed class LoopLocalSgdTests : IDisposable
     }
 
     [Fact]
-    public async Task A_save_on_the_main_rank_within_a_round_writes_the_last_average()
+    public async Task A_save_on_the_main_rank_within_a_round_writes_its_latest_weights_and_says_so()
     {
         using var truth = new Replicas();
         for (int step = 0; step < LocalSteps; step++) truth.Step(step);
         truth.Average();
+        truth.Step(LocalSteps);
 
         string path = Path.Combine(kit.Folder, "model.bin");
         await kit.RunAsync(2, options =>
@@ -87,6 +88,7 @@ public sealed class LoopLocalSgdTests : IDisposable
         });
 
         AssertClose(truth.Values, ValuesOf(CreateModel().load(path)));
+        Assert.Contains("one rank's weights instead of the average", Assert.Single(kit.Warnings));
     }
 
     // How far the other rank gets depends on where it next negotiates.

@@ -63,9 +63,6 @@ public sealed class LocalSgd : GroupStrategy, IDeclaresTraits
     /// <summary>Whether the next step ends with a synchronization.</summary>
     internal bool IsSynchronizationNext => outer.StepsToSynchronization == 1;
 
-    /// <summary>The trainable parameters as they were after their last synchronization, and so the same on all ranks.</summary>
-    internal IEnumerable<(string Name, Tensor Value)> Anchors => outer.Fragments.SelectMany(static fragment => fragment.Anchors);
-
     /// <summary>Whether all ranks know of a stop request, and so will stop after the next step.</summary>
     internal bool IsStopScheduled { get; private set; }
 
