@@ -74,7 +74,13 @@ public sealed class LoopBlockTests : IDisposable
     public Task A_penalty_on_a_list_of_tensors_still_trains() => CheckAsync(hasPenalty: true, freesBlocks: false, options =>
     {
         using var model = new Tower();
-        List<Tensor> weights = [.. model.parameters()];
+        List<Tensor> weights = [];
+        foreach ((string name, Parameter parameter) in model.named_parameters())
+        {
+            bool isWeight = name.EndsWith("weight", StringComparison.Ordinal) && !name.Contains("norm", StringComparison.Ordinal);
+            if (isWeight && parameter.requires_grad && parameter.dim() > 1) weights.Add(parameter);
+        }
+
         using var loop = new DistributedLoop(model, optim.SGD(model.parameters(), 0.1), null, options);
         foreach (int _ in loop.Steps(Steps))
         {

@@ -23,13 +23,13 @@ internal sealed class LoopWeightUses(nn.Module model)
 {
     private const BindingFlags Declared = BindingFlags.Instance | BindingFlags.Public | BindingFlags.NonPublic | BindingFlags.DeclaredOnly;
 
-    // A collection of tensors that a method names this soon after the parameters probably receives them.
-    private const int MaxMembersToStore = 4;
-
     private readonly HashSet<Type> modelTypes = [.. model.modules().Append(model).Select(static module => module.GetType())];
     private readonly HashSet<MethodBase> visited = [];
     private readonly List<MemberInfo> loopCode = [];
     private MemberInfo? pickedWeight;
+
+    // Whether the setup has handled parameters since it last created an optimizer, so that any tensor that it stores may be one.
+    private bool hasParameters;
 
     /// <summary>
     /// Describes how the program on the calling thread's stack may use the model's weights outside the model's call; null if it does not.
@@ -69,8 +69,13 @@ internal sealed class LoopWeightUses(nn.Module model)
         return type == element || type.GenericTypeArguments.Append(type.GetElementType()).Any(inner => Holds(inner, element));
     }
 
-    private static bool IsTensorCollection(MemberInfo member) =>
-        member.DeclaringType?.Namespace is "System.Linq" or "System.Collections.Generic" && Handles(member, typeof(Tensor));
+    private static bool StoresTensor(OpCode instruction, MemberInfo member)
+    {
+        if (instruction == OpCodes.Newarr) return member.Equals(typeof(Tensor));
+        if (instruction == OpCodes.Stfld || instruction == OpCodes.Stsfld) return Holds(FindResultType(member), typeof(Tensor));
+        bool isCollection = member.DeclaringType?.Namespace?.Split('.')[0] is "System" or "Microsoft";
+        return isCollection && Handles(member, typeof(Tensor));
+    }
 
     // The loop code could use such a result through a local variable, which names no member.
     private static bool PicksWeight(MemberInfo member)
@@ -92,7 +97,6 @@ internal sealed class LoopWeightUses(nn.Module model)
     {
         if (!ProgramCode.IsProgram(method) || !visited.Add(method)) return;
         bool isInLoop = false;
-        int membersToStore = 0;
         foreach ((OpCode instruction, MemberInfo member) in CompiledCode.ListMembers(method))
         {
             string? loopCall = member.DeclaringType == typeof(DistributedLoop) ? member.Name : null;
@@ -106,9 +110,9 @@ internal sealed class LoopWeightUses(nn.Module model)
 
             // A method that steps without enumerating a loop is loop code from its beginning.
             if (loopCall is nameof(DistributedLoop.Step) or nameof(DistributedLoop.Backward)) loopCode.Add(method);
-            membersToStore = Handles(member, typeof(Parameter)) ? MaxMembersToStore : membersToStore - 1;
-            if (typeof(optim.Optimizer).IsAssignableFrom(FindResultType(member))) membersToStore = 0;
-            bool storesTensors = membersToStore > 0 && IsTensorCollection(member);
+            hasParameters |= Handles(member, typeof(Parameter));
+            if (typeof(optim.Optimizer).IsAssignableFrom(FindResultType(member))) hasParameters = false;
+            bool storesTensors = hasParameters && StoresTensor(instruction, member);
             if (storesTensors || (instruction != OpCodes.Ldftn && PicksWeight(member))) pickedWeight ??= member;
             if (member is MethodBase callee && ProgramCode.IsProgram(callee)) ReadSetupCall(instruction, callee);
         }
