@@ -20,7 +20,7 @@ public sealed partial class FederatedServer
         DeviceRecord?[] devices = await AskAsync(() => host.Grains.DescribeAsync(members), cancellationToken).ConfigureAwait(false);
         FinalDelivery delivery = host.Delivery;
         delivery.Begin([.. members.Where((_, index) => devices[index] is { Session: not null, IsRevoked: false })]);
-        if (WasFinished && options is { HasSchema: true, PublishEvery: null })
+        if (WasFinished && options is { HasSchema: true, PublishEvery: null } or { HasPrograms: true })
         {
             List<DeviceStatus> enrolled = await AskAsync(host.Grains.ListAsync, cancellationToken).ConfigureAwait(false);
             delivery.Invite(enrolled.Where(static site => !site.IsRevoked).Select(static site => site.Client));

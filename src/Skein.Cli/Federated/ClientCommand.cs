@@ -186,7 +186,7 @@ internal static class ClientCommand
     }
 
     private static string DescribeTraining(DeviceResult result, string model) =>
-        $"client {result.Client} took part in {result.Rounds} rounds with {result.Samples} samples; the final model is "
+        $"client {result.Client} took part in {Plural.Count(result.Rounds, "round")} with {result.Samples} samples; the final model is "
         + $"{result.ParameterChecksum[..12]}{model}"
         + (result.DescribePrivacy() is [_, ..] privacy ? $"\n{privacy}" : "")
         + (result.ComparisonText is { } table ? $"\n{table}" : "");

@@ -192,6 +192,11 @@ public sealed class FederatedProgramTests : IDisposable
         await server;
         AssertClose(alone, restarted);
 
+        // A site that starts after its last round trains no further, but has its registered variable again.
+        server = await federation.Jobs.StartAsync(job);
+        Assert.Equal(restarted, await federation.RunSiteAsync(0, options => TrainWithState(options, failingEpoch: -1)));
+        await server;
+
         // The result depends on the shuffles, the momentum, the schedule and a registered variable.
         static float[] TrainWithState(DistributedLoopOptions options, int failingEpoch)
         {

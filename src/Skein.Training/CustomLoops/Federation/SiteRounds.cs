@@ -18,6 +18,7 @@ namespace Skein.Training;
 internal sealed class SiteRounds(LoopJob job, LoopSite site, FederatedClientOptions options, int requestedEpochs) : LoopSource<int>
 {
     // These exist once the site has joined.
+    private FederatedClientOptions recorded = null!;
     private WeightsPlan plan = null!;
     private SiteModel model = null!;
     private SiteMemory memory = null!;
@@ -37,6 +38,8 @@ internal sealed class SiteRounds(LoopJob job, LoopSite site, FederatedClientOpti
 
     /// <summary>Whether the program is inside a round, so that its steps become part of an update.</summary>
     public bool IsInRound => round is not null;
+
+    private bool HasBegunRound => start.Length > 0;
 
     public override bool MoveTo(LoopLevel level)
     {
@@ -108,7 +111,7 @@ internal sealed class SiteRounds(LoopJob job, LoopSite site, FederatedClientOpti
     /// <summary>Checks the model against the coordinator's weights and the other sites, before any file changes.</summary>
     private RoundExchange Join()
     {
-        FederatedClientOptions recorded = options with { Sent = options.Sent ?? new(options) };
+        recorded = options with { Sent = options.Sent ?? new(options) };
         FederationInfo info = FederationInfo.FetchAsync(recorded).Block();
         plan = WeightsPlan.Parse(info.Description) ?? throw new FederatedException(LoopSite.NeedsWeights(options.Server));
         new JobSchema(options.Schema).Check(info);
@@ -125,7 +128,7 @@ internal sealed class SiteRounds(LoopJob job, LoopSite site, FederatedClientOpti
         if (info.Roles.Count == 0) model.CheckRoles(FederationInfo.FetchAsync(recorded with { Roles = model.Roles }).Block().Roles);
         site.IsAccepted = true;
         ReportPlan(info);
-        var client = new DeviceClient(recorded with { Run = info.Run, CountRemainingRounds = plan.CountRemainingRounds });
+        var client = new DeviceClient(recorded with { Run = info.Run, CountRemainingRounds = next => plan.CountRemainingRounds(next) });
         memory = new SiteMemory(job, client.State);
         return new RoundExchange(client, model.Weights.Signature, model.Weights.Length);
     }
@@ -138,20 +141,30 @@ internal sealed class SiteRounds(LoopJob job, LoopSite site, FederatedClientOpti
             return;
         }
 
-        if (requestedEpochs != (long)plan.Rounds * plan.LocalEpochs)
-        {
-            job.Inform($"the program asks for {Plural.Count(requestedEpochs, "epoch")}, but the coordinator decides, and runs "
-                + $"{Plural.Count(plan.Rounds, "round")} of {Plural.Count(plan.LocalEpochs, "epoch")}");
-        }
-
+        ReportEpochs();
         if (info.DrownsModel) job.Warn(FederationInfo.NoiseWarning);
         HostProcess.WriteLine("the model fits the coordinator's weights; waiting for a round");
     }
 
+    private void FetchPlanAgain()
+    {
+        FederationInfo info = FederationInfo.FetchAsync(recorded).Block();
+        plan = WeightsPlan.Parse(info.Description) ?? plan;
+        ReportEpochs();
+    }
+
+    private void ReportEpochs()
+    {
+        if (requestedEpochs == (long)plan.Rounds * plan.LocalEpochs) return;
+        job.Inform($"the program asks for {Plural.Count(requestedEpochs, "epoch")}, but the coordinator decides, and runs "
+            + $"{Plural.Count(plan.Rounds, "round")} of {Plural.Count(plan.LocalEpochs, "epoch")}");
+    }
+
     private void BeginRound(LocalRound next)
     {
-        bool isFirstOfProcess = start.Length == 0;
-        if (isFirstOfProcess && next.Round > 1)
+        // A restarted coordinator may have added rounds.
+        if (next.Round > plan.Rounds) FetchPlanAgain();
+        if (!HasBegunRound && next.Round > 1)
         {
             job.Inform(memory.TryRestore(next.Round)
                 ? $"this site continues in round {next.Round}, with its saved optimizer, scheduler and ExtraState"
@@ -200,6 +213,8 @@ internal sealed class SiteRounds(LoopJob job, LoopSite site, FederatedClientOpti
     private void Finish(RoundExchange rounds)
     {
         float[] weights = rounds.FinalWeights!;
+        // A site that was restarted after its last round may still save a registered model.
+        if (!HasBegunRound) memory.TryRestore(round: int.MaxValue);
         model.Weights.Write(weights);
         site.Report(new SiteReport
         {
