@@ -27,8 +27,8 @@ internal static class LaunchCheck
         Refuse(options);
         string[] unused = [.. Unused.Where(name => parsed.GetResult(name) is System.CommandLine.Parsing.OptionResult { Implicit: false })];
         if (unused.Length > 0) Messages.Inform($"note: {Option.Name} runs without {string.Join(", ", unused)}");
-        Messages.Inform("note: the check runs the program's first training loop in float32, and without dropout, saving, or the code under "
-            + "if (loop.IsMain)");
+        Messages.Inform("note: the check runs the program's first training loop in float32, and without dropout, loop.Save or the code "
+            + "under if (loop.IsMain)");
 
         using var launcher = new LaunchCheckLauncher(options, cancellationToken);
         LoopCheckResult result = LacksSkein(options)

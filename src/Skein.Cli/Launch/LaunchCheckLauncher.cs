@@ -55,7 +55,8 @@ internal sealed class LaunchCheckLauncher : IDisposable
             if (line.Split("Unhandled exception. ", 2) is [_, var exception]) exceptions.Enqueue(exception);
             // A resumed run's notes are about the check's own checkpoint.
             bool isNote = !resumes && line.StartsWith("note: ", StringComparison.Ordinal);
-            bool isWarning = line.StartsWith("warning: ", StringComparison.Ordinal);
+            bool isWarning = line.StartsWith("warning: ", StringComparison.Ordinal)
+                || line.StartsWith($"{Messages.Prefix}warning: ", StringComparison.Ordinal);
             if ((isNote || isWarning) && shown.TryAdd(line, true)) Messages.Inform(line);
         }
     }

@@ -29,8 +29,8 @@ internal static class CheckedProcess
         if (CheckPlan.OfProcess is not { } plan) return;
         if (Rank == 0) plan.ReportProgress();
 
-        // Without manual_seed, every process has a random seed of 53 bits. Each rank still gets its own, but the same in every run.
-        if (random.initial_seed() > uint.MaxValue) DeviceGenerator.SeedAll(uint.MaxValue - Rank);
+        // Without manual_seed, every process has a random seed of 64 bits. Each rank still gets its own, but the same in every run.
+        if (random.initial_seed() is < 0 or > uint.MaxValue) DeviceGenerator.SeedAll(uint.MaxValue - Rank);
 
         IsProgramThread.Value = true;
         AppDomain.CurrentDomain.FirstChanceException += static (_, thrown) =>

@@ -81,7 +81,7 @@ internal sealed class LoopProbe(LoopJob job, CheckPlan plan)
     public bool Cuts(LoopLevel level)
     {
         if (job.Group.Rank == 0) plan.ReportProgress();
-        if (job.Generation.Checkpoints?.Latest is not null) StopSaving();
+        if (level is { Depth: 1, HasIterated: false }) BeginOutermostLoop();
         if (plan.LastStep is not null) return plan.Cuts.Contains(Describe(level));
         bool cuts = DecideCut(level);
         if (cuts) Trace.Cuts.Add(Describe(level));
@@ -112,6 +112,16 @@ internal sealed class LoopProbe(LoopJob job, CheckPlan plan)
     private static string Describe(LoopLevel level) =>
         level.Parent is { } parent ? $"{Describe(parent)}/{level.Ordinal}@{level.Index}" : "@";
 
+    private void BeginOutermostLoop()
+    {
+        foreach (LoopModel model in job.Models.All) DropoutSwitch.TurnOff(model.Module);
+        foreach (nn.Module registered in job.Extra.Modules) DropoutSwitch.TurnOff(registered);
+        if (plan.LastStep is not null || UnguardedSaves.Find() is not { } save) return;
+        Trace.Obstacle = $"the loop calls {save} outside if (loop.IsMain), so the check would overwrite that file, and the ranks would "
+            + "collide on it: call loop.Save(path) instead, or put the call under if (loop.IsMain)";
+        Stop(lastStep: 0);
+    }
+
     private bool DecideCut(LoopLevel level)
     {
         if (level.Index == 0) sinceLastStep.Restart();
@@ -127,6 +137,7 @@ internal sealed class LoopProbe(LoopJob job, CheckPlan plan)
     private void BeginStep()
     {
         if (step == 0) Trace.FirstStep = job.Generation.Steps;
+        if (job.Generation.Checkpoints?.Latest is not null) StopSaving();
         sinceFirstStep.Start();
         step = job.Generation.Steps + 1;
         bool isOutOfTime = plan.LastStep is null && step > MinSteps && sinceFirstStep.Elapsed > Budget;
@@ -175,7 +186,6 @@ internal sealed class LoopProbe(LoopJob job, CheckPlan plan)
     // One checkpoint is enough, and a large model's further ones could fill the disk.
     private void StopSaving()
     {
-        Trace.HasSaved = true;
         job.Checkpoints = job.Checkpoints! with { EverySteps = null };
         job.Generation.State!.Trainer.Checkpoints.Options = job.Checkpoints;
     }
