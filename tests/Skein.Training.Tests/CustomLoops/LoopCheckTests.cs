@@ -1,0 +1,200 @@
+using TorchSharp.Modules;
+using static Skein.Training.Tests.LoopKit;
+using static TorchSharp.torch;
+
+namespace Skein.Training.Tests;
+
+/// <summary>The runs of <c>skein launch --check</c> find wrong ports, pass right ones, and leave the user's files alone.</summary>
+public sealed class LoopCheckTests : IDisposable
+{
+    private readonly LoopKit kit = new();
+    private string? scratch;
+
+    private string ModelFile => Path.Combine(kit.Folder, "model.bin");
+
+    public void Dispose() => kit.Dispose();
+
+    [Theory]
+    [InlineData("mean", 0)]
+    [InlineData("batch-norm", 1)]
+    [InlineData("weighted-mask", 2)]
+    [InlineData("gathered-rmse", 3)]
+    [InlineData("accumulation", 0)]
+    public async Task A_right_port_agrees_and_writes_no_file(string variant, int zero)
+    {
+        kit.Zero = zero;
+        kit.Checkpoints = kit.SaveEvery(1);
+
+        LoopCheckResult result = await CheckAsync(2, options => Train(options, variant, registers: true));
+
+        Assert.True(result.Verdict == "agree", result.Message);
+        Assert.Empty(Directory.EnumerateFileSystemEntries(kit.Folder));
+        Assert.False(Directory.Exists(scratch));
+    }
+
+    [Theory]
+    [InlineData("sum")]
+    [InlineData("rmse")]
+    [InlineData("mask")]
+    [InlineData("own-backward")]
+    public async Task A_loss_that_is_not_weighted_by_its_samples_differs_in_the_first_step(string variant)
+    {
+        LoopCheckResult result = await CheckAsync(2, options => Train(options, variant, registers: true));
+
+        Assert.Equal(("differ", "ranks", 1L), (result.Verdict, result.Differs, result.Step));
+        Assert.Contains("0.weight", result.Parameters);
+    }
+
+    [Theory]
+    [InlineData("counter", 12)]
+    [InlineData("teacher", 12)]
+    [InlineData("scheduler", 13)]
+    public async Task State_differs_after_a_resume_until_it_is_registered(string variant, long step)
+    {
+        LoopCheckResult lost = await CheckAsync(1, options => Train(options, variant, registers: false));
+        LoopCheckResult registered = await CheckAsync(1, options => Train(options, variant, registers: true));
+
+        Assert.Equal(("resume", step), (lost.Differs, lost.Step));
+        Assert.True(registered.Verdict == "agree", registered.Message);
+    }
+
+    [Theory]
+    [InlineData("noise", "unknown")]
+    [InlineData("noisy-sum", "differ")]
+    public async Task Random_noise_is_neither_passed_nor_blamed(string variant, string verdict) =>
+        Assert.Equal(verdict, (await CheckAsync(2, options => Train(options, variant, registers: true))).Verdict);
+
+    [Fact]
+    public async Task A_save_outside_IsMain_ends_the_check_before_it_overwrites_the_file()
+    {
+        await File.WriteAllTextAsync(ModelFile, "trained", TestContext.Current.CancellationToken);
+
+        LoopCheckResult result = await CheckAsync(2, options =>
+        {
+            using Sequential model = CreateModel();
+            using var optimizer = optim.SGD(model.parameters(), 0.05);
+            using var loop = new DistributedLoop(model, optimizer, options: options);
+            foreach (int step in loop.Steps(4))
+            {
+                loop.Step(Loss(model, loop.Batch<Tensor[]>(static () => [Features, Labels])));
+                if (loop.IsMain || step == 2) SaveModel(model);
+            }
+        });
+
+        Assert.Equal("unknown", result.Verdict);
+        Assert.Contains("loop.Save(path)", result.Message, StringComparison.Ordinal);
+        Assert.Equal("trained", await File.ReadAllTextAsync(ModelFile, TestContext.Current.CancellationToken));
+    }
+
+    [Fact]
+    public void Dropout_stays_off_after_train_while_batch_norm_trains()
+    {
+        using var scope = NewDisposeScope();
+        using var model = new Dropping();
+        Tensor input = Features.unsqueeze(1);
+
+        DropoutSwitch.TurnOff(model);
+        model.train();
+
+        Assert.Equal(model.forward(input).data<float>(), model.forward(input).data<float>());
+        Assert.True(model.children().OfType<BatchNorm1d>().Single().training);
+    }
+
+    private async Task<LoopCheckResult> CheckAsync(int ranks, Action<DistributedLoopOptions> program) =>
+        await new LoopCheckRuns(ranks, async (plan, count) =>
+        {
+            scratch = Path.GetDirectoryName(plan.Folder);
+            using var haveStopped = new Barrier(count);
+            CheckPlan.Current = plan with { Exit = Exit };
+            await kit.RunAsync(count, options => Assert.Throws<ExitException>(() => program(options)));
+            return null;
+
+            // Unlike a process's exit, an exception would fail the ranks that are still in the check's last collective.
+            void Exit()
+            {
+                Assert.True(haveStopped.SignalAndWait(TimeSpan.FromMinutes(1)));
+                throw new ExitException();
+            }
+        }).RunAsync();
+
+    private void SaveModel(nn.Module model) => model.save(ModelFile);
+
+    // Six epochs of three batches, which two ranks could split evenly.
+    private void Train(DistributedLoopOptions options, string variant, bool registers)
+    {
+        using Sequential model = CreateModel(hasBatchNorm: variant == "batch-norm");
+        using Sequential teacher = CreateModel();
+        using var optimizer = optim.Adam(model.parameters(), 0.01);
+        var scheduler = optim.lr_scheduler.StepLR(optimizer, variant == "scheduler" ? 4 : 100);
+        using var loader = utils.data.DataLoader(utils.data.TensorDataset(Features[..24], Labels[..24]), BatchSize);
+        using var loop = new DistributedLoop(model, optimizer, registers ? scheduler : null, options);
+        int count = 0;
+        if (registers) loop.ExtraState.Register(() => count);
+        if (registers) loop.ExtraState.Register("teacher", teacher);
+        foreach (int epoch in loop.Epochs(6))
+        {
+            foreach (IList<Tensor> batch in loop.Batches(loader))
+            {
+                using var scope = NewDisposeScope();
+                Tensor errors = (model.call(batch[0]) - batch[1]).square();
+                // Threads share torch's generator, so a formula stands in for each rank's random numbers.
+                if (variant is "noise" or "noisy-sum") errors *= DrawNoise(loop.Rank, count);
+                if (variant == "counter") errors *= 1 + (count / 1000.0);
+                if (variant == "teacher") errors += (model.call(batch[0]) - teacher.call(batch[0]).detach()).abs();
+                Step(loop, variant, errors, mask: batch[0].narrow(1, 0, 1) > -0.8, ++count);
+                using var noGradient = no_grad();
+                foreach ((Parameter mean, Parameter weights) in teacher.parameters().Zip(model.parameters()))
+                {
+                    if (variant == "teacher") mean.mul_(0.99).add_(weights, alpha: 0.01);
+                }
+            }
+
+            scheduler.step();
+            loop.Save(ModelFile);
+            if (loop.IsMain && epoch > 0) SaveModel(model);
+        }
+
+        SaveModel(model);
+    }
+
+    private static double DrawNoise(int rank, int count) =>
+        1 + (0.05 * Math.Sin((7 * count) + rank + (CheckPlan.Current!.IsControl ? 2 : 0)));
+
+    private static void Step(DistributedLoop loop, string variant, Tensor errors, Tensor mask, int count)
+    {
+        Tensor loss = variant switch
+        {
+            "sum" or "noisy-sum" => errors.sum(),
+            "rmse" => errors.mean().sqrt(),
+            "gathered-rmse" => loop.Gather(errors, gradient: true).mean().sqrt(),
+            "mask" or "weighted-mask" => (errors * mask).sum() / mask.sum().clamp_min(1),
+            _ => errors.mean(),
+        };
+        if (variant == "own-backward") loss.backward();
+        if (variant == "accumulation") loop.Backward(loss);
+        if (variant == "accumulation" && count % 2 == 1) return;
+        double? weight = variant == "weighted-mask" ? mask.sum().item<long>() : null;
+        loop.Step(variant is "own-backward" or "accumulation" ? null : loss, maxNorm: 0.01, weight: weight);
+    }
+
+    private sealed class Dropping : nn.Module<Tensor, Tensor>
+    {
+        private readonly TransformerEncoderLayer encoder = nn.TransformerEncoderLayer(4, 2, 8, dropout: 0.5);
+        private readonly LSTM recurrent = nn.LSTM(4, 4, numLayers: 2, dropout: 0.5);
+        private readonly Dropout dropout = nn.Dropout(0.5);
+        private readonly BatchNorm1d norm = nn.BatchNorm1d(4);
+
+        public Dropping()
+            : base(nameof(Dropping)) => RegisterComponents();
+
+        public override Tensor forward(Tensor input)
+        {
+            Tensor hidden = dropout.forward(recurrent.forward(encoder.forward(input), null).Item1);
+            return norm.forward(nn.functional.dropout(hidden, 0.5, training).squeeze(1));
+        }
+    }
+
+    [System.Diagnostics.CodeAnalysis.SuppressMessage("Design", "CA1064", Justification = "It stands for the exit of a process.")]
+    [System.Diagnostics.CodeAnalysis.SuppressMessage("Design", "CA1032", Justification = "It has no message.")]
+    private sealed class ExitException : Exception;
+}
