@@ -1,5 +1,4 @@
 using System.Runtime.InteropServices;
-using Skein.Training.LibTorch;
 using static TorchSharp.torch;
 
 namespace Skein.Training;
