@@ -43,8 +43,8 @@ public sealed class ModelSignature
     /// <summary>The reason that differential privacy cannot cover this model, with the remedy; null if it can.</summary>
     internal string? PrivacyConflict => Statistics.FirstOrDefault() is { } first
         ? $"differential privacy does not cover the running statistics of batch normalization, such as '{first.Name}': train a model "
-            + "without them, such as --model cnn. In a program of your own, use GroupNorm, or call eval() on the layer to freeze it, "
-            + "before the loop and after each train()"
+            + "without them, such as --model cnn. In a program of your own, use GroupNorm, or freeze the layer: call eval() on it "
+            + "alone, before the loop and after each train()"
         : null;
 
     private IEnumerable<ModelTensor> Statistics => Tensors.Tensors.Where(static one => one.Kind == Kind.Statistic);

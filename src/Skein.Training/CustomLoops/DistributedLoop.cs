@@ -244,7 +244,7 @@ public sealed class DistributedLoop : IDisposable
     /// on the main one; when it returns, the file exists on that rank's host.
     /// </summary>
     /// <param name="path">The file.</param>
-    /// <param name="model">One of the loop's models, or a module in <see cref="ExtraState"/>; null for the first model.</param>
+    /// <param name="model">One of the loop's models, a part of one, or a module in <see cref="ExtraState"/>; null for the first.</param>
     /// <exception cref="IOException">The file cannot be written.</exception>
     public void Save(string path, nn.Module? model = null)
     {

@@ -95,15 +95,11 @@ internal sealed class LoopResults(LoopJob job, LoopNegotiator negotiator, LoopRe
         return rows.clone().MoveToOuterDisposeScope();
     }
 
-    /// <summary>Writes one of the loop's models, or a registered one, to a file, from one rank.</summary>
+    /// <summary>Writes one of the loop's models, a part of one, or a registered module to a file, from one rank.</summary>
     public void Save(string path, nn.Module model)
     {
         int index = job.Models.IndexOf(model);
-        if (index < 0 && !job.Extra.Contains(model))
-        {
-            throw new ArgumentException(
-                "the loop lacks this model: pass it to Add with its optimizer or, if it has none, to ExtraState.Register", nameof(model));
-        }
+        if (index < 0 && !job.Extra.Contains(model)) CheckIsPart(model);
 
         do
         {
@@ -112,7 +108,7 @@ internal sealed class LoopResults(LoopJob job, LoopNegotiator negotiator, LoopRe
             try
             {
                 if (index >= 0 && AreParametersSharded) SaveSharded(path, index);
-                else if (index >= 0 && job.LocalSteps.HaveDiverged) SaveAverage(path, index);
+                else if (job.LocalSteps.HaveDiverged) SaveAverage(path, model, index);
                 else SaveUnsharded(path, model, index);
                 return;
             }
@@ -146,7 +142,7 @@ internal sealed class LoopResults(LoopJob job, LoopNegotiator negotiator, LoopRe
     public void ShadowOperation(LoopProposal selected)
     {
         bool savesLoopModel = selected is { Operation: LoopOperation.Save, Subject: >= 0 };
-        if (savesLoopModel && job.LocalSteps.HaveDiverged) WarnOfLocalSave();
+        if (selected.Operation == LoopOperation.Save && job.LocalSteps.HaveDiverged) WarnOfLocalSave();
         if (savesLoopModel && AreParametersSharded) GatherAndWriteModel(selected.Subject, null);
         if (selected.Operation == LoopOperation.Gather)
         {
@@ -167,33 +163,43 @@ internal sealed class LoopResults(LoopJob job, LoopNegotiator negotiator, LoopRe
     private void SaveUnsharded(string path, nn.Module model, int index)
     {
         int rank = job.Group.Rank;
-        if (rank == 0) Write();
+        if (rank == 0) WriteFile(path, model, index);
         if (!negotiator.Negotiate(new LoopProposal(LoopOperation.Save, index))) return;
         // Rank 0 has not called Save, so the first rank that has writes the file.
-        if (rank > 0 && rank == FindFirstParticipant()) Write();
+        if (rank > 0 && rank == FindFirstParticipant()) WriteFile(path, model, index);
+    }
 
-        void Write()
-        {
-            if (index >= 0) LoopModelFile.Write(job.Models.All[index], path);
-            else LoopModelFile.Write(model, path);
-        }
+    private void WriteFile(string path, nn.Module model, int index)
+    {
+        if (index >= 0) LoopModelFile.Write(job.Models.All[index], path);
+        else LoopModelFile.Write(model, path);
+    }
+
+    private void CheckIsPart(nn.Module model)
+    {
+        bool isPart = job.Models.All.Any(whole => whole.Module.modules().Contains(model));
+        if (isPart && !AreParametersSharded) return;
+        string problem = isPart
+            ? "under ZeRO stage 3, Save cannot write a part of a model: save the whole model, or use --zero 2"
+            : "the loop lacks this model: pass it to Add with its optimizer or, if it has none, to ExtraState.Register";
+        throw new ArgumentException(problem, nameof(model));
     }
 
     // Between two synchronizations of local SGD.
-    private void SaveAverage(string path, int index)
+    private void SaveAverage(string path, nn.Module model, int index)
     {
         bool isSelected = negotiator.Negotiate(new LoopProposal(LoopOperation.Save, index));
         if (isSelected && negotiator.IsUnanimous)
         {
             job.LocalSteps.Average();
-            SaveUnsharded(path, job.Models.All[index].Module, index);
+            SaveUnsharded(path, model, index);
             return;
         }
 
         // The other ranks have already taken further steps. The last average could be a whole round old, or even the untrained model.
         WarnOfLocalSave();
         int writer = isSelected ? FindFirstParticipant() : 0;
-        if (job.Group.Rank == writer) LoopModelFile.Write(job.Models.All[index], path);
+        if (job.Group.Rank == writer) WriteFile(path, model, index);
     }
 
     private void WarnOfLocalSave() => job.Warn(

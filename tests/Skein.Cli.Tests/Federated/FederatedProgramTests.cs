@@ -42,31 +42,19 @@ public sealed class FederatedProgramTests : IDisposable
     }
 
     [Fact]
-    public async Task A_site_counts_by_the_weights_that_it_gives_its_losses()
+    public async Task A_weight_that_does_not_count_and_a_statistic_that_does_not_fit_are_named()
     {
-        Sequential pooled = CreateModel();
-        Task<FederatedResult> server = await federation.Jobs.StartAsync(
-            new() { Weights = federation.Save(pooled), Rounds = 2, MinimumClients = 3 });
-        var optimizer = optim.SGD(pooled.parameters(), 0.05);
-        // Every site has the same four rows, but its loss covers only the first one, two or three.
-        Tensor rows = tensor((long[])[0, 0, 1, 0, 1, 2]);
-        for (int step = 0; step < 2; step++) StepAlone(pooled, optimizer, Features[rows], Labels[rows]);
+        await federation.Jobs.StartAsync(new() { Weights = federation.Save(CreateModel(hasBatchNorm: true)), MinimumClients = 1 });
 
-        float[][] sites = await federation.RunSitesAsync(static (options, site) =>
+        Task<float> site = federation.RunSiteAsync(0, static options =>
         {
-            Sequential model = CreateModel();
-            using var loop = new DistributedLoop(model, optim.SGD(model.parameters(), 0.05), options: options);
-            foreach (int _ in loop.Epochs(2))
-            {
-                Tensor outputs = model.call(loop.Batch(static () => Features[..4]));
-                loop.Step(nn.functional.mse_loss(outputs[..(site + 1)], Labels[..(site + 1)]), weight: site + 1);
-            }
-
-            return ValuesOf(model);
+            Sequential model = CreateModel(hasBatchNorm: true);
+            using var loop = new DistributedLoop(model, optim.SGD(model.parameters(), 0), options: options);
+            return loop.Epochs(2).Sum(_ => loop.Step(model.call(loop.Batch(static () => Features * 1e5)).mean(), weight: 3));
         });
 
-        await server;
-        AssertClose(ValuesOf(pooled), sites[0]);
+        Assert.Contains("the running statistic 'norm.running_var'", (await Assert.ThrowsAsync<FederatedException>(() => site)).Message);
+        Assert.Contains("not by the weight that Step gets", federation.Output, StringComparison.Ordinal);
     }
 
     [Theory]

@@ -1,7 +1,6 @@
 using System.Collections.Concurrent;
 using Skein.Core;
 using Skein.Training;
-using TorchSharp;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 

@@ -225,5 +225,21 @@ public sealed class LoopGradientTests : IDisposable
         Assert.Equal(ValuesOf(Initialize(CreateModel(), phase: 7)), ValuesOf(CreateModel().load(path)));
     }
 
+    [Fact]
+    public async Task Save_writes_a_part_of_a_model()
+    {
+        string path = Path.Combine(kit.Folder, "layer.bin");
+        float[][] values = await kit.RunAsync(2, options =>
+        {
+            using Sequential model = CreateModel();
+            using var loop = new DistributedLoop(model, optim.SGD(model.parameters(), 0.05), null, options);
+            foreach (IList<Tensor> batch in loop.Batches(CreateLoader())) loop.Step(Loss(model, batch));
+            loop.Save(path, LayerOf(model, 3));
+            return ValuesOf(LayerOf(model, 3));
+        });
+
+        Assert.Equal(values[0], ValuesOf(nn.Linear(6, 1).load(path)));
+    }
+
     private static nn.Module LayerOf(Sequential model, int index) => model.children().ElementAt(index);
 }

@@ -1,6 +1,5 @@
 using Skein.Collectives;
 using Skein.Training.Compression;
-using TorchSharp;
 using TorchSharp.Modules;
 using static Skein.Training.Tests.LoopKit;
 using static TorchSharp.torch;

@@ -1,4 +1,3 @@
-using TorchSharp;
 using TorchSharp.Modules;
 using static Skein.Training.Tests.LoopKit;
 using static TorchSharp.torch;

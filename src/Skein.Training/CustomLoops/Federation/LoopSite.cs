@@ -10,6 +10,7 @@ namespace Skein.Training;
 /// rounds; see <see cref="SiteRounds"/>. Any step outside those rounds is refused, because it would leave a model that is not the shared
 /// one.
 /// </summary>
+[SuppressMessage("Design", "CA1001", Justification = "The loop that enumerates the rounds disposes them.")]
 internal sealed class LoopSite
 {
     private readonly LoopJob job;

@@ -92,6 +92,26 @@ internal sealed class SharedWeights
         }
     }
 
+    /// <summary>Checks that the change of the parameters and the running statistics fit into an update.</summary>
+    /// <exception cref="FederatedException">A value is too large or NaN; names its tensor.</exception>
+    public void CheckRange(ReadOnlySpan<float> update, int round)
+    {
+        int offset = 0;
+        foreach ((string name, Tensor value) in parameters.Concat(statistics))
+        {
+            bool isStatistic = offset >= TrainableLength;
+            ReadOnlySpan<float> values = update.Slice(offset, (int)value.numel());
+            offset += values.Length;
+            float max = values.IsEmpty ? 0 : Math.Abs(TensorPrimitives.MaxMagnitude(values));
+            if (max < FixedPointSum.Limit) continue;
+            const float unit = FederatedTensors.StatisticsUnit;
+            throw new FederatedException(isStatistic
+                ? $"the running statistic '{name}' has reached {max * unit}, and the limit is {FixedPointSum.Limit * unit}: scale the "
+                    + "features, or lower the learning rate"
+                : $"round {round} has changed '{name}' by {max}, and the limit is {FixedPointSum.Limit}: {LoopRecords.DivergenceRemedy}");
+        }
+    }
+
     public void Write(ReadOnlySpan<float> vector)
     {
         using IDisposable noGradient = no_grad();

@@ -58,7 +58,7 @@ internal sealed class SiteRounds(LoopJob job, LoopSite site, FederatedClientOpti
     }
 
     /// <summary>Adds the current batch to the round's samples, once, however many losses the program computes from it.</summary>
-    /// <param name="weight">The number of terms in the loss, such as tokens, which then count instead of the samples; or null.</param>
+    /// <param name="weight">The weight that the program has given its loss, or null.</param>
     public void CountBatch(double? weight)
     {
         if (job.Position.BatchSizes is not { } sizes)
@@ -71,7 +71,9 @@ internal sealed class SiteRounds(LoopJob job, LoopSite site, FederatedClientOpti
         }
 
         (long, int) batch = (job.Position.LogicalTime, job.Position.Current.Draws);
-        if (batch != countedBatch) samples += weight ?? sizes.Global;
+        // Tokens or pixels would soon exceed the weight that a secure sum can hold.
+        if (weight is not null) job.Inform("the federation weights this site by its samples, and not by the weight that Step gets");
+        if (batch != countedBatch) samples += sizes.Global;
         countedBatch = batch;
     }
 
@@ -126,9 +128,9 @@ internal sealed class SiteRounds(LoopJob job, LoopSite site, FederatedClientOpti
 
         // Another site may propose its roles at the same moment.
         if (info.Roles.Count == 0) model.CheckRoles(FederationInfo.FetchAsync(recorded with { Roles = model.Roles }).Block().Roles);
+        var client = new DeviceClient(recorded with { Run = info.Run, CountRemainingRounds = next => plan.CountRemainingRounds(next) });
         site.IsAccepted = true;
         ReportPlan(info);
-        var client = new DeviceClient(recorded with { Run = info.Run, CountRemainingRounds = next => plan.CountRemainingRounds(next) });
         memory = new SiteMemory(job, client.State);
         return new RoundExchange(client, model.Weights.Signature, model.Weights.Length);
     }
@@ -198,10 +200,7 @@ internal sealed class SiteRounds(LoopJob job, LoopSite site, FederatedClientOpti
         float[] change = model.Weights.Read();
         Span<float> ofParameters = change.AsSpan(0, model.Weights.TrainableLength);
         TensorPrimitives.Subtract(ofParameters, start.AsSpan(0, ofParameters.Length), ofParameters);
-        if (!(Math.Abs(TensorPrimitives.MaxMagnitude(change)) < FixedPointSum.Limit))
-        {
-            throw new FederatedException($"training has diverged in round {trained.Round}: {LoopRecords.DivergenceRemedy}");
-        }
+        model.Weights.CheckRange(change, trained.Round);
 
         memory.Save(trained.Round);
         sentSamples = (int)Math.Clamp(Math.Round(samples / plan.LocalEpochs), 1, int.MaxValue);
