@@ -28,7 +28,7 @@ internal static class LaunchCheck
         string[] unused = [.. Unused.Where(name => parsed.GetResult(name) is System.CommandLine.Parsing.OptionResult { Implicit: false })];
         if (unused.Length > 0) Messages.Inform($"note: {Option.Name} runs without {string.Join(", ", unused)}");
         Messages.Inform("note: the check runs the program's first training loop in float32, and without dropout, loop.Save or the code "
-            + "under if (loop.IsMain)");
+            + "under if (loop.IsMain); a log or other file that the program writes outside that if is overwritten as in any run");
 
         using var launcher = new LaunchCheckLauncher(options, cancellationToken);
         LoopCheckResult result = LacksSkein(options)

@@ -179,7 +179,8 @@ internal sealed class LoopProbe(LoopJob job, CheckPlan plan)
 
         // Any step may be the last one before the code that must not run.
         Trace.Obstacle = "the program steps outside the loop's Epochs, Steps and Batches, where it cannot resume: count the steps with "
-            + "loop.Steps(n), and pass a second model to loop.Add";
+            + "loop.Steps(n), and instead of creating a second DistributedLoop, call loop.Add(model2, optimizer2) and "
+            + "loop.Step(loss2, optimizer: optimizer2)";
         Stop(lastStep: step);
     }
 
