@@ -21,6 +21,8 @@ internal static class LoopProgram
         using var optimizer = optim.AdamW(model.parameters(), 0.02);
         var scheduler = optim.lr_scheduler.ExponentialLR(optimizer, 0.99);
         using var loop = new DistributedLoop(model, optimizer, scheduler);
+        int steps = 0;
+        loop.ExtraState.Register(() => steps);
         string died = Path.Combine(directory, "died"), path = Path.Combine(directory, "model.bin");
         foreach (int epoch in loop.Epochs(3))
         {
@@ -32,7 +34,7 @@ internal static class LoopProgram
                 if (mode == "wait" && (epoch, index) == (1, 3)) Console.WriteLine("waiting");
                 if (mode == "wait" && epoch > 0 && index >= 3) Task.Delay(100).Wait();
                 loop.Step(nn.functional.mse_loss(model.call(batch[0]), batch[1]));
-                loop.Log("batch", index);
+                loop.Log("count", ++steps);
                 scheduler.step();
             }
 

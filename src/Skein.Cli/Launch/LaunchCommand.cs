@@ -14,6 +14,9 @@ namespace Skein.Cli.Launch;
 /// <summary>Runs <c>skein launch</c>: it starts any program as the ranks of a job.</summary>
 internal static class LaunchCommand
 {
+    // From .NET's message when two processes write one file.
+    private const string FileInUse = "being used by another process";
+
     private static readonly Option<string?> Processes = new("-n", "--processes")
     {
         Description = "Number of processes to start on this node, or auto for one per GPU or NUMA node; required unless --elastic or "
@@ -94,6 +97,11 @@ internal static class LaunchCommand
         IReadOnlyList<string> lines = outcome.FailedRank is { } rank ? outcome.LastLines[rank] : [];
         Messages.Report(lines.Count == 0 ? failure : $"{failure}; its last lines of output:", FailureCauses.Classify(outcome));
         foreach (var line in lines) await Console.Error.WriteLineAsync($"[{outcome.FailedRank}] {line}");
+        if (!trains && options.ProcessesPerNode > 1 && lines.Any(static line => line.Contains(FileInUse, StringComparison.Ordinal)))
+        {
+            Messages.Report("every rank runs the whole program: write a model with loop.Save, and other files inside if (loop.IsMain)");
+        }
+
         return outcome.ExitCode;
 
         void PrintResumeCommand()

@@ -21,12 +21,22 @@ internal static class BatchParts
     /// <exception cref="ArgumentException">The batch cannot be sliced, or its columns differ in length.</exception>
     public static int Count(object? batch, int dimension)
     {
-        long[] lengths = [.. ListColumns(batch).Select(column => column is Tensor tensor ? tensor.size(dimension) : ((IList)column).Count)];
+        long[] lengths = [.. ListColumns(batch).Select(CountEntries)];
         bool isValid = lengths.Length > 0 && lengths[0] > 0 && Array.TrueForAll(lengths, length => length == lengths[0]);
         if (isValid) return checked((int)lengths[0]);
         throw new ArgumentException(
-            $"the batch's tensors and lists have [{string.Join(", ", lengths)}] entries in dimension {dimension}, but each needs one per "
-            + "sample: pass the right dimension, or split the samples' indices and then collate this rank's");
+            $"the batch holds {string.Join(", ", ListColumns(batch).Select(Describe).DefaultIfEmpty("nothing"))}, but each of its parts "
+            + $"needs one entry per sample in dimension {dimension}: pass the right dimension, and flatten targets only inside the loop. "
+            + "Or split the samples before you collate them, as in loop.Batches(samples.Chunk(64)).Select(Collate)");
+
+        long CountEntries(object column) => column switch
+        {
+            Tensor tensor => dimension < tensor.dim() ? tensor.size(dimension) : 0,
+            _ => ((IList)column).Count,
+        };
+
+        static string Describe(object column) =>
+            column is Tensor tensor ? $"a tensor [{string.Join(", ", tensor.shape)}]" : $"a list of {((IList)column).Count}";
     }
 
     /// <summary>Returns the first tensor's shape if the batch could be split along dimension 1 just as well; otherwise null.</summary>

@@ -13,6 +13,9 @@ internal sealed class LoopStepChecks(LoopJob job, LoopNegotiator negotiator)
     // Detecting the program's clipping takes a pass over the gradients, so it is done only in these first steps and at powers of two.
     private const int CheckedSteps = 8;
 
+    private const string SecondLoopRemedy =
+        "For a second model, call loop.Add(model, optimizer) and loop.Step(loss, optimizer: optimizer), instead of creating another loop";
+
     // The squared norm of the gradients after the last Backward; null if this step is not checked.
     private double? accumulatedNorm;
     private int inspectedCalls;
@@ -78,14 +81,16 @@ internal sealed class LoopStepChecks(LoopJob job, LoopNegotiator negotiator)
     {
         if (job.Position.Current.Depth == 0 && job.Generation.IsRestorable)
         {
-            job.Warn("a step outside Epochs, Steps and Batches is neither saved nor recovered: count the steps with loop.Steps(count)");
+            job.Warn("a step outside Epochs, Steps and Batches is neither saved nor recovered: count the steps with loop.Steps(count). "
+                + SecondLoopRemedy);
         }
 
         if (job.Group.WorldSize == 1) return;
         if (loss is not null && job.Position.BatchSizes is null)
         {
             job.Warn("a step has no batch from Batches or Batch, so each rank trains on a whole batch, and more ranks save no time: use "
-                + "loop.Batches(loader), or loop.Batch(() => ...) around the code that draws the batch");
+                + "loop.Batches(loader), or loop.Batch(() => ...) around the code that draws the batch"
+                + (job.Position.Current.Depth == 0 ? $". {SecondLoopRemedy}" : ""));
         }
 
         if (loss is null && hasAccumulated && accumulatedNorm is { } norm && !norm.Equals(ComputeSquaredGradientNorm()))

@@ -51,9 +51,7 @@ public sealed class DistributedLoopTests : IDisposable
         Assert.True((resumed.ExitCode, whole.ExitCode) == (0, 0), string.Join('\n', [.. resumed.Errors, .. whole.Errors]));
         Assert.Equal(Assert.Single(ReadValues(whole.Output, "result")), Assert.Single(ReadValues(resumed.Output, "result")));
         JsonElement[] lines = [.. File.ReadLines(Path.Combine(run, "metrics.jsonl")).Select(static line => JsonElement.Parse(line))];
-        // An epoch has 45 steps.
-        Assert.All(ReadMetric("batch"), static point => Assert.Equal((point.Step - 1) % 45, point.Value));
-        Assert.Equal(135, ReadMetric("batch").Distinct().Count());
+        Assert.Equal(Enumerable.Range(1, 3 * 45).Select(static step => (step, (double)step)), ReadMetric("count"));
         Assert.Equal([(45, 1), (90, 2), (135, 3)], ReadMetric("completed_epochs"));
 
         IEnumerable<(int Step, double Value)> ReadMetric(string name) =>

@@ -1,5 +1,3 @@
-using Skein.Core;
-
 namespace Skein.Training;
 
 /// <summary>
