@@ -29,11 +29,20 @@ internal static class LaunchCheck
         if (unused.Length > 0) Messages.Inform($"note: {Option.Name} runs without {string.Join(", ", unused)}");
         Messages.Inform("note: the check runs the program's first training loop in float32, and without dropout, loop.Save or the code "
             + "under if (loop.IsMain); a log or other file that the program writes outside that if is overwritten as in any run");
+        Messages.Inform("note: the reference is this program on one rank, not your original: if that counts its epochs or steps from 1, "
+            + "add 1 to those of the loop, which count from 0");
 
         using var launcher = new LaunchCheckLauncher(options, cancellationToken);
         LoopCheckResult result = LacksSkein(options)
             ? LoopCheckRuns.CannotJudge(CheckedProcess.NoLoop)
             : await new LoopCheckRuns(options.ProcessesPerNode, launcher.StartAsync).RunAsync();
+
+        // A warning may be about a mistake that all runs share.
+        if (result.Verdict == LoopCheckResult.Agree && launcher.WarningCount > 0)
+        {
+            string warnings = Plural.Count(launcher.WarningCount, "warning");
+            result = result with { Message = $"{result.Message.TrimEnd('.')}; but the program may still be wrong: see {warnings} above." };
+        }
 
         string[] lines = [result.Message, .. ListCauses(result)];
         if (parsed.GetValue(CommonOptions.Json)) Array.ForEach(lines, Messages.Inform);
@@ -69,7 +78,7 @@ internal static class LaunchCheck
 
     private static IEnumerable<string> ListCauses(LoopCheckResult result)
     {
-        if (result.Causes.Count > 0) yield return "The usual causes:";
+        if (result.Causes.Count > 0) yield return result.Differs is null ? "What to do:" : "The usual causes:";
         foreach (CheckCause cause in result.Causes)
         {
             yield return $"- {cause.Cause}";

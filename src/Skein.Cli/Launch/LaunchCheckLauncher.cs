@@ -15,9 +15,13 @@ internal sealed class LaunchCheckLauncher : IDisposable
     // Neither the options nor the user's shell may lead a run to real files.
     private static readonly string[] Cleared = ["SKEIN_RUN_DIR", "SKEIN_CHECKPOINT_DIR", "SKEIN_ELASTIC", LoopPrecision.Variable];
 
+    private static readonly string[] OfCheckpoint = ["could not be saved", "can be resumed"];
+
     private readonly LaunchOptions options;
     private readonly CancellationTokenSource interruption;
     private readonly StopSignals signals;
+
+    // Each line that was shown, and whether it is a warning.
     private readonly ConcurrentDictionary<string, bool> shown = [];
 
     public LaunchCheckLauncher(LaunchOptions options, CancellationToken cancellationToken)
@@ -27,6 +31,9 @@ internal sealed class LaunchCheckLauncher : IDisposable
         // Also between two runs, a signal must not end this process before it has deleted the traces.
         signals = new StopSignals(_ => interruption.Cancel(), hurry: static () => { });
     }
+
+    /// <summary>The number of different warnings that the runs have printed.</summary>
+    public int WarningCount => shown.Count(static line => line.Value);
 
     /// <summary>Runs the program until its probe ends it. Returns null unless it fails.</summary>
     /// <exception cref="OperationCanceledException">A signal has interrupted the check.</exception>
@@ -53,11 +60,12 @@ internal sealed class LaunchCheckLauncher : IDisposable
         {
             string line = prefixed[(prefixed.IndexOf(' ', StringComparison.Ordinal) + 1)..];
             if (line.Split("Unhandled exception. ", 2) is [_, var exception]) exceptions.Enqueue(exception);
-            // A resumed run's notes are about the check's own checkpoint.
+            // These lines, and a resumed run's notes, are about the check's own checkpoint.
+            if (Array.Exists(OfCheckpoint, words => line.Contains(words, StringComparison.Ordinal))) return;
             bool isNote = !resumes && line.StartsWith("note: ", StringComparison.Ordinal);
             bool isWarning = line.StartsWith("warning: ", StringComparison.Ordinal)
                 || line.StartsWith($"{Messages.Prefix}warning: ", StringComparison.Ordinal);
-            if ((isNote || isWarning) && shown.TryAdd(line, true)) Messages.Inform(line);
+            if ((isNote || isWarning) && shown.TryAdd(line, isWarning)) Messages.Inform(line);
         }
     }
 

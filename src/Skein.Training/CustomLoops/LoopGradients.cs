@@ -13,13 +13,39 @@ namespace Skein.Training;
 /// </remarks>
 internal sealed class LoopGradients(LoopJob job)
 {
+    // Enough for a GAN whose generator steps only now and then.
+    private const int InspectedSteps = 32;
+
     private readonly List<(LoopOptimizer Optimizer, Parameter Parameter, Tensor Gradient)> setAside = [];
 
     // The optimizers that have stepped in this process, and those whose gradients were discarded.
     private readonly HashSet<LoopOptimizer> stepped = [];
     private readonly HashSet<LoopOptimizer> discarded = [];
 
+    // The optimizers that got gradients in this iteration's previous step of all optimizers.
+    private HashSet<LoopOptimizer> earlierOptimizers = [];
+
     public static bool HasAny(LoopOptimizer optimizer) => optimizer.Parameters.Any(LoopModel.HasGradient);
+
+    public void BeginIteration() => earlierOptimizers.Clear();
+
+    /// <summary>
+    /// Called after a step of all optimizers, before their gradients are cleared. Warns if two losses of one iteration reach first some
+    /// optimizers, and then those and others. So do a GAN's, whose generator's loss must not train the discriminator.
+    /// </summary>
+    public void WarnIfAdversarial()
+    {
+        if (job.Generation.Steps > InspectedSteps || job.Generation.Strategy.ShardsParameters) return;
+        HashSet<LoopOptimizer> reached = [.. job.Models.Optimizers.Where(HasAny)];
+        bool isNested = reached.IsProperSupersetOf(earlierOptimizers) || reached.IsProperSubsetOf(earlierOptimizers);
+        if (isNested && reached.Count > 0 && earlierOptimizers.Count > 0)
+        {
+            job.Warn("a Step without an optimizer steps all of them, so one model trains on two losses of an iteration, which is wrong for "
+                + "a GAN: name the optimizer of each loss, as in loop.Step(generatorLoss, optimizer: generatorOptimizer)");
+        }
+
+        earlierOptimizers = reached;
+    }
 
     /// <summary>Like <c>zero_grad(set_to_none=True)</c> for all parameters except those of the given optimizers.</summary>
     public void Clear(LoopOptimizer[] except)

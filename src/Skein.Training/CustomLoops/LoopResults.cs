@@ -255,7 +255,8 @@ internal sealed class LoopResults(LoopJob job, LoopNegotiator negotiator, LoopRe
         if (!negotiator.IsUnanimous && !mayBeAbsent)
         {
             job.Warn($"{negotiator.FormatAbsentRanks()} did not call Mean, Sum or Gather with the others, so the "
-                + "result lacks those samples: call it on every rank, not only if IsMain");
+                + "result lacks those samples: call it on every rank, not only if IsMain, and not after a continue that depends on this "
+                + "rank's samples");
         }
 
         return true;
@@ -273,7 +274,7 @@ internal sealed class LoopResults(LoopJob job, LoopNegotiator negotiator, LoopRe
         if (isInGraph && !negotiator.IsUnanimous)
         {
             negotiator.Fail($"{negotiator.FormatAbsentRanks()} did not call Gather with the others, but with gradient: true every rank "
-                + "must: call it on every rank, or evaluate under no_grad()");
+                + "must: call it before any continue that depends on this rank's samples, or evaluate under no_grad()");
         }
 
         job.Gathers.IsBackwardCollective |= isInGraph;

@@ -35,7 +35,11 @@ internal sealed class LoopUpdates(LoopJob job, LoopStepChecks checks)
     // The position, clock and metrics of the training run.
     private FitState State => job.Generation.State!;
 
-    public void BeginIteration() => stepped.Clear();
+    public void BeginIteration()
+    {
+        stepped.Clear();
+        job.Gradients.BeginIteration();
+    }
 
     /// <summary>Adds the gradient of this rank's fraction of a micro-batch's loss, without reducing it.</summary>
     public void Accumulate(Tensor loss, double fraction, bool runsOnAllRanks)
@@ -112,6 +116,7 @@ internal sealed class LoopUpdates(LoopJob job, LoopStepChecks checks)
 
         // 3. Step.
         (LossStep firstStep, float meanLoss) = StepOptimizers(optimizers, loss, plan);
+        if (others.Length == 0) job.Gradients.WarnIfAdversarial();
         foreach (LoopOptimizer optimizer in others.Except(accumulating)) job.Gradients.SetAside(optimizer);
         job.Gradients.Clear(except: accumulating);
 

@@ -153,6 +153,31 @@ public sealed class LoopGradientTests : IDisposable
         Assert.Contains("the optimizer of '3.weight'", Assert.Single(kit.Warnings));
     }
 
+    [Theory]
+    [InlineData(true, 1)]
+    [InlineData(false, 0)]
+    public async Task Two_losses_that_step_all_optimizers_are_named_only_if_one_reaches_the_others_model(bool isGan, int warnings)
+    {
+        await kit.RunAsync(2, options =>
+        {
+            using Sequential generator = CreateModel();
+            using Linear critic = Initialize(nn.Linear(1, 1));
+            using var loop = new DistributedLoop(generator, optim.SGD(generator.parameters(), 0.01), null, options);
+            loop.Add(critic, optim.SGD(critic.parameters(), 0.01));
+            foreach (IList<Tensor> batch in loop.Batches(CreateLoader()))
+            {
+                Tensor fake = generator.call(batch[0]);
+                loop.Step(critic.call(fake.detach()).mean());
+                loop.Step((isGan ? -critic.call(fake) : fake).mean());
+            }
+
+            return 0;
+        });
+
+        Assert.Equal(warnings, kit.Warnings.Length);
+        Assert.All(kit.Warnings, static line => Assert.Contains("optimizer: generatorOptimizer", line));
+    }
+
     [Fact]
     public async Task The_calls_that_a_port_has_left_behind_are_named()
     {

@@ -30,6 +30,10 @@ internal sealed record CheckCause(string Cause, string Code)
         new("The loss is not a mean over samples, as with a sum, Dice, class weights, a contrastive loss or RMSE. Compute it over the "
             + "whole batch:", "loop.Step(Loss(loop.Gather(output, gradient: true), loop.Gather(labels)));"),
         new("The loss is a mean over tokens or a mask. Pass the number of its terms:", "loop.Step(loss, weight: mask.sum().ToDouble());"),
+        new("The program uses a statistic of the batch, such as a mean or a standard deviation. Compute it from the whole batch:",
+            "Tensor all = loop.Gather(values, gradient: true); values = (values - all.mean()) / all.std();"),
+        new("A tensor holds indices into the batch, which count within each rank's part. Add the part's first index before Gather:",
+            "long first = loop.Gather(tensor(input.shape[..1])).data<long>().Take(loop.Rank).Sum();"),
         new("The samples are not along dimension 0. Name their dimension, and check the batchFirst of each layer:",
             "foreach (var batch in loop.Batches(source, dimension: 1))"),
         new("The program still calls loss.backward() or clip_grad_norm_. Leave both to the loop:", "loop.Step(loss, maxNorm: 1.0);"),

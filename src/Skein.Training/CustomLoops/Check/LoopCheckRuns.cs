@@ -59,9 +59,14 @@ internal sealed class LoopCheckRuns(int ranks, Func<CheckPlan, int, Task<RunFail
     };
 
     // Only the program's own error is a difference from the run that has succeeded.
-    private static LoopCheckResult Report(string differs, string where, RunFailure failure) => failure.IsOfProgram
-        ? Report(differs, $"The runs differ: the program fails only {where}, with {failure.Description}.", difference: null)
-        : CannotJudge($"the run {where} has ended with {failure.Description}");
+    private static LoopCheckResult Report(string differs, string where, RunFailure failure)
+    {
+        if (!failure.IsOfProgram) return CannotJudge($"the run {where} has ended with {failure.Description}");
+        string message = $"The runs differ: the program fails only {where}, with {failure.Description}.";
+        LoopCheckResult result = Report(differs, message, difference: null);
+        // An error about the ranks comes from Skein, and has its own remedy, which the usual causes would bury.
+        return failure.Description.Contains(" rank", StringComparison.Ordinal) ? result with { Causes = [] } : result;
+    }
 
     private async Task<LoopCheckResult> CompareAsync(Func<string, string> createFolder)
     {
