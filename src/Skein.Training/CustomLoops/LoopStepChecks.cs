@@ -14,7 +14,8 @@ internal sealed class LoopStepChecks(LoopJob job, LoopNegotiator negotiator)
     private const int CheckedSteps = 8;
 
     private const string SecondLoopRemedy =
-        "For a second model, call loop.Add(model, optimizer) and loop.Step(loss, optimizer: optimizer), instead of creating another loop";
+        "For a second model, create no second loop: call loop.Add(model, optimizer), loop.Step(loss, optimizer: optimizer) and "
+        + "loop.Save(path, model)";
 
     // The squared norm of the gradients after the last Backward; null if this step is not checked.
     private double? accumulatedNorm;
