@@ -16,7 +16,10 @@ namespace Skein.Training;
 /// </remarks>
 internal sealed class BatchComparison(LoopJob job, LoopNegotiator negotiator)
 {
-    private readonly ConditionalWeakTable<object, StrongBox<uint>> firstSampleChecksums = [];
+    // Well above the rounding of float32, and far below the difference between two samples.
+    private const double RoundingTolerance = 1e-5;
+
+    private readonly ConditionalWeakTable<object, FirstSample> firstSamples = [];
 
     // The generation of the latest comparison, and the first in which this process's batches were accepted.
     private long comparedGeneration = -1;
@@ -37,9 +40,10 @@ internal sealed class BatchComparison(LoopJob job, LoopNegotiator negotiator)
     {
         if (!TryBegin()) return;
         Outcome outcome = Compare([batchCount ?? 0], BatchParts.ComputeChecksum(batch), BatchParts.ComputeFieldChecksum(batch));
-        const string remedy = "call manual_seed before creating the data, give any System.Random a seed, do not shuffle by Guid, pass a "
-            + "DataLoader itself to Batches, and draw inside Batch's function";
-        if (outcome == Outcome.OtherBatches)
+        const string remedy = "call manual_seed before creating the data and the model, give any System.Random a seed, do not shuffle by "
+            + "Guid, pass a DataLoader itself to Batches, and draw inside Batch's function";
+        bool isRounding = outcome == Outcome.OtherBatches && AreEqualUpToRounding(BatchParts.Summarize(batch));
+        if (outcome is Outcome.OtherBatches or Outcome.OtherSize && !isRounding)
         {
             // After an InvalidDataException, the job still saves its state.
             job.Fail(new InvalidDataException(
@@ -57,9 +61,9 @@ internal sealed class BatchComparison(LoopJob job, LoopNegotiator negotiator)
     public void CompareLoaders<TSample>(utils.data.Dataset<TSample> dataset, uint order, long[] sizes)
     {
         if (!TryBegin()) return;
-        uint sample = firstSampleChecksums.GetValue(dataset, _ => new(ReadFirstSample(dataset))).Value;
-        Outcome outcome = Compare(sizes, order, sample);
-        if (outcome == Outcome.OtherBatches)
+        FirstSample sample = firstSamples.GetValue(dataset, _ => ReadFirstSample(dataset));
+        Outcome outcome = Compare(sizes, order, sample.Checksum);
+        if (outcome is Outcome.OtherBatches or Outcome.OtherSize)
         {
             job.Fail(new InvalidOperationException(
                 $"the ranks' loaders differ in their samples, batch size or seed, and this one has {sizes[0]} samples in batches of "
@@ -67,18 +71,19 @@ internal sealed class BatchComparison(LoopJob job, LoopNegotiator negotiator)
                 + "IsMain"));
         }
 
-        if (outcome != Outcome.OtherSample) return;
+        if (outcome != Outcome.OtherSample || AreEqualUpToRounding(sample.Summary)) return;
         job.Warn("the ranks read different values for a loader's first sample, so the result depends on their number and a resume differs: "
             + "call manual_seed before creating or splitting the data, and draw with torch's own generator, not with a System.Random as "
             + "TorchVision's RandomRotation does");
     }
 
-    private static uint ReadFirstSample<TSample>(utils.data.Dataset<TSample> dataset)
+    private static FirstSample ReadFirstSample<TSample>(utils.data.Dataset<TSample> dataset)
     {
         using IDisposable generator = DeviceGenerator.Preserve();
         using DisposeScope scope = NewDisposeScope();
         DeviceGenerator.SeedAll(0);
-        return BatchParts.ComputeChecksum(dataset.GetTensor(0));
+        TSample sample = dataset.GetTensor(0);
+        return new FirstSample(BatchParts.ComputeChecksum(sample), BatchParts.Summarize(sample));
     }
 
     /// <summary>Returns whether there are other ranks to compare with now. There are none during a recovery.</summary>
@@ -95,18 +100,10 @@ internal sealed class BatchComparison(LoopJob job, LoopNegotiator negotiator)
     {
         var size = (ushort)Fingerprint.Of(MemoryMarshal.AsBytes(sizes.AsSpan()));
         var local = new Checksums(size, batches, sample, WasAccepted: acceptedGeneration < comparedGeneration);
-        try
-        {
-            if (!negotiator.Negotiate(local.ToProposal())) return Outcome.Accepted;
-        }
-        catch (SkeinException error)
-        {
-            job.HandleFailure(error);
-            return Outcome.Accepted;
-        }
+        if (!TryNegotiate(local.ToProposal())) return Outcome.Accepted;
 
         Checksums[] all = [.. negotiator.Proposals.ToArray().Where(proposal => negotiator.IsParticipant(proposal)).Select(Checksums.From)];
-        if (Array.Exists(all, rank => rank.Size != size)) return Outcome.OtherBatches;
+        if (Array.Exists(all, rank => rank.Size != size)) return Outcome.OtherSize;
         bool hasSameBatches = Array.TrueForAll(all, rank => rank.Batches == batches);
         bool hasSameSample = Array.TrueForAll(all, rank => rank.Sample == sample);
         bool followsRecovery = Array.Exists(all, static rank => rank.WasAccepted);
@@ -121,11 +118,38 @@ internal sealed class BatchComparison(LoopJob job, LoopNegotiator negotiator)
         return Outcome.Accepted;
     }
 
+    /// <summary>
+    /// Compares the summaries of values whose checksums have differed. Data from a matrix product can differ in its last bits, because the
+    /// result depends on the alignment of the memory. Collective.
+    /// </summary>
+    private bool AreEqualUpToRounding((uint Checksum, double Projection) local)
+    {
+        if (!TryNegotiate(new LoopProposal(LoopOperation.Compare, Weight: local.Checksum, Value: local.Projection))) return true;
+        LoopProposal[] all = [.. negotiator.Proposals.ToArray().Where(proposal => negotiator.IsParticipant(proposal))];
+        return Array.TrueForAll(all, rank => rank.Weight == all[0].Weight && Math.Abs(rank.Value - all[0].Value) < RoundingTolerance);
+    }
+
+    private bool TryNegotiate(LoopProposal proposal)
+    {
+        try
+        {
+            return negotiator.Negotiate(proposal);
+        }
+        catch (SkeinException error)
+        {
+            job.HandleFailure(error);
+            return false;
+        }
+    }
+
+    private sealed record FirstSample(uint Checksum, (uint Checksum, double Projection) Summary);
+
     private enum Outcome
     {
         Accepted,
         OtherSample,
         OtherBatches,
+        OtherSize,
     }
 
     /// <summary>What a rank sends. It travels in the two numbers of a proposal, each of which holds 53 bits exactly.</summary>

@@ -86,6 +86,26 @@ internal static class BatchParts
         return (uint)hash;
     }
 
+    /// <summary>
+    /// Summarizes a batch so that rounding hardly matters: by a checksum of everything but its floating-point tensors, and by the sum of
+    /// those tensors' projections on a fixed direction, each relative to its norm.
+    /// </summary>
+    public static (uint Checksum, double Projection) Summarize(object? batch)
+    {
+        using TorchSharp.DisposeScope scope = NewDisposeScope();
+        ILookup<bool, object?> leaves = ListLeaves(batch).ToLookup(static leaf => leaf is Tensor value && value.is_floating_point());
+        double projection = 0;
+        foreach (Tensor tensor in leaves[true].Cast<Tensor>())
+        {
+            Tensor values = (tensor.is_sparse ? tensor.SparseValues : tensor).detach().to(float64).reshape(-1).nan_to_num(0, 0, 0);
+            Tensor direction = arange(values.numel(), float64, values.device).square().cos();
+            double norm = values.norm().item<double>();
+            if (norm > 0) projection += values.dot(direction).item<double>() / norm;
+        }
+
+        return (ComputeChecksum(leaves[false].ToArray()), projection);
+    }
+
     /// <summary>Returns a checksum of the fields of a batch's first samples, if they have a type of the program's own.</summary>
     public static uint ComputeFieldChecksum(object? batch)
     {

@@ -218,6 +218,23 @@ public sealed class LoopMistakeTests : IDisposable
     }
 
     [Fact]
+    public async Task Data_that_differs_only_by_rounding_is_no_mistake()
+    {
+        await kit.RunAsync(2, options =>
+        {
+            using Sequential model = CreateModel();
+            using var loop = new DistributedLoop(model, optim.SGD(model.parameters(), 0.05), null, options);
+            Tensor labels = Labels * (1 + (3e-7 * loop.Rank)) + (1e-7 * loop.Rank);
+            var loader = utils.data.DataLoader(utils.data.TensorDataset(Features, labels), 5);
+            foreach (IList<Tensor> batch in loop.Batches(loader)) loop.Step(Loss(model, batch));
+            foreach ((Tensor x, Tensor y) in loop.Batches(Features.split(5).Zip(labels.split(5)))) loop.Step(Loss(model, [x, y]));
+            return 0;
+        });
+
+        Assert.Empty(kit.Warnings);
+    }
+
+    [Fact]
     public void A_strategy_whose_ranks_have_different_weights_is_refused_by_name()
     {
         using Sequential model = CreateModel();

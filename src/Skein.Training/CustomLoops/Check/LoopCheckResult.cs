@@ -37,7 +37,7 @@ internal sealed record CheckCause(string Cause, string Code)
         new("The samples are not along dimension 0. Name their dimension, and check the batchFirst of each layer:",
             "foreach (var batch in loop.Batches(source, dimension: 1))"),
         new("The program still calls loss.backward() or clip_grad_norm_. Leave both to the loop:", "loop.Step(loss, maxNorm: 1.0);"),
-        new("The ranks create different data. Seed every generator before it is used:",
+        new("The ranks create different data or initial weights, as for a target network. Seed every generator at the program's start:",
             "torch.random.manual_seed(1); var random = new Random(1);"),
         new("The program assumes equal parts of a batch. Read the size from the batch:", "long size = input.shape[0];"),
     ];
