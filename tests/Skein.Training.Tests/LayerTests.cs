@@ -21,7 +21,8 @@ public sealed class LayerTests
         "Recording",
         "Loop+.",
         "Checks Elastic Shrinking",
-        "CustomLoops");
+        "CustomLoops",
+        "Startup");
 
     [Fact]
     [Trait("Tier", "Full")]

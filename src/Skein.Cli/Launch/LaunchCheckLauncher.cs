@@ -13,7 +13,8 @@ internal sealed class LaunchCheckLauncher : IDisposable
     private static readonly TimeSpan LoadTimeout = TimeSpan.FromMinutes(2);
 
     // Neither the options nor the user's shell may lead a run to real files.
-    private static readonly string[] Cleared = ["SKEIN_RUN_DIR", "SKEIN_CHECKPOINT_DIR", "SKEIN_ELASTIC", LoopPrecision.Variable];
+    private static readonly string[] Cleared =
+        ["SKEIN_RUN_DIR", "SKEIN_CHECKPOINT_DIR", "SKEIN_ELASTIC", LaunchedStrategy.PrecisionVariable];
 
     private static readonly string[] OfCheckpoint = ["could not be saved", "can be resumed"];
 

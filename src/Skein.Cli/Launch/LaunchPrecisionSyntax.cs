@@ -30,13 +30,13 @@ internal static class LaunchPrecisionSyntax
 
         string name = given == "fp16" ? Scaled : Usage.OneOf(Option.Name, given, [PrecisionSettings.Float32, Mixed, Scaled]);
         if (name == Scaled && obstacle is not null) throw PrecisionSettings.RefuseLossScaling(obstacle);
-        variables[LoopPrecision.Variable] = name;
+        variables[LaunchedStrategy.PrecisionVariable] = name;
     }
 
     /// <summary>Warns if no rank of a finished launch has read the option.</summary>
     public static void WarnIfUnused(IReadOnlyDictionary<string, string> variables, LaunchOutcome outcome)
     {
-        if (!variables.ContainsKey(LoopPrecision.Variable)) return;
+        if (!variables.ContainsKey(LaunchedStrategy.PrecisionVariable)) return;
         if (outcome.Events.Values.Any(static events => events.FindText(WorkerEventKind.PrecisionRead) is not null)) return;
         Messages.Report($"{Option.Name} had no effect: it applies only to a {nameof(DistributedLoop)}, and the program has run none");
     }

@@ -25,7 +25,8 @@ internal static class GpuAgreement
         if (isOnGpu)
         {
             bool triesNccl = limits.WhyNotNccl is null && group is { WorldSize: > 1, Backend: CollectiveBackend.Host };
-            bool hasFailed = triesNccl && !DefaultNccl.TryEnable(group!, place, DeviceChoice.Find(job.Device), job.Strategy.Traits);
+            bool shardsState = job.Strategy.Traits.ShardsState;
+            bool hasFailed = triesNccl && !DefaultNccl.TryEnable(group!, place, DeviceChoice.Find(job.Device), shardsState);
             if (hasFailed) limits = limits with { WhyNotNccl = DefaultNccl.FailedCheck };
             job = JobResolver.Replan(GpuSettings.Choose(job with { GpuLimits = limits }));
         }

@@ -1,5 +1,7 @@
 using System.Globalization;
+using Skein.Collectives;
 using Skein.Training.Checkpointing;
+using Skein.Training.Data;
 using static TorchSharp.torch;
 
 namespace Skein.Training;
@@ -10,7 +12,7 @@ namespace Skein.Training;
 /// </summary>
 /// <remarks>
 /// A <see cref="DistributedLoop"/> compares the ranks' <see cref="ComputeChecksum"/> before it saves. A tensor that has differed once is
-/// <em>local</em> from then on. Rank 1 of 4 saves a local tensor as <c>rank-1-of-4.NAME</c>, so the ranks' copies may have different
+/// <em>local</em> from then on. Rank 1 of 4 saves a local tensor as <c>copy-1-of-4.NAME</c>, so the ranks' copies may have different
 /// shapes. Rank r restores the r-th of the saved copies, and keeps its value if there are fewer. That is exact only if the world size is
 /// unchanged and no copy was lost.
 /// <para>
@@ -30,7 +32,7 @@ internal sealed class RankLocalState(IReadOnlyDictionary<string, Func<IEnumerabl
     // A smaller whole number may equal a registered counter by chance.
     private const int MinDistinctiveCount = 16;
 
-    private static readonly string Prefix = StateTensor.NameOf(StateKinds.Extra, "rank-");
+    private static readonly string Prefix = StateTensor.NameOf(StateKinds.Extra, "copy-");
 
     private readonly HashSet<string> localNames = [];
 
@@ -43,16 +45,10 @@ internal sealed class RankLocalState(IReadOnlyDictionary<string, Func<IEnumerabl
     /// <summary>Returns a checksum of the tensors that have so far been equal on all ranks.</summary>
     public uint ComputeChecksum() => (uint)HashTensors().Values.Aggregate(0UL, static (sum, hash) => sum + (hash ?? 0));
 
-    /// <summary>Finds the tensors that now differ between the ranks, which must all be at one boundary. Collective.</summary>
-    /// <param name="proposals">The ranks' proposals of that boundary, whose weights are their checksums.</param>
-    /// <param name="job">The loop's job.</param>
-    public void Compare(ReadOnlySpan<LoopProposal> proposals, LoopJob job)
+    /// <summary>Finds the tensors that now differ between the ranks, once their checksums have differed. Collective.</summary>
+    public void Compare(ProcessGroup group, Strategy strategy, Action<string> warn)
     {
-        bool differ = false;
-        foreach (LoopProposal proposal in proposals) differ |= proposal.Weight != proposals[0].Weight;
-        if (!differ) return;
-
-        IEnumerable<KeyValuePair<string, ulong?>> hashes = job.Group.GatherObjects(HashTensors()).SelectMany(static rank => rank);
+        IEnumerable<KeyValuePair<string, ulong?>> hashes = group.GatherObjects(HashTensors()).SelectMany(static rank => rank);
         foreach (IGrouping<string, ulong?> copies in hashes.GroupBy(static entry => entry.Key, static entry => entry.Value))
         {
             if (copies.Distinct().Count() == 1) continue;
@@ -60,11 +56,11 @@ internal sealed class RankLocalState(IReadOnlyDictionary<string, Func<IEnumerabl
             if (resizedNames.Remove(copies.Key)) inexactNames.Add(copies.Key);
         }
 
-        WarnIfInexact(job);
+        WarnIfInexact(strategy, warn);
     }
 
     /// <summary>Warns if a value that the program adds up over the ranks is a registered one that another world size has saved.</summary>
-    public void CheckSummand(double value, LoopJob job)
+    public void CheckSummand(double value, Strategy strategy, Action<string> warn)
     {
         if (resizedNames.Count == 0 || (double.IsInteger(value) && Math.Abs(value) < MinDistinctiveCount)) return;
         foreach (StateTensor part in entries.Where(entry => resizedNames.Contains(entry.Key)).SelectMany(static entry => entry.Value()))
@@ -76,17 +72,17 @@ internal sealed class RankLocalState(IReadOnlyDictionary<string, Func<IEnumerabl
         }
 
         resizedNames.ExceptWith(inexactNames);
-        WarnIfInexact(job);
+        WarnIfInexact(strategy, warn);
     }
 
     /// <summary>Names the local tensors that a restore could not give back exactly.</summary>
-    public void WarnIfInexact(LoopJob job)
+    public void WarnIfInexact(Strategy strategy, Action<string> warn)
     {
         // Under local SGD, the ranks' averages of their weights differ slightly by design, and any of them will do.
-        if (!job.Generation.Strategy.Traits.StepsInLockstep) inexactNames.RemoveWhere(IsOfModule);
+        if (!strategy.Traits.StepsInLockstep) inexactNames.RemoveWhere(IsOfModule);
         if (inexactNames.Count == 0) return;
         string more = inexactNames.Count > MaxNames ? $" and {inexactNames.Count - MaxNames} more" : "";
-        job.Warn($"each rank has its own value of {string.Join(", ", inexactNames.Take(MaxNames))}{more}, but the set of ranks has changed "
+        warn($"each rank has its own value of {string.Join(", ", inexactNames.Take(MaxNames))}{more}, but the set of ranks has changed "
             + "since the save, so these values may be wrong until the program resets them: register only values that are the same on "
             + "every rank, such as a total of the results of loop.Sum or loop.Mean, and draw random numbers with torch's own generator");
         inexactNames.Clear();
@@ -140,7 +136,7 @@ internal sealed class RankLocalState(IReadOnlyDictionary<string, Func<IEnumerabl
     private IEnumerable<StateTensor> ListParts() => entries.Values.SelectMany(static parts => parts());
 
     private static StateTensor NameCopy(StateTensor part, int rank, int worldSize) =>
-        part with { Parameter = string.Create(CultureInfo.InvariantCulture, $"rank-{rank}-of-{worldSize}.{part.Parameter}") };
+        part with { Parameter = string.Create(CultureInfo.InvariantCulture, $"copy-{rank}-of-{worldSize}.{part.Parameter}") };
 
     private static SavedCopy? ParseCopy(string savedName)
     {
@@ -159,7 +155,8 @@ internal sealed class RankLocalState(IReadOnlyDictionary<string, Func<IEnumerabl
         {
             using Tensor value = part.Value;
             if (localNames.Contains(part.Parameter)) hashes[part.Parameter] = null;
-            else hashes[part.Parameter] = value.numel() > MaxHashedElements ? BatchParts.ComputeChecksum(value) : Replicas.Hash(value);
+            else if (value.numel() > MaxHashedElements) hashes[part.Parameter] = BatchReader<Tensor[]>.ChecksumOf([value], 0);
+            else hashes[part.Parameter] = Replicas.Hash(value);
         }
 
         return hashes;

@@ -21,7 +21,7 @@ internal static class LoopBackend
 
         // A rank on the CPU votes too, because another host may have GPUs.
         bool suitsAll = ValueCollectives.AllTrue(group, suitsRank);
-        if (suitsAll) DefaultNccl.TryEnable(group, place, gpu!, strategy);
+        if (suitsAll) DefaultNccl.TryEnable(group, place, gpu!, strategy.ShardsState);
     }
 
     /// <summary>Returns the GPU that holds all parameters of all models; null if there is none.</summary>

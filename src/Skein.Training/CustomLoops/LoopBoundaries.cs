@@ -34,7 +34,7 @@ internal sealed class LoopBoundaries(LoopJob job, LoopNegotiator negotiator, Loo
         if (level.Kind == LoopKind.Epochs && level.Index != LoopPosition.AfterBreak) Generation.Records?.BeginEpoch((int)level.Index);
 
         if (!TryNegotiate(level, hasNext, isMajor, isResumable) || job.Position.IsFastForwarding) return;
-        job.Extra.Local.Compare(negotiator.Proposals, job);
+        CompareExtraState();
         if (!job.LocalSteps.HaveDiverged) SynchronizeReplicas(level, isMajor);
         if (!hasNext && level.HasTrained) CompleteTraining(level);
         else if (isMajor) job.LocalSteps.Average();
@@ -59,6 +59,14 @@ internal sealed class LoopBoundaries(LoopJob job, LoopNegotiator negotiator, Loo
             if (!isAveraged) model.Strategy!.CompleteFit();
             if (level.Depth == 1) model.Strategy!.CheckFinite(LoopRecords.DivergenceRemedy);
         }
+    }
+
+    // The weight of a boundary's proposal is the checksum of the rank's registered values.
+    private void CompareExtraState()
+    {
+        bool differ = false;
+        foreach (LoopProposal proposal in negotiator.Proposals) differ |= proposal.Weight != negotiator.Selected.Weight;
+        if (differ) job.Extra.Local.Compare(job.Group, Generation.Strategy, job.Warn);
     }
 
     private void SynchronizeReplicas(LoopLevel level, bool isMajor)

@@ -109,7 +109,8 @@ internal sealed class LoopGeneration(
         using var detaching = new Core.OnDispose(() => scope.Detach(scope.DisposablesView));
         // A survivor must pass through the program like a new rank, which has taken no local steps.
         job.LocalSteps.HaveDiverged = false;
-        LaunchedStrategy.CheckSameOnAllRanks(group);
+        string? difference = LaunchedStrategy.FindDifference(group);
+        if (difference is not null) throw StopExit.Refuse($"{difference}: pass the same --strategy and settings on every node");
         job.Precision.BeginGeneration();
         LoopBackend.Choose(job);
         trainerState = CreateTrainerState();

@@ -79,6 +79,7 @@ internal sealed class LoopModel(nn.Module module)
     {
         Strategy = strategy;
         strategy.LoopCheck.IsOfDistributedLoop = true;
+        strategy.LoopCheck.FindWeightUse = static model => new LoopWeightUses(model).Find();
         foreach (LoopOptimizer optimizer in Optimizers) optimizer.Binding.PrepareToShard(strategy, module);
         strategy.Attach(module);
         CacheParameters();

@@ -12,12 +12,7 @@ namespace Skein.Training;
 internal sealed class LoopPrecision(LoopJob job, MixedPrecision? given) : IDisposable
 {
     /// <summary>The variable in which the launcher passes its <c>--precision</c>.</summary>
-    public const string Variable = "SKEIN_LOOP_PRECISION";
-
     private LoopAutocast? autocast;
-
-    /// <summary>The launcher's <c>--precision</c>; null without that option.</summary>
-    public static string? Launched => Environment.GetEnvironmentVariable(Variable) is { Length: > 0 } name ? name : null;
 
     /// <summary>The loss scale of the current generation; null unless the loop trains in float16.</summary>
     public LoopLossScale? Scale { get; private set; }
@@ -30,9 +25,10 @@ internal sealed class LoopPrecision(LoopJob job, MixedPrecision? given) : IDispo
     /// <exception cref="NotSupportedException">The strategy cannot scale the loss.</exception>
     public void BeginGeneration()
     {
-        if (Launched is not null) WorkerEvents.Report(WorkerEventKind.PrecisionRead);
-        if (Launched is not null && given is not null) job.Warn("--precision has no effect: the program sets its own MixedPrecision");
-        MixedPrecision? precision = given ?? Parse(Launched);
+        string? launched = LaunchedStrategy.Precision;
+        if (launched is not null) WorkerEvents.Report(WorkerEventKind.PrecisionRead);
+        if (launched is not null && given is not null) job.Warn("--precision has no effect: the program sets its own MixedPrecision");
+        MixedPrecision? precision = given ?? Parse(launched);
         CheckSameOnAllRanks(precision);
         if (precision is null || job.Probe is not null) return;
         autocast ??= new LoopAutocast(job, precision.Type);
@@ -73,7 +69,8 @@ internal sealed class LoopPrecision(LoopJob job, MixedPrecision? given) : IDispo
         null or "fp32" => null,
         "bf16-mixed" => MixedPrecision.BFloat16,
         "fp16-mixed" or "fp16" => MixedPrecision.Float16,
-        _ => throw new InvalidOperationException($"{Variable} is '{name}': it must be fp32, bf16-mixed or fp16-mixed"),
+        _ => throw new InvalidOperationException(
+            $"{LaunchedStrategy.PrecisionVariable} is '{name}': it must be fp32, bf16-mixed or fp16-mixed"),
     };
 
     // A rank without the loss scale would silently count for nothing in the averaged gradient.

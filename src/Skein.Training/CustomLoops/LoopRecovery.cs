@@ -178,6 +178,6 @@ internal sealed class LoopRecovery(LoopJob job, LoopNegotiator negotiator)
         position.EndFastForward(restoresTime);
         job.Generation.Start();
         ReportUnrestoredVariables();
-        job.Extra.Local.WarnIfInexact(job);
+        job.Extra.Local.WarnIfInexact(job.Generation.Strategy, job.Warn);
     }
 }

@@ -63,7 +63,7 @@ internal sealed class LoopResults(LoopJob job, LoopNegotiator negotiator, LoopRe
     /// <summary>Returns the sum of the participants' values.</summary>
     public double Sum(double value)
     {
-        job.Extra.Local.CheckSummand(value, job);
+        job.Extra.Local.CheckSummand(value, job.Generation.Strategy, job.Warn);
         if (!NegotiateReduction(new LoopProposal(LoopOperation.Reduce, Value: IsDummy ? 0 : value))) return double.NaN;
         double sum = 0;
         foreach (LoopProposal proposal in negotiator.Proposals) sum += negotiator.IsParticipant(proposal) ? proposal.Value : 0;

@@ -50,6 +50,9 @@ public sealed unsafe class Autocast : IDisposable
     /// <summary>The innermost open scope of this thread; null if there is none.</summary>
     internal static Autocast? Current => current;
 
+    /// <summary>Whether scopes in this asynchronous flow cast nothing, as under <c>skein launch --check</c>.</summary>
+    internal static AsyncLocal<bool> IsForcedOff { get; } = new();
+
     internal static bool IsOn => current is not null;
 
     internal ScalarType Type { get; }
@@ -97,8 +100,7 @@ public sealed unsafe class Autocast : IDisposable
     {
         // A cached copy of a weight would outlive its ZeRO shard, and would have no graph if it was first made without gradients.
         Exports.Instance.Value.SetCaching(0);
-        // The rounding of 16 bits would hide the differences that skein launch --check looks for.
-        var setting = new Setting(isEnabled && CheckPlan.Current is null, Type);
+        var setting = new Setting(isEnabled && !IsForcedOff.Value, Type);
         if (cpuBefore is not null) setting.Write(DeviceType.CPU);
         if (cudaBefore is not null) setting.Write(DeviceType.CUDA);
     }

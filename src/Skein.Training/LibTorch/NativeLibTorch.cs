@@ -1,4 +1,3 @@
-using System.Diagnostics.CodeAnalysis;
 using System.Runtime.CompilerServices;
 using System.Runtime.InteropServices;
 using TorchSharp;
@@ -79,14 +78,12 @@ public static class NativeLibTorch
         return function is null ? null : $"{function() >> 56}.{(function() >> 48) & 0xFF}";
     }
 
-    [ModuleInitializer]
-    [SuppressMessage("Usage", "CA2255", Justification = "TorchSharp must find the libraries loaded, whichever member is used first.")]
+    /// <summary>Prepares the process and loads LibTorch, once, when this assembly is loaded.</summary>
     internal static void Initialize()
     {
         HandleLifetimes.Extend();
         ProcessTuning.Apply();
         if (!AppContext.TryGetSwitch(Switch, out bool loads) || loads) _ = Status;
-        if (CheckPlan.OfProcess is not null && Status.Problem is null) CheckedProcess.Prepare();
     }
 
     private static LibTorchStatus Attempt()

@@ -1,6 +1,7 @@
 using Microsoft.Extensions.Logging;
 using Skein.Collectives.Rendezvous;
 using TorchSharp.Modules;
+using static TorchSharp.torch;
 
 namespace Skein.Training;
 
@@ -21,11 +22,17 @@ internal sealed class CustomLoopCheck(Strategy strategy)
     // The number of calls of Strategy.PartOf.
     private int batches;
 
+    /// <summary>Called before any strategy attaches a model. <c>skein launch --check</c> uses it to end other kinds of training.</summary>
+    public static Action? BeforeAttach { get; set; }
+
     /// <summary>The logger for the warnings; null for standard error.</summary>
     public ILogger? Logger { get; set; }
 
     /// <summary>Whether a <see cref="DistributedLoop"/> drives the strategy, and makes its own checks.</summary>
     public bool IsOfDistributedLoop { get; set; }
+
+    /// <summary>Describes how such a loop may use a model's weights outside the model's call, or returns null.</summary>
+    public Func<nn.Module, string?>? FindWeightUse { get; set; }
 
     public void OnBatch() => batches++;
 
@@ -43,7 +50,7 @@ internal sealed class CustomLoopCheck(Strategy strategy)
             Warn($"--strategy has no effect on this training: it applies only to a {nameof(DistributedLoop)}");
         }
 
-        if (!hasStepped && !IsOfDistributedLoop && LoopPrecision.Launched is not null)
+        if (!hasStepped && !IsOfDistributedLoop && LaunchedStrategy.Precision is not null)
         {
             Warn($"--precision has no effect on this training: it applies only to a {nameof(DistributedLoop)}");
         }
@@ -101,7 +108,7 @@ internal sealed class CustomLoopCheck(Strategy strategy)
 
     private static bool HasGradient(Parameter parameter)
     {
-        using var scope = TorchSharp.torch.NewDisposeScope();
+        using var scope = NewDisposeScope();
         return !parameter.IsInvalid && parameter.grad is { is_sparse: false } gradient && gradient.any().item<bool>();
     }
 }

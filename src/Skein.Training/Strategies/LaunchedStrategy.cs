@@ -10,7 +10,10 @@ namespace Skein.Training;
 /// </summary>
 internal sealed record LaunchedStrategy
 {
-    public const string Variable = "SKEIN_LOOP_STRATEGY";
+    public const string Variable = "SKEIN_LOOP_STRATEGY", PrecisionVariable = "SKEIN_LOOP_PRECISION";
+
+    /// <summary>The launcher's <c>--precision</c>; null without that option.</summary>
+    public static string? Precision => Environment.GetEnvironmentVariable(PrecisionVariable) is { Length: > 0 } name ? name : null;
 
     /// <summary>The ZeRO stage; null for another strategy.</summary>
     public ZeroStage? Zero { get; init; }
@@ -36,18 +39,15 @@ internal sealed record LaunchedStrategy
     public static LaunchedStrategy? Read() =>
         Environment.GetEnvironmentVariable(Variable) is { Length: > 0 } text ? JsonSerializer.Deserialize<LaunchedStrategy>(text) : null;
 
-    /// <summary>Checks that the launchers of all nodes have made the same choice. Collective.</summary>
-    /// <exception cref="NotSupportedException">The choices differ.</exception>
-    public static void CheckSameOnAllRanks(ProcessGroup group)
+    /// <summary>Describes how the choices of the nodes' launchers differ; null if they are the same. Collective.</summary>
+    public static string? FindDifference(ProcessGroup group)
     {
-        if (group.WorldSize == 1) return;
+        if (group.WorldSize == 1) return null;
         string[] choices = group.GatherObjects((Read() ?? new()).Format());
         int other = Array.FindIndex(choices, choice => choice != choices[0]);
-        if (other < 0) return;
+        if (other < 0) return null;
         IEnumerable<string> settings = choices[other].Split(',', '{', '}').Except(choices[0].Split(',', '{', '}'));
-        throw StopExit.Refuse(
-            $"the launcher of rank {other} has other strategy options than that of rank 0 ({string.Join(", ", settings)}): pass the same "
-            + "--strategy and settings on every node");
+        return $"the launcher of rank {other} has other strategy options than that of rank 0 ({string.Join(", ", settings)})";
     }
 
     /// <summary>Returns the value of <see cref="Variable"/>.</summary>

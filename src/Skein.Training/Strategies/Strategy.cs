@@ -97,7 +97,7 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
 
         // 1. Check that the model can be trained here. The first check is for Skein's guard against TorchSharp freeing a tensor in use.
         HandleLifetimes.Require();
-        CheckedProcess.RequireLoop();
+        CustomLoopCheck.BeforeAttach?.Invoke();
         CheckAdapters(model);
         CheckDevices(model);
         ConnectNccl(model);

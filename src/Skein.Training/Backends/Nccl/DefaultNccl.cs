@@ -24,12 +24,12 @@ internal static class DefaultNccl
     }
 
     /// <summary>Makes NCCL the group's backend if it passes its check on all ranks, and otherwise says why not. Collective.</summary>
-    public static bool TryEnable(ProcessGroup group, ProcessGroupOptions place, Device device, StrategyTraits strategy)
+    public static bool TryEnable(ProcessGroup group, ProcessGroupOptions place, Device device, bool shardsState)
     {
         KeepOnLoopback(place);
         // Messages connect pairs of ranks, which replicas never need.
         TensorCallKind[] kinds = [TensorCallKind.AllReduce, TensorCallKind.AllGather];
-        if (strategy.ShardsState) kinds = [.. kinds, TensorCallKind.ReduceScatter, TensorCallKind.AllToAll, TensorCallKind.Send];
+        if (shardsState) kinds = [.. kinds, TensorCallKind.ReduceScatter, TensorCallKind.AllToAll, TensorCallKind.Send];
         string? problem = new NcclTrial(group, device, kinds).EnableIfPassing();
         if (problem is not null && group.Rank == 0)
         {

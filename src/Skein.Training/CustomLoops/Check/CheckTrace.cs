@@ -47,7 +47,7 @@ internal sealed class CheckTrace
     public void Write(string folder, int rank) =>
         Collectives.Files.DurableFile.Write(PathOf(folder, rank), file => JsonSerializer.Serialize(file, this, Json), ownerOnly: true);
 
-    private static string PathOf(string folder, int rank) => Path.Combine(folder, $"rank-{rank}.json");
+    private static string PathOf(string folder, int rank) => Path.Combine(folder, $"updates-{rank}.json");
 }
 
 /// <summary>One update of an optimizer. Its measurements are linear, so that the ranks' parts add up to those of the full model.</summary>

@@ -31,6 +31,7 @@ internal static class CheckedProcess
         // Without manual_seed, every process has a random seed of 64 bits. Each rank still gets its own, but the same in every run.
         if (random.initial_seed() is < 0 or > uint.MaxValue) DeviceGenerator.SeedAll(uint.MaxValue - Rank);
 
+        CustomLoopCheck.BeforeAttach = RequireLoop;
         IsProgramThread.Value = true;
         AppDomain.CurrentDomain.FirstChanceException += static (_, thrown) =>
         {
@@ -46,7 +47,7 @@ internal static class CheckedProcess
     }
 
     /// <summary>Ends a checked program that is about to train, unless it has created a loop.</summary>
-    public static void RequireLoop()
+    private static void RequireLoop()
     {
         if (LoopCount == 0 && CheckPlan.OfProcess is { } plan) Refuse(plan, NoLoop);
     }

@@ -99,7 +99,8 @@ internal sealed class LoopCheckRuns(int ranks, Func<CheckPlan, int, Task<RunFail
         if (resumed is null) return Report("resume", "after a resume", failure);
         if (new TraceComparison(together, resumed).FindDifference(control: null, isSameSplit: true) is { } lost)
         {
-            string subject = $"The run that resumes after step {resumed.FirstStep} differs from an uninterrupted one";
+            string ofRanks = noise?.IsNoisy == true ? "Random numbers hide whether the ranks agree, and" : "The ranks agree, but";
+            string subject = $"{ofRanks} the run that resumes after step {resumed.FirstStep} differs from an uninterrupted one";
             return Report("resume", $"{subject} at step {lost.Step}: {lost.Description}.", lost);
         }
 

@@ -40,6 +40,8 @@ internal sealed class LoopProbe(LoopJob job, CheckPlan plan)
     {
         if (CheckPlan.Current is not { } plan) return null;
         CheckedProcess.BeginLoop();
+        // The rounding of 16 bits would hide the differences that the check looks for.
+        Autocast.IsForcedOff.Value = true;
         job.Position.FirstStream = plan.IsControl ? 1 : 0;
         return new LoopProbe(job, plan);
     }

@@ -219,7 +219,7 @@ public sealed partial class ShardedDataParallel : GroupStrategy, IModelLayout, I
         IReadOnlyList<UnitPlan> plan = UnitPlan.Of(model, options, findsBlocks: (IsAttachingForTrainer || isLoop) && !IsInnerStrategy);
         if (!isLoop || plan.All(static unit => unit.Outer is null)) return (plan, null);
         // The ranks may have come here through different methods of the program, but need the same units.
-        string? use = Group.GatherObjects(new LoopWeightUses(model).Find()).FirstOrDefault(static found => found is not null);
+        string? use = Group.GatherObjects(LoopCheck.FindWeightUse!(model)).FirstOrDefault(static found => found is not null);
         return use is null ? (plan, null) : (UnitPlan.Of(model, options, findsBlocks: false), use);
     }
 

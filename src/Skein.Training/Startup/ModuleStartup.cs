@@ -1,0 +1,17 @@
+using System.Diagnostics.CodeAnalysis;
+using System.Runtime.CompilerServices;
+using Skein.Training.LibTorch;
+
+namespace Skein.Training;
+
+/// <summary>Runs when this assembly is loaded, which the startup hook brings about before the program's first line.</summary>
+internal static class ModuleStartup
+{
+    [ModuleInitializer]
+    [SuppressMessage("Usage", "CA2255", Justification = "TorchSharp must find the libraries loaded, whichever member is used first.")]
+    internal static void Initialize()
+    {
+        NativeLibTorch.Initialize();
+        if (CheckPlan.OfProcess is not null && NativeLibTorch.Status.Problem is null) CheckedProcess.Prepare();
+    }
+}
