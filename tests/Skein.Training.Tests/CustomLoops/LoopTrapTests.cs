@@ -219,30 +219,36 @@ public sealed class LoopTrapTests : IDisposable
     [Fact]
     public async Task A_loop_without_dispose_scopes_frees_its_tensors_but_not_those_that_it_holds()
     {
-        const int steps = 1500;
         const int droppedPerStep = 20;
-        long[] peaks = await kit.RunAsync(1, static options =>
+        const int wantedCollections = 5;
+        int[] collections = await kit.RunAsync(1, static options =>
         {
             using Sequential model = CreateModel();
             using var loop = new DistributedLoop(model, optim.SGD(model.parameters(), 0.01), null, options);
             using Tensor features = Features;
+            using Tensor large = ones(1 << 22);
             Tensor? held = null;
-            long start = Tensor.TotalCount;
-            long peak = 0;
-            foreach (int step in loop.Steps(steps))
+            var dropped = new List<WeakReference>();
+            int collections = 0;
+            foreach (int step in loop.Steps(300))
             {
                 held ??= features + step;
                 Tensor input = features;
                 for (int i = 0; i < droppedPerStep; i++) input = input.neg();
+                dropped.Add(new WeakReference(input));
                 loop.Step(model.call(input).square().mean());
-                peak = Math.Max(peak, Tensor.TotalCount - start);
+
+                // As in real training, the time goes to native code, so the runtime has little reason of its own to collect.
+                large.sin_();
+                if (dropped.RemoveAll(static tensor => !tensor.IsAlive) > 0) collections++;
+                if (collections == wantedCollections) break;
             }
 
             Assert.True(held!.Equals(features));
-            return peak;
+            return collections;
         });
 
-        Assert.InRange(peaks[0], 0, steps * droppedPerStep / 2);
+        Assert.Equal(wantedCollections, collections[0]);
     }
 
     [Fact]
