@@ -23,7 +23,9 @@ internal sealed class CoordinatorModel : IDisposable
         CoordinatorLimits.CheckModel(module.parameters().Where(static one => one.requires_grad).Sum(static one => one.numel()), options);
         CoordinatorLimits.CheckPublished(module.parameters().Sum(static one => one.numel()), options);
         // Before the check of the data, whose evaluation mode would make every normalization layer look frozen.
-        (Signature, Initial, Preprocessing) = (signature ?? ModuleSignature.Of(module), Global.Read(), preprocessing);
+        Signature = signature ?? ModuleSignature.Of(module);
+        Initial = Global.Read();
+        Preprocessing = preprocessing;
         if (options.CreatePrivacy?.Invoke() is not null && Signature.PrivacyConflict is { } conflict)
         {
             throw new FederatedException(conflict);

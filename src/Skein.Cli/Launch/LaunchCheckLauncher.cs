@@ -42,7 +42,9 @@ internal sealed class LaunchCheckLauncher : IDisposable
     {
         interruption.Token.ThrowIfCancellationRequested();
         bool resumes = plan is { CheckpointFolder: not null, SaveStep: null };
-        Messages.Inform($"check: {(resumes ? "resuming" : "running")}{(plan.IsControl ? " again" : "")} on {Plural.Count(ranks, "rank")}");
+        string action = resumes ? "resuming" : "running";
+        if (plan.IsControl) action += " again";
+        Messages.Inform($"check: {action} on {Plural.Count(ranks, "rank")}");
         ConcurrentQueue<string> exceptions = [];
         using var stop = CancellationTokenSource.CreateLinkedTokenSource(interruption.Token);
         Task<LaunchOutcome> run = Launcher.RunAsync(CreateOptions(plan, ranks) with { Show = Read }, stop.Token);

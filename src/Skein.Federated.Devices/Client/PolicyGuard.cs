@@ -180,7 +180,7 @@ internal sealed class PolicyGuard
         }
 
         double delta = account.Delta;
-        // A site spends nothing on a training that it could not finish.
+        // A site spends nothing on a run that it could not finish.
         int rounds = countRemainingRounds?.Invoke(task.Round) ?? 1;
         double epsilon = accountant.CostWith(release.ToMechanism(), release.Steps * rounds, delta).Epsilon;
         if (epsilon <= maximum) return;

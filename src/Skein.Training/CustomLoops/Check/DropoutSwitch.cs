@@ -63,9 +63,15 @@ internal sealed class DropoutSwitch(nn.Module parent) : nn.Module<Tensor, Tensor
         TransformerEncoderLayer or TransformerDecoderLayer => true,
         // cuDNN has no backward pass in eval mode.
         RNN or GRU or LSTM => module.parameters().All(static weights => weights.device_type == DeviceType.CPU),
-        _ => ModuleCode.OfAllMethods(module).Members is var used
-            && used.Any(static member => member.Name == $"get_{nameof(training)}") && used.Any(IsDropoutFunction),
+        _ => CallsDropoutIfTraining(module),
     };
+
+    private static bool CallsDropoutIfTraining(nn.Module module)
+    {
+        ModuleCode code = ModuleCode.OfAllMethods(module);
+        bool readsMode = code.Members.Any(static member => member.Name == $"get_{nameof(training)}");
+        return readsMode && code.Members.Any(IsDropoutFunction);
+    }
 
     private static bool IsDropoutFunction(MemberInfo member) => member is MethodInfo { IsStatic: true, Name: var name }
         && (name.Contains("dropout", StringComparison.Ordinal) || name is "scaled_dot_product_attention" or "stochastic_depth");

@@ -54,8 +54,8 @@ internal sealed record CheckCause(string Cause, string Code)
 
     public static CheckCause[] OfNoise { get; } =
     [
-        new("The program draws noise, augments its samples or calls a dropout function, which is no mistake. Turn that off while you "
-            + "check:", "Tensor noise = zeros_like(input);   // instead of randn_like"),
+        new("The program draws noise, augments its samples or calls a dropout function, which is not a mistake. Turn that off while "
+            + "you check:", "Tensor noise = zeros_like(input);   // instead of randn_like"),
         new("Or draw the noise together with the batch, so that it does not depend on the ranks:",
             "var (rows, noise) = loop.Batch(() => (randint(count, [64]), randn(64, 16)));"),
     ];

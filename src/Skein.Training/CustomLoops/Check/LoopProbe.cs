@@ -164,9 +164,9 @@ internal sealed class LoopProbe(LoopJob job, CheckPlan plan)
         HashSet<Tensor> updated = new(optimizer.UpdatedParameters, ModelParameters.Identity);
         int modelIndex = job.Models.IndexOf(model.Module);
         var measurement = new UpdateMeasurement(update, isRecorded: isFirstRank || layout.OptimizesPieces);
-        measurement.Begin(
-            layout.Holders(model.Module).Where(holder => updated.Contains(holder.Parameter)),
-            prefix: modelIndex == 0 ? "" : $"model-{modelIndex + 1}.", divisor: outcome.Weight > 0 ? outcome.Weight : 1);
+        string prefix = modelIndex == 0 ? "" : $"model-{modelIndex + 1}.";
+        double divisor = outcome.Weight > 0 ? outcome.Weight : 1;
+        measurement.Begin(layout.Holders(model.Module).Where(holder => updated.Contains(holder.Parameter)), prefix, divisor);
         return measurement;
     }
 

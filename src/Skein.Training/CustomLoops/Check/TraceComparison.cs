@@ -7,7 +7,7 @@ namespace Skein.Training;
 /// the loss, each parameter's gradient, and the size of the update.
 /// </summary>
 /// <remarks>
-/// A series differs if it exceeds a small tolerance in a quarter of the steps, or a large one in any step. A single small gap is no proof,
+/// A series differs if it exceeds a small tolerance in a quarter of the steps, or a large one in any step. One small gap is tolerated,
 /// because rounding now and then flips a ReLU. Both tolerances rise to a multiple of the largest gap that a <em>control</em> run has shown,
 /// which differs from the reference only in its rounding and its random numbers.
 /// </remarks>

@@ -29,7 +29,7 @@ internal sealed class LoopSite
         this.launch = launch;
     }
 
-    /// <summary>Whether the coordinator has accepted the model, so that a later error is no refusal of the command.</summary>
+    /// <summary>Whether the coordinator has accepted the model, after which an error is not reported as a refused command.</summary>
     public bool IsAccepted { get; set; }
 
     /// <summary>Returns the site that the command or the program asks for; null if the loop is no site.</summary>
