@@ -1,6 +1,7 @@
 using Skein.Cli;
 using Skein.Collectives;
 using Skein.Collectives.Rendezvous;
+using Skein.Core;
 using Skein.Core.Platform;
 using Skein.Core.Runs;
 
@@ -22,7 +23,7 @@ if (FileDescriptors.AreTooFewToStart)
     return ExitCodes.Failed;
 }
 
-StopSignals.ProcessExitsAfterStop = true;
+HostProcess.IsSkeins = true;
 RunWriter.DefaultParent = "runs";
 
 // Under glibc, only the main thread's heap reuses the memory of large tensors. So "skein train" runs the command on another thread, and

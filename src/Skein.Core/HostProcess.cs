@@ -13,9 +13,20 @@ internal static class HostProcess
     /// </summary>
     public static Lock GeneratorLock { get; } = new();
 
+    /// <summary>
+    /// Whether this process is the command or one of its workers, which exits once its work has stopped. Skein ends no other process.
+    /// </summary>
+    public static bool IsSkeins { get; set; }
+
+    /// <summary>Whether the program has asked Skein to change settings of the whole process; null if it has made no choice.</summary>
+    public static bool? TuningChoice => AppContext.TryGetSwitch("Skein.TunesProcess", out bool chosen) ? chosen : null;
+
+    /// <summary>Whether Skein may force a garbage collection, which would pause all other work of a host.</summary>
+    public static bool MayCollect { get => field || IsSkeins || TuningChoice == true; set; }
+
     public static bool UsesConsole => Current.Value.Log is null;
 
-    /// <summary>Whether Skein may register signal handlers, and end the process after a signal.</summary>
+    /// <summary>Whether Skein may register signal handlers.</summary>
     public static bool HandlesSignals => !Current.Value.LeavesSignals;
 
     /// <summary>Writes a line to standard error, or to the host's log.</summary>

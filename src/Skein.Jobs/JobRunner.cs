@@ -10,6 +10,7 @@ using Skein.Jobs.Functions;
 using Skein.Jobs.RemoteRuns;
 using Skein.Training;
 using Skein.Training.Checkpointing;
+using Skein.Training.Telemetry;
 
 namespace Skein.Jobs;
 
@@ -44,8 +45,9 @@ public sealed record JobRunner
     public bool UseConsole { get => Host.UseConsole; init => Host = Host with { UseConsole = value }; }
 
     /// <summary>
-    /// Whether Ctrl-C and SIGTERM save and stop the job, and SIGUSR1 saves it. The process exits if the job outlasts its grace
-    /// period. Default: false, except in a rank that a launcher has started, because launchers stop their ranks with signals.
+    /// Whether Ctrl-C and SIGTERM save and stop the job, as cancelling it does, and SIGUSR1 saves it. Only a worker of Skein's launcher
+    /// exits if the job outlasts its grace period. Default: false, except in a rank that a launcher has started, because launchers stop
+    /// their ranks with signals.
     /// </summary>
     public bool HandleSignals { get => Host.HandleSignals; init => Host = Host with { HandleSignals = value }; }
 
@@ -106,8 +108,9 @@ public sealed record JobRunner
     /// <see cref="RunIsolatedAsync"/>. To get a table's model, and every failure as an exception, see <see cref="TableTraining"/>.
     /// </summary>
     /// <returns>
-    /// The outcome. A failure in this process is thrown; one in a launched worker is returned. A cancelled job returns
-    /// <see cref="ExitCodes.Interrupted"/>, or <see cref="ExitCodes.Saved"/> if its launched workers saved a checkpoint.
+    /// The outcome. A failure in this process is thrown; one in a launched worker is returned. A cancelled job saves a checkpoint,
+    /// and returns <see cref="ExitCodes.Saved"/>. It returns <see cref="ExitCodes.Interrupted"/> if it had nothing to save, or if it ran in
+    /// this process without any checkpoint option. The same call then continues it.
     /// </returns>
     /// <exception cref="UsageException">The specification or its data is invalid. No file has changed.</exception>
     /// <remarks>
@@ -127,6 +130,7 @@ public sealed record JobRunner
             JobLog? log = JobHost.Enter(Host);
             JobResult result = await ResolveAndRunAsync(spec, cancellationToken);
             log?.WriteRemaining(result.Summary?.Notices);
+            if (result.Failure is null) log?.Write(result.DescribeEnd());
             if (NoticeLog.All is [_, ..] notices) result = result with { Notices = notices };
             return result.Reword(reword);
         }
@@ -247,22 +251,28 @@ public sealed record JobRunner
         }
     }
 
-    private static long? SavedStep(OperationCanceledException error, Interruption interruption) => error switch
+    private static long? SavedStep(OperationCanceledException error) => error switch
     {
         TrainingCanceledException training => training.SavedStep,
         StateSavedException saved => saved.Step,
-        RoundCanceledException round when interruption.Signal is not null => round.SavedStep,
+        RoundCanceledException round => round.SavedStep,
         _ => null,
     };
 
     private static async Task<JobResult> WorkAndRecordAsync(ValidatedJob options, CancellationToken cancellationToken)
     {
-        // A step that waits for a peer does not see the cancellation, so the process exits after a grace period.
-        using var interruption = new Interruption(InterruptGrace, options.Checkpoints.Grace, cancellationToken);
+        bool isLaunched = WorkerReport.LauncherFile is not null;
+        // A step that waits for a peer does not see the cancellation, so a process of Skein exits after a grace period.
+        bool mayExit = HostProcess.IsSkeins || isLaunched;
+        using var interruption = Interruption.ForJob(InterruptGrace, options.Checkpoints.Grace, mayExit, cancellationToken);
+        string? run = CheckpointSettings.RunOf(options.RunDirectory);
+        using var gauges = RunGauges.Enter(run is null ? options.Task.Name : RunUrl.Show(Path.GetFullPath(run)));
         JobResult result = await WorkerOutcome.RecordAsync(options, () => WorkAsync(options, interruption));
         // Skein's launcher tells by the code that its rank has saved, and knows the signal itself.
-        bool choosesCode = result.ExitCode == ExitCodes.Saved && WorkerReport.LauncherFile is null;
-        return choosesCode ? result with { ExitCode = interruption.SavedExitCode } : result;
+        if (result.ExitCode != ExitCodes.Saved || isLaunched) return result;
+        // Released programs expect this code of a job that has asked for no checkpoint.
+        bool isUnasked = CheckpointSettings.SavesOptionallyOnStop(options) && !options.Spec.Resume;
+        return result with { ExitCode = isUnasked ? ExitCodes.Interrupted : interruption.SavedExitCode };
     }
 
     private static async Task<JobResult> WorkAsync(ValidatedJob options, Interruption interruption)
@@ -277,12 +287,17 @@ public sealed record JobRunner
         {
             throw new UsageException(error.Message);
         }
+        catch (InvalidDataException error) when (options.Checkpoints.IsResumeImplied && RefusedResume.IsCauseOf(error))
+        {
+            // Like any other job that meets an earlier run's checkpoints without --resume.
+            throw new UsageException(error.Message);
+        }
         catch (DivergenceException)
         {
             WorkerEvents.Report(FailureCause.Divergence);
             throw;
         }
-        catch (OperationCanceledException error) when (SavedStep(error, interruption) is { } step)
+        catch (OperationCanceledException error) when (SavedStep(error) is { } step)
         {
             options.Context.Status.Step = step;
             string when = step > 0 || error is not StateSavedException ? $"after step {step}" : "before the final fit";

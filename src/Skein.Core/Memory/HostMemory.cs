@@ -29,10 +29,17 @@ internal static class HostMemory
     /// <summary>Returns the bytes that are free, or used by this process.</summary>
     public static double MeasureFree()
     {
-        // The runtime samples the usage only when it collects.
-        GC.Collect(0);
         double limit = Limit;
-        return Math.Min(limit, limit - GC.GetGCMemoryInfo().MemoryLoadBytes + Environment.WorkingSet);
+        return Math.Min(limit, limit - MeasureLoad() + Environment.WorkingSet);
+    }
+
+    /// <summary>Returns the bytes that the managed heap may still get.</summary>
+    public static long MeasureFreeForHeap() => GC.GetGCMemoryInfo().TotalAvailableMemoryBytes - MeasureLoad();
+
+    /// <summary>Collects all garbage and returns its memory to the system, unless that would pause a host.</summary>
+    public static void ReturnGarbage()
+    {
+        if (HostProcess.MayCollect) GC.Collect(GC.MaxGeneration, GCCollectionMode.Aggressive, blocking: true, compacting: true);
     }
 
     /// <summary>Returns whether an error is a failed allocation of .NET, of LibTorch on the CPU, or of other C++ code.</summary>
@@ -44,4 +51,12 @@ internal static class HostMemory
             || error.Message.Contains("bad allocation", StringComparison.Ordinal),
         _ => false,
     };
+
+    // The runtime samples the usage only when it collects, so in a host this is the usage at its last collection.
+    private static long MeasureLoad()
+    {
+        if (HostProcess.MayCollect) GC.Collect(0);
+        GCMemoryInfo last = GC.GetGCMemoryInfo();
+        return last.Index > 0 ? last.MemoryLoadBytes : Environment.WorkingSet;
+    }
 }

@@ -25,6 +25,9 @@ internal sealed class LibraryBoundary(Func<IEnumerable<OptionProperty>> listProp
     /// <summary>Rewords a message that reaches the caller directly, through a logger or the console.</summary>
     public static Func<string, string> ForCaller => Outermost.Value ?? Unchanged;
 
+    /// <summary>Whether the calling code runs within the command, or within a worker that Skein has started.</summary>
+    public static bool IsCommand => Outermost.Value == Unchanged;
+
     /// <summary>Keeps the flags in all messages until the calling async method returns.</summary>
     public static void EnterCommand() => Outermost.Value = Unchanged;
 

@@ -39,12 +39,6 @@ internal sealed class StopSignals : IDisposable
         }
     }
 
-    /// <summary>
-    /// Whether the process exits once its work has stopped. A repeated SIGTERM or SIGHUP is then ignored until the exit, so that it can
-    /// neither cut an upload short nor replace the exit code.
-    /// </summary>
-    public static bool ProcessExitsAfterStop { get; set; }
-
     /// <summary>Handles SIGTERM, and also SIGHUP unless the process ignores it, as under <c>nohup</c>.</summary>
     public static IDisposable HandleTermination(Action handler)
     {
@@ -60,7 +54,8 @@ internal sealed class StopSignals : IDisposable
 
     public void Dispose()
     {
-        if (hasArrived && ProcessExitsAfterStop) untilExit ??= HandleTermination(static () => { });
+        // A repeated SIGTERM or SIGHUP must neither cut an upload short nor replace the exit code.
+        if (hasArrived && HostProcess.IsSkeins) untilExit ??= HandleTermination(static () => { });
         foreach (IDisposable registration in registrations) registration.Dispose();
     }
 }

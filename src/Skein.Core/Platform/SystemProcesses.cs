@@ -78,7 +78,7 @@ internal abstract class SystemProcesses
     {
     }
 
-    /// <summary>Sets an environment variable, also for native libraries that are loaded later. Returns false if that fails.</summary>
+    /// <summary>Sets an environment variable for native libraries that are loaded later. Returns false if that fails.</summary>
     public virtual bool SetNativeVariable(string name, string value)
     {
         Environment.SetEnvironmentVariable(name, value);

@@ -8,6 +8,7 @@ using Skein.Core;
 using Skein.Core.Runs;
 using Skein.Hosting.Observability;
 using Skein.Hosting.ParameterServers;
+using Skein.Jobs;
 
 namespace Skein.Hosting;
 
@@ -40,7 +41,7 @@ public static partial class Launcher
         if (run is not null) RunDirectoryLock.CheckAvailable(options.RunDirectory!);
 
         // A job normally has one attempt. With WaitForNodes, it starts again whenever a scheduler has replaced a lost node.
-        using var interruption = new Interruption(cancellationToken);
+        using var interruption = Interruption.ForLauncher(cancellationToken);
         if (options.WaitForNodes is null) return await StartAttempt().ConfigureAwait(false);
         return await NodeReplacement.RepeatAsync(options, interruption, StartAttempt).ConfigureAwait(false);
 

@@ -2,6 +2,7 @@ using Skein.Collectives;
 using Skein.Collectives.Rendezvous;
 using Skein.Core;
 using Skein.Core.Platform;
+using Skein.Jobs;
 
 namespace Skein.Hosting;
 

@@ -1,4 +1,5 @@
 using Skein.Collectives;
+using Skein.Jobs;
 
 namespace Skein.Hosting;
 

@@ -8,6 +8,12 @@ internal static class Signals
     /// <summary>The exit code of a program that was told to end and can go on later; no signal.</summary>
     public const int TryAgain = 75;
 
+    /// <summary>The exit code after Ctrl-C.</summary>
+    public const int Interrupted = 130;
+
+    /// <summary>The exit code after SIGTERM, without a checkpoint.</summary>
+    public const int Terminated = 143;
+
     private static readonly Dictionary<int, string> Names = new()
     {
         [1] = "SIGHUP",

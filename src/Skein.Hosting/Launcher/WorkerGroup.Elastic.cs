@@ -1,4 +1,5 @@
 using Skein.Core.Platform;
+using Skein.Jobs;
 
 namespace Skein.Hosting;
 

@@ -1,5 +1,6 @@
 using Skein.Core;
 using Skein.Core.Platform;
+using Skein.Jobs;
 
 namespace Skein.Hosting;
 

@@ -2,6 +2,7 @@ using Skein.Core;
 using Skein.Core.Platform;
 using Skein.Hosting.Clusters;
 using Skein.Hosting.ParameterServers;
+using Skein.Jobs;
 
 namespace Skein.Hosting;
 
@@ -247,7 +248,7 @@ internal sealed partial class WorkerGroup(TimeProvider clock) : IDisposable
 
         if (!nodes.Failure.IsCompleted) return null;
         // A checkpoint needs the ranks of every node, also when SIGTERM reaches this node later or never.
-        if (nodes.Failure.Result.IsPeerTerminated) interruption.FollowTermination();
+        if (nodes.Failure.Result.IsPeerTerminated) interruption.Terminate();
         return nodes.Failure.Result;
     }
 

@@ -136,6 +136,7 @@ public sealed record SimulationJob : FederatedJob
         SimulationJob declared = WithDefaults();
         (FederatedTask task, ClientSplit split, _) = declared.Resolve();
         await InstallLibTorch();
+        using IDisposable generator = HostGenerator.Preserve();
         return await RunClaim.RunAsync(RunDirectory, task.Name, Privacy.Scope is not null, async claim =>
         {
             using SimulationData data = await task.LoadAsync(declared, split, cancellationToken);
@@ -157,6 +158,7 @@ public sealed record SimulationJob : FederatedJob
         SimulationJob job = request.Adapt(this);
         (FederatedTask task, ClientSplit split, _) = job.Resolve();
         await InstallLibTorch();
+        using IDisposable generator = HostGenerator.Preserve();
         var simulation = new ScoreSimulation(job, request, split);
         return await RunClaim.RunAsync(
             RunDirectory, task.Name, isPrivate: false, claim => Task.FromResult(simulation.Run(claim, cancellationToken)));

@@ -37,6 +37,7 @@ internal static class JobLaunch
             {
                 [JobSpec.Variable] = options.Spec.ToJson(),
                 [JobResolver.DataVersionVariable] = $"{(options as PreparedJob)?.Data.Options.DataVersion ?? JobResolver.GivenDataVersion}",
+                [RepeatedCall.Variable] = RepeatedCall.IsOfProgram ? "1" : "",
                 [RunUrl.Variable] = options.RunUrl ?? "",
                 [LauncherNotices.Variable] = notices.FilePath,
                 [NoticeTag.Variable] = HostProcess.TagsNotices ? "1" : "",
@@ -58,7 +59,7 @@ internal static class JobLaunch
             Logger = LauncherEnvironment.CreateLogger(),
         });
         Task<LaunchOutcome> launched = rollback.LaunchAsync(launch, cancellationToken);
-        await ProgressFollower.FollowAsync(host.Progress, directory, launched);
+        await ProgressFollower.FollowAsync(host, directory, launched);
         LaunchOutcome outcome = await launched;
         if (view is not null) await view.DisposeAsync();
         string trace = Path.Combine(directory, RunFiles.Trace);
@@ -115,6 +116,7 @@ internal static class JobLaunch
         if (options is not PreparedJob { Strategy.InspectsModel: true, HasCustomWorkload: false } job) return;
         if (NativeLibTorch.Status.Problem is not null) return;
         NativeLibTorch.Load();
+        using IDisposable generator = HostGenerator.Preserve();
         job.Strategy.CheckModel(job);
     }
 

@@ -62,7 +62,7 @@ internal static class JobProcess
         {
             if (start.RedirectStandardOutput) process.BeginOutputReadLine();
             if (start.RedirectStandardError) process.BeginErrorReadLine();
-            await ProgressFollower.FollowAsync(host.Progress, directory, process.WaitForExitAsync(cancellationToken));
+            await ProgressFollower.FollowAsync(host, directory, process.WaitForExitAsync(cancellationToken));
         }
         catch (OperationCanceledException) when (mark is not null && !process.HasExited)
         {

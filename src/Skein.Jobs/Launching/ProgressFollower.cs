@@ -1,19 +1,24 @@
 using Skein.Core.Runs;
 using Skein.Jobs.RemoteRuns;
+using Skein.Training.Telemetry;
 
 namespace Skein.Jobs;
 
-/// <summary>Reports the progress of workers in other processes, from the metrics that rank 0 writes.</summary>
+/// <summary>Reports the progress and the loss gauge of workers in other processes, from the metrics that rank 0 writes.</summary>
 internal static class ProgressFollower
 {
     private static readonly TimeSpan Interval = TimeSpan.FromSeconds(0.5);
 
     /// <summary>Waits for a job that has just started, and reports its latest step at intervals and when it ends.</summary>
-    public static async Task FollowAsync(IProgress<JobProgress>? progress, string directory, Task job)
+    public static async Task FollowAsync(HostSettings host, string directory, Task job)
     {
         try
         {
-            if (progress is null || RunUrl.Of(directory) is not null) return;
+            // The command's workers export their own metrics.
+            bool isFollowed = host.Progress is not null || !LibraryBoundary.IsCommand;
+            if (!isFollowed || RunUrl.Of(directory) is not null) return;
+            TrainingInstruments.Publish();
+            using RunGauges gauges = RunGauges.Enter(RunUrl.Show(Path.GetFullPath(directory)));
             string path = Path.Combine(directory, RunFiles.Metrics);
             // The file may be an earlier run's.
             DateTime before = File.GetLastWriteTimeUtc(path);
@@ -23,7 +28,8 @@ internal static class ProgressFollower
                 hasEnded = await Task.WhenAny(job, Task.Delay(Interval)) == job;
                 if (File.GetLastWriteTimeUtc(path) == before || Read(directory, path) is not { } latest || latest == reported) continue;
                 reported = latest;
-                progress.Report(latest);
+                gauges.Set(new(latest.Loss));
+                host.Progress?.Report(latest);
             }
         }
         finally

@@ -1,6 +1,7 @@
 using System.Globalization;
 using System.Reflection;
 using Skein.Collectives;
+using Skein.Core;
 using Skein.Core.Platform;
 
 namespace Skein.Jobs;
@@ -31,6 +32,7 @@ internal static class ProgramWorker
     public static void RunIfAsked()
     {
         if (Environment.GetCommandLineArgs() is not [.., Argument]) return;
+        HostProcess.IsSkeins = true;
         Environment.SetEnvironmentVariable(HooksVariable, null);
         CultureInfo.DefaultThreadCurrentCulture = CultureInfo.InvariantCulture;
         SystemProcesses.Current.UseUtf8Console();

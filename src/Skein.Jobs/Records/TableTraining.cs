@@ -42,12 +42,12 @@ public static class TableTraining
     /// </typeparam>
     /// <param name="runner">Receives the progress and the messages.</param>
     /// <param name="rows">
-    /// Enumerated once, into a file in the user's cache that only the user can read; disposing the model deletes it. To resume, pass the
-    /// same rows in the same order. If a launcher has started this program, every rank must pass them all, or with
-    /// <see cref="JobSpec.LocalData"/> only its own.
+    /// Enumerated once, into a file in the user's cache that only the user can read; disposing the model deletes it. A job that was
+    /// stopped resumes if it gets the same rows in the same order, and otherwise starts again. If a launcher has started this program,
+    /// every rank must pass them all, or with <see cref="JobSpec.LocalData"/> only its own.
     /// </param>
     /// <param name="spec">The job, without a <see cref="JobSpec.Workload"/>. Several workers are processes of this program.</param>
-    /// <param name="cancellationToken">Stops the reading or the training.</param>
+    /// <param name="cancellationToken">Stops the reading or the training. A job that has begun to train first saves a checkpoint.</param>
     /// <returns>The model, which is also saved in the run directory. The caller disposes it.</returns>
     /// <exception cref="UsageException">The job or its data is invalid. The run directory has not changed.</exception>
     /// <exception cref="JobFailedException">The training has failed, on any number of workers.</exception>
@@ -182,7 +182,7 @@ public static class TableTraining
         throw result switch
         {
             { Failure: null, ExitCode: ExitCodes.Saved } =>
-                new OperationCanceledException("the job was stopped, and saved a checkpoint: set Resume to continue", cancellationToken),
+                new OperationCanceledException("the job has stopped with a checkpoint: the same call continues it", cancellationToken),
             { Failure: null } => new OperationCanceledException("the job was stopped", cancellationToken),
             { ExitCode: ExitCodes.BadUsage } => new UsageException(runner.Explain(result.Failure)),
             _ => new JobFailedException(runner.Explain(result.Failure)),

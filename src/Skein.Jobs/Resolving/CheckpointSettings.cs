@@ -30,6 +30,9 @@ internal sealed record CheckpointSettings(CheckpointStorage? Storage, bool Resum
     /// <summary>Whether the job has resumed its folds, so that its final fit need not find a checkpoint.</summary>
     public bool HasResumedFolds { get; init; }
 
+    /// <summary>Whether the job resumes only because it is a <see cref="RepeatedCall"/>.</summary>
+    public bool IsResumeImplied { get; private init; }
+
     /// <summary>Measures the interval and the ages of checkpoints.</summary>
     public TimeProvider Clock { get; init; } = TimeProvider.System;
 
@@ -67,6 +70,13 @@ internal sealed record CheckpointSettings(CheckpointStorage? Storage, bool Resum
     public static bool SavesByDefault(ValidatedJob job) =>
         job.Spec is { CheckpointInterval: null, CheckpointEvery: null, Functions: null }
         && job.StrategyKind.Accepts("--checkpoint-interval");
+
+    /// <summary>
+    /// Returns whether the checkpoint of a stop must not block the next job: nobody has asked for checkpoints, and only the host's token
+    /// can stop the job.
+    /// </summary>
+    public static bool SavesOptionallyOnStop(ValidatedJob job) =>
+        !job.Context.Host.HandleSignals && job.Spec.Keep is null && SavesByDefault(job) && !MayLoseHost(job);
 
     private static bool MayLoseHost(ValidatedJob job)
     {
@@ -119,6 +129,9 @@ internal sealed record CheckpointSettings(CheckpointStorage? Storage, bool Resum
             $"{run} has the checkpoints of an earlier run, up to step {last}: continue it with --resume, or choose another --run-dir");
     }
 
+    /// <summary>Returns the settings of a job that resumes, although it has not asked to.</summary>
+    public CheckpointSettings ImplyResume() => this with { Resume = true, IsResumeImplied = true };
+
     /// <summary>Returns the index of the checkpoint that a job resumes; null if there is none that can be read.</summary>
     public CheckpointIndex? FindResumed(string? runDirectory)
     {
@@ -140,7 +153,7 @@ internal sealed record CheckpointSettings(CheckpointStorage? Storage, bool Resum
     /// <summary>Returns the version of a Delta Lake table that a resumed run keeps; null if the job reads the latest.</summary>
     public long? FindResumedDataVersion(ValidatedJob job)
     {
-        if (FindResumed(job.RunDirectory) is not { DataVersion: { } version } index) return null;
+        if (IsResumeImplied || FindResumed(job.RunDirectory) is not { DataVersion: { } version } index) return null;
         return RepeatsFinishedRun(job, index) ? null : version;
     }
 
@@ -167,6 +180,7 @@ internal sealed record CheckpointSettings(CheckpointStorage? Storage, bool Resum
             EverySteps = options.Spec.CheckpointEvery,
             Interval = SavesByDefault(options) ? DefaultInterval : Interval,
             IsIntervalOptional = SavesByDefault(options) && !MayLoseHost(options),
+            IsStopOptional = SavesOptionallyOnStop(options),
             SavesLastStep = ShouldSaveLastStep(options),
             DecayStart = FindDecayStart(options),
             Clock = Clock,
@@ -188,7 +202,7 @@ internal sealed record CheckpointSettings(CheckpointStorage? Storage, bool Resum
             Resumed = result =>
             {
                 if (result.Step is not null) Messages.Inform($"{result}");
-                else if (!HasResumedFolds) Messages.Warn(NoticeCode.NothingToResume, $"{result}");
+                else if (!HasResumedFolds && !IsResumeImplied) Messages.Warn(NoticeCode.NothingToResume, $"{result}");
             },
             Completed = index => Record(runDirectory, index),
         };

@@ -37,11 +37,18 @@ internal static class JobResolver
     {
         int worldSize = workers ?? Usage.Of(() => WorldSizeOf(spec));
         ValidatedJob asked = Parse(spec, worldSize);
+        bool isResumeImplied = RepeatedCall.ImpliesResume(asked);
+        asked = ImplyResume(asked);
         CheckpointIndex? latest = asked.Checkpoints.FindResumed(asked.RunDirectory);
-        if (DataRules.OfResumed(asked.Spec, latest) is { } rules) asked = Parse(spec with { DataRules = rules }, worldSize);
+        if (latest is not null && RepeatedCall.YieldsToOptions(asked, latest)) latest = null;
+        if (DataRules.OfResumed(asked.Spec, latest) is { } rules) asked = ParseAgain(spec with { DataRules = rules });
         ResumedRun? resumed = ResumedRun.Find(asked, latest);
-        if (ResolvedJob.FindBuiltInLanguageModel(asked, resumed) is { } model) asked = Parse(asked.Spec with { Model = model }, worldSize);
+        if (ResolvedJob.FindBuiltInLanguageModel(asked, resumed) is { } model) asked = ParseAgain(asked.Spec with { Model = model });
         return Complete(asked with { Resumed = resumed });
+
+        ValidatedJob ParseAgain(JobSpec changed) => ImplyResume(Parse(changed, worldSize));
+
+        ValidatedJob ImplyResume(ValidatedJob job) => isResumeImplied ? job with { Checkpoints = job.Checkpoints.ImplyResume() } : job;
     }
 
     /// <summary>Stage 1: parses and checks the user's own values, so that a conflict is refused before a large file is read.</summary>
@@ -117,8 +124,9 @@ internal static class JobResolver
         {
             TaskOptions options = job.Spec.ToTaskOptions(HostData.GroupOf(group, job.Spec.LocalData, job.Context.ProgramRows));
             options = options with { NeedsAlikeShares = job.Strategy.NeedsAlikeShares, Kept = kept };
-            // Every worker that had trained may have failed, leaving only checkpoints.
-            DataListing.Pin(job, options.Group, mayResume: job.Checkpoints.Resume || group?.Generation > 0);
+            // Every worker that had trained may have failed, leaving only checkpoints. A repeated call reads the files that it finds.
+            bool isResumeAsked = job.Checkpoints is { Resume: true, IsResumeImplied: false };
+            DataListing.Pin(job, options.Group, mayResume: isResumeAsked || group?.Generation > 0);
             if (fold is not null) options = options with { Fold = fold, Workers = (options.Workers.Local, 1), DefersWeights = false };
             job = fold is null ? ResolveModel(job) : job with { Resolved = job.Resolved.CreateForFold() };
             options = options with { Resolved = ResolvedJob.OpenModel(job) };

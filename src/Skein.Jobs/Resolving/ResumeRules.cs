@@ -41,6 +41,12 @@ internal sealed class ResumeRules(ValidatedJob job) : ICheckpointedJob
 
     public bool Extends(CheckpointIndex index) => RunExtension.Extends(job.Spec, index);
 
+    public string? ExplainNewRun(CheckpointIndex latest, string? changedRows)
+    {
+        if (RepeatedCall.YieldsToOptions(job, latest)) return changedRows ?? "the job's options changed";
+        return RepeatedCall.YieldsToRows(job, latest) ? changedRows : null;
+    }
+
     /// <exception cref="UsageException">An option has changed that the model would not get.</exception>
     public string? CheckResume(ResumePoint point)
     {
@@ -76,6 +82,7 @@ internal sealed class ResumeRules(ValidatedJob job) : ICheckpointedJob
         SortedDictionary<string, string> values =
             JobChanges.Describe(spec, Effect.Result, static option => option.NamesInput || option.Declared.IsKeptByRun);
         if (spec.Resume) values[Resume] = Resume;
+        if (RepeatedCall.HasProgramRows(spec)) values[RepeatedCall.RowsName] = "";
         // Without its path, which may differ between hosts.
         if (spec.InitFrom is not null) values[InitFrom] = InitFrom;
         values[RunExtension.DigestName] = RunExtension.ComputeDigest(spec);

@@ -28,7 +28,8 @@ internal sealed record ResumedRun(string Values, long Step, uint? RowChecksum)
         CheckpointSettings checkpoints = job.Checkpoints;
         if (index is null) return checkpoints.Resume ? FindBesideFolds(job) : null;
         bool comparesRows = index is { Order.Preprocessing: not null } or { IsAutomatic: true, Order: not null };
-        bool yieldsToNewRows = job.HasOwnData && comparesRows && checkpoints.RepeatsFinishedRun(job, index);
+        bool yieldsToNewRows = job.HasOwnData && comparesRows
+            && (RepeatedCall.YieldsToRows(job, index) || checkpoints.RepeatsFinishedRun(job, index));
         return new(index.Resolved ?? ResolvedValues.OfEarlierRelease, index.Step, yieldsToNewRows ? index.Order!.Fingerprint : null)
         {
             SkipSteps = checkpoints.FindSkippedSteps(job.RunDirectory, index),
@@ -44,11 +45,15 @@ internal sealed record ResumedRun(string Values, long Step, uint? RowChecksum)
         storage.Write("", name + FoldSuffix, new MemoryStream(JsonSerializer.SerializeToUtf8Bytes(run, RunWriter.Json)));
     }
 
-    /// <summary>Returns the run of a rank that has trained, or else the latest, since hosts may share no disk. Collective.</summary>
-    public static ResumedRun? Agree(ResumedRun? local, bool hasTrained, ProcessGroup group)
+    /// <summary>
+    /// Returns the job with the run of a rank that has trained, or else the latest, since hosts may share no disk. If one host has found
+    /// the work of a <see cref="RepeatedCall"/>, all resume it. Collective.
+    /// </summary>
+    public static ValidatedJob Agree(ValidatedJob job, bool hasTrained, ProcessGroup group)
     {
-        Offer[] offers = group.GatherObjects(new Offer(local, hasTrained));
-        return offers.MaxBy(static offer => (offer.HasTrained, offer.Run?.Step ?? -1))!.Run;
+        Offer[] offers = group.GatherObjects(new Offer(job.Resumed, hasTrained, job.Checkpoints.IsResumeImplied));
+        if (offers.Any(static offer => offer.IsResumeImplied)) job = job with { Checkpoints = job.Checkpoints.ImplyResume() };
+        return job with { Resumed = offers.MaxBy(static offer => (offer.HasTrained, offer.Run?.Step ?? -1))!.Run };
     }
 
     public bool AppliesTo(TaskData? data) => RowChecksum is null || data?.Splits?.Train.Fingerprint() == RowChecksum;
@@ -69,5 +74,5 @@ internal sealed record ResumedRun(string Values, long Step, uint? RowChecksum)
         }
     }
 
-    private sealed record Offer(ResumedRun? Run, bool HasTrained);
+    private sealed record Offer(ResumedRun? Run, bool HasTrained, bool IsResumeImplied);
 }

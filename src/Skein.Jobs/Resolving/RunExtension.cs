@@ -48,7 +48,9 @@ internal static class RunExtension
     /// <exception cref="UsageException">The job should extend or change a finished run, but cannot.</exception>
     public static void Check(ValidatedJob job)
     {
-        if (job.Checkpoints is not { Resume: true, ResumeFrom: null } || CheckpointSettings.RunOf(job.RunDirectory) is not { } run) return;
+        // A program's rows are new in every call, like each day's file of a scheduled command.
+        if (RepeatedCall.HasProgramRows(job.Spec)) return;
+        if (job.Spec is not { Resume: true, ResumeFrom: null } || CheckpointSettings.RunOf(job.RunDirectory) is not { } run) return;
         if (FinishedJob.Read(job.Spec, run) is not { } finished) return;
         if (FindRaisedLimit(job.Spec, finished.Model, ResumeRules.Describe(finished)) is not { } limit)
         {

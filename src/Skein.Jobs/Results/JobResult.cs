@@ -1,3 +1,5 @@
+using Skein.Data.Prediction;
+
 namespace Skein.Jobs;
 
 /// <summary>The outcome of a job.</summary>
@@ -19,6 +21,19 @@ public sealed record JobResult(int ExitCode, string? RunDirectory)
 
     /// <summary>A federated job's figures. Under differential privacy, only they are set, and <see cref="Summary"/> is null.</summary>
     public FederatedResult? Federated { get; init; }
+
+    /// <summary>Returns the last line of the log of a job that has not failed.</summary>
+    internal string DescribeEnd()
+    {
+        string job = RunDirectory is null ? "the job" : $"the job in {RunDirectory}";
+        if (ExitCode != ExitCodes.Done) return $"{job} has stopped";
+        if (Summary is null) return $"{job} has finished";
+        var metrics = new OrderedDictionary<string, double>(Summary.TestMetrics ?? new Dictionary<string, double>());
+        if (Summary.TestAccuracy is { } accuracy) metrics.TryAdd("accuracy", accuracy);
+        if (metrics.Count == 0) metrics.Add("loss", Summary.TestLoss);
+        string score = string.Join(", ", metrics.Select(static metric => $"{metric.Key} {MetricTable.Text(metric.Value)}"));
+        return $"{job} has finished, with a held-out score of {score}";
+    }
 
     internal JobResult Reword(Func<string, string> reword)
     {

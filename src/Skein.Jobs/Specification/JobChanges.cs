@@ -1,3 +1,5 @@
+using Skein.Data.Records;
+
 namespace Skein.Jobs;
 
 /// <summary>Compares jobs by the declared effects of their options. No result depends on an option's help section.</summary>
@@ -29,6 +31,8 @@ internal static class JobChanges
     public static SortedDictionary<string, string> Describe(JobSpec spec, Effect effects, Func<JobOption, bool>? omits = null)
     {
         spec = spec with { Seed = spec.Seed ?? 0 };
+        // The copy of a program's rows has another name in every call.
+        if (spec.Workload is { } data && RecordsFile.Is(data)) spec = spec with { Workload = RecordsFile.Extension };
         var values = new SortedDictionary<string, string>(StringComparer.Ordinal);
         foreach (JobOption option in Sorted.Where(option => option.Affects(effects) && omits?.Invoke(option) != true))
         {

@@ -135,6 +135,11 @@ internal sealed class CrossValidation(FitControl control, CancellationToken canc
         if (!isFirstGeneration || !isFirstOfHost) return;
         // The workers of an elastic job may all have been restarted.
         if (!store.Resumes && worker.Group is not { Generation: > 0 }) store.Delete(ofAllJobs: false);
+        if (RepeatedCall.HasProgramRows(worker.Options.Spec) && store.DeleteOthers())
+        {
+            Messages.Warn(NoticeCode.Checkpoint, $"the rows or options changed since the job in {run} was stopped, so a new run starts");
+        }
+
         foreach ((int fold, FoldResult result) in store.ReadResults(count)) scheduler.Add($"{fold}", new FoldOutcome(result).ToBytes());
     }
 

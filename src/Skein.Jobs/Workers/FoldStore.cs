@@ -116,15 +116,29 @@ internal sealed class FoldStore(PreparedJob job, string run, string key)
     });
 
     /// <summary>Deletes the work of this job's folds, and of any earlier job's if <paramref name="ofAllJobs"/>.</summary>
-    public void Delete(bool ofAllJobs) => Try("the checkpoints of the folds could not be deleted", () =>
-    {
-        foreach (string folder in saving.Storage.Folders().Where(IsChosen)) DeleteFolder(folder);
-        if (saving.Storage.Files("").Keys.Where(IsChosen).ToArray() is [_, ..] files) saving.Storage.Delete("", files);
-        if (!new CheckpointFolder(saving.Storage).HasWork()) DataListing.Forget(saving.Storage);
+    public void Delete(bool ofAllJobs) => Delete(name => ofAllJobs || IsOfThisJob(name));
 
-        bool IsChosen(string name) =>
-            name.StartsWith(Prefix, StringComparison.Ordinal) && (ofAllJobs || name.Contains(key[..KeyLength], StringComparison.Ordinal));
-    });
+    /// <summary>Deletes the work of earlier jobs' folds, and returns whether there was any.</summary>
+    public bool DeleteOthers() => Delete(name => !IsOfThisJob(name));
+
+    private bool IsOfThisJob(string name) => name.Contains(key[..KeyLength], StringComparison.Ordinal);
+
+    private bool Delete(Func<string, bool> selects)
+    {
+        bool hasWork = false;
+        Try("the checkpoints of the folds could not be deleted", () =>
+        {
+            string[] folders = [.. saving.Storage.Folders().Where(IsChosen)];
+            string[] files = [.. saving.Storage.Files("").Keys.Where(IsChosen)];
+            hasWork = folders.Length + files.Length > 0;
+            foreach (string folder in folders) DeleteFolder(folder);
+            if (files.Length > 0) saving.Storage.Delete("", files);
+            if (!new CheckpointFolder(saving.Storage).HasWork()) DataListing.Forget(saving.Storage);
+        });
+        return hasWork;
+
+        bool IsChosen(string name) => name.StartsWith(Prefix, StringComparison.Ordinal) && selects(name);
+    }
 
     private static string ComputeKey(string options, byte[] data) =>
         Convert.ToHexStringLower(SHA256.HashData([.. Encoding.UTF8.GetBytes(options), .. data]));
@@ -150,7 +164,7 @@ internal sealed class FoldStore(PreparedJob job, string run, string key)
         try
         {
             IEnumerable<string> names = saving.Storage.Folders().Concat(saving.Storage.Files("").Keys);
-            return names.Any(name => name.Contains(key[..KeyLength], StringComparison.Ordinal)) || ReadFoldsOfRun()?.Key == key;
+            return names.Any(IsOfThisJob) || ReadFoldsOfRun()?.Key == key;
         }
         catch (Exception error) when (error is IOException or UnauthorizedAccessException)
         {

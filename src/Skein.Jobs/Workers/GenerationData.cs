@@ -27,7 +27,9 @@ internal sealed class GenerationData(ValidatedJob options, ProcessGroupOptions p
     {
         Options.Resolved.IsRecorded = false;
         bool hasTrained = trained is not null;
-        bool mayResume = isElastic || Options.Checkpoints.Resume || Options.Checkpoints.ResumeFrom is not null;
+        // Another host's program may have found work to continue.
+        bool mayResume = isElastic || Options.Checkpoints.Resume || Options.Checkpoints.ResumeFrom is not null
+            || RepeatedCall.IsOfProgram || place.LocalWorldSize < place.WorldSize;
         if (mayResume && group is { WorldSize: > 1 }) AgreeOnResumedRun(group);
         if (!isElastic && place.LocalWorldSize < place.WorldSize) CompareOptions(group, hasJoiners: false);
         if (isElastic) await DivideAgainAsync(group!, cancellationToken);
@@ -63,9 +65,9 @@ internal sealed class GenerationData(ValidatedJob options, ProcessGroupOptions p
 
     private void AgreeOnResumedRun(ProcessGroup group)
     {
-        ResumedRun? agreed = ResumedRun.Agree(Options.Resumed, hasTrained: trained is not null, group);
-        if (agreed == Options.Resumed) return;
-        Options = Options with { Resumed = agreed };
+        ResumedRun? local = Options.Resumed;
+        Options = ResumedRun.Agree(Options, hasTrained: trained is not null, group);
+        if (Options.Resumed == local) return;
         if (!WorkerData.IsReadTogether(Options)) Options = JobResolver.Plan(Prepared);
     }
 

@@ -17,7 +17,7 @@ internal static class TrainWorker
 {
     /// <summary>Trains, and returns the summary on rank 0.</summary>
     /// <param name="options">The job.</param>
-    /// <param name="interruption">Stops it; after a signal, it saves first.</param>
+    /// <param name="interruption">Stops it, after a save.</param>
     public static async Task<TrainSummary?> RunAsync(ValidatedJob options, Interruption interruption)
     {
         options.Context.Phases.Enter(JobPhase.Start);
@@ -32,6 +32,7 @@ internal static class TrainWorker
         await options.Context.Host.InstallLibTorch();
         WorkerMemory.Prepare(options);
         NativeLibTorch.Load();
+        using IDisposable generator = HostGenerator.Preserve();
         Device device = DeviceChoice.Find(options.Device);
         using IDisposable? tf32 = PrecisionSettings.AllowTf32(options);
         using IDisposable? determinism = options.Spec.Deterministic ? DeterministicKernels.Enable() : null;

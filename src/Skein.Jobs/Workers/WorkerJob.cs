@@ -37,7 +37,7 @@ internal sealed class WorkerJob : IAsyncDisposable
         scheduler = isElastic ? new() { OutlivesGroup = true } : null;
         cache = isElastic ? new() : null;
         this.interruption = interruption;
-        var control = new FitControl { IsTerminated = () => interruption.Signal is not null, Grace = options.Checkpoints.Grace };
+        var control = new FitControl { IsTerminated = () => Token.IsCancellationRequested, Grace = options.Checkpoints.Grace };
         supervisor = CreateSupervisor(options, control);
         data = new(options, place);
         folds = new(supervisor.Control, interruption.Token);
@@ -54,13 +54,21 @@ internal sealed class WorkerJob : IAsyncDisposable
     /// <param name="options">The job. Its data is disposed at the end, unless the workers are threads.</param>
     /// <param name="place">The worker's rank and rendezvous.</param>
     /// <param name="device">The device that trains.</param>
-    /// <param name="interruption">Stops the job; after a signal, it saves first.</param>
+    /// <param name="interruption">Stops the job, after a save.</param>
     public static async Task<TrainSummary?> RunAsync(
         ValidatedJob options, ProcessGroupOptions place, Device device, Interruption interruption)
     {
         var job = new WorkerJob(options, place, device, interruption);
         Task running = Task.Run(job.SuperviseAsync, CancellationToken.None);
-        await job.supervisor.SaveIfBlockedAsync(running, interruption.Token);
+        try
+        {
+            await job.supervisor.SaveIfBlockedAsync(running, interruption.Token);
+        }
+        catch (StateSavedException) when (!interruption.EndsProcess)
+        {
+            // The state is safe, but a host outlives the job, and must get its run directory back.
+        }
+
         await running;
         return job.summary;
     }
@@ -266,7 +274,8 @@ internal sealed class WorkerJob : IAsyncDisposable
     /// <summary>Saves on SIGUSR1, and gives Ctrl-C and SIGTERM the grace period of a save.</summary>
     private void HandleSignals()
     {
-        interruption.Saving = supervisor.Control.RequestCheckpoint;
-        if (HostProcess.HandlesSignals) saveSignal ??= SystemProcesses.Current.Handle(ProcessSignal.Save, interruption.Saving);
+        interruption.SavesOnStop = true;
+        if (!HostProcess.HandlesSignals) return;
+        saveSignal ??= SystemProcesses.Current.Handle(ProcessSignal.Save, supervisor.Control.RequestCheckpoint);
     }
 }

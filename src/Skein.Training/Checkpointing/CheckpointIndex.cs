@@ -128,7 +128,7 @@ public sealed partial record CheckpointIndex
     [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingDefault)]
     internal bool IsAutomatic { get; init; }
 
-    /// <summary>Whether <see cref="CheckpointOptions.IsIntervalOptional"/> caused the checkpoint, so that it blocks no new run.</summary>
+    /// <summary>Whether an optional interval or an optional stop has caused the checkpoint, so that it blocks no new run.</summary>
     [JsonInclude]
     [JsonPropertyName("optional")]
     [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingDefault)]

@@ -96,6 +96,9 @@ public sealed record CheckpointOptions(CheckpointStorage Storage)
     /// </summary>
     internal bool IsIntervalOptional { get; init; }
 
+    /// <summary>Whether the checkpoint of a stop blocks no new run, like one that an optional interval has caused.</summary>
+    internal bool IsStopOptional { get; init; }
+
     /// <summary>
     /// Whether <see cref="Interval"/> and <see cref="Keep"/> are defaults. The checkpoints that the interval, a stop or a failure causes
     /// are then <em>automatic</em>: Skein may delete them, unlike those that a user has asked for.

@@ -72,7 +72,7 @@ internal sealed record EmergencyCheckpoint(
 
     private long? Write(TrainingState state, TrainingPosition position, bool acceptsLaterStep, RankFiles? copies = null)
     {
-        CheckpointIndex baseIndex = CreateIndex(position) with { IsAutomatic = Options.IsAutomatic };
+        CheckpointIndex baseIndex = CreateIndex(position) with { IsAutomatic = Options.IsAutomatic, IsOptional = Options.IsStopOptional };
         state = DropLostOptionalTensors(state);
         if (FindIncompleteTensor(state) is { } name)
         {

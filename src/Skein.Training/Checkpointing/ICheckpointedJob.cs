@@ -23,6 +23,11 @@ internal interface ICheckpointedJob
     /// <summary>Returns whether this job raises a limit of the run that wrote a checkpoint.</summary>
     bool Extends(CheckpointIndex index);
 
+    /// <summary>Returns why a new run replaces the run's latest checkpoint, finished or not; null if it does not.</summary>
+    /// <param name="latest">That checkpoint.</param>
+    /// <param name="changedRows">Describes how the job's rows differ from the checkpoint's; null if they do not.</param>
+    string? ExplainNewRun(CheckpointIndex latest, string? changedRows);
+
     /// <summary>Throws if a changed option cannot apply to the checkpoint's model. Every rank calls it.</summary>
     /// <returns>A warning about options that apply only from now on; null if none has changed.</returns>
     string? CheckResume(ResumePoint point);

@@ -85,7 +85,7 @@ internal sealed class ResumeSearch(CheckpointOptions options, Strategy strategy,
         if (prefersLatest && resumeChoice.FindLatest(options.Warn, below) is { } latest)
         {
             bool isFinished = folder.IsFinished(latest.Step);
-            if (isFinished && TryStartNewRun(latest, order)) return (null, None);
+            if (TryReplaceRun(latest, order) || (isFinished && TryStartNewRun(latest, order))) return (null, None);
             bool hasEarlier = folder.FindLatestIntact(static _ => { }, latest.Step) is not null;
             long flags = (isFinished ? Finished : 0) | (hasEarlier ? HasEarlier : 0);
             return (new Checkpoint(options.Storage, latest), (latest.Step << FlagBits) | flags);
@@ -97,6 +97,16 @@ internal sealed class ResumeSearch(CheckpointOptions options, Strategy strategy,
 
     private Checkpoint Open(long step, bool isNamed) =>
         isNamed ? options.ResumeFrom!.Open(step) : new Checkpoint(options.Storage, folder.Read(step));
+
+    /// <summary>Deletes the run's checkpoints if they can never be continued, as after a program's rows have changed.</summary>
+    private bool TryReplaceRun(CheckpointIndex latest, SampleOrder? order)
+    {
+        string? changedRows = latest.Order is { } earlier ? order?.DescribeChangeSince(earlier) : null;
+        if (options.Job?.ExplainNewRun(latest, changedRows) is not { } change) return false;
+        folder.DeleteAll();
+        options.Warn($"{change} since step {latest.Step} in {options.Storage.Name}, so a new run starts and replaces its checkpoints");
+        return true;
+    }
 
     /// <summary>
     /// Returns whether the data has changed since a run finished, so that a new run starts instead of resuming it. A command that runs

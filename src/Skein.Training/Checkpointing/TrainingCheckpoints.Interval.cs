@@ -62,14 +62,14 @@ public sealed partial class TrainingCheckpoints
     /// Flags a checkpoint that Skein's defaults have caused, and that no user has asked for:
     /// <list type="bullet">
     /// <item><em>Automatic</em>: the default interval or a stop has caused it. Skein may delete it.</item>
-    /// <item><em>Optional</em>: the default interval of a job on one host has caused it. It is automatic too, and a new run may replace
-    /// it.</item>
+    /// <item><em>Optional</em>: the default interval of a job on one host has caused it, or the host's token has stopped a job that
+    /// asked for no checkpoint. It is automatic too, and a new run may replace it.</item>
     /// </list>
     /// </summary>
     private CheckpointIndex AddRetentionFlags(CheckpointIndex index)
     {
         bool isCausedByInterval = IsDue && options.EverySteps is null;
-        bool isOptional = isCausedByInterval && options.IsIntervalOptional && !IsStopping;
+        bool isOptional = IsStopping ? options.IsStopOptional : isCausedByInterval && options.IsIntervalOptional;
         bool isAutomatic = isOptional || (options.IsAutomatic && (isCausedByInterval || IsStopping));
         return index with { IsAutomatic = isAutomatic, IsOptional = isOptional, PrecedesDecay = precedesDecay };
     }

@@ -62,11 +62,10 @@ internal sealed partial class Supervisor
     /// </summary>
     /// <param name="job">The task that has called <see cref="RunAsync"/>.</param>
     /// <param name="cancellationToken">The job's token.</param>
-    /// <exception cref="StateSavedException">The state is saved, and the process should exit.</exception>
+    /// <exception cref="StateSavedException">The state is saved, while the job is still running.</exception>
     public async Task SaveIfBlockedAsync(Task job, CancellationToken cancellationToken)
     {
         await job.WaitAsync(cancellationToken).ConfigureAwait(ConfigureAwaitOptions.SuppressThrowing);
-        // The process ends after the grace period, and this loop with it.
         while (Control.IsTerminated())
         {
             Task first = await Task.WhenAny(job, Task.Delay(BlockedJobWait, CancellationToken.None)).ConfigureAwait(false);

@@ -1,6 +1,7 @@
 using System.Runtime;
 using Skein.Collectives;
 using Skein.Collectives.Rendezvous;
+using Skein.Core;
 using TorchSharp;
 
 namespace Skein.Training.LibTorch;
@@ -14,12 +15,7 @@ internal static class ProcessTuning
 {
     internal const string ThreadsVariable = "OMP_NUM_THREADS";
 
-    private const string Switch = "Skein.TunesProcess";
-
     private static int? threads;
-
-    /// <summary>The program's own choice; null when it made none.</summary>
-    private static bool? Choice => AppContext.TryGetSwitch(Switch, out bool chosen) ? chosen : null;
 
     /// <summary>Whether Skein may change settings of the whole process.</summary>
     internal static bool IsOn { get; private set; }
@@ -30,8 +26,9 @@ internal static class ProcessTuning
     internal static void Apply()
     {
         bool isRank = LauncherEnvironment.HasRank();
-        IsOn = Choice ?? isRank;
+        IsOn = HostProcess.TuningChoice ?? isRank;
         if (!IsOn) return;
+        HostProcess.MayCollect = true;
         GCSettings.LatencyMode = GCLatencyMode.Batch;
         if (string.IsNullOrEmpty(Environment.GetEnvironmentVariable(ThreadsVariable))) threads = ShareOfCores(isRank);
         NativePlatform.Current.TuneRuntime(threads);

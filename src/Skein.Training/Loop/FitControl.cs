@@ -25,7 +25,7 @@ internal sealed class FitControl
     /// </summary>
     public FitControl? Parent { get; init; }
 
-    /// <summary>Returns whether the cancellation came from Ctrl-C or SIGTERM, and so must save a checkpoint first.</summary>
+    /// <summary>Returns whether the cancellation must save a checkpoint first, as a job's does, and one by Ctrl-C or SIGTERM.</summary>
     public Func<bool> IsTerminated { get; init; } = static () => false;
 
     /// <summary>The time that such a cancellation may take to save; null if only a launcher limits it.</summary>

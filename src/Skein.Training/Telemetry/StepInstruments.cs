@@ -18,11 +18,6 @@ internal sealed class StepInstruments
     private readonly List<double> durations = new(Batch);
     private StepPhases spent;
     private long samples;
-    private double? loss;
-    private double? learningRate;
-    private double? norm;
-    private double? distance;
-    private double? timesPlanned;
 
     public StepInstruments(Meter meter)
     {
@@ -38,28 +33,29 @@ internal sealed class StepInstruments
         meter.CreateObservableCounter(
             "skein.training.communication.overlapped", () => spent.Overlapped.TotalSeconds, "s",
             "Time during which collectives overlapped with computation");
-        Gauge("skein.training.loss", () => loss, "Mean loss over the last global batch");
-        Gauge("skein.training.learning_rate", () => learningRate, "Learning rate of the last step");
-        Gauge("skein.training.gradient.norm", () => norm, "Norm of the gradients before clipping, when it was last measured");
-        Gauge("skein.training.consensus.distance", () => distance,
+        Gauge("skein.training.loss", static run => run.Loss, "Mean loss over the last global batch");
+        Gauge("skein.training.learning_rate", static run => run.LearningRate, "Learning rate of the last step");
+        Gauge("skein.training.gradient.norm", static run => run.Norm,
+            "Norm of the gradients before clipping, when it was last measured");
+        Gauge("skein.training.consensus.distance", static run => run.Distance,
             "Distance of the gossip workers' models from their mean, when last measured");
-        Gauge("skein.training.step.times_planned", () => timesPlanned, "Ratio of the last step's time to the planned step time");
+        Gauge("skein.training.step.times_planned", static run => run.TimesPlanned,
+            "Ratio of the last step's time to the planned step time");
         meter.CreateObservableGauge(
             "skein.training.tensors", static () => Tensor.TotalCount, "{tensor}", "Number of undisposed LibTorch tensors in this process");
         // LibTorch keeps no count of its own on the processor.
         meter.CreateObservableGauge(
             "skein.training.native.memory", NativeBytes, "By", "Native memory in use, mostly by LibTorch tensors");
 
-        void Gauge(string name, Func<double?> read, string description) =>
-            meter.CreateObservableGauge(name, () => IfKnown(read), "1", description);
+        void Gauge(string name, Func<GaugeValues, double?> read, string description) =>
+            meter.CreateObservableGauge(name, () => RunGauges.Observe(read), "1", description);
     }
 
     public void Add(in StepInfo step)
     {
+        RunGauges.Current.Set(new(step.Loss, step.LearningRate, step.GradientNorm, step.ConsensusDistance, step.TimesPlanned));
         lock (gate)
         {
-            (loss, learningRate, timesPlanned) = (step.Loss, step.LearningRate, step.TimesPlanned);
-            (norm, distance) = (step.GradientNorm ?? norm, step.ConsensusDistance ?? distance);
             samples += step.Samples;
             spent = spent.Plus(step.Phases);
             if (duration.Enabled) durations.Add(step.Phases.Total.TotalSeconds);
@@ -71,11 +67,6 @@ internal sealed class StepInstruments
     {
         foreach (double seconds in durations) duration.Record(seconds);
         durations.Clear();
-    }
-
-    private IEnumerable<Measurement<double>> IfKnown(Func<double?> read)
-    {
-        lock (gate) return read() is { } value ? [new Measurement<double>(value)] : [];
     }
 
     private IEnumerable<Measurement<double>> PhaseTimes()

@@ -36,18 +36,21 @@ internal static class TrainingInstruments
     /// <summary>Tells of a step.</summary>
     public static void Record(in StepInfo step) => Steps.Add(step);
 
+    /// <summary>Publishes the instruments in a process that takes no step itself, but follows the loss of its workers.</summary>
+    public static void Publish() => GC.KeepAlive(Steps);
+
     /// <summary>Tells of an evaluation.</summary>
     public static void Record(EvaluationReport evaluation)
     {
-        EvaluationLoss.Record(evaluation.Loss);
-        if (evaluation.Accuracy is { } accuracy) Accuracy.Record(accuracy);
+        EvaluationLoss.Record(evaluation.Loss, RunGauges.Current.Tags);
+        if (evaluation.Accuracy is { } accuracy) Accuracy.Record(accuracy, RunGauges.Current.Tags);
     }
 
     /// <summary>Tells of ranks that have met again.</summary>
     public static void Record(TrainingGeneration generation)
     {
-        Generation.Record(generation.Generation);
-        Ranks.Record(generation.WorldSize);
+        Generation.Record(generation.Generation, RunGauges.Current.Tags);
+        Ranks.Record(generation.WorldSize, RunGauges.Current.Tags);
         Lost.Add(generation.Lost);
         Joined.Add(generation.Joined);
         StepsLost.Add(generation.StepsLost);

@@ -1,4 +1,5 @@
 using System.Runtime.InteropServices;
+using Skein.Core;
 using Skein.Data.Prediction;
 using Skein.Workloads.Tasks;
 
@@ -100,7 +101,7 @@ internal sealed class AlsLearner : ILearner
         {
             // Frees the old cells and user vectors before the new ones are allocated.
             placed = null!;
-            GC.Collect();
+            if (HostProcess.MayCollect) GC.Collect();
             placed = PlacedAlternation.Create(context.Teams, new(shard.Users, all), log.Catalog, data.Factors);
             Counts.Randomize(items, constants, context.Options.Seed);
             for (int left = Math.Min(steps, FinalSteps); left > 0; left--) Alternate();

@@ -1,3 +1,4 @@
+using Skein.Core;
 using Skein.Data;
 
 namespace Skein.Workloads.Tasks;
@@ -15,10 +16,7 @@ internal static class RowMemory
     {
         if (DataCache.ReadSize(Variable) is { } given) return given;
 
-        // The runtime knows the cgroup's limit and usage, but samples them only when it collects.
-        GC.Collect(0);
-        GCMemoryInfo memory = GC.GetGCMemoryInfo();
-        long share = (memory.TotalAvailableMemoryBytes - memory.MemoryLoadBytes) / Math.Max(1, localWorkers);
+        long share = HostMemory.MeasureFreeForHeap() / Math.Max(1, localWorkers);
         return Math.Max(MinBytes, (share - WorkerBytes) / 4);
     }
 

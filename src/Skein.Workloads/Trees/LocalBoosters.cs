@@ -1,5 +1,6 @@
 using Skein.Collectives;
 using Skein.Collectives.Memory;
+using Skein.Core;
 using Skein.Core.Platform;
 using Skein.Data;
 using Skein.Training.Data;
@@ -135,7 +136,7 @@ internal sealed class LocalBoosters : IRoundSource
         if (ReturnsSample(plan.Model.Features.Count, plan.Training.Count, plan.Settings))
         {
             // The sample's memory goes back to the system, to make room for the bins.
-            GC.Collect(GC.MaxGeneration, GCCollectionMode.Aggressive, blocking: true, compacting: true);
+            HostMemory.ReturnGarbage();
             NativePages.TrimHeap();
         }
 

@@ -85,8 +85,8 @@ internal unsafe partial class PosixProcesses : SystemProcesses
     public override string? FindExecutable(string path) =>
         File.Exists(path) && (File.GetUnixFileMode(path) & AnyExecute) != 0 ? path : null;
 
-    // The runtime keeps its own copy of the environment, which native code does not see.
-    public override bool SetNativeVariable(string name, string value) => base.SetNativeVariable(name, value) && setenv(name, value, 1) == 0;
+    // The runtime keeps its own copy of the environment, so neither the host's code nor the processes that it starts see the change.
+    public override bool SetNativeVariable(string name, string value) => setenv(name, value, 1) == 0;
 
     /// <summary>Returns a signal's number, which follows BSD on every POSIX system of .NET but Linux and Android.</summary>
     internal static int NumberOf(ProcessSignal signal, bool isBsd) => signal switch

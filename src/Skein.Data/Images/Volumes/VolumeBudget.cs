@@ -1,3 +1,4 @@
+using Skein.Core;
 using Skein.Core.Units;
 
 namespace Skein.Data.Images;
@@ -38,7 +39,7 @@ internal sealed class VolumeBudget(long capacity)
         {
             // The runtime would keep several dead volumes before it collects them.
             bool leavesGarbage = Math.Min(bytes, GC.GetTotalAllocatedBytes() - before) >= CollectedBytes;
-            if (leavesGarbage) GC.Collect(GC.MaxGeneration, GCCollectionMode.Aggressive, blocking: true, compacting: true);
+            if (leavesGarbage) HostMemory.ReturnGarbage();
             lock (gate)
             {
                 used -= bytes;

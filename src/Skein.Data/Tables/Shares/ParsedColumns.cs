@@ -1,4 +1,5 @@
 using System.Collections.Concurrent;
+using Skein.Core;
 using Skein.Data.Csv;
 
 namespace Skein.Data;
@@ -21,7 +22,7 @@ internal sealed class ParsedColumns(IReadOnlyList<string> names, MissingValues? 
 
     private readonly ConcurrentDictionary<FileSlice, ParsedPass[]> passes = [];
     private readonly SpillFile spill = new(localRanks);
-    private readonly Lazy<long> budget = new(() => memory ?? (FreeMemory() / localRanks / 8));
+    private readonly Lazy<long> budget = new(() => memory ?? (HostMemory.MeasureFreeForHeap() / localRanks / 8));
     private long used, held;
 
     /// <summary>The size of the columns that are in memory.</summary>
@@ -45,14 +46,6 @@ internal sealed class ParsedColumns(IReadOnlyList<string> names, MissingValues? 
     }
 
     public void Release() => spill.Close();
-
-    private static long FreeMemory()
-    {
-        // The runtime knows the cgroup's limit and usage, but samples them only when it collects.
-        GC.Collect(0);
-        GCMemoryInfo known = GC.GetGCMemoryInfo();
-        return known.TotalAvailableMemoryBytes - known.MemoryLoadBytes;
-    }
 
     private static long BytesOf(Cells cells) => BytesOfObjects + cells.Typed switch
     {

@@ -1,6 +1,7 @@
 using System.Runtime.InteropServices;
 using System.Security.Cryptography;
 using System.Text;
+using Skein.Core;
 using Skein.Core.Units;
 using Skein.Data;
 using Skein.Data.Preprocessing;
@@ -99,7 +100,7 @@ internal sealed class EncodedTable
             RowFile file = RowFile.Write(cache, key, source, streaming, isReserved: early is not null, isKept: identity is not null);
             fit.Delete();
             // Returns the readers' buffers to the system, whose page cache serves the rows from now on.
-            if (!fits) ReturnGarbage();
+            if (!fits) HostMemory.ReturnGarbage();
             return new(file, streaming, budget, cache);
         }
         catch (InvalidDataException)
@@ -166,7 +167,7 @@ internal sealed class EncodedTable
         (Tensor Features, Tensor Labels)[] memory = streamed is null ? [.. source.Splits.Select(rows => format.Allocate(rows.Held))] : [];
         uint checksum = streamed?.Checksum ?? source.CopyTo(Store, cancellationToken);
         // The fit allocates native memory, which would never make the collector free the parsed columns and the statistics.
-        if (Footprint.LeavesMuchGarbage(streaming.Group.Size)) ReturnGarbage();
+        if (Footprint.LeavesMuchGarbage(streaming.Group.Size)) HostMemory.ReturnGarbage();
         Dataset<(Tensor Features, Tensor Labels)>?[] splits = [.. source.Splits.Select(DatasetOf)];
         SpareKeys[] spare = streaming.Kept is null ? [] : KeptRows.FetchSpareKeys(source, streaming);
         streaming.Kept?.Keep(source, checksum, [.. source.Splits.Select(ShareRows)], spare);
@@ -212,8 +213,6 @@ internal sealed class EncodedTable
                 : new PartitionedDataset<(Tensor, Tensor)>(own, rows.Division) { Checksum = checksum, Order = order };
         }
     }
-
-    private static void ReturnGarbage() => GC.Collect(GC.MaxGeneration, GCCollectionMode.Aggressive, blocking: true, compacting: true);
 
     private RowKeys KeysOf(RowRole role) => source.Keys.Of(role) with
     {
