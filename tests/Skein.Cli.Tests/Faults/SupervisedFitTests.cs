@@ -153,7 +153,7 @@ public sealed class SupervisedFitTests : IDisposable
     [InlineData("linear", "plain")]
     [InlineData("trees", "plain")]
     [InlineData("trees", "refit")]
-    public async Task A_cancellation_says_how_many_steps_are_lost(string model, string kind)
+    public async Task A_cancellation_loses_no_step(string model, string kind)
     {
         using var stop = new CancellationTokenSource();
         ConcurrentQueue<string> lines = [];
@@ -163,10 +163,15 @@ public sealed class SupervisedFitTests : IDisposable
             if (lines.Count(ProgressLine.Matches) == EventStep) stop.Cancel();
         });
 
-        await new JobRunner { Logger = watch, Verbose = true }.RunAsync(CreateJob(model, kind, SmallRows), stop.Token);
+        JobSpec job = CreateJob(model, kind, SmallRows);
+        await new JobRunner { Logger = watch, Verbose = true }.RunAsync(job, stop.Token);
+        int trained = lines.Count(ProgressLine.Matches);
 
-        string loss = Assert.Single(lines, static line => line.Contains(" lost", StringComparison.Ordinal));
-        Assert.Contains($"{lines.Count(ProgressLine.Matches)} steps are lost", loss, StringComparison.Ordinal);
+        JobResult resumed = await new JobRunner { Logger = new LineWatch(lines.Enqueue) }.RunAsync(job);
+
+        Assert.DoesNotContain(lines, static line => line.Contains(" lost", StringComparison.Ordinal));
+        Assert.Contains(lines, line => line.EndsWith($"(step {trained})", StringComparison.Ordinal));
+        await AssertUndisturbedAsync(job, resumed.Summary!);
     }
 
     [Fact]

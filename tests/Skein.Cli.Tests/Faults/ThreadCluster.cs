@@ -218,7 +218,9 @@ internal sealed class ThreadCluster : IAsyncDisposable
         if (isWorkload) options = await WorkerData.LoadAsync(WorkerData.Prepare(options), CancellationToken.None);
         options = options with { Checkpoints = ChangeCheckpoints(options.Checkpoints) };
         options.Context.Phases.Entering = phase => Entering?.Invoke(process, phase);
-        Interruption interruption = members[process].Interruption = new(cancellationToken: members[process].Stop.Token);
+        // With a grace period, a worker ends like a process: it does not wait for a job that is blocked.
+        var interruption = new Interruption(Timeout.InfiniteTimeSpan, cancellationToken: members[process].Stop.Token);
+        members[process].Interruption = interruption;
         if (isTerminated) interruption.Terminate();
         int workers = Math.Max(place.WorldSize, process + 1);
         ProcessGroupOptions own = place with { Rank = process, LocalRank = process, WorldSize = workers, LocalWorldSize = workers };

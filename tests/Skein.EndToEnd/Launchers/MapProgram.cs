@@ -1,5 +1,3 @@
-using Microsoft.CodeAnalysis;
-using Microsoft.CodeAnalysis.CSharp;
 using Skein.Data;
 
 namespace Skein.EndToEnd;
@@ -62,39 +60,22 @@ internal static class MapProgram
         record Row(int Id);
         """;
 
-    private static readonly Lazy<byte[]> Compiled = new(Compile);
+    private static readonly UserProgram Map = new("Map", Source);
 
     public static void Install(string folder)
     {
-        File.WriteAllBytes($"{folder}/Map.dll", Compiled.Value);
+        Map.Install(folder);
         File.WriteAllLines($"{folder}/rows.csv", ["id,note", .. Enumerable.Range(0, Rows).Select(static id => $"{id},x{id:D80}")]);
-        foreach (string entry in Directory.GetFileSystemEntries(AppContext.BaseDirectory))
-        {
-            File.CreateSymbolicLink(Path.Combine(folder, Path.GetFileName(entry)), entry);
-        }
     }
 
     /// <summary>Returns the arguments of <c>dotnet</c>.</summary>
     public static string[] ListArguments(string folder, params string[] outputs) =>
-    [
-        "exec", "--runtimeconfig", $"{folder}/Skein.Cli.runtimeconfig.json", "--depsfile", $"{folder}/Skein.Cli.deps.json",
-        $"{folder}/Map.dll", $"{folder}/rows.csv", .. outputs,
-    ];
+        [.. Map.ListArguments(folder), $"{folder}/rows.csv", .. outputs];
 
     public static void AssertMappedTwice(string folder)
     {
         IEnumerable<TableBatch> result = Table.Open($"{folder}/result").Read(new ColumnSpec("Id", ColumnKind.Number));
         IEnumerable<double> expected = Enumerable.Range(2, Rows).Select(static id => (double)id);
         Assert.Equal(expected, result.SelectMany(static batch => batch[0].Numbers.ToArray()));
-    }
-
-    private static byte[] Compile()
-    {
-        IEnumerable<MetadataReference> references = ((string)AppContext.GetData("TRUSTED_PLATFORM_ASSEMBLIES")!).Split(Path.PathSeparator)
-            .Select(static path => MetadataReference.CreateFromFile(path));
-        var compilation = CSharpCompilation.Create("Map", [CSharpSyntaxTree.ParseText(Source)], references);
-        using var image = new MemoryStream();
-        Assert.DoesNotContain(compilation.Emit(image).Diagnostics, static found => found.Severity == DiagnosticSeverity.Error);
-        return image.ToArray();
     }
 }
