@@ -9,8 +9,7 @@ namespace Skein.Data.Prediction;
 /// <remarks>
 /// From 100 held-out rows, the width follows the errors at similar predictions. With 100 rows, the coverage of a 90% interval varies by
 /// about 3 points, whereas <c>--folds</c> calibrates on all rows. A federation calibrates one width on its validation rows. Both ends stop
-/// at 0 if no held-out target was negative, so a negative prediction then lies below its interval. An export keeps the calibration of its
-/// unquantized model.
+/// at 0 if no training or held-out target was negative. An export keeps the calibration of its unquantized model.
 /// </remarks>
 /// <param name="Rows">The number of held-out rows.</param>
 /// <param name="Knots">Strictly ascending predictions.</param>

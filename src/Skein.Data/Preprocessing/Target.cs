@@ -37,6 +37,13 @@ public sealed record Target(string Name)
     [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingDefault)]
     public bool IsSkewed { get; init; }
 
+    /// <summary>
+    /// For regression, whether no training target was negative. If true, a prediction below 0 is raised to 0. Null if that is unknown, as
+    /// in the models of earlier releases.
+    /// </summary>
+    [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
+    public bool? IsNeverNegative { get; init; }
+
     /// <summary>If a few targets lay far from all others, the lowest of the others. The loss clamps targets to it.</summary>
     [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
     public float? Low { get; init; }
@@ -90,7 +97,8 @@ public sealed record Target(string Name)
     {
         if (!IsClassification)
         {
-            foreach (ref float output in outputs) output = (output * Spread) + Center;
+            float min = IsNeverNegative == true ? 0 : float.NegativeInfinity;
+            foreach (ref float output in outputs) output = Math.Max(min, (output * Spread) + Center);
             return;
         }
 

@@ -93,7 +93,8 @@ internal sealed class ModelGraph
         }
         else
         {
-            graph.Output(Prediction, (result.Cast(DataType.Float).Reshape(-1) * Target.Spread) + Target.Center, BatchAxis);
+            Value number = (result.Cast(DataType.Float).Reshape(-1) * Target.Spread) + Target.Center;
+            graph.Output(Prediction, Target.IsNeverNegative == true ? number.Op("Relu") : number, BatchAxis);
         }
 
         var metadata = new Dictionary<string, string>(format.Metadata)

@@ -83,6 +83,12 @@ internal sealed record SavedModel(string? Folder, ModelDescription Description)
             && test.Evaluation is { Target.IsClassification: false, Intervals.Residuals: var residuals })
         {
             var calibration = IntervalCalibration.Of(residuals, data.Options.Rules);
+            // The interval of a model that may predict a negative value must be able to contain it.
+            if (calibration is not null && test.Evaluation.Target.IsNeverNegative == false)
+            {
+                calibration = calibration with { IsNonNegative = false };
+            }
+
             context = context with { Description = context.Description with { IntervalCalibration = calibration } };
         }
 

@@ -20,7 +20,8 @@ internal sealed record HeldOutLabels(Target Target, float[] Labels, double[]? We
     {
         float[] predictions = [.. outputs], truth = [.. Labels];
         Target.Decode(predictions);
-        if (!Target.IsClassification) Target.Decode(truth);
+        // A held-out target may be negative although no training target was.
+        if (!Target.IsClassification) (Target with { IsNeverNegative = null }).Decode(truth);
         var evaluation = new Evaluation(Target);
         evaluation.Add(predictions, Array.ConvertAll(truth, static value => (double)value), Weights);
         return evaluation;

@@ -213,10 +213,14 @@ internal sealed record TaskOptions
             PositiveLabel = Positive,
             Metric = Metric,
             Threshold = Threshold,
+            FloorsAtZero = ChooseFloor(),
             Initial = Initial?.Table,
             InitialTarget = Initial?.Description.ReadTarget(),
         };
     }
+
+    /// <summary>Returns whether a model of a target that was never negative predicts at least 0. A stored run keeps its choice.</summary>
+    public bool ChooseFloor() => Resolved.Choose("floor-at-zero", true, earlier: false);
 
     /// <summary>Opens the files of a plan, with this job's progress and threads.</summary>
     public OpenedTables OpenTables(TablePlan plan) => SplitFiles.Open(plan, Progress, prefetches: HasSpareCore());

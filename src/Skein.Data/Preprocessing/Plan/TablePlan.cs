@@ -71,6 +71,9 @@ internal sealed record TablePlan(ColumnRoles Roles)
     /// <summary>Whether a regression's numbers and target are only standardized, so that a linear model is linear in them.</summary>
     public bool IsLinear { get; init; }
 
+    /// <summary>Whether a regression's target records <see cref="Target.IsNeverNegative"/>.</summary>
+    public bool FloorsAtZero { get; init; }
+
     public NgramUse Ngrams { get; init; }
 
     /// <summary>Returns whether so many rows are split and scaled without gathering them.</summary>

@@ -64,10 +64,13 @@ internal sealed class TargetScaleStage : StatisticStage<TargetScaleStage.Values>
         TablePlan plan = draft.Plan;
         ReadingGroup ranks = draft.Table.Group;
         (double mean, double squares) = plan.IsLarge(all.Count) ? SumMoments(values, all.Count, ranks) : GatherMoments(values, ranks);
+        // A model that has learned from negative targets may rightly predict them again.
+        bool isNeverNegative = all.Minimum >= 0 && plan.InitialTarget?.IsNeverNegative != false;
+        Target target = draft.Target with { IsNeverNegative = plan.FloorsAtZero ? isNeverNegative : null };
         // An initial model's weights depend on its scale.
-        if (plan.InitialTarget is not null) return draft.Target with { Mean = (float)mean };
+        if (plan.InitialTarget is not null) return target with { Mean = (float)mean };
         bool checksSkew = MayBeSkewed && !plan.IsLinear && plan.Rules.DetectsSkewedTargets;
-        return TargetStatistics.Scale(draft.Target, checksSkew ? all : null, (float)mean, (float)Math.Sqrt(squares / all.Count));
+        return TargetStatistics.Scale(target, checksSkew ? all : null, (float)mean, (float)Math.Sqrt(squares / all.Count));
     }
 
     /// <summary>The targets of this rank's training rows, except those with a weight of 0.</summary>

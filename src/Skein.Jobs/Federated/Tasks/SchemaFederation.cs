@@ -110,6 +110,8 @@ internal sealed class SchemaFederation : FederatedTask
     protected override PublishedTask Published =>
         new(null, IsPretrained ? Agree(null).Architecture.Model : Model, Schema.ToJson()) { Tokenizer = recipe.Tokenizer, Sites = sites };
 
+    private bool FloorsAtZero { get; init; }
+
     // An edge device would train on its pixels as they are.
     private bool MapsBytes => PixelRange is { IncludesBytes: true };
 
@@ -135,7 +137,8 @@ internal sealed class SchemaFederation : FederatedTask
         if (schema.Image is not null && options.Rules.TrainsFederatedImagesLikePooled) sites = sites.WithImageDefaults(options.Resolved);
         sites = SharedPixelRange.Choose(sites, job, options.Resolved);
         sites = SharedProportions.Choose(sites, job, options);
-        var task = new SchemaFederation(schema.ToJson(), "the schema", options, sites);
+        bool floorsAtZero = schema.Target.Minimum >= 0 && options.ChooseFloor();
+        var task = new SchemaFederation(schema.ToJson(), "the schema", options, sites) { FloorsAtZero = floorsAtZero };
         task.CheckWeights(job);
         if (task.Learner is null) return task;
 
@@ -143,7 +146,10 @@ internal sealed class SchemaFederation : FederatedTask
         sites = sites with { Trees = job.Trees ?? task.recipe.DefaultTrees };
         IReadOnlyList<string> defaults = task.recipe.DefaultTreeOptions;
         if (defaults is not []) sites = sites with { TreeOptions = [.. defaults, .. job.TreeOptions ?? []] };
-        return new(schema.ToJson(), "the schema", options with { Resolved = ResolvedGroup.CreateEmpty() }, sites);
+        return new(schema.ToJson(), "the schema", options with { Resolved = ResolvedGroup.CreateEmpty() }, sites)
+        {
+            FloorsAtZero = floorsAtZero,
+        };
     }
 
     /// <summary>Returns the task of a coordinator, whose model is never a path on this device.</summary>
@@ -336,6 +342,7 @@ internal sealed class SchemaFederation : FederatedTask
             statistics is null ? null : ColumnPooling.Fit(Schema, statistics, recipe.IsLinear, Learner is not null, MinimumGroups));
         if (sites?.Architecture is { } architecture) agreed = agreed with { Architecture = architecture };
         if (sites?.Pixels is { } scaling) agreed = scaling.ApplyTo(agreed);
+        agreed = FederatedFloor.Apply(agreed, Schema, FloorsAtZero ? statistics : null, MinimumGroups);
         Adopt(agreed, own: null);
         if (CountsGroups && statistics is not null && inherited is null) agreed = SharedPreprocessing.Mark(agreed, MinimumGroups);
         return Options.Threshold is null ? agreed : agreed.WithTarget(agreed.ReadTarget().DecidingAt(Options.Threshold));
