@@ -99,6 +99,9 @@ public sealed record Workload
     /// </summary>
     public Func<nn.Module<Tensor, Tensor>, WorkloadData, IReadOnlyDictionary<string, double>>? Evaluate { get; init; }
 
+    /// <summary>Compares a model with the workload's own baseline, wherever <see cref="Evaluate"/> runs; null if it has none.</summary>
+    internal Func<nn.Module<Tensor, Tensor>, WorkloadData, Data.Prediction.BaselineComparison?>? CompareWithBaseline { get; init; }
+
     /// <summary>
     /// Returns the sample indices of each data source, such as a hospital, for use as natural federated clients. Training and test data
     /// have the same sources in the same order, and a source may be empty. Null if the data has a single source.

@@ -48,7 +48,15 @@ internal sealed class AveragePrecision(int maxPerClass = AveragePrecision.UsualP
 
     /// <summary>Returns the metrics' 95 % intervals, by a jackknife over blocks of images; null for a single image.</summary>
     public IReadOnlyDictionary<string, double[]>? Intervals() =>
-        MetricIntervals.Jackknife(Metrics(), [.. Enumerable.Range(0, Math.Min(blocks.Count, Blocks)).Select(Metrics)], Map50, Map50To95);
+        MetricIntervals.Jackknife(Metrics(), [.. ListBlocks().Select(Metrics)], Map50, Map50To95);
+
+    /// <summary>Compares these boxes with a baseline's in the same images and groups; returns null if there are no objects.</summary>
+    public BaselineComparison? CompareWith(AveragePrecision baseline, int images)
+    {
+        return BaselineComparison.Of(Pair(leftOut: -1))?.WithJackknife(new([.. ListBlocks().Select(Pair)], images));
+
+        PairedMetrics Pair(int leftOut) => new(MeasureMap50(leftOut), baseline.MeasureMap50(leftOut));
+    }
 
     /// <summary>Returns the boxes that were found of a class, and whether each matches an object at the overlap with this index.</summary>
     public IEnumerable<(float Score, bool IsHit)> ListBoxes(string label, int overlap) =>
@@ -57,8 +65,7 @@ internal sealed class AveragePrecision(int maxPerClass = AveragePrecision.UsualP
     /// <summary>Returns the metrics, given the classes' average precisions at each overlap.</summary>
     public static OrderedDictionary<string, double> Average(Func<int, IEnumerable<double>> byClass)
     {
-        double[] means =
-            [.. Enumerable.Range(0, Overlaps).Select(at => byClass(at).Where(double.IsFinite).DefaultIfEmpty(double.NaN).Average())];
+        double[] means = [.. Enumerable.Range(0, Overlaps).Select(at => AverageDefined(byClass(at)))];
         return new() { [Map50] = means[0], [Map50To95] = means.Average() };
     }
 
@@ -89,8 +96,15 @@ internal sealed class AveragePrecision(int maxPerClass = AveragePrecision.UsualP
         return sum / Recalls;
     }
 
-    private OrderedDictionary<string, double> Metrics(int leftOut) =>
-        Average(overlap => classes.Values.Select(matches => matches.Precision(overlap, leftOut)));
+    private static double AverageDefined(IEnumerable<double> values) => values.Where(double.IsFinite).DefaultIfEmpty(double.NaN).Average();
+
+    private IEnumerable<int> ListBlocks() => Enumerable.Range(0, Math.Min(blocks.Count, Blocks));
+
+    private IEnumerable<double> MeasureClasses(int overlap, int leftOut) => classes.Values.Select(one => one.Precision(overlap, leftOut));
+
+    private OrderedDictionary<string, double> Metrics(int leftOut) => Average(overlap => MeasureClasses(overlap, leftOut));
+
+    private Dictionary<string, double> MeasureMap50(int leftOut) => new() { [Map50] = AverageDefined(MeasureClasses(0, leftOut)) };
 
     /// <summary>A found box. Each overlap has one bit in <paramref name="Hits"/> and in <paramref name="InCrowd"/>.</summary>
     private readonly record struct Guess(float Score, int Block, int Hits, int InCrowd);

@@ -74,7 +74,7 @@ internal sealed class DetectionPredictor(DetectorSpec spec, DetectBatch detect, 
         foreach ((int at, AnnotatedImage image) in images.Index())
         {
             own.Add(image.Boxes, found[at], groups?[at]);
-            baseline.Add(image.Boxes, spec.Baseline);
+            baseline.Add(image.Boxes, spec.Baseline, groups?[at]);
         }
 
         string[] unknown = [.. own.ByClass.Select(static one => one.Label).Except(spec.Labels)];
@@ -98,6 +98,7 @@ internal sealed class DetectionPredictor(DetectorSpec spec, DetectBatch detect, 
             BaselineMetrics = spec.Baseline is [] ? null : baseline.Metrics(),
             BoxThreshold = spec.Threshold,
             Intervals = own.Intervals(),
+            Comparison = spec.Baseline is [] ? null : own.CompareWith(baseline, images.Length),
             Doubts = [.. warnings.OfType<Notice>()],
             Charts = withCharts ? DetectionCharts.Of(own, images, found, spec) : null,
         };

@@ -16,19 +16,34 @@ namespace Skein.Data.Prediction;
 internal sealed class MetricIntervals(Target target, int rows, byte[]? blocks, ReadingGroup? owners = null)
 {
     private const int MaxScores = 400_000, FewestRows = 1000;
+    private const int WeightField = 0, ModelField = 1, BaselineField = 2, ErrorFields = 3;
     private const double Normal = 1.959964;
 
     private readonly int interval = 1 + (rows / Math.Max(FewestRows, MaxScores / target.Width));
     private readonly byte[]? dependent = AreUsable(blocks ?? [], rows, owners ?? ReadingGroup.Alone) ? blocks : null;
     private readonly long firstRow = owners?.Starts(blocks?.Length ?? 0)[owners.Rank] ?? 0;
+
+    // For each block of a regression, the weight and the squared errors of all rows, because a sample could miss the outlier that decides.
+    private readonly double[] errors = new double[target.IsClassification ? 0 : RowKeys.UnitBlocks * ErrorFields];
     private List<float> scores = [];
+    private Dictionary<string, double>[]? withoutEachBlock;
     private List<(double Truth, int Decision, int Block, double Weight)> kept = [];
+
+    /// <summary>Whether the blocks are periods of time.</summary>
+    public bool IsByTime { get; init; }
 
     /// <summary>The rows of a regression that were kept.</summary>
     public IEnumerable<(float Predicted, double Residual)> Residuals => scores.Zip(kept, static (score, row) => (score, row.Truth - score));
 
+    private int Sampling => dependent is null ? interval : 1;
+
     /// <summary>Adds the rows of the other processes.</summary>
-    public void Merge(ReadingGroup peers) => (scores, kept) = ([.. peers.Concat(scores.ToArray())], [.. peers.Concat(kept.ToArray())]);
+    public void Merge(ReadingGroup peers)
+    {
+        scores = [.. peers.Concat(scores.ToArray())];
+        kept = [.. peers.Concat(kept.ToArray())];
+        if (!target.IsClassification) peers.Sum(errors);
+    }
 
     /// <summary>Adds rows, given by their indices, like an <see cref="Evaluation"/>. Every row must have a known target.</summary>
     public void Add(
@@ -38,10 +53,12 @@ internal sealed class MetricIntervals(Target target, int rows, byte[]? blocks, R
         for (int i = 0; i < indices.Length; i++)
         {
             ulong random = ValidationSplit.Mix((ulong)indices[i]);
-            if ((random >> 32) % (ulong)interval != 0 || weights?[i] == 0) continue;
+            if (weights?[i] == 0) continue;
             ReadOnlySpan<float> row = predictions.Slice(i * target.Width, target.Width);
             int block = dependent?[indices[i] - firstRow]
                 ?? (int)((rows <= RowKeys.UnitBlocks ? (ulong)indices[i] : random) % RowKeys.UnitBlocks);
+            if (!target.IsClassification) AddErrors(block, row[0], truth[i], weights?[i] ?? 1);
+            if ((random >> 32) % (ulong)interval != 0) continue;
             scores.AddRange(row);
             kept.Add((truth[i], target.IsClassification ? decisions?[i] ?? target.Decide(row) : 0, block, weights?[i] ?? 1));
         }
@@ -50,10 +67,18 @@ internal sealed class MetricIntervals(Target target, int rows, byte[]? blocks, R
     /// <summary>Returns the low and the high end for each of the metrics of all rows.</summary>
     public OrderedDictionary<string, double[]> Around(IReadOnlyDictionary<string, double> metrics)
     {
-        int[] present = [.. kept.Select(static row => row.Block).Distinct().Order()];
-        Dictionary<string, double>[] without = target.IsClassification ? ClassMetrics(present) : NumberMetrics(present);
-        int units = dependent is null || present.Length == RowKeys.UnitBlocks ? kept.Count * interval : present.Length;
-        return Around(metrics, without, units, target.IsClassification ? RarestClass() : 0, dependent is null ? interval : 1);
+        Dictionary<string, double>[] without = MeasureWithoutEachBlock();
+        int units = dependent is null || without.Length == RowKeys.UnitBlocks ? kept.Count * interval : without.Length;
+        return Around(metrics, without, units, target.IsClassification ? RarestClass() : 0, Sampling);
+    }
+
+    /// <summary>Returns the blocks on which the model is compared with the baseline of <see cref="Evaluation.BaselineMetrics"/>.</summary>
+    public JackknifeBlocks PairWithBaseline()
+    {
+        if (!target.IsClassification) return new(PairErrors(), kept.Count * interval) { AreConsecutive = IsByTime };
+        PairedMetrics[] pairs =
+            [.. MeasureWithoutEachBlock().Zip(MeasureMajority(), static (model, baseline) => new PairedMetrics(model, baseline))];
+        return new(pairs, kept.Count * interval) { RowsOfRarestClass = RarestClass(), AreConsecutive = IsByTime, Sampling = Sampling };
     }
 
     /// <summary>Returns the intervals of an <see cref="Evaluation"/>'s metrics.</summary>
@@ -112,15 +137,24 @@ internal sealed class MetricIntervals(Target target, int rows, byte[]? blocks, R
     /// <summary>Returns the interval of a share of independent rows.</summary>
     public static double[] OfShare(double share, long rows) => Wilson(share, rows, Normal);
 
-    // One group says nothing about the next, but its rows still give a lower bound of the uncertainty.
-    private static bool AreUsable(byte[] blocks, int rows, ReadingGroup owners) =>
-        owners.Starts(blocks.Length)[^1] == rows && owners.Concat(blocks.Distinct().ToArray()).Distinct().Count() > 1;
-
-    private static double VarianceOf(double[] withoutEachBlock)
+    /// <summary>Returns the jackknife's variance of a value.</summary>
+    public static double VarianceOf(double[] withoutEachBlock)
     {
         (double mean, int blocks) = (withoutEachBlock.DefaultIfEmpty().Average(), withoutEachBlock.Length);
         return withoutEachBlock.Sum(one => Math.Pow(one - mean, 2)) * Math.Max(0, blocks - 1) / Math.Max(1, blocks);
     }
+
+    /// <summary>The 97.5 % quantile of Student's t distribution (Abramowitz and Stegun 26.7.5).</summary>
+    public static double StudentQuantile(double degrees) => degrees switch
+    {
+        <= 1 => 12.706,
+        2 => 4.303,
+        _ => Normal + ((2.372272 + ((2.822499 + ((2.555850 + (1.589534 / degrees)) / degrees)) / degrees)) / degrees),
+    };
+
+    // One group says nothing about the next, but its rows still give a lower bound of the uncertainty.
+    private static bool AreUsable(byte[] blocks, int rows, ReadingGroup owners) =>
+        owners.Starts(blocks.Length)[^1] == rows && owners.Concat(blocks.Distinct().ToArray()).Distinct().Count() > 1;
 
     // Symmetric on the logarithmic scale, which keeps an error positive and allows for its skew.
     private static double[] Scaled(double value, double margin)
@@ -136,15 +170,58 @@ internal sealed class MetricIntervals(Target target, int rows, byte[]? blocks, R
         return [Math.Max(0, (center - margin) / (1 + added)), Math.Min(1, (center + margin) / (1 + added))];
     }
 
-    /// <summary>The 97.5 % quantile of Student's t distribution (Abramowitz and Stegun 26.7.5).</summary>
-    private static double StudentQuantile(double degrees) => degrees switch
-    {
-        <= 1 => 12.706,
-        2 => 4.303,
-        _ => Normal + ((2.372272 + ((2.822499 + ((2.555850 + (1.589534 / degrees)) / degrees)) / degrees)) / degrees),
-    };
-
     private int RarestClass() => interval * kept.CountBy(static row => row.Truth).Select(static one => one.Value).DefaultIfEmpty().Min();
+
+    private int[] ListBlocks() => [.. kept.Select(static row => row.Block).Distinct().Order()];
+
+    private Dictionary<string, double>[] MeasureWithoutEachBlock() =>
+        withoutEachBlock ??= target.IsClassification ? ClassMetrics(ListBlocks()) : NumberMetrics(ListBlocks());
+
+    private void AddErrors(int block, float predicted, double truth, double weight)
+    {
+        Span<double> sums = errors.AsSpan(block * ErrorFields, ErrorFields);
+        sums[WeightField] += weight;
+        sums[ModelField] += weight * (predicted - truth) * (predicted - truth);
+        sums[BaselineField] += weight * (target.Baseline - truth) * (target.Baseline - truth);
+    }
+
+    private PairedMetrics[] PairErrors()
+    {
+        double[][] present = [.. errors.Chunk(ErrorFields).Where(static block => block[WeightField] > 0)];
+        return Array.ConvertAll(present, skipped => Pair(Array.FindAll(present, block => block != skipped)));
+
+        static PairedMetrics Pair(double[][] sums)
+        {
+            double weight = sums.Sum(static block => block[WeightField]);
+            return new(Measure(ModelField), Measure(BaselineField), weight);
+
+            Dictionary<string, double> Measure(int field) => new() { ["rmse"] = Math.Sqrt(sums.Sum(block => block[field]) / weight) };
+        }
+    }
+
+    /// <summary>Returns the metrics of always predicting the training data's most frequent class, without each block in turn.</summary>
+    private IEnumerable<Dictionary<string, double>> MeasureMajority()
+    {
+        int majority = target.Shares.Count == 0 ? 0 : target.Shares.Index().MaxBy(static share => (float)share.Item).Index;
+        var weights = new double[RowKeys.UnitBlocks * target.Width];
+        foreach ((double truth, _, int block, double weight) in kept) weights[(block * target.Width) + (int)truth] += weight;
+        double[][] byBlock = [.. weights.Chunk(target.Width)];
+        double[] all = [.. Enumerable.Range(0, target.Width).Select(label => byBlock.Sum(block => block[label]))];
+        foreach (int skipped in ListBlocks())
+        {
+            double[] rest = [.. all.Zip(byBlock[skipped], static (total, own) => total - own)];
+            double accuracy = rest[majority] / rest.Sum();
+            int classes = rest.Where((weight, label) => weight > 0 || label == majority).Count();
+            yield return new()
+            {
+                ["accuracy"] = accuracy,
+                ["auc"] = 0.5,
+                // Only two classes are compared by the average precision, and only more by F1.
+                ["average_precision"] = rest[target.PositiveClass] / rest.Sum(),
+                ["f1"] = 2 * accuracy / (1 + accuracy) / classes,
+            };
+        }
+    }
 
     /// <summary>Returns the rows by their score for a class, highest first.</summary>
     private (byte Block, byte IsOfClass, bool EndsTie, float Weight)[] Ranked(int label)

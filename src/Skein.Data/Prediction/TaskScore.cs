@@ -12,6 +12,8 @@ public sealed class TaskScore
     {
         (Evaluation, Target, Intervals) = (evaluation, evaluation.Target.Name, evaluation.Intervals?.Around(Metrics));
         (Baseline, BaselineMetrics) = (MetricTable.BaselineOf(Metrics), evaluation.BaselineMetrics());
+        Comparison = BaselineComparison.Of(new PairedMetrics(Metrics, BaselineMetrics), evaluation);
+        if (evaluation.Intervals is { } blocks) Comparison = Comparison?.WithJackknife(blocks.PairWithBaseline());
         if (evaluation.OfCases is { } cases) AddCases(cases);
     }
 
@@ -56,7 +58,14 @@ public sealed class TaskScore
     /// <summary>The score that a detector's predicted boxes must exceed, or null.</summary>
     internal float? BoxThreshold { get; init; }
 
-    /// <summary>The result of an <see cref="UnseenScore"/>, or null.</summary>
+    /// <summary>The evidence for a verdict; by default the first metric, without an interval. Null without a baseline.</summary>
+    internal BaselineComparison? Comparison
+    {
+        get => field ?? (BaselineMetrics is null ? null : BaselineComparison.Of(new PairedMetrics(Metrics, BaselineMetrics)));
+        set;
+    }
+
+    /// <summary>The metrics on the rows that do not repeat the training data, if only some do; otherwise null.</summary>
     internal IReadOnlyDictionary<string, double>? UnseenMetrics { get; set; }
 
     /// <summary>The importance of a table model's columns, or null.</summary>
@@ -73,6 +82,15 @@ public sealed class TaskScore
 
     /// <summary>The data of the task's own charts in the report, or null.</summary>
     internal JsonObject? Charts { get; set; }
+
+    /// <summary>Records that some rows repeat the training data, so that only the others are compared with the baseline.</summary>
+    /// <param name="unseen">The score of the others; null if there are none.</param>
+    internal void AddUnseen(TaskScore? unseen)
+    {
+        UnseenMetrics = unseen?.Metrics;
+        if (unseen?.Comparison is { } ofUnseen) Comparison = ofUnseen with { Rows = ComparedRows.Unseen };
+        else if (Comparison is { } ofAll) Comparison = ofAll with { Rows = ComparedRows.Seen };
+    }
 
     /// <summary>Adds the metrics of the patients or series that a classifier's images belong to.</summary>
     internal void AddCases(Evaluation cases)

@@ -10,9 +10,10 @@ namespace Skein.Data.Prediction;
 /// <param name="target">The model's target.</param>
 /// <param name="seen">The <see cref="RowKeys.Seen"/> of this rank's rows.</param>
 /// <param name="firstRow">The index of the first of those rows.</param>
-internal sealed class UnseenScore(Target target, bool[] seen, long firstRow)
+/// <param name="intervals">Has the blocks of all test rows, and no rows yet.</param>
+internal sealed class UnseenScore(Target target, bool[] seen, long firstRow, MetricIntervals intervals)
 {
-    private readonly Evaluation evaluation = new(target);
+    private readonly Evaluation evaluation = new(target) { Intervals = intervals };
 
     /// <summary>Adds the unseen rows of a batch, and passes the batch on.</summary>
     public ScoredBatch Observe(ScoredBatch batch)
@@ -22,6 +23,7 @@ internal sealed class UnseenScore(Target target, bool[] seen, long firstRow)
         int width = batch.Predictions.Length / batch.Rows.Length;
         float[] predictions = [.. rows.SelectMany(row => new ArraySegment<float>(batch.Predictions, row * width, width))];
         evaluation.Add(predictions, Take(batch.Truth)!, Take(batch.Weights), Take(batch.Decisions));
+        intervals.Add(Take(batch.Rows)!, predictions, Take(batch.Truth)!, Take(batch.Weights), Take(batch.Decisions));
         return batch;
 
         bool IsCounted(int row) => !seen[batch.Rows[row] - firstRow] && batch.Weights?[row] != 0;
@@ -29,10 +31,10 @@ internal sealed class UnseenScore(Target target, bool[] seen, long firstRow)
         T[]? Take<T>(T[]? all) => all is null ? null : Array.ConvertAll(rows, row => all[row]);
     }
 
-    /// <summary>Returns the metrics of all ranks; null if no unseen row has any weight. Collective.</summary>
-    public IReadOnlyDictionary<string, double>? Finish(ReadingGroup peers)
+    /// <summary>Returns the score of all ranks; null if no unseen row has any weight. Collective.</summary>
+    public TaskScore? Finish(ReadingGroup peers)
     {
         evaluation.Merge(peers);
-        return evaluation.Rows == 0 ? null : evaluation.Metrics();
+        return evaluation.Rows == 0 ? null : new(evaluation);
     }
 }

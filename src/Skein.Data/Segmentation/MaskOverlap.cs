@@ -80,21 +80,24 @@ internal sealed class MaskOverlap(IReadOnlyList<string> labels)
     /// <param name="independent">Independent parts of these sums, for the intervals; or null.</param>
     public TaskScore ToScore(string unit, IEnumerable<MaskOverlap>? independent = null)
     {
-        OrderedDictionary<string, double> metrics = Measure(ModelPair, Counted);
+        PairedMetrics metrics = MeasureBoth();
         var dealt = (independent ?? []).Index().GroupBy(static one => one.Index % Blocks, static one => one.Item);
         MaskOverlap[] blocks = [.. dealt.Select(block => Sum(labels, block))];
-        var withoutEach = Array.ConvertAll(blocks, block => Sum(labels, blocks.Except([block])).Measure(ModelPair, Counted));
+        PairedMetrics[] withoutEach = Array.ConvertAll(blocks, block => Sum(labels, blocks.Except([block])).MeasureBoth());
         string[] absent = [.. labels.Skip(1).Except(from one in ByClass where one.Volumes > 0 select one.Label)];
         string warning = $"no scored mask has {Csv.NameLookup.List(absent)}, so the metrics cannot show that it is found: add {unit}";
-        return new(Volumes, metrics)
+        return new(Volumes, metrics.Model)
         {
             Unit = unit,
             Baseline = "marking every pixel",
-            BaselineMetrics = Measure(BaselinePair, Present),
-            Intervals = MetricIntervals.Jackknife(metrics, withoutEach, [.. metrics.Keys]),
+            BaselineMetrics = metrics.Baseline,
+            Intervals = MetricIntervals.Jackknife(metrics.Model, [.. withoutEach.Select(static one => one.Model)], [.. metrics.Model.Keys]),
+            Comparison = BaselineComparison.Of(metrics)?.WithJackknife(new(withoutEach, Volumes)),
             Doubts = absent is [] ? [] : [new(NoticeCode.FewHeldOut, warning)],
         };
     }
+
+    private PairedMetrics MeasureBoth() => new(Measure(ModelPair, Counted), Measure(BaselinePair, Present));
 
     private IEnumerable<(string Label, long Volumes, double Dice, double Iou)> Average(int pair, int divisor) =>
         from label in Enumerable.Range(1, labels.Count - 1)

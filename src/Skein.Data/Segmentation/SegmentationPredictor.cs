@@ -59,11 +59,20 @@ internal sealed class SegmentationPredictor(SegmenterSpec spec, Func<byte[], flo
     public TaskScore Summarize(MaskOverlap[] results, RowKeys? keys = null)
     {
         string unit = spec.Neighbors > 0 ? "volumes" : "images";
-        MaskOverlap[] groups = [.. results.Index().GroupBy(one => keys?.Units?[one.Index] ?? 0, static one => one.Item).Select(Sum)];
-        // One group says nothing about the next, but its images still give a lower bound of the uncertainty.
-        TaskScore score = Sum(results).ToScore(unit, groups.Length > 1 ? groups : results);
-        if (keys?.Seen is { } seen) score.UnseenMetrics = Sum(results.Where((_, at) => !seen[at])).ToScore(unit).Metrics;
+        int[] all = [.. Enumerable.Range(0, results.Length)];
+        TaskScore score = ScoreImages(all);
+        if (keys?.Seen is not { } seen) return score;
+        int[] unseen = Array.FindAll(all, at => !seen[at]);
+        score.AddUnseen(unseen is [] ? null : ScoreImages(unseen));
         return score;
+
+        TaskScore ScoreImages(int[] images)
+        {
+            MaskOverlap[] chosen = Array.ConvertAll(images, at => results[at]);
+            MaskOverlap[] groups = [.. images.GroupBy(at => keys?.Units?[at] ?? 0, at => results[at]).Select(Sum)];
+            // One group says nothing about the next, but its images still give a lower bound of the uncertainty.
+            return Sum(chosen).ToScore(unit, groups.Length > 1 ? groups : chosen);
+        }
 
         MaskOverlap Sum(IEnumerable<MaskOverlap> parts) => MaskOverlap.Sum(spec.Classes.Labels, parts);
     }

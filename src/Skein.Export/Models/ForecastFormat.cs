@@ -51,7 +51,7 @@ internal sealed class ForecastFormat(ModelDescription description) : TaskFormat
         };
 
         IReadOnlyDictionary<string, double> MetricsOf(ForecastPredictor predictor) =>
-            backtest?.Score(predictor.Forecaster, [], ReadingGroup.Alone, options.CancellationToken).Metrics
+            backtest?.Score(predictor.Forecaster.PredictSeries, [], ReadingGroup.Alone, options.CancellationToken).Metrics
             ?? new Dictionary<string, double>();
 
         float[] Compared(float[] features, int rows)

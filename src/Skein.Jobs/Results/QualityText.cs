@@ -22,14 +22,14 @@ internal static class QualityText
         DescribeUnseen(run),
         run.Refitted && run.Validation?.Folds is null ? "the saved model was trained again on all rows" : null,
         "",
-        Verdict.Describe(run),
+        run.Verdict?.Text,
         Verdict.ExplainAccuracy(run),
         DescribeDecisions(run),
         DescribeThreshold(run),
     ];
 
     /// <summary>Returns the same table for a run that is not <see cref="IsMeasured"/>, such as a named workload's.</summary>
-    public static string[] DescribeBriefly(TrainSummary run)
+    public static string?[] DescribeBriefly(TrainSummary run)
     {
         OrderedDictionary<string, double> metrics = ListScores(run);
         foreach ((string name, double value) in run.WorkloadMetrics?.ToArray() ?? []) metrics[name] = value;
@@ -38,8 +38,10 @@ internal static class QualityText
             ? ("loss", run.GuessingLoss, "guessing by frequency")
             : ("rmse", run.BaselineRmseGlobalMean, $"the mean rating; biases alone reach {run.BaselineRmseBiases:0.0000}");
         Dictionary<string, double>? baseline = naive is null ? null : new() { [metric] = naive.Value };
+        if (run.BaselineMetrics is { } stored) baseline = new(stored);
         string title = run.TestData == "devices" ? "the devices' test data" : "held-out data";
-        return Frame(metrics, MetricTable.Format(title, metrics, baseline, run.TestIntervals, run.InitialMetrics, baselineName));
+        string table = MetricTable.Format(title, metrics, baseline, run.TestIntervals, run.InitialMetrics, baselineName);
+        return [.. Frame(metrics, table), DescribeUnseen(run), run.Verdict?.Text];
     }
 
     /// <summary>Returns the table with only the scores that a private federation's epsilon covers.</summary>
@@ -78,7 +80,7 @@ internal static class QualityText
         { } best => $"saved: step {best:N0} of {run.Steps:N0}, which had the lowest validation loss",
     };
 
-    public static string? DescribeUnseen(TrainSummary run)
+    private static string? DescribeUnseen(TrainSummary run)
     {
         if (run.UnseenTestMetrics is not { } metrics) return null;
         IEnumerable<string> values = OmitLoss(metrics).Select(static metric => $"{metric.Key} {metric.Value:0.0000}");
@@ -108,7 +110,7 @@ internal static class QualityText
     {
         null => null,
         // A classifier has no unit.
-        var min when run.TestUnit is not null => $"Its predictions must score above {min:G3}.",
+        var min when run.TestUnit is not null => $"It keeps boxes that score above {min:G3}.",
         var min => $"It predicts {NamePositive(run)} from a probability of {min:G3} upwards.",
     };
 

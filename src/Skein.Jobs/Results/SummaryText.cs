@@ -99,7 +99,7 @@ internal static class SummaryText
         run.Invocations is null ? null
             : $"{run.Invocations} invocations ({run.Retries} retries): {run.FunctionSeconds:0.0} function-seconds{Cost(run.FunctionCost)}; "
                 + $"on processes about {run.ProcessSeconds:0.0} process-seconds{Cost(run.ProcessCost)}",
-        .. QualityText.IsMeasured(run) ? QualityText.Describe(run) : [.. QualityText.DescribeBriefly(run), QualityText.DescribeUnseen(run)],
+        .. QualityText.IsMeasured(run) ? QualityText.Describe(run) : QualityText.DescribeBriefly(run),
         ComparedClients(run) ?? ScoredClients(run),
         DescribeValidation(run),
         run.PausedAt is null ? run.EarlyStop : $"paused after step {run.Steps}: continue with --resume",

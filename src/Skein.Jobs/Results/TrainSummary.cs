@@ -455,6 +455,9 @@ public sealed record TrainSummary
     /// </summary>
     public IReadOnlyDictionary<string, double>? BaselineMetrics { get; init; }
 
+    /// <summary>Whether the model is better than its baseline. Null without a baseline, and in the summaries of earlier releases.</summary>
+    public BaselineVerdict? Verdict { get; init; }
+
     /// <summary>
     /// For a fine-tuned language model, the <see cref="TestLoss"/> of the model that it started from: the base model, or that of
     /// <see cref="JobSpec.InitFrom"/>.
@@ -610,6 +613,7 @@ public sealed record TrainSummary
         Target = score.Target,
         Baseline = score.Evaluation is null ? score.Baseline : null,
         BaselineMetrics = score.BaselineMetrics,
+        Verdict = Jobs.Verdict.Decide(score, score.Loss ?? TestLoss),
         DecisionThreshold = score.Evaluation?.Target.Threshold ?? score.BoxThreshold,
         TestCharts = score.Evaluation is null ? null : EvaluationCharts.Of(score.Evaluation),
         TestResiduals = score.Evaluation is null ? null : ResidualCharts.Of(score.Evaluation),

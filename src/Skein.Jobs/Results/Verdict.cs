@@ -1,81 +1,107 @@
 using Skein.Data.Prediction;
+using Skein.Workloads;
+using Skein.Workloads.Tasks;
 
 namespace Skein.Jobs;
 
-/// <summary>Says whether a model beats its baseline, by the same metric and rule as the report (<c>result.js</c>).</summary>
-/// <remarks>
-/// It compares <c>rmse</c> for a regression, <c>auc</c> for two classes and <c>accuracy</c> for more. If one class has over 80% of the
-/// rows, it compares <c>average_precision</c> for a rare positive class, and <c>f1</c> for more than two classes.
-/// </remarks>
+/// <summary>Decides whether a model beats its baseline. The summary stores the result, which the terminal and the report show.</summary>
 internal static class Verdict
 {
-    // If one class has more than this share of the rows, accuracy rewards ignoring the others.
-    private const double DominantShare = 0.8;
-
     // A log loss of this many times that of guessing outweighs a good ranking.
     private const double FarAboveGuessing = 1.5;
 
     public static bool HasLossFarAboveGuessing(TrainSummary run) => run.TestLoss > FarAboveGuessing * run.GuessingLoss;
 
-    /// <summary>Returns one sentence; null if there is nothing to compare.</summary>
-    public static string? Describe(TrainSummary run)
+    /// <summary>Judges a task's score; returns null if it has no baseline.</summary>
+    /// <param name="score">The score.</param>
+    /// <param name="loss">The test loss; NaN if it is unknown.</param>
+    public static BaselineVerdict? Decide(TaskScore score, double loss)
     {
-        if (run is not { TestMetrics: { Count: > 0 } metrics, BaselineMetrics: { } baselines }) return null;
-        string metric = ChooseMetric(run, metrics);
-        if (metric == "false_alarm_rate")
+        if (score.Comparison is not { } comparison) return null;
+        return Decide(comparison, loss, score.Evaluation is { } evaluation ? Guessing.Score(evaluation)?.Loss : null);
+    }
+
+    /// <summary>Judges a comparison and, for a classifier, its log loss beside that of guessing.</summary>
+    public static BaselineVerdict Decide(BaselineComparison comparison, double loss = double.NaN, double? guessingLoss = null)
+    {
+        if (comparison.Metric == "false_alarm_rate")
         {
-            return "Only labeled anomalies can show whether the detector beats the baseline: skein evaluate takes them with --target.";
+            return Abstain(
+                "Only labeled anomalies can show whether the detector beats the baseline: skein evaluate takes them with --target.");
         }
 
-        if (run is { BaselineLoss: not null, Improved: null })
+        string figures = $"{comparison.Metric} {Contrast(comparison.Model, comparison.Baseline)}";
+        string rows = comparison.Rows == ComparedRows.Unseen ? " on the test data that it has not seen" : "";
+        if (!(comparison.Gain > 0)) return Conclude("not-better", $"The model does not beat the baseline{rows}: {figures}.");
+        if (comparison.Rows == ComparedRows.Seen)
         {
-            return "All test examples were trained on, so they cannot show whether the model beats the baseline.";
+            return Abstain("The test data repeats the training data, so it cannot show whether the model beats the baseline.");
         }
 
-        if (run is { Improved: { } improved, UnseenTestMetrics: not null })
+        if (loss > FarAboveGuessing * guessingLoss)
         {
-            return $"On the test examples that were not trained on, the model {(improved ? "beats" : "does not beat")} the baseline.";
+            string losses = $"log loss {Contrast(loss, guessingLoss!.Value)}";
+            return Conclude(
+                "overconfident", $"The model's probabilities are worse than the baseline's: {losses}, despite {figures}{rows}.");
         }
 
-        double value = metrics[metric];
-        double baseline = baselines.GetValueOrDefault(metric, double.NaN);
-        if (double.IsNaN(value) || double.IsNaN(baseline)) return null;
-
-        bool isBetter = run.Improved ?? (metric is "rmse" or "mae" or "mase" ? value < baseline : value > baseline);
-        bool mayBeChance = run.TestIntervals?.GetValueOrDefault(metric) is [var low, var high] && low <= baseline && baseline <= high;
-        string figures = $"{metric} {MetricTable.Text(value)} against {MetricTable.Text(baseline, beside: value)}";
-        if (!isBetter) return $"The model does not beat the baseline: {figures}.";
-        if (HasLossFarAboveGuessing(run))
+        return comparison.Interval switch
         {
-            string losses = $"log loss {MetricTable.Text(run.TestLoss)} against {MetricTable.Text(run.GuessingLoss!.Value)}";
-            return $"The model's probabilities are worse than the baseline's: {losses}, despite {figures}.";
+            null => Conclude("unclear", $"The model scores better than the baseline{rows}: {figures}, but no interval rules out chance."),
+            { Low: > 0 } => Conclude("better", $"The model beats the baseline{rows}: {figures}."),
+            _ => Conclude("unclear", $"The model does not clearly beat the baseline{rows}: {figures}, which could be chance."),
+        };
+
+        BaselineVerdict Abstain(string text) => new() { Outcome = "unknown", Metric = comparison.Metric, Text = text };
+
+        BaselineVerdict Conclude(string outcome, string text) => new()
+        {
+            Outcome = outcome,
+            Metric = comparison.Metric,
+            Gain = comparison.Gain,
+            GainInterval = comparison.Interval is { } ends ? [ends.Low, ends.High] : null,
+            Text = text,
+        };
+    }
+
+    /// <summary>Adds the baseline and the verdict of a built-in classifier or GPT, which only its trainer measures.</summary>
+    /// <param name="run">The summary, with any <see cref="TrainSummary.GuessingLoss"/>.</param>
+    /// <param name="data">The job's data.</param>
+    public static TrainSummary CompareWithGuessing(TrainSummary run, TaskData data)
+    {
+        if (run is not { TestMetrics: null, GuessingLoss: { } guessingLoss }) return run;
+        TrainingData splits = data.Splits!;
+        if (run.TestAccuracy is not { } accuracy || run.Perplexity is not null)
+        {
+            double loss = run.UnseenTestMetrics?["loss"] ?? run.TestLoss;
+            return run with { Verdict = Decide(new BaselineComparison("loss", loss, guessingLoss) { Rows = FindComparedText(data) }) };
         }
 
-        return mayBeChance
-            ? $"The model does not clearly beat the baseline: {figures}, which could be chance."
-            : $"The model beats the baseline: {figures}.";
+        if (Guessing.Estimate(splits.Test) is not { } guessing) return run;
+        BaselineComparison comparison = new BaselineComparison("accuracy", accuracy, guessing.Accuracy).WithSeparateIntervals(
+            MetricIntervals.OfShare(accuracy, splits.Test.Count), MetricIntervals.OfShare(guessing.Accuracy, guessing.Labels));
+        return run with
+        {
+            BaselineMetrics = new OrderedDictionary<string, double> { ["accuracy"] = guessing.Accuracy, ["loss"] = guessingLoss },
+            Verdict = Decide(comparison, run.TestLoss, guessingLoss),
+        };
+    }
+
+    /// <summary>Returns the part of a language model's test split that decides.</summary>
+    public static ComparedRows FindComparedText(TaskData data)
+    {
+        if (data.Splits!.UnseenTest is not null) return ComparedRows.Unseen;
+        return data.HeldOut.IsGiven && data.Splits.Audit?.Seen is not null ? ComparedRows.Seen : ComparedRows.All;
     }
 
     /// <summary>Explains why the verdict ignores an accuracy below the baseline's; null if there is no such conflict.</summary>
     public static string? ExplainAccuracy(TrainSummary run)
     {
-        if (run.TestMetrics is not { Count: > 0 } metrics) return null;
         bool isLower = run.TestAccuracy < run.BaselineMetrics?.GetValueOrDefault("accuracy");
-        bool suitsRareClasses = ChooseMetric(run, metrics) is "average_precision" or "f1";
+        bool suitsRareClasses = run.Verdict?.Metric is "average_precision" or "f1";
         return isLower && suitsRareClasses ? "The baseline has the higher accuracy, but it never finds a rare class." : null;
     }
 
-    // The suited metric is absent if the held-out rows lack a class.
-    private static string ChooseMetric(TrainSummary run, IReadOnlyDictionary<string, double> metrics) =>
-        ChooseClassMetric(run) is { } suited && metrics.ContainsKey(suited) ? suited : metrics.Keys.First();
-
-    private static string? ChooseClassMetric(TrainSummary run)
-    {
-        if (run.TestCharts is not { } charts) return null;
-        long[] rows = [.. charts.Confusion.Select(static row => row.Sum())];
-        bool hasDominantClass = rows.Max() > DominantShare * run.TestRows;
-        if (rows.Length != 2) return hasDominantClass ? "f1" : null;
-        string commonest = charts.Labels[Array.IndexOf(rows, rows.Max())];
-        return hasDominantClass && commonest != charts.PositiveLabel ? "average_precision" : "auc";
-    }
+    private static string Contrast(double value, double baseline) =>
+        $"{MetricTable.Text(value)} against {MetricTable.Text(baseline, beside: value)}";
 }

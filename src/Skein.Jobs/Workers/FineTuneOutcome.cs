@@ -9,7 +9,11 @@ namespace Skein.Jobs;
 /// <summary>A language model's losses on the test split.</summary>
 /// <param name="All">The loss on all of its examples.</param>
 /// <param name="Unseen">The loss on <see cref="Workloads.TrainingData.UnseenTest"/>, or null.</param>
-internal sealed record TestLosses(double All, double? Unseen);
+internal sealed record TestLosses(double All, double? Unseen)
+{
+    /// <summary>The loss on each of its <see cref="TextBlocks"/>; none if they were not measured.</summary>
+    public double[] Blocks { get; init; } = [];
+}
 
 /// <summary>Says whether training has improved a language model, and what to do if it has not.</summary>
 /// <param name="Samples">The size of the test split.</param>
@@ -21,8 +25,8 @@ internal sealed record FineTuneOutcome(long Samples, TestLosses Before, TestLoss
     // Another number of workers rounds differently, which must not count as progress.
     private const double Rounding = 1e-5;
 
-    /// <summary>Whether the user's test data repeats training examples, so that its loss cannot show an improvement.</summary>
-    public bool TestsOnTrainingRows { get; init; }
+    /// <summary>The examples that decide.</summary>
+    public ComparedRows Rows { get; init; }
 
     /// <summary>The sizes of the held-out splits.</summary>
     public ScoredText? Text { get; init; }
@@ -39,7 +43,7 @@ internal sealed record FineTuneOutcome(long Samples, TestLosses Before, TestLoss
         get
         {
             bool hasFallen = BestStep != 0 && Judged.After < Judged.Before * (1 - Rounding);
-            return hasFallen && TestsOnTrainingRows && !JudgesUnseen ? null : hasFallen;
+            return hasFallen && Rows == ComparedRows.Seen ? null : hasFallen;
         }
     }
 
@@ -60,6 +64,7 @@ internal sealed record FineTuneOutcome(long Samples, TestLosses Before, TestLoss
         UnseenMetrics = After.Unseen is { } unseen ? LanguageUsage.ListMetrics(unseen, Text?.UnseenTest) : null,
         Baseline = NameBaseline(job),
         BaselineMetrics = LanguageUsage.ListMetrics(Before.All, Text?.Test),
+        Comparison = CompareLosses(),
         Doubts = BestStep == 0 ? [WarnOfUnchanged(job)] : IsImproved == false ? [WarnOfLoss(job)] : [],
         Charts = new() { ["fine_tuning"] = ToChart(job) },
     };
@@ -76,6 +81,14 @@ internal sealed record FineTuneOutcome(long Samples, TestLosses Before, TestLoss
     }
 
     private static string Advise(PreparedJob job) => $"add data, or use a --learning-rate below {job.Plan.LearningRate:G2}";
+
+    private BaselineComparison CompareLosses()
+    {
+        (double before, double after) = Judged;
+        // Rounding alone may lower the loss of unchanged weights.
+        if (IsImproved == false) return new("loss", Math.Max(after, before), before) { Rows = Rows };
+        return TextBlocks.Compare(after, before, After.Blocks, Before.Blocks) with { Rows = Rows };
+    }
 
     private Notice WarnOfLoss(PreparedJob job)
     {

@@ -34,6 +34,7 @@ internal sealed class NetworkFit : WorkerFit
     private string? accountTable;
     private EvaluationReport? test;
     private EvaluationReport? unseenTest;
+    private double[] blockLosses = [];
 
     private NetworkFit(Worker worker, JoinedStrategy job, string? run, BalanceMode balance, double? flopsPerSample)
         : base(worker, job, run)
@@ -68,7 +69,7 @@ internal sealed class NetworkFit : WorkerFit
         if (Recording.OwnedDirectory is not null) WorkerShare.NoteUndivided(worker);
         if (Recording.OwnedDirectory is not null) BFloat16Advice.NoteUnused(options, flopsPerSample);
         bool measuresStart = Splits.BaseComparison is not null && options.Strategy.Traits.CanValidate;
-        start = measuresStart ? new(Splits, MeasureStart, AnsweringModel) : null;
+        start = measuresStart ? new(Splits, TextBlocks.Cut(Splits, heldOutLinks), MeasureStart, AnsweringModel) : null;
         // The guard is last, so that the step that ends the run is recorded.
         ITrainerCallback?[] callbacks = [turns, quantization, pruning, pause, Recording, start, Progress, guard];
         bool isLimitedByFolds = worker.Folds is not null && worker.MaxSteps != spec.MaxSteps;
@@ -208,6 +209,7 @@ internal sealed class NetworkFit : WorkerFit
         bool isLeftToScoring = NetworkSaving.MeasuresLoss(Options);
         // As an evaluation would, in case the fit was skipped because its checkpoint had completed it.
         if (isLeftToScoring) Job.Strategy.SynchronizeBuffers();
+        blockLosses = await TextBlocks.EvaluateAsync(Splits, block => EvaluateAsync(block, cancellationToken), heldOutLinks);
         bool validates = !isLeftToScoring && Data.Options is { ValidationMetrics: true, ScoredFits: null };
         TrainingData? heldOut = validates ? Splits with { Test = Splits.Validation!.Data } : null;
         EvaluationReport? validation = heldOut is null ? null : await EvaluateAsync(heldOut.Test, cancellationToken);
@@ -224,6 +226,7 @@ internal sealed class NetworkFit : WorkerFit
         IReadOnlyDictionary<string, double>? bySource = await EvaluateSourcesAsync(cancellationToken);
         // Before the next collective, so that the other ranks are still there.
         IReadOnlyDictionary<string, double>? own = Evaluate(Splits), ownHeldOut = heldOut is null ? null : Evaluate(heldOut);
+        BaselineComparison? comparison = own is null ? null : Options.Workload.CompareWithBaseline?.Invoke(Worker.Model, Splits.InMemory());
         var devices = DeviceUsage.Measure(Options, Job.Strategy, Worker.Device, flopsPerSample);
         if (Recording.OwnedDirectory is not null) CoreAdvice.NoteIdleCores(Options, Report!, devices);
         accountTable = account is null ? null : AccountTable.Gather(Job.Strategy, account);
@@ -242,6 +245,7 @@ internal sealed class NetworkFit : WorkerFit
                 UnseenTestMetrics = unseenTest is null ? null : MetricsOf(unseenTest, own: null, Splits.ScoredText?.UnseenTest),
                 BitsPerByte = test is null ? null : Splits.ScoredText?.Test.ToBitsPerByte(test.Loss),
                 BitsPerByteBySource = bySource,
+                Verdict = comparison is null ? null : Verdict.Decide(comparison),
             },
             Options.Workload));
     }
@@ -305,9 +309,7 @@ internal sealed class NetworkFit : WorkerFit
     {
         if (Data.Options.Initial is not null || (Splits.BaseComparison is not null && start is null))
         {
-            EvaluationReport? all = await saving.EvaluateStartAsync(Splits.Test);
-            EvaluationReport? unseen = Splits.UnseenTest is { } rows ? await saving.EvaluateStartAsync(rows) : null;
-            return all is null ? null : new(all.Loss, unseen?.Loss);
+            return await saving.EvaluateStartAsync();
         }
 
         if (start is { HasOtherTestData: true } && Recording.OwnedDirectory is not null)
@@ -321,10 +323,10 @@ internal sealed class NetworkFit : WorkerFit
 
     private FineTuneOutcome Compare(BaseComparison comparison, TestLosses starting)
     {
-        var outcome = new FineTuneOutcome(test!.Samples, starting, new(test.Loss, unseenTest?.Loss), BestStep)
+        var outcome = new FineTuneOutcome(test!.Samples, starting, new(test.Loss, unseenTest?.Loss) { Blocks = blockLosses }, BestStep)
         {
             Text = Splits.ScoredText,
-            TestsOnTrainingRows = Data.HeldOut.IsGiven && Splits.Audit?.Seen is not null,
+            Rows = Verdict.FindComparedText(Data),
             // Without a validation split, --evaluate-every measures the test split.
             Validations = Splits.Validation is null ? [] : Report!.Evaluations,
         };

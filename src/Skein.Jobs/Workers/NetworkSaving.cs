@@ -1,6 +1,5 @@
 using Skein.Data;
 using Skein.Training;
-using Skein.Training.Data;
 using Skein.Workloads;
 using Skein.Workloads.Tasks;
 using static TorchSharp.torch;
@@ -53,11 +52,11 @@ internal sealed class NetworkSaving(Worker worker, Trainer trainer, string? fold
         return new(folder, description);
     }
 
-    /// <summary>Loads the model that training started from, and returns its loss on the ranks that score; otherwise null.</summary>
-    public Task<EvaluationReport?> EvaluateStartAsync(Dataset<(Tensor Features, Tensor Labels)> rows) =>
-        Data.Options.Initial is { } initial ? EvaluateInitialAsync(initial, rows) : EvaluateBaseAsync(rows);
+    /// <summary>Loads the model that training started from, and returns its test losses on the ranks that score; otherwise null.</summary>
+    public Task<TestLosses?> EvaluateStartAsync() =>
+        Data.Options.Initial is { } initial ? EvaluateInitialAsync(initial) : EvaluateBaseAsync();
 
-    private async Task<EvaluationReport?> EvaluateInitialAsync(InitialModel initial, Dataset<(Tensor Features, Tensor Labels)> rows)
+    private async Task<TestLosses?> EvaluateInitialAsync(InitialModel initial)
     {
         bool isDivided = Options.Strategy.Traits.ShardsModel;
         if (peers is null && !isDivided) return null;
@@ -65,22 +64,21 @@ internal sealed class NetworkSaving(Worker worker, Trainer trainer, string? fold
         if (isDivided && !HasRoomFor(model)) return null;
         if (!isDivided) model.MoveToIfItFits(worker.Device);
         using Strategy strategy = isDivided ? CreateInitialStrategy() : new SingleProcess();
-        EvaluationReport report = await EvaluateAsync(model, strategy, rows);
-        return peers is null ? null : report;
+        TestLosses losses = await EvaluateAsync(model, strategy);
+        return peers is null ? null : losses;
     }
 
     // Only strategies that cannot validate need it, and those do not divide the model.
-    private async Task<EvaluationReport?> EvaluateBaseAsync(Dataset<(Tensor Features, Tensor Labels)> rows)
+    private async Task<TestLosses?> EvaluateBaseAsync()
     {
         if (peers is null) return null;
         using nn.Module<Tensor, Tensor> model = Data.CreateModel(Options.Model);
         model.MoveToIfItFits(worker.Device);
         using var strategy = new SingleProcess();
-        return await EvaluateAsync(model, strategy, rows);
+        return await EvaluateAsync(model, strategy);
     }
 
-    private async Task<EvaluationReport> EvaluateAsync(
-        nn.Module<Tensor, Tensor> model, Strategy strategy, Dataset<(Tensor Features, Tensor Labels)> rows)
+    private async Task<TestLosses> EvaluateAsync(nn.Module<Tensor, Tensor> model, Strategy strategy)
     {
         int rowsPerRank = Math.Max(1, Options.Plan.BatchSize / (Options.WorldSize * Options.Plan.GradientAccumulation));
         var evaluator = new Trainer(model, all => OptimizerChoice.Create(Options, all), Options.Workload.Objective)
@@ -88,7 +86,11 @@ internal sealed class NetworkSaving(Worker worker, Trainer trainer, string? fold
             Strategy = strategy,
             BatchSize = rowsPerRank * strategy.WorldSize,
         };
-        return await evaluator.EvaluateAsync(rows);
+        TrainingData splits = worker.Splits;
+        double[] blocks = await TextBlocks.EvaluateAsync(splits, block => evaluator.EvaluateAsync(block));
+        EvaluationReport all = await evaluator.EvaluateAsync(splits.Test);
+        EvaluationReport? unseen = splits.UnseenTest is { } rows ? await evaluator.EvaluateAsync(rows) : null;
+        return new(all.Loss, unseen?.Loss) { Blocks = blocks };
     }
 
     private SavedModel ScoreAndSaveInParts(ModelDescription description)

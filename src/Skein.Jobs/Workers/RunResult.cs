@@ -52,6 +52,7 @@ internal sealed class RunResult(WorkerFit fit, string checksum, RankUsage[] usag
         summary = saved.AddTo(addFigures(summary), Options.Data);
         summary = summary.WithEarlier(Core.Runs.EarlierAttempts.Read(directory));
         summary = TrainingOutcome.Judge(Options, summary, saved.Test);
+        summary = Verdict.CompareWithGuessing(summary, Options.Data);
         if (Options.RunUrl is { } url) summary = summary with { RunDirectory = url, ModelDirectory = $"{url}/{ModelFolder.Name}" };
         summary = summary.WithJobNotices() with { FitWorkers = fit.FitWorkers ?? summary.Workers };
         return summary with { PhaseSeconds = Options.Context.Phases.Read() };

@@ -12,11 +12,12 @@ namespace Skein.Jobs;
 /// under its strategy, so no second one is loaded. The results are extra state, which checkpoints and elastic jobs keep.
 /// </summary>
 /// <param name="data">The splits, with their <see cref="TrainingData.BaseComparison"/>.</param>
+/// <param name="blocks">The <see cref="TextBlocks"/> of the test split.</param>
 /// <param name="evaluate">Evaluates the attached model on a split; returns null if that is cancelled. Collective.</param>
 /// <param name="answering">The whole model, on the one rank that answers the prompts; otherwise null.</param>
 internal sealed class StartingScore(
-    TrainingData data, Func<Dataset<(Tensor Features, Tensor Labels)>, CancellationToken, EvaluationReport?> evaluate,
-    nn.Module<Tensor, Tensor>? answering)
+    TrainingData data, Dataset<(Tensor Features, Tensor Labels)>[] blocks,
+    Func<Dataset<(Tensor Features, Tensor Labels)>, CancellationToken, EvaluationReport?> evaluate, nn.Module<Tensor, Tensor>? answering)
     : ITrainerCallback, IDisposable
 {
     private const int AnswerBytes = BaseComparison.MaxPrompts * ((3 * BaseComparison.MaxCharacters) + 1);
@@ -26,12 +27,15 @@ internal sealed class StartingScore(
 
     // In UTF-8, each ended by a zero, and padded to a shape that never changes.
     private readonly Tensor answers = zeros(AnswerBytes, uint8).DetachFromDisposeScope();
+    private readonly double[] blockLosses = [.. Enumerable.Repeat(double.NaN, TextBlocks.MaxBlocks)];
     private double loss = double.NaN;
     private double unseenLoss = double.NaN;
     private double measuredChecksum = double.NaN;
 
     /// <summary>The losses; null if the run was resumed from a checkpoint without them, or with other test data.</summary>
-    public TestLosses? Losses => measuredChecksum == TestChecksum ? new(loss, double.IsNaN(unseenLoss) ? null : unseenLoss) : null;
+    public TestLosses? Losses => measuredChecksum == TestChecksum
+        ? new(loss, double.IsNaN(unseenLoss) ? null : unseenLoss) { Blocks = blockLosses[..blocks.Length] }
+        : null;
 
     /// <summary>Whether the run was resumed with other test data than it began with.</summary>
     public bool HasOtherTestData => Losses is null && IsMeasured;
@@ -49,6 +53,11 @@ internal sealed class StartingScore(
         fit.ExtraState.Register("start.unseen_loss", () => unseenLoss, saved => unseenLoss = saved);
         fit.ExtraState.Register("start.test_checksum", () => measuredChecksum, saved => measuredChecksum = saved);
         fit.ExtraState.Register("start.answers", answers);
+        foreach (int block in Enumerable.Range(0, blockLosses.Length))
+        {
+            fit.ExtraState.Register($"start.block_loss.{block}", () => blockLosses[block], saved => blockLosses[block] = saved);
+        }
+
         // After a crash, a trained model may resume at step 0.
         if (fit.Position.TotalSteps > 0 || IsMeasured) return;
         var state = (FitState)fit;
@@ -59,6 +68,12 @@ internal sealed class StartingScore(
 
     private bool TryMeasure(FitState fit)
     {
+        for (int block = 0; block < blocks.Length; block++)
+        {
+            if (evaluate(blocks[block], fit.EvaluationToken) is not { } ofBlock) return false;
+            blockLosses[block] = ofBlock.Loss;
+        }
+
         if (evaluate(data.Test, fit.EvaluationToken) is not { } report) return false;
         if (data.UnseenTest is { } rows)
         {

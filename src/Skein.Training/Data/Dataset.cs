@@ -147,6 +147,8 @@ public abstract class Dataset<TBatch>
 
         public override TBatch Gather(ReadOnlySpan<long> samples, Device device)
         {
+            // A rank that holds none of these samples asks only for a dummy, which must be a sample that it does hold.
+            if (source.RowPartition is not null && Owned.Count == 0) return source.Gather([source.Owned.First], device);
             var inSource = new long[samples.Length];
             for (int i = 0; i < inSource.Length; i++) inSource[i] = indices[samples[i]];
             return source.Gather(inSource, device);

@@ -191,7 +191,8 @@ internal sealed class DetectionTask : LearningTask
         if (keys?.Seen is { } seen)
         {
             AnnotatedImage[] unseen = [.. images.Where((_, at) => !seen[at])];
-            if (AnnotatedImage.HasObjects(unseen)) score.UnseenMetrics = predictor.Score(unseen, new(), peers: context.Peers).Metrics;
+            int[]? groups = keys.Units?.Where((_, at) => !seen[at]).ToArray();
+            score.AddUnseen(AnnotatedImage.HasObjects(unseen) ? predictor.Score(unseen, new(), false, context.Peers, groups) : null);
         }
 
         // Warnings about the initial model's classes would read as if they were about the new model's.

@@ -19,6 +19,9 @@ internal sealed class Backtest
     private const int EnoughBlocks = 4, MaxBlocks = 10, SeveralSeries = 4;
     private const double PoorCoverage = 0.65;
 
+    // Blocks that are shorter than a horizon share their origins.
+    private const double ShortBlockCorrelation = 0.25;
+
     private readonly ForecastPlan plan;
 
     /// <param name="plan">The plan.</param>
@@ -106,12 +109,13 @@ internal sealed class Backtest
     }
 
     /// <summary>Measures a model and the seasonal naive forecast.</summary>
-    /// <param name="forecaster">The model.</param>
+    /// <param name="predict">The model's <see cref="Forecaster.PredictSeries"/>.</param>
     /// <param name="warnings">The reasons to doubt the metrics that the caller knows of.</param>
     /// <param name="peers">The ranks that divide the series.</param>
     /// <param name="cancellationToken">Stops the backtest.</param>
     public TaskScore Score(
-        Forecaster forecaster, IEnumerable<Notice> warnings, ReadingGroup peers, CancellationToken cancellationToken = default)
+        Func<TimeSeries, ForecastCase[], ForecastValue[]> predict, IEnumerable<Notice> warnings, ReadingGroup peers,
+        CancellationToken cancellationToken = default)
     {
         int season = BaselineSeason;
         int span = peers.Concat(Forecasts.Select(static own => own is [] ? 0 : own[^1].Origin - own[0].Origin + 1).Append(0).Max()).Max();
@@ -121,11 +125,14 @@ internal sealed class Backtest
         bool hasShortBlocks = plan.AllowsShortBlocks && span / plan.Horizon < EnoughBlocks && scoredSeries >= SeveralSeries;
         int blockCount = hasShortBlocks ? EnoughBlocks : Math.Clamp(span / plan.Horizon, 2, MaxBlocks);
         Errors[] blocks = [.. Enumerable.Range(0, Math.Min(span, blockCount)).Select(static _ => new Errors())];
+        Errors[] naiveBlocks = Array.ConvertAll(blocks, static _ => new Errors());
         Errors all = new(), naive = new();
         peers.Together(() => Array.ForEach(ShareOf(peers), one => Add(one.Series, one.Cases)));
-        foreach (Errors errors in (Errors[])[all, naive, .. blocks]) errors.Merge(peers);
+        foreach (Errors errors in (Errors[])[all, naive, .. blocks, .. naiveBlocks]) errors.Merge(peers);
         OrderedDictionary<string, double> metrics = all.Metrics(), baseline = naive.Metrics();
         baseline.Remove("coverage");
+        PairedMetrics[] withoutEach =
+            [.. blocks.Zip(naiveBlocks, static (own, plain) => new PairedMetrics(own.Metrics(), plain.Metrics(), own.Count))];
         Notice?[] doubts =
         [
             span < plan.Horizon
@@ -148,6 +155,8 @@ internal sealed class Backtest
             Baseline = season > 1 ? "seasonal naive" : "naive: the last value",
             BaselineMetrics = baseline,
             Intervals = MetricIntervals.Jackknife(metrics, Array.ConvertAll(blocks, static block => block.Metrics()), "coverage"),
+            Comparison = BaselineComparison.Of(new PairedMetrics(metrics, baseline))?.WithJackknife(
+                new(withoutEach, Count) { AreConsecutive = true, MinAutocorrelation = hasShortBlocks ? ShortBlockCorrelation : 0 }),
             Doubts = [.. warnings, .. doubts.OfType<Notice>()],
         };
 
@@ -157,17 +166,20 @@ internal sealed class Backtest
             // MASE divides by the baseline's error before the backtest (Hyndman and Koehler 2006).
             double[] earlier = series.Values[..(cases[0].Origin + 1)];
             double unit = NaiveError(earlier, season) is > 0 and var usual ? usual : NaiveError(earlier, 1);
-            foreach (((int origin, int step, _), ForecastValue value) in cases.Zip(forecaster.PredictSeries(series, cases)))
+            foreach (((int origin, int step, _), ForecastValue value) in cases.Zip(predict(series, cases)))
             {
                 double actual = series.Values[origin + step];
                 bool isCovered = actual >= value.Lower && actual <= value.Upper;
                 all.Add(value.Prediction - actual, unit, isCovered);
-                naive.Add(SmoothedSeries.SeasonalNaive(series.Values, origin, step, season) - actual, unit, false);
+                double naiveError = SmoothedSeries.SeasonalNaive(series.Values, origin, step, season) - actual;
+                naive.Add(naiveError, unit, false);
                 int place = hasShortBlocks ? Math.Min(origin + step - 1, cases[^1].Origin) : origin;
                 long own = (place - cases[0].Origin) * (long)blocks.Length / (cases[^1].Origin - cases[0].Origin + 1);
                 for (int block = 0; block < blocks.Length; block++)
                 {
-                    if (block != own) blocks[block].Add(value.Prediction - actual, unit, isCovered);
+                    if (block == own) continue;
+                    blocks[block].Add(value.Prediction - actual, unit, isCovered);
+                    naiveBlocks[block].Add(naiveError, unit, false);
                 }
             }
         }
@@ -176,6 +188,8 @@ internal sealed class Backtest
     private sealed class Errors
     {
         private double count, absolute, squared, covered, scaled, scaledCount;
+
+        public double Count => count;
 
         public void Add(double error, double unit, bool isCovered)
         {

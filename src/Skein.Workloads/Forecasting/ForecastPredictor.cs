@@ -57,7 +57,7 @@ internal sealed class ForecastPredictor(ModelDescription description, Func<float
     protected override TaskScore Measure(string data, PredictionOptions options)
     {
         (Backtest backtest, Notice[] warnings) = BacktestOf([data], options);
-        return backtest.Score(Forecaster, warnings, options.Group, options.CancellationToken);
+        return backtest.Score(Forecaster.PredictSeries, warnings, options.Group, options.CancellationToken);
     }
 
     protected override PredictionTable Tabulate(string data, PredictionOptions options)

@@ -162,7 +162,8 @@ internal sealed class ForecastTask : LearningTask
         var forecaster =
             Forecaster.Of(context.Description.Preprocessing, context.Description.Architecture.Options, Running(context.Model));
         bool isSeen = context.Purpose == ScorePurpose.Initial && test.Data.Outline.TestFrom < forecaster.Calibration.HeldOutFrom;
-        TaskScore score = test.Backtest.Score(forecaster, isSeen ? [new(NoticeCode.AlreadyTrained, Seen)] : [], context.Peers);
+        Notice[] warnings = isSeen ? [new(NoticeCode.AlreadyTrained, Seen)] : [];
+        TaskScore score = test.Backtest.Score(forecaster.PredictSeries, warnings, context.Peers);
         if (context.Purpose != ScorePurpose.Test) return score;
 
         score.Charts = ForecastCharts.Draw(test.Backtest, forecaster, context.Peers);

@@ -41,6 +41,7 @@ internal static class LectureRatings
         Defaults = new Hyperparameters(Epochs: 60, BatchSize: 3840, Optimizer: "sgd", LearningRate: 3, WeightDecay: 5e-4),
         Loss = static (ratings, labels) => nn.functional.mse_loss(ratings, labels),
         Evaluate = static (model, data) => RatingMetrics.Measure(model, data, Shape),
+        CompareWithBaseline = RatingMetrics.Compare,
         NaturalClients = static data => ClientColumn.Divide(data, RatingShape.Department, Shape.Departments),
         DescribeModel = static model => RatingShape.Describe("lecture-ratings", model),
     };

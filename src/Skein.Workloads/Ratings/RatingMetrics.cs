@@ -1,3 +1,6 @@
+using Skein.Data;
+using Skein.Data.Prediction;
+using Skein.Data.Preprocessing;
 using TorchSharp;
 using static TorchSharp.torch;
 
@@ -15,6 +18,20 @@ internal static class RatingMetrics
             ["baseline_rmse_biases"] = RatingBaselines.Biases(data, shape),
             ["recall_at_10"] = Recall.At(10, model, data, shape),
         };
+
+    /// <summary>Compares the model with the mean rating. The ratings of one user count as dependent.</summary>
+    internal static BaselineComparison? Compare(nn.Module<Tensor, Tensor> model, WorkloadData data)
+    {
+        using DisposeScope scope = NewDisposeScope();
+        var target = new Target("rating") { Mean = data.Train.Labels.mean().ToSingle() };
+        long[] users = data.Test.Features.select(1, RatingShape.User).contiguous().data<long>().ToArray();
+        byte[] blocks = Array.ConvertAll(users, static user => (byte)(user % RowKeys.UnitBlocks));
+        var intervals = new MetricIntervals(target, users.Length, blocks);
+        var batch = new ScoredBatch(
+            [.. Enumerable.Range(0, users.Length)], ModelScoring.Predict(model, data.Test.Features, target),
+            data.Test.Labels.to(float64).data<double>().ToArray(), Weights: null);
+        return new TaskScore(ScoredBatch.Evaluate([batch], target, ReadingGroup.Alone, intervals)).Comparison;
+    }
 
     private static double Rmse(nn.Module<Tensor, Tensor> model, WorkloadData data)
     {

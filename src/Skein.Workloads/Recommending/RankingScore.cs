@@ -71,19 +71,21 @@ internal sealed class RankingScore(LogSummary log, InteractionShard shard, bool 
         options.Group.Sum(sums);
         double[][] blocks = [.. sums.Chunk(Sums.Length).Where(static block => block[0] > 0)];
         Sums total = Sums.Of(blocks);
-        IReadOnlyDictionary<string, double>[] partial = [.. blocks.Select(block => Sums.Of(blocks.Except([block])).Metrics())];
+        PairedMetrics metrics = total.MeasureBoth();
+        PairedMetrics[] partial = [.. blocks.Select(block => Sums.Of(blocks.Except([block])).MeasureBoth())];
         string?[] notes =
         [
             total.Users < candidates ? $"{total.Users:N0} of {candidates:N0} users were scored, chosen at random" : null,
             total.Strangers > 0 ? $"{total.Strangers:N0} of {total.Users:N0} users have no known history, and get the popular items" : null,
             .. Notes,
         ];
-        return new((long)total.Pairs, total.Metrics())
+        return new((long)total.Pairs, metrics.Model)
         {
             Unit = "interactions",
             Baseline = "popularity",
-            BaselineMetrics = (total with { Gain = total.PopularGain, Found = total.PopularFound }).Metrics(),
-            Intervals = MetricIntervals.Jackknife(total.Metrics(), partial, Ndcg, Recall),
+            BaselineMetrics = metrics.Baseline,
+            Intervals = MetricIntervals.Jackknife(metrics.Model, [.. partial.Select(static one => one.Model)], Ndcg, Recall),
+            Comparison = BaselineComparison.Of(metrics)?.WithJackknife(new(partial, (long)total.Users)),
             Note = notes.Any(static note => note is not null) ? string.Join("; ", notes.OfType<string>()) : null,
             Doubts = total.Users < FewUsers
                 ? [.. Warnings, new(
@@ -158,6 +160,9 @@ internal sealed class RankingScore(LogSummary log, InteractionShard shard, bool 
             for (int at = 0; at < Length; at++) block[at] += values[at];
         }
 
-        public OrderedDictionary<string, double> Metrics() => new() { [Ndcg] = Gain / Users, [Recall] = Found / Users };
+        public PairedMetrics MeasureBoth() => new(Average(Gain, Found), Average(PopularGain, PopularFound));
+
+        private OrderedDictionary<string, double> Average(double gain, double found) =>
+            new() { [Ndcg] = gain / Users, [Recall] = found / Users };
     }
 }

@@ -28,7 +28,8 @@ internal sealed record OutOfFold(string Key, FoldResult[] Folds)
         (ScoredBatch[] batches, byte[]? blocks, ReadingGroup alone) = ([.. Batches()], Blocks(isByTime), ReadingGroup.Alone);
         double[] weights = Array.ConvertAll(batches, static batch => batch.Weights?.Sum() ?? batch.Rows.Length);
         IEnumerable<ScoredBatch> decided = crossFitsThreshold ? new CrossFit(blocks, alone).Decide(batches, target, alone) : batches;
-        return new(ScoredBatch.Evaluate(decided, target, alone, new(target, Folds.Sum(static fold => fold.Rows), blocks)))
+        var intervals = new MetricIntervals(target, Folds.Sum(static fold => fold.Rows), blocks) { IsByTime = isByTime };
+        return new(ScoredBatch.Evaluate(decided, target, alone, intervals))
         {
             Loss = Folds.Zip(weights, static (fold, weight) => fold.Loss * weight).Sum() / weights.Sum(),
         };

@@ -46,7 +46,7 @@ internal sealed record ScoreContext(TaskData Data, ModelDescription Description,
     /// <summary>The group or period of each test row, for data without a <see cref="TrainingData.Split"/>.</summary>
     public byte[]? Blocks { get; init; }
 
-    /// <summary>Whether each test row of such data repeats the training data; null if all or none do.</summary>
+    /// <summary>Whether each test row of such data repeats the training data; null if none does.</summary>
     public bool[]? Seen { get; init; }
 
     public TaskOptions Options => Data.Options;

@@ -72,17 +72,21 @@ internal static class TargetScore
             ReadingGroup owners = context.Rows.OwnersAmong(context.Peers);
             RowKeys? keys = isTest ? context.Splits.Split?.Of(RowRole.Test) : null;
             byte[]? blocks = isTest ? context.Blocks ?? keys?.Blocks() : null;
-            MetricIntervals? intervals = isTest ? new(target, context.Rows.Count, blocks, owners) : null;
+            MetricIntervals? intervals = isTest ? CreateIntervals() : null;
             KeptPredictions.Pass? kept = context.Kept.Take(context.Rows);
             IEnumerable<ScoredBatch> batches = kept?.Batches ?? scorer.Predict(context.Rows, target);
             if (context.Epochs is { } epochs) batches = batches.Select(epochs.Replace);
             if (crossFitsThreshold) batches = new CrossFit(blocks, owners).Decide([.. batches], target, context.Peers);
             bool[]? seen = isTest ? context.Seen ?? keys?.Seen : null;
-            UnseenScore? unseen = seen is null ? null : new(target, seen, context.Rows.Owned.First);
+            UnseenScore? unseen = seen is null ? null : new(target, seen, context.Rows.Owned.First, CreateIntervals());
             if (unseen is not null) batches = batches.Select(unseen.Observe);
             Evaluation evaluation = ScoredBatch.Evaluate(batches.Select(Observe), target, context.Peers, intervals);
-            IReadOnlyDictionary<string, double>? unseenMetrics = unseen?.Finish(context.Peers);
-            return new(evaluation) { Loss = kept?.Loss ?? scorer.Loss, UnseenMetrics = unseenMetrics };
+            var measured = new TaskScore(evaluation) { Loss = kept?.Loss ?? scorer.Loss };
+            if (unseen is not null) measured.AddUnseen(unseen.Finish(context.Peers));
+            return measured;
+
+            MetricIntervals CreateIntervals() =>
+                new(target, context.Rows.Count, blocks, owners) { IsByTime = keys is { Times: not null, HasGroups: false } };
         }
 
         ScoredBatch Observe(ScoredBatch batch)

@@ -76,27 +76,6 @@ public sealed class SummaryTests : IDisposable
     }
 
     [Theory]
-    [InlineData("rmse", 0.7, "beats")]
-    [InlineData("rmse", 0.55, "does not clearly beat")]
-    [InlineData("rmse", 0.3, "does not beat")]
-    [InlineData("ndcg_at_10", 0.3, "beats")]
-    [InlineData("ndcg_at_10", 0.5, "does not beat")]
-    [Trait("Tier", "Full")]
-    public async Task The_verdict_follows_the_direction_and_the_interval_of_the_metric(string metric, double baseline, string verdict)
-    {
-        await SucceedsAsync("train", WriteTable("a.csv", 2, rows: 40), "--target", "x", "--max-steps", "1", "--run-dir", Run);
-        TrainSummary run = TrainSummary.Read(Run)! with
-        {
-            TestMetrics = new Dictionary<string, double> { [metric] = 0.5 },
-            TestIntervals = new Dictionary<string, double[]> { [metric] = [0.4, 0.6] },
-            BaselineMetrics = new Dictionary<string, double> { [metric] = baseline },
-        };
-
-        Assert.Contains($"The model {verdict} the baseline: {metric} 0.5000", run.ForPeople(), StringComparison.Ordinal);
-        Assert.DoesNotMatch("loss|precision", run.ForPeople());
-    }
-
-    [Theory]
     [InlineData(10, 0.7, true)]
     [InlineData(10, 0.95, false)]
     [InlineData(2, 0.3, false)]
@@ -204,7 +183,7 @@ public sealed class SummaryTests : IDisposable
         using var stored = JsonDocument.Parse(File.ReadAllText(Path.Combine(Run, "summary.json")));
         double accuracy = stored.RootElement.GetProperty("test_accuracy").GetDouble();
         string text = string.Join('\n', lines);
-        Assert.Matches($@"\nTrained a model \(mlp\)(.|\n)*\nheld-out data +model.*\naccuracy +{accuracy:0.0000}\n", text);
+        Assert.Matches($@"\nTrained a model \(mlp\)(.|\n)*\nheld-out data +model.*\naccuracy +{accuracy:0.0000}\s", text);
         await SucceedsAsync([.. (await ReadNextAsync(lines))[1..], "--output", Path.Combine(folder, "report.html")]);
     }
 

@@ -80,6 +80,7 @@ public sealed class DashboardPageTests : IDisposable
         await page.Locator(".picture canvas[aria-label^=Checkpoint]").WaitForAsync();
         await ShowOtherKindsAsync(browser);
         await ShowResultAsync(browser);
+        await ShowReleasedResultAsync(browser);
         await ShowForecastAsync(browser);
         await ShowStudyAsync(browser);
         await ShowFineTuneAsync(browser);
@@ -105,7 +106,7 @@ public sealed class DashboardPageTests : IDisposable
         await page.Locator(".card:has-text('from their mean') canvas").WaitForAsync();
     }
 
-    /// <summary>A rare class, whose interval of average precision includes the baseline.</summary>
+    /// <summary>A rare class, whose verdict goes by the average precision.</summary>
     private async Task ShowResultAsync(IBrowser browser)
     {
         other.Write(
@@ -114,6 +115,7 @@ public sealed class DashboardPageTests : IDisposable
             {"target":"<b>fraud","test_rows":100,"validation":{"kind":"group","group_column":"customer"},"warnings":["<b>few rows"],
             "test_metrics":{"accuracy":0.9,"average_precision":0.25},"baseline_metrics":{"accuracy":0.95,"average_precision":0.05},
             "initial_metrics":{"average_precision":0.125},"test_intervals":{"average_precision":[0.04,0.5]},"decision_threshold":0.17,
+            "verdict":{"outcome":"unclear","metric":"average_precision","text":"<b>could be chance"},
             "privacy_statement":{"text":"<b>each row"},"spending_text":"epsilon 3",
             "column_importance":{"measure":"log_loss","rows":100,"columns":[{"name":"<b>a","importance":2},{"name":"b","importance":-1}]},
             "candidates":[{"model":"linear","weight":0},{"model":"trees","weight":1,"validation_metrics":{"average_precision":0.3}}],
@@ -127,7 +129,7 @@ public sealed class DashboardPageTests : IDisposable
         IPage page = await OpenAsync(browser, new Uri(report), 400, ColorScheme.Dark, ".overview");
 
         Assert.Matches(
-            "<b>fraud.*Average precision0.25.*0.04 to 0.5.*Baseline0.05.*0.125.*do not show.*100 rows held out by customer",
+            "<b>fraud.*Average precision0.25.*0.04 to 0.5.*Baseline0.05.*0.125.*<b>could be chance.*100 rows held out by customer",
             await page.Locator(".overview").TextContentAsync());
         Assert.Equal(["0.17 (in use)", "9", "25.0 %", "40.0 %", "0.300"], await page.Locator(".in-use td").AllTextContentsAsync());
         Assert.Equal(["<b>a", "2", "b", "-1"], await page.Locator(".importance span").AllTextContentsAsync());
@@ -136,6 +138,24 @@ public sealed class DashboardPageTests : IDisposable
         Assert.Equal(["trees", "linear"], await page.Locator(".card:has-text('blend') td:first-child").AllTextContentsAsync());
         await page.EvaluateAsync(new BundledAxeScriptProvider().GetScript());
         await CheckViewAsync(page, "dark result", "{}");
+    }
+
+    /// <summary>Its own interval is far from the baseline, but only because of the rows that it was trained on.</summary>
+    private async Task ShowReleasedResultAsync(IBrowser browser)
+    {
+        other.Write(
+            "summary.json",
+            """
+            {"target":"y","test_rows":100,"test_metrics":{"rmse":1},"baseline_metrics":{"rmse":3},"test_intervals":{"rmse":[0.9,1.1]},
+            "unseen_test_metrics":{"rmse":3}}
+            """);
+        string report = Path.Combine(other.Root, "report.html");
+        RunReport.Write(other.Directory, report);
+        IPage page = await OpenAsync(browser, new Uri(report), 400, ColorScheme.Light, ".overview");
+
+        Assert.Matches("RMSE1.*Baseline3", await page.Locator(".overview").TextContentAsync());
+        await Assertions.Expect(page.Locator(".verdict")).ToHaveCountAsync(0);
+        await page.CloseAsync();
     }
 
     private async Task ShowForecastAsync(IBrowser browser)
@@ -217,6 +237,7 @@ public sealed class DashboardPageTests : IDisposable
             """
             {"workload":"pretrained","task":"language-model","model":"/models/<b>llama","steps":30,"test_loss":1.25,"test_rows":5,
             "test_metrics":{"loss":1.25},"baseline":"the base model","baseline_metrics":{"loss":2.5},"baseline_loss":2.5,"improved":true,
+            "verdict":{"outcome":"better","metric":"loss","text":"The model beats the baseline"},
             "bits_per_byte_by_source":{"<b>de":2.5,"hi":1.25},
             "best_step":10,"task_charts":{"fine_tuning":{"validation":[[0,2.4],[10,1.2],[30,1.6]],"answer_tokens":32,"is_divided":false,
             "answers":[{"prompt":"<b>q","expected":"<b>a","before":"","after":"<b>b"}]}}}
@@ -226,7 +247,7 @@ public sealed class DashboardPageTests : IDisposable
         IPage page = await OpenAsync(browser, new Uri(report), 400, ColorScheme.Light, ".overview");
 
         Assert.Matches(
-            "^Fine-tuned from <b>llama.*Loss1.25.*Baseline2.5.*better than the base model",
+            "^Fine-tuned from <b>llama.*Loss1.25.*Baseline2.5.*the base model.*The model beats the baseline",
             await page.Locator(".overview").TextContentAsync());
         Assert.Equal("Step 10: 1.2", await page.Locator(".fine-tuning circle[r='5']").TextContentAsync());
         Assert.Equal(["<b>de", "2.5", "hi", "1.25"], await page.Locator(".fine-tuning .importance span").AllTextContentsAsync());

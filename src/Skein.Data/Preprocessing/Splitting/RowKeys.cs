@@ -34,7 +34,7 @@ internal sealed record RowKeys(short[] Labels, int[]? Units = null, double[]? Ti
     /// <summary>Whether units are split in <see cref="Buckets"/>. Otherwise every rank gathers them, and places them one by one.</summary>
     public bool IsLarge { get; init; }
 
-    /// <summary>For test data, whether each row's inputs or group also occur in the training data; null if all or none do.</summary>
+    /// <summary>For test data, whether each row's inputs or group also occur in the training data; null if none does.</summary>
     public bool[]? Seen { get; init; }
 
     /// <summary>The hashes of the groups' names.</summary>

@@ -45,7 +45,7 @@ internal sealed record SplitAudit
         if (request.IsCorpus) return new(keys: null, overlaps ? seen : null);
 
         RowKeys scoredKeys = inTrainedGroups is null ? FindRelated(scored, request) : CreateKeys(scored);
-        scoredKeys = scoredKeys with { Seen = KeepPartial(seen, ranks) };
+        scoredKeys = scoredKeys with { Seen = overlaps ? seen : null };
         RowKeys[] keys = [CreateKeys(training), CreateKeys(validation), scoredKeys];
         bool arePlain = request.GroupColumn is null && scoredKeys is { Units: null, Seen: null };
         return new(arePlain ? null : new(role => keys[(int)role]), overlaps ? seen : null);
@@ -68,13 +68,6 @@ internal sealed record SplitAudit
     {
         int[] copies = ByKey.CountFrom(ranks, [.. contents, .. others], contents.Length);
         return [.. copies.Take(contents.Length).Select(static count => count > 0)];
-    }
-
-    /// <summary>Returns the marks of the seen samples; null if all or none are seen, which leaves no second score.</summary>
-    public static bool[]? KeepPartial(bool[] seen, ReadingGroup ranks)
-    {
-        long marked = ranks.Total(seen.AsSpan().Count(true));
-        return marked > 0 && marked < ranks.Total(seen.Length) ? seen : null;
     }
 
     // The units also divide the cross-fitted outputs in a checkpoint, so a stored run keeps its independent samples.

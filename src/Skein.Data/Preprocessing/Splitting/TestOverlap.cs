@@ -15,13 +15,14 @@ internal static class TestOverlap
     {
         bool[]? seen = FindRepeatedRows(draft, scanned);
         if (inTrainedGroups is not null) seen = [.. inTrainedGroups.Select((isTrained, row) => isTrained || seen?[row] == true)];
-        return seen is null ? null : SplitAudit.KeepPartial(seen, draft.Table.Group);
+        return seen is not null && draft.Table.Group.Total(seen.AsSpan().Count(true)) > 0 ? seen : null;
     }
 
     private static bool[]? FindRepeatedRows(TableDraft draft, ScannedTables scanned)
     {
         // A test on the training files themselves has a warning of its own.
-        if (draft.Files.TestsOnTrainingFiles || scanned is not { OverlapPrints: { } trained, Test.Prints: { } tested }) return null;
+        if (draft.Files.TestsOnTrainingFiles) return Array.ConvertAll(scanned.Test!.Labels, static _ => true);
+        if (scanned is not { OverlapPrints: { } trained, Test.Prints: { } tested }) return null;
         ReadingGroup ranks = draft.Table.Group;
         bool[] seen = SplitAudit.FindCopies(tested, trained, ranks);
         long repeats = ranks.Total(seen.AsSpan().Count(true));

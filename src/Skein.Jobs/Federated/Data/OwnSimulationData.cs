@@ -136,7 +136,7 @@ internal sealed class OwnSimulationData(SchemaFederation task, SiteSplit sides, 
 
         TaskScore score = task.Score(Agreed!, model, rows with { SeenTests = sides.SeenTests });
         summary = summary.With(score);
-        return privacy is not null ? summary with { BaselineMetrics = null } : summary;
+        return privacy is not null ? summary with { BaselineMetrics = null, Verdict = null } : summary;
     }
 
     // A client keeps its training rows. A held-out row goes to the client that it names, or else to each in turn, with its group.

@@ -94,6 +94,10 @@ public sealed record DeviceResult(
     [JsonInclude]
     internal IReadOnlyDictionary<string, double>? BaselineMetrics => Score?.BaselineMetrics;
 
+    /// <inheritdoc cref="TrainSummary.Verdict"/>
+    [JsonInclude]
+    internal BaselineVerdict? Verdict => Score is null ? null : Jobs.Verdict.Decide(Score, Score.Loss ?? double.NaN);
+
     /// <inheritdoc cref="TrainSummary.UnseenTestMetrics"/>
     [JsonInclude]
     internal IReadOnlyDictionary<string, double>? UnseenTestMetrics => Score?.UnseenMetrics;

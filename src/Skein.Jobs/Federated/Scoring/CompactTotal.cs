@@ -29,24 +29,11 @@ internal sealed record CompactTotal(CompactQuery Query, double[] Sums, double De
     public TaskScore? Score(Target target)
     {
         if (!HasSignal()) return null;
-        if (Query is { Noise: null, Classes: <= 2 })
-        {
-            Evaluation exact = Evaluate(target);
-            return new(exact)
-            {
-                Intervals = Query.Classes == 0 ? null : Resample(target),
-                Doubts = [.. TargetScore.Scarcity(exact, "add devices").Select(static text => new Notice(NoticeCode.FewHeldOut, text))],
-            };
-        }
-
-        (IReadOnlyDictionary<string, double> metrics, IReadOnlyDictionary<string, double> baseline) = Measure(target);
-        return new((long)Sums.Sum(), metrics)
-        {
-            Target = target.Name,
-            Baseline = MetricTable.BaselineOf(metrics),
-            BaselineMetrics = baseline,
-            Intervals = Resample(target),
-        };
+        TaskScore score = ScoreMetrics(target);
+        if (Query.Classes == 0 || score.Comparison is not { Metric: var metric } comparison) return score;
+        double[] ofBaseline = metric == "auc" ? [comparison.Baseline, comparison.Baseline] : Resample(target, ofBaseline: true)[metric];
+        score.Comparison = comparison.WithSeparateIntervals(score.Intervals![metric], ofBaseline);
+        return score;
     }
 
     /// <summary>Evaluates a histogram of two classes, at whose edges the target decides.</summary>
@@ -72,6 +59,28 @@ internal sealed record CompactTotal(CompactQuery Query, double[] Sums, double De
         }
 
         return evaluation;
+    }
+
+    private TaskScore ScoreMetrics(Target target)
+    {
+        if (Query is { Noise: null, Classes: <= 2 })
+        {
+            Evaluation exact = Evaluate(target);
+            return new(exact)
+            {
+                Intervals = Query.Classes == 0 ? null : Resample(target),
+                Doubts = [.. TargetScore.Scarcity(exact, "add devices").Select(static text => new Notice(NoticeCode.FewHeldOut, text))],
+            };
+        }
+
+        (IReadOnlyDictionary<string, double> metrics, IReadOnlyDictionary<string, double> baseline) = Measure(target);
+        return new((long)Sums.Sum(), metrics)
+        {
+            Target = target.Name,
+            Baseline = MetricTable.BaselineOf(metrics),
+            BaselineMetrics = baseline,
+            Intervals = Resample(target),
+        };
     }
 
     private bool HasSignal() => Query switch
@@ -113,7 +122,7 @@ internal sealed record CompactTotal(CompactQuery Query, double[] Sums, double De
     }
 
     // A parametric bootstrap. No unit adds more than 1 to a sum, so the sum bounds the variance that the choice of rows gives it.
-    private Dictionary<string, double[]> Resample(Target target)
+    private Dictionary<string, double[]> Resample(Target target, bool ofBaseline = false)
     {
         var random = new GaussianNoise(new Random(0).NextBytes);
         List<KeyValuePair<string, double>> values = [];
@@ -122,16 +131,19 @@ internal sealed record CompactTotal(CompactQuery Query, double[] Sums, double De
             var draws = new float[Sums.Length];
             random.AddTo(draws, 1);
             double[] sums = [.. Sums.Zip(draws, (sum, draw) => sum + (draw * Math.Sqrt((Deviation * Deviation) + Math.Abs(sum))))];
-            values.AddRange((this with { Sums = sums }).Measure(target).Model);
+            values.AddRange(MeasureSide(this with { Sums = sums }));
         }
 
-        return Measure(target).Model.ToDictionary(static metric => metric.Key, metric =>
+        return MeasureSide(this).ToDictionary(static metric => metric.Key, metric =>
         {
             double[] sorted = [.. values.Where(one => one.Key == metric.Key).Append(metric).Select(static one => one.Value).Order()];
             int tail = Tail * sorted.Length / Resamples;
             double[] ends = [metric.Value, sorted[tail], sorted[^(tail + 1)], .. BoundFewUnits(metric.Key, metric.Value)];
             return new[] { ends.Min(), ends.Max() };
         });
+
+        IReadOnlyDictionary<string, double> MeasureSide(CompactTotal total) =>
+            ofBaseline ? total.Measure(target).Baseline : total.Measure(target).Model;
     }
 
     // Resampling a few rows never fills the bins that others might have reached, so Wilson's interval of a proportion widens the result.

@@ -156,23 +156,26 @@ internal sealed class PooledScoring : SiteScoring
         if (evaluation.Rows <= 0) return summary;
         double weight = RealSum.Read(total, ImportanceWeight);
         var gains = columns.Select((name, column) => new ColumnImportance(name, RealSum.Read(total, FirstColumn + column) / weight));
+        PairedMetrics[] withoutEach = Array.ConvertAll(blocks, Without);
+        long rarest = evaluation.RowsByClass().Values.DefaultIfEmpty().Min();
         var score = new TaskScore(evaluation)
         {
             Loss = RealSum.Read(total, Loss) / evaluation.Rows,
             Intervals = MetricIntervals.Around(
-                evaluation.Metrics(), Array.ConvertAll(blocks, Without), evaluation.Rows,
-                evaluation.RowsByClass().Values.DefaultIfEmpty().Min()),
+                evaluation.Metrics(), Array.ConvertAll(withoutEach, static one => one.Model), evaluation.Rows, rarest),
             Doubts = [.. TargetScore.Scarcity(evaluation, "add rows").Select(static text => new Notice(NoticeCode.FewHeldOut, text))],
             Importance = weight <= 0 ? null : new(
                 sums.Target.IsClassification ? PermutationImportance.LogLoss : PermutationImportance.Rmse,
                 (int)RealSum.Read(total, ImportanceRows), [.. gains.OrderByDescending(static column => column.Importance)]),
         };
+        score.Comparison = score.Comparison?.WithJackknife(new(withoutEach, evaluation.Rows) { RowsOfRarestClass = rarest });
         return summary.With(score) with { TestResiduals = (calibrated as NumberSums)?.Residuals(total.AsSpan(HeaderLength)) };
 
-        IReadOnlyDictionary<string, double> Without(long[] block)
+        PairedMetrics Without(long[] block)
         {
             TensorPrimitives.Subtract<long>(all, block, rest);
-            return calibrated.Evaluate(rest).Metrics();
+            Evaluation others = calibrated.Evaluate(rest);
+            return new(others.Metrics(), others.BaselineMetrics(), others.Rows);
         }
     }
 

@@ -6,8 +6,7 @@ import { barsNode, cardNode, htmlNode, numberText, plotNode, svgNode } from './n
  * @typedef {{ validation: number[][], answers: SampleAnswer[], answer_tokens: number, is_divided: boolean, is_from_scratch?: boolean,
  *   bits_per_byte_per_loss?: number }} FineTuningCharts
  * @typedef {{ workload?: string, model?: string, steps?: number, test_loss?: number, baseline?: string, baseline_loss?: number,
- *   improved?: boolean, best_step?: number, unseen_test_metrics?: Record<string, number>,
- *   bits_per_byte?: number, bits_per_byte_by_source?: Record<string, number>, task_charts?: { fine_tuning?: FineTuningCharts } }} LanguageResult
+ *   best_step?: number, bits_per_byte?: number, bits_per_byte_by_source?: Record<string, number>, task_charts?: { fine_tuning?: FineTuningCharts } }} LanguageResult
  */
 
 /** @param {LanguageResult} result */
@@ -24,29 +23,6 @@ export function languageGoal(result) {
   const folders = model.split(/[\\/]/).filter(Boolean);
   // The model of every run is in a folder of that name.
   return `Fine-tuned from ${folders.slice(folders.at(-1) === 'model' ? -2 : -1).join('/')}`;
-}
-
-/**
- * Returns the lines that say whether a fine-tune has improved; none for another run.
- * @param {LanguageResult} result
- */
-export function fineTuningVerdict(result) {
-  // Beating random weights says nothing.
-  if (result.baseline_loss == null || (isFromScratch(result) && result.improved)) return [];
-  return [
-    htmlNode('p', result.improved ? 'verdict' : 'verdict doubtful', verdictText(result)),
-    htmlNode('p', 'hint', 'The loss is the mean cross-entropy of the learned tokens. Lower is better.'),
-  ];
-}
-
-/** @param {LanguageResult} result */
-function verdictText({ improved, baseline, baseline_loss: before, test_loss: after, best_step: best, unseen_test_metrics: unseen }) {
-  if (best === 0) return `Training did not improve on ${baseline}, whose weights were saved.`;
-  if (improved == null) return `All test examples were trained on, so they cannot show whether the model is better than ${baseline}.`;
-  const verdict = `The model is ${improved ? 'better' : 'not better'} than ${baseline}`;
-  return unseen
-    ? `${verdict} on the test examples that were not trained on, where its loss is ${numberText(unseen.loss, 4)}.`
-    : `${verdict}: its loss is ${numberText(after, 4)}, against ${numberText(before, 4)}.`;
 }
 
 /**

@@ -1,6 +1,6 @@
 import { detectionCards } from './detection.js';
 import { forecastCard } from './forecast.js';
-import { fineTuningCards, fineTuningVerdict, isFromScratch, languageGoal } from './language.js';
+import { fineTuningCards, isFromScratch, languageGoal } from './language.js';
 import { maskCards, maskClassCards } from './masks.js';
 import { mistakesCard } from './mistakes.js';
 import { barsNode, cardNode, htmlNode, numberText, percentText, tableNode } from './nodes.js';
@@ -17,7 +17,7 @@ import { privacyCards, sentCards, unitOfEpsilon } from './sent.js';
  *   test_metrics?: Metrics, baseline_metrics?: Metrics, initial_metrics?: Metrics, test_intervals?: Record<string, number[]>,
  *   workload_metrics?: Metrics, test_loss?: number, test_accuracy?: number, perplexity?: number, test_rmse?: number, recall_at_10?: number,
  *   epsilon?: number, decision_threshold?: number, column_importance?: Importance, candidates?: Candidate[], task?: string, baseline?: string,
- *   units?: Record<string, string>, guessing_loss?: number,
+ *   units?: Record<string, string>, verdict?: { outcome: string, metric: string, text: string },
  *   own_metrics?: Metrics | Metrics[], personal_metrics?: Metrics, shared_metrics?: Metrics, has_personal_head?: boolean,
  *   refitted?: boolean, privacy_unit?: string, privacy_statement?: { text: string }, spending_text?: string, sent?: import('./sent.js').Sent,
  *   unseen_test_metrics?: Metrics, test_unit?: string, task_charts?: { detection?: import('./detection.js').DetectionCharts,
@@ -43,6 +43,7 @@ const metricMeanings = {
   auc: 'The AUC is the chance that a positive row gets a higher probability than a negative one.',
   average_precision: 'Average precision is the share of flags that are right, averaged over thresholds. It suits a rare class better than accuracy.',
   f1: 'F1 combines precision and recall, and weighs all classes equally. It suits unequal classes better than accuracy.',
+  loss: 'The loss is what training minimizes, such as the mean cross-entropy of the learned tokens. Lower is better.',
   rmse: 'The RMSE is the typical error, in the units of the target. Lower is better.',
   mae: 'The MAE is the mean absolute error, in the units of the target. Lower is better.',
   ndcg_at_10: 'The NDCG is 1 if the held-out items of a user lead the ten recommendations, and 0 if none is among them.',
@@ -51,14 +52,6 @@ const metricMeanings = {
   dice: 'Dice is twice the overlap of the predicted and the true mask, divided by their total size. It is averaged over the images or volumes, and then over the classes.',
   map_50: 'The mAP is the average precision, averaged over the classes. A box is right if its intersection over union (IoU) with an object is 0.5 or more.',
 };
-
-const errorMetrics = ['rmse', 'mae', 'mase'];
-
-// If one class has more than this share of the rows, accuracy rewards ignoring the others.
-const dominantShare = 0.8;
-
-// A log loss of this many times that of guessing outweighs a good ranking.
-const farAboveGuessing = 1.5;
 
 const mostImportances = 15;
 
@@ -129,10 +122,8 @@ const metricTitle = name => (Object.hasOwn(metricTitles, name) ? metricTitles[na
 function mainMetric(result) {
   const metrics = metricsOf(result), charts = result.test_charts;
   if (isFromScratch(result) && 'bits_per_byte' in metrics) return 'bits_per_byte';
-  const counts = charts?.confusion.map(row => row.reduce((sum, count) => sum + count, 0)) ?? [];
-  const hasDominantClass = Math.max(...counts) > dominantShare * (result.test_rows ?? Infinity);
-  const isPositiveRare = hasDominantClass && charts?.labels[counts.indexOf(Math.max(...counts))] !== charts?.curves[0]?.label;
-  const suited = counts.length === 2 ? (isPositiveRare ? 'average_precision' : 'auc') : hasDominantClass ? 'f1' : '';
+  // The summary of an earlier release has no verdict.
+  const suited = (result.test_metrics && result.verdict?.metric) ?? (charts?.labels.length === 2 ? 'auc' : '');
   return suited in metrics ? suited : Object.keys(metrics)[0];
 }
 
@@ -169,24 +160,8 @@ function overviewCard(detail, result, main) {
       fact(metricTitle(main), value, interval && `95 % interval: ${intervalText(interval)}`),
       fact('Baseline', baseline, result.baseline ?? `predicts the ${main === 'rmse' ? 'mean' : 'most frequent class'}`),
       fact('Previous model', initial, `on the same ${result.test_unit ?? 'rows'}`), fact('Threshold', classes === 2 ? result.decision_threshold ?? 0.5 : undefined)),
-    baseline == null || !interval || main === 'false_alarm_rate' ? '' : verdictLine(result, main, interval, baseline),
-    ...fineTuningVerdict(result),
+    result.verdict ? htmlNode('p', result.verdict.outcome === 'better' ? 'verdict' : 'verdict doubtful', result.verdict.text) : '',
     htmlNode('p', '', heldOutText(detail, result)), htmlNode('p', 'hint', Object.hasOwn(metricMeanings, main) ? metricMeanings[main] : ''));
-}
-
-/**
- * @param {Summary} result
- * @param {string} metric
- * @param {number[]} interval
- * @param {number} baseline
- */
-function verdictLine(result, metric, [low, high], baseline) {
-  const [isBetter, isWorse] = errorMetrics.includes(metric) ? [high < baseline, low > baseline] : [low > baseline, high < baseline];
-  if (isBetter && (result.test_loss ?? 0) > farAboveGuessing * (result.guessing_loss ?? Infinity)) {
-    return htmlNode('p', 'verdict doubtful', 'The model’s probabilities are worse than the baseline’s.');
-  }
-  return htmlNode('p', isBetter ? 'verdict' : 'verdict doubtful', isBetter ? 'The model is better than the baseline.'
-    : isWorse ? 'The model is worse than the baseline.' : 'These rows do not show that the model is better than the baseline.');
 }
 
 /**
