@@ -774,6 +774,13 @@ internal enum NoticeCode
     [Warning(IsPublishable = true)] LargeNoise,
 
     /// <summary>
+    /// The loss of a row depends on the other rows of its batch, but DP-SGD computes the loss for each row alone. A term that compares rows
+    /// therefore has no effect, and neither do the class weights of a mean cross-entropy. Multiply each row's loss by its class weight
+    /// instead. To keep a term that compares rows, protect whole sites with <c>--privacy clients</c>.
+    /// </summary>
+    [Warning(IsPublishable = true)] BatchLoss,
+
+    /// <summary>
     /// Training ended early, because another round would have exceeded the privacy budget. The model of the completed rounds is saved. To
     /// fit more rounds into the budget, start a new run with more noise. With <c>--target-epsilon</c> alone, Skein chooses the noise for
     /// all <c>--rounds</c>.

@@ -204,7 +204,10 @@ public sealed class FederatedClient : IDisposable
             RefitData = RefitData,
             CountHeldOut = CountHeldOut,
         };
-        using var running = new DeviceClient(options) { Scorer = CountHeldOut is null ? null : trainer };
+        using var running = new DeviceClient(options with { CheckRowPrivacy = CheckRowPrivacy })
+        {
+            Scorer = CountHeldOut is null ? null : trainer,
+        };
         device = running;
         if (CountCompactly is { } count)
         {
@@ -246,6 +249,21 @@ public sealed class FederatedClient : IDisposable
                 + $"{(HasPersonalHead ? ", whose head is untrained" : "")}: ask for a --new-run that waits for it with --clients";
             if (ReportMissingPersonalModel is { } report) report(warning);
             else options.Logger.LogWarning("{Warning}", warning);
+        }
+    }
+
+    private void CheckRowPrivacy()
+    {
+        options.CheckRowPrivacy?.Invoke();
+        // The rows of a group pass through the loss together.
+        if (Groups is not null || global.ClipsInBatches) return;
+        try
+        {
+            RowLossCheck.Run(Model, loss, data);
+        }
+        catch (NotSupportedException error)
+        {
+            throw new FederatedException(error.Message, error);
         }
     }
 

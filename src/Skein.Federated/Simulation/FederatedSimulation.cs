@@ -170,6 +170,7 @@ public sealed partial class FederatedSimulation : IDisposable
     private void Prepare()
     {
         CheckOptions();
+        if (Privacy is SamplePrivacy && Groups is null && !ClipsInBatches) RowLossCheck.Run(Model, loss, data);
         if (Strategy.Personalization is { } personalization) personal = global.Personalize(personalization);
         timeline = new VirtualTimeline(Seed, clients.Count, ClientsPerRound, Dropout, Profiles, TrainingSecondsOf);
         int statistics = SharedStatisticsLength;
