@@ -48,12 +48,12 @@ public sealed class HiddenUpdateTests : IDisposable
         using (var state = new DeviceState(Path.Combine(folder, "lost")))
         using (var coordinator = new CoordinatorConnection(OptionsOf(server.Endpoint, 3), state))
         {
-            await coordinator.EnrolAsync(CancellationToken.None);
-            TrainingTask? task = null;
             using var limit = new CancellationTokenSource(LocalFederation.Timeout);
+            await coordinator.EnrolAsync(limit.Token);
+            TrainingTask? task = null;
             while (task is null) task = (await coordinator.NextTaskAsync(new(), limit.Token)).Training;
             var member = new SumMember(coordinator, task, state.Identity, known: null);
-            Assert.NotNull(await member.HideAsync(static _ => new long[Parameters + 1], CancellationToken.None));
+            Assert.NotNull(await member.HideAsync(static _ => new long[Parameters + 1], limit.Token));
         }
 
         RoundRecord[] rounds = await RoundsOfAsync(server);
