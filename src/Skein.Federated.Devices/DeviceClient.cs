@@ -42,7 +42,7 @@ public sealed partial class DeviceClient : IDisposable
             if (options.Run is { } run) state.JoinRun(run, options.Logger);
             policy = new PolicyGuard(options, state);
             coordinator = new CoordinatorConnection(options, state);
-            runs = new RunFollower(coordinator, state, Schema, policy, options.Logger);
+            runs = new RunFollower(coordinator, state, Schema, policy, options);
         }
         catch
         {
@@ -172,7 +172,7 @@ public sealed partial class DeviceClient : IDisposable
         }
         catch (Exception error) when (error is not (OperationCanceledException or FederatedException { IsNewRun: true }))
         {
-            await coordinator.WithdrawAsync(new()).ConfigureAwait(false);
+            await coordinator.WithdrawAsync(new() { Refusal = (error as FederatedException)?.Refusal }).ConfigureAwait(false);
             throw;
         }
     }
@@ -211,9 +211,10 @@ public sealed partial class DeviceClient : IDisposable
                 continue;
             }
 
+            PrivacyPlan? plan = coordinator.IsBoundBy(task.Plan) ? task.Plan : null;
             if (task.Scoring is { } query)
             {
-                Task answer = scoring?.AnswerAsync(query, cancellationToken) ?? Task.CompletedTask;
+                Task answer = scoring?.AnswerAsync(query, plan, cancellationToken) ?? Task.CompletedTask;
                 await coordinator.AttendAsync(answer).ConfigureAwait(false);
                 await answer.ConfigureAwait(false);
                 request.LeftQuery = query.Round;
@@ -243,7 +244,7 @@ public sealed partial class DeviceClient : IDisposable
             }
 
             RefuseUncoveredStatistics(task.Training, trainer.Signature);
-            Release? cost = policy.Check(task.Training);
+            Release? cost = policy.Check(task.Training, plan);
             if (task.Training.IsRefit) Scorer?.BeginRefit();
             isPrivate = task.Training.Protection is not null;
             using var training = CancellationTokenSource.CreateLinkedTokenSource(cancellationToken);
@@ -271,13 +272,13 @@ public sealed partial class DeviceClient : IDisposable
         }
 
         if (trained is null) return false;
-        // Only now, so that a device which is stopped during its training has spent nothing.
-        policy.Charge(cost);
         (ClientUpdate update, Update message) = trained.Value;
         if (task.HasMaxWeight) update = update with { Samples = Math.Min(update.Samples, task.MaxWeight) };
         UpdateNoise? noise = task.Protection?.Noise is { } asked ? new UpdateNoise(asked.Clip, asked.Multiplier, asked.IsLocal) : null;
         if (task.Protection?.Sum is null)
         {
+            // Only now, so that a device which is stopped during its training has spent nothing.
+            policy.Charge(cost);
             float[] change = update.Change.ToArray();
             noise?.Apply(change, random: null);
             return await SendAsync(task.HasCompression
@@ -288,9 +289,7 @@ public sealed partial class DeviceClient : IDisposable
         var sum = new SumMember(coordinator, task, state.Identity, options.Members, personal);
         try
         {
-            byte[]? masked = await sum.HideAsync(
-                members => UpdateNoise.Share(update, noise, members, random: null, out _).ToArray(), cancellationToken)
-                .ConfigureAwait(false);
+            byte[]? masked = await sum.HideAsync(Share, cancellationToken).ConfigureAwait(false);
             if (masked is null || !await SendAsync(masked).ConfigureAwait(false)) return false;
             await sum.RevealAsync(cancellationToken).ConfigureAwait(false);
             return true;
@@ -300,6 +299,13 @@ public sealed partial class DeviceClient : IDisposable
             // The coordinator has at most the masked vector, which reveals nothing.
             options.Logger.LogWarning("round {Round} continues without this client: {Reason}", task.Round, error.Message);
             return false;
+        }
+
+        // A device that the sum leaves out before this point has sent nothing about its data.
+        long[] Share(int members)
+        {
+            policy.Charge(cost);
+            return UpdateNoise.Share(update, noise, members, random: null, out _).ToArray();
         }
 
         Task<bool> SendAsync(byte[] content)
@@ -393,6 +399,7 @@ public sealed partial class DeviceClient : IDisposable
             new LocalTraining(task.Epochs, task.BatchSize, task.LearningRate)
             {
                 Optimizer = optimizer,
+                MaxSteps = task.HasMaxSteps ? task.MaxSteps : int.MaxValue,
                 WeightDecay = task.HasWeightDecay ? task.WeightDecay : null,
                 MaxGradientNorm = task.HasMaxGradientNorm ? task.MaxGradientNorm : null,
             },

@@ -95,8 +95,8 @@ public sealed record FederatedClientOptions
     /// <summary>The roles that a program proposes for the tensors of the coordinator's weights; empty to propose none.</summary>
     internal IReadOnlyList<string> Roles { get; init; } = [];
 
-    /// <summary>Returns how many rounds the site can expect to train in, from a given round on; null if that is unknown.</summary>
-    internal Func<int, int>? CountRemainingRounds { get; init; }
+    /// <summary>Why the device does not take part, for the coordinator's log; null if it has not refused.</summary>
+    internal Devices.Protocol.PolicyRefusal? Refusal { get; init; }
 
     /// <summary>Runs before anything is sent under the privacy of samples, and throws if that would not hold here. May be null.</summary>
     internal Action? CheckRowPrivacy { get; init; }

@@ -1,4 +1,5 @@
 using Skein.Collectives;
+using Skein.Federated.Devices.Protocol;
 
 namespace Skein.Federated;
 
@@ -13,4 +14,10 @@ public sealed class FederatedException : SkeinException
     /// model and the samples again, and join with a new client, as <c>FederatedClient.FollowRunsAsync</c> does.
     /// </summary>
     public bool IsNewRun { get; internal init; }
+
+    /// <summary>What the coordinator may learn if the device's privacy policy has refused; null for any other error.</summary>
+    internal PolicyRefusal? Refusal { get; init; }
+
+    /// <summary>Whether that refusal came before the device had joined the run.</summary>
+    internal bool PrecedesWork { get; init; }
 }

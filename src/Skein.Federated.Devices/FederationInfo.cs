@@ -16,6 +16,9 @@ public sealed record FederationInfo(string? Description, IReadOnlyList<string> C
     /// <summary>Whether the training counts the groups that a site declares. One that a release began counts rows.</summary>
     internal bool CountsGroups { get; private init; }
 
+    /// <summary>The rest of a private run; null without differential privacy, and from a coordinator of an earlier release.</summary>
+    internal PrivacyPlan? Plan { get; private init; }
+
     /// <summary>The number of earlier trainings with the same enrolment.</summary>
     internal int Run { get; private init; }
 
@@ -62,6 +65,7 @@ public sealed record FederationInfo(string? Description, IReadOnlyList<string> C
     internal static FederationInfo Of(DescribeReply reply) => new(reply.HasDescription ? reply.Description : null, [.. reply.Columns])
     {
         CountsGroups = reply.CountsGroups,
+        Plan = reply.Plan,
         Run = reply.Run,
         WasFinished = reply.WasFinished,
         OnlyScores = reply.OnlyScores,

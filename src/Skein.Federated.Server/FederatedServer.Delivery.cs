@@ -8,6 +8,9 @@ namespace Skein.Federated.Server;
 // The wait after the last round, in which devices fetch the final model and report on it.
 public sealed partial class FederatedServer
 {
+    // Whether this start has left a private training no more rounds. A site that could not afford them still lacks the model.
+    private bool isCutShort;
+
     /// <summary>
     /// Called by <see cref="RoundsAsync"/> before it waits for late devices. <see cref="Model"/> is final, and
     /// <see cref="ClientEvaluations"/> has the reports of the prompt ones.
@@ -20,7 +23,7 @@ public sealed partial class FederatedServer
         DeviceRecord?[] devices = await AskAsync(() => host.Grains.DescribeAsync(members), cancellationToken).ConfigureAwait(false);
         FinalDelivery delivery = host.Delivery;
         delivery.Begin([.. members.Where((_, index) => devices[index] is { Session: not null, IsRevoked: false })]);
-        if (WasFinished && options is { HasSchema: true, PublishEvery: null } or { HasPrograms: true })
+        if (isCutShort || (WasFinished && options is { HasSchema: true, PublishEvery: null } or { HasPrograms: true }))
         {
             List<DeviceStatus> enrolled = await AskAsync(host.Grains.ListAsync, cancellationToken).ConfigureAwait(false);
             delivery.Invite(enrolled.Where(static site => !site.IsRevoked).Select(static site => site.Client));

@@ -87,6 +87,9 @@ public sealed partial class FederatedServer : IAsyncDisposable
     /// <summary>The last round that a network may train, including any refit that has begun.</summary>
     internal int LastRound => host.Watch.Current.Scoring?.RefitEnd ?? options.Rounds;
 
+    /// <summary>The last round that the privacy budget allows; null without differential privacy.</summary>
+    internal int? LastAffordableRound => host.Privacy.DescribeRest()?.LastRound;
+
     /// <summary>Checks options as <see cref="StartAsync"/> does, without connecting to anything or writing a file.</summary>
     /// <exception cref="ArgumentException">An option is out of range, or two options conflict.</exception>
     /// <exception cref="FederatedException">The certificate or the URL of the state is invalid.</exception>
@@ -278,8 +281,8 @@ public sealed partial class FederatedServer : IAsyncDisposable
             }
 
             if (options.HasPrograms) given = await WeightsModel.RestoreAsync(store, options).ConfigureAwait(false);
-            await StartChecks.ClaimStatisticsAsync(store, preparation is null ? null : TrainingOrigin.Of(preparation.Plan, options).Text)
-                .ConfigureAwait(false);
+            string? ofStatistics = preparation is null ? null : TrainingOrigin.Of(preparation.Plan, options).Text;
+            await StartChecks.ClaimStatisticsAsync(store, ofStatistics, options.AdoptsStoredNoise).ConfigureAwait(false);
             var model = new ModelSlot(preparation?.Plan, options.Run);
             if (given is not null) await FillAsync(model, given, store).ConfigureAwait(false);
             if (options.NoiseWarning is { } warning) NoticeLog.Raise(warning);
@@ -349,9 +352,22 @@ public sealed partial class FederatedServer : IAsyncDisposable
         }
 
         if (options.HasPrograms && model.Network is null) await AwaitFirstProgramAsync().ConfigureAwait(false);
-        await host.BeginTrainingAsync(model.Value.Origin, options.Run).ConfigureAwait(false);
-        WasFinished = host.Watch.Current.IsFinished;
-        HadRounds = host.Watch.Current.Rounds > 0;
+        try
+        {
+            await host.BeginTrainingAsync(model.Value.Origin, options.Run).ConfigureAwait(false);
+        }
+        catch (FederatedException) when (options.AdoptsStoredNoise)
+        {
+            string stored = await host.Grains.GetGrain<ITrainingGrain>(options.Run).ReadOriginAsync().ConfigureAwait(false);
+            TrainingOrigin.RequireStoredNoise(stored, model.Value.Origin.Text);
+            throw;
+        }
+
+        TrainingView view = host.Watch.Current;
+        WasFinished = view.IsFinished;
+        HadRounds = view.Rounds > 0;
+        bool endsNow = WasFinished ? view.Rounds > options.Rounds : view.LastRound <= view.Rounds;
+        isCutShort = endsNow && options is { CreatePrivacy: not null, PublishEvery: null };
         await StartChecks.RecordModelAsync(store, model.Value).ConfigureAwait(false);
     }
 

@@ -31,7 +31,8 @@ public sealed record FederatedServerOptions
     public int Clients { get; init; }
 
     /// <summary>
-    /// Creates the algorithm. Called for each round; the saved state is then restored into it. Default: <see cref="FedAvg"/>.
+    /// Creates a new instance of the algorithm. It is called many times; the saved state is then restored into the instance, as
+    /// <see cref="FederatedStrategy.Memory"/> explains. Default: <see cref="FedAvg"/>.
     /// </summary>
     public Func<FederatedStrategy> CreateStrategy { get; init; } = static () => new FedAvg();
 
@@ -59,6 +60,9 @@ public sealed record FederatedServerOptions
 
     /// <summary>True to replace the stored privacy budget with this run's. Default false: a different budget is refused.</summary>
     public bool ChangesBudget { get; init; }
+
+    /// <summary>Whether a state with other noise causes a <see cref="StoredNoiseException"/> instead of a refusal.</summary>
+    internal bool AdoptsStoredNoise { get; init; }
 
     /// <summary>
     /// The estimated number of training samples per device. <see cref="SamplePrivacy"/> divides the batch size in <see cref="Local"/> by
@@ -92,7 +96,10 @@ public sealed record FederatedServerOptions
     /// </summary>
     public int? MaxClientWeight { get; init; }
 
-    /// <summary>The seed of client selection and sample order. Default 0.</summary>
+    /// <summary>
+    /// The seed of client selection and sample order. Both also depend on the clients' numbers, which follow the order of enrolment unless
+    /// devices set <see cref="FederatedClientOptions.Client"/>. Default 0.
+    /// </summary>
     public long Seed { get; init; }
 
     /// <summary>How long a round waits for updates. Progress on any transfer restarts the timer. Default: 10 minutes.</summary>

@@ -26,6 +26,14 @@ internal static class OptionChecks
         if ((problem ?? FindConflict(options)) is { } found) throw new ArgumentException(found, nameof(options));
     }
 
+    /// <summary>Returns the refusal of a strategy that gives the members of a secure sum different proximities.</summary>
+    public static string DescribeUnequalProximities(FederatedStrategy strategy) =>
+        $"{strategy.GetType().Name} gives clients different values of {nameof(GradientTerm.Proximity)}, but the members of a secure sum "
+        + "must all train with the same settings: give all clients the same value, or turn secure aggregation off";
+
+    private static bool HasUnequalProximities(FederatedStrategy strategy, int clients) =>
+        Enumerable.Range(0, clients).Select(client => strategy.TermOf(client)?.Proximity ?? 0).Distinct().Count() > 1;
+
     private static string? FindConflict(FederatedServerOptions options)
     {
         FederatedStrategy strategy = options.CreateStrategy();
@@ -45,6 +53,8 @@ internal static class OptionChecks
             { PublishEvery: not null } or { RoundInterval: not null } or { AlwaysPublish: true }
                 when options.GrowsTrees || options.OnlyScores =>
                 "--publish-every, --always-publish and --round-interval need a network's rounds: remove them for trees and --rounds 0",
+            { SecureAggregation: true } when HasUnequalProximities(strategy, Math.Max(options.Clients, options.MinimumClients)) =>
+                DescribeUnequalProximities(strategy),
             { OverSelection: > 1 } when needsAll => "over-selection cannot be used with secure aggregation or client-level privacy",
             { SecureAggregation: true, Compression: not null } =>
                 "compression of updates cannot be used with secure aggregation, which masks every value",

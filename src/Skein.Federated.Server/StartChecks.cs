@@ -36,8 +36,9 @@ internal static class StartChecks
     /// </summary>
     /// <param name="store">The state.</param>
     /// <param name="origin">The settings of the statistics; null if the run has none.</param>
+    /// <param name="adoptsNoise">See <see cref="FederatedServerOptions.AdoptsStoredNoise"/>.</param>
     /// <exception cref="FederatedException">The state belongs to another run.</exception>
-    public static async Task ClaimStatisticsAsync(CoordinatorStore store, string? origin)
+    public static async Task ClaimStatisticsAsync(CoordinatorStore store, string? origin, bool adoptsNoise)
     {
         byte[]? stored = await store.ReadAsync(StatisticsName).ConfigureAwait(false);
         if (origin is null && stored is null) return;
@@ -49,7 +50,9 @@ internal static class StartChecks
         }
 
         stored ??= await store.AddAsync(StatisticsName, Encoding.UTF8.GetBytes(origin)).ConfigureAwait(false);
-        if (TrainingOrigin.Difference(Encoding.UTF8.GetString(stored), origin) is { } conflict) throw new FederatedException(conflict);
+        string earlier = Encoding.UTF8.GetString(stored);
+        if (adoptsNoise) TrainingOrigin.RequireStoredNoise(earlier, origin);
+        if (TrainingOrigin.Difference(earlier, origin) is { } conflict) throw new FederatedException(conflict);
     }
 
     /// <summary>Returns whether the run began before devices held rows out, and marks a new state as one that did not.</summary>

@@ -11,8 +11,8 @@ namespace Skein.Federated;
 /// in client order. The running statistics of batch normalization are averaged outside the strategy.
 /// <para>
 /// With real devices, a custom strategy runs only on the coordinator, so it can change local training through <c>TermOf</c> but not through
-/// <c>AdjustGradient</c>. Override <c>Memory</c> so that its state survives a restart, and <c>Settings</c> so that a restart with other
-/// hyperparameters is rejected.
+/// <c>AdjustGradient</c>. <see cref="Memory"/> explains which state survives a restart. Override <c>Settings</c> so that a restart with
+/// other hyperparameters is rejected.
 /// </para>
 /// </remarks>
 public abstract class FederatedStrategy
@@ -83,6 +83,11 @@ public abstract class FederatedStrategy
     /// <summary>
     /// The state kept between rounds, which a coordinator stores so that it resumes with identical results. Default: none.
     /// </summary>
+    /// <remarks>
+    /// The coordinator also saves the instance's fields that hold numbers, text, or arrays, lists and dictionaries of them. Override this
+    /// property for any other state, such as a tensor: without it, a restart that would lose such a field is refused. Static fields, and
+    /// objects that all instances share, are neither saved nor checked.
+    /// </remarks>
     public virtual IReadOnlyList<float[]> Memory
     {
         get => [];

@@ -179,10 +179,22 @@ internal static class ClientCommand
         }
 
         using CancellationTokenRegistration stopped = interruption.Token.Register(() => ResumeCommand.PrintUnchanged(parsed));
-        DeviceResult result = await job.RunAsync(interruption.Token);
+        DeviceResult result = await JoinAsync(job, interruption.Token);
         if (result.ModelDirectory.Length == 0) return parsed.Print(result, DescribeScore(result));
         string personal = result.PersonalChecksum is { } checksum ? $" and this site's personal model is {checksum[..12]}," : "";
         return parsed.Print(result, DescribeTraining(result, model: $",{personal} saved in {result.ModelDirectory}"));
+    }
+
+    private static async Task<DeviceResult> JoinAsync(DeviceJob job, CancellationToken cancellationToken)
+    {
+        try
+        {
+            return await job.RunAsync(cancellationToken);
+        }
+        catch (FederatedException error) when (DeviceJob.IsRefusal(error))
+        {
+            throw new UsageException(error.Message);
+        }
     }
 
     private static string DescribeTraining(DeviceResult result, string model) =>

@@ -84,14 +84,16 @@ internal sealed class OnnxTrainer : ILocalTrainer, IDisposable
         var optimizer = new VectorOptimizer(plan, Length);
         SplitMix64 random = LocalRound.OrderOf(round.Seed, round.Round, round.Client);
         (double losses, int steps, int size) = (0, 0, 0);
+        long seen = 0;
         LossGraph.Consumer accumulate = (part, labels) =>
             TensorPrimitives.MultiplyAdd(part, (float)labels.Length / size, gradient, gradient);
-        for (int epoch = 0; epoch < plan.Epochs; epoch++)
+        for (int epoch = 0; epoch < plan.Epochs && steps < plan.MaxSteps; epoch++)
         {
             random.Shuffle<int>(order);
-            for (int start = 0; start < order.Length; start += size, steps++)
+            for (int start = 0; start < order.Length && steps < plan.MaxSteps; start += size, steps++)
             {
                 size = Math.Min(plan.BatchSize, order.Length - start);
+                seen += size;
                 Array.Clear(gradient);
                 losses += training.Run(parameters, samples.Train, order.AsSpan(start, size), accumulate, cancellationToken);
                 round.Term?.AddTo(gradient, parameters, round.Parameters);
@@ -100,7 +102,7 @@ internal sealed class OnnxTrainer : ILocalTrainer, IDisposable
         }
 
         TensorPrimitives.Subtract(parameters, round.Parameters, parameters);
-        return (new ClientUpdate(round.Client, order.Length, steps, plan.LearningRate, parameters), losses / order.Length / plan.Epochs);
+        return (new ClientUpdate(round.Client, order.Length, steps, plan.LearningRate, parameters), losses / seen);
     }
 
     private long[] Score(float[] parameters, CompactQuery query, CancellationToken cancellationToken)

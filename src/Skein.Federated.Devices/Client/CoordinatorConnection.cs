@@ -18,12 +18,13 @@ internal sealed partial class CoordinatorConnection : IDisposable
     public const string RevisionHeader = "skein-revision", RunHeader = "skein-run";
 
     /// <summary>The value of <see cref="RevisionHeader"/>.</summary>
-    public const int Revision = 5;
+    public const int Revision = 6;
 
     /// <summary>The header with <see cref="FederatedClientOptions.HasGroups"/>.</summary>
     public const string GroupsHeader = "skein-groups";
 
-    private static readonly TimeSpan WithdrawalTimeout = TimeSpan.FromSeconds(5);
+    /// <summary>How long a device that leaves tries to tell its coordinator.</summary>
+    public static readonly TimeSpan WithdrawalTimeout = TimeSpan.FromSeconds(5);
 
     // Far below the time after which a round goes on without a device.
     private static readonly TimeSpan AttendancePause = TimeSpan.FromSeconds(2);
@@ -56,6 +57,9 @@ internal sealed partial class CoordinatorConnection : IDisposable
     /// <inheritdoc cref="CoordinatorChannel.Visit"/>
     public Visit? Visit { get => channel.Visit; set => channel.Visit = value; }
 
+    /// <summary>Returns whether the device must afford all of a plan. A visitor of a standing federation may stop at any round.</summary>
+    public bool IsBoundBy(PrivacyPlan? plan) => plan is not null && !(plan.IsStanding && Visit is not null);
+
     /// <inheritdoc cref="FederationInfo.FetchAsync"/>
     public async Task<DescribeReply> DescribeAsync(ModelSignature? model, IEnumerable<string> columns, CancellationToken cancellationToken)
     {
@@ -63,6 +67,7 @@ internal sealed partial class CoordinatorConnection : IDisposable
         if (Identity?.Client is null) request.EnrolmentToken = CoordinatorChannel.ReadFile(options.TokenFile, "enrolment token").Trim();
         if (model is not null) request.Model = model.Digest;
         request.Roles.Add(options.Roles);
+        request.Refusal = options.Refusal;
         try
         {
             DescribeReply reply = await AskAsync(calls.DescribeAsync, request, cancellationToken).ConfigureAwait(false);

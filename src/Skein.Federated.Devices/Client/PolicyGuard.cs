@@ -17,9 +17,8 @@ internal sealed class PolicyGuard
     // Under a maximum, each task asks for the total, and an accountant keeps its integrals.
     private readonly Dictionary<(PrivacyScope, string), RenyiAccountant> accountants = [];
     private readonly string path;
-    private readonly bool knowsMembers, hasGroups;
+    private readonly DeviceNoise noise;
     private readonly SentRecord? sent;
-    private readonly Func<int, int>? countRemainingRounds;
     private Action? checkRowPrivacy;
     private PrivacyAccount account;
     private int? run;
@@ -28,22 +27,16 @@ internal sealed class PolicyGuard
     /// <exception cref="FederatedException">The stored account is damaged, or <see cref="JoinRun"/> refuses.</exception>
     public PolicyGuard(FederatedClientOptions options, DeviceState state)
     {
-        (path, knowsMembers) = (Path.Combine(options.StateDirectory, FileName), options.Members is not null);
+        path = Path.Combine(options.StateDirectory, FileName);
+        noise = new DeviceNoise(options);
         sent = options.Sent;
         Sites = new KnownSites(options);
-        hasGroups = options.HasGroups;
-        countRemainingRounds = options.CountRemainingRounds;
         checkRowPrivacy = options.CheckRowPrivacy;
         account = PrivacyAccount.Load(path);
         if (options.Run is { } joined) JoinRun(joined);
-        DevicePolicy asked = options.Policy, stored = account.Policy;
-        DevicePolicy policy = asked with
-        {
-            RequiresSecureAggregation = asked.RequiresSecureAggregation || asked.MinimumSumClients is not null || knowsMembers
-                || options.AcceptedSites is not null,
-            MaximumEpsilon = asked.MaximumEpsilon ?? stored.MaximumEpsilon,
-            Delta = asked.Delta ?? stored.Delta,
-        };
+        DevicePolicy stored = account.Policy;
+        PrivacyAccount adopted = AdoptPolicy(account, options);
+        DevicePolicy policy = adopted.Policy;
         if (policy == stored) return;
         if (stored.MaximumEpsilon is { } before && before != policy.MaximumEpsilon)
         {
@@ -53,7 +46,7 @@ internal sealed class PolicyGuard
         }
 
         state.Forget();
-        Save(account with { Policy = policy });
+        Save(adopted);
     }
 
     /// <inheritdoc cref="DeviceClient.Epsilon"/>
@@ -70,7 +63,7 @@ internal sealed class PolicyGuard
 
     private int Run => run ?? 0;
 
-    private string UnitOfSamples => PrivacyUnit.Of(PrivacyScope.Samples, hasGroups);
+    private string UnitOfSamples => PrivacyUnit.Of(PrivacyScope.Samples, noise.HasGroups);
 
     /// <summary>Returns the options with the maximum epsilon that the device has stored, unless they name another.</summary>
     /// <exception cref="FederatedException">The stored account is damaged.</exception>
@@ -78,6 +71,26 @@ internal sealed class PolicyGuard
     {
         DevicePolicy stored = PrivacyAccount.Load(Path.Combine(options.StateDirectory, FileName)).Policy;
         return options with { Policy = options.Policy with { MaximumEpsilon = options.Policy.MaximumEpsilon ?? stored.MaximumEpsilon } };
+    }
+
+    /// <summary>Checks the rest of a run before the device joins it, and tells the coordinator of a refusal. It stores nothing.</summary>
+    /// <exception cref="FederatedException">The device could not finish the run, or its stored account is damaged.</exception>
+    public static async Task CheckRunAsync(FederatedClientOptions options, FederationInfo info)
+    {
+        if (info.Plan is not { } plan) return;
+        PrivacyAccount account = AdoptPolicy(PrivacyAccount.Load(Path.Combine(options.StateDirectory, FileName)), options);
+        if (account.HasAdmitted(info.Run, plan.LastRound)) return;
+        try
+        {
+            new RemainingRun(account, info.Run, new DeviceNoise(options), plan, task: null).Check();
+        }
+        catch (FederatedException error)
+        {
+            using var limit = new CancellationTokenSource(CoordinatorConnection.WithdrawalTimeout);
+            Task report = FederationInfo.FetchAsync(options with { Refusal = error.Refusal }, cancellationToken: limit.Token);
+            await report.ConfigureAwait(ConfigureAwaitOptions.SuppressThrowing);
+            throw;
+        }
     }
 
     /// <summary>Enters a training. Call it before any authenticated call, from which the coordinator learns the device's unit.</summary>
@@ -100,8 +113,11 @@ internal sealed class PolicyGuard
     public void Approve(TrainingTask task) => Charge(Check(task));
 
     /// <summary>Checks a task, and returns the cost to <see cref="Charge"/> before its result leaves; null if it has no noise.</summary>
+    /// <param name="task">The round or query.</param>
+    /// <param name="plan">The rest of the run, which the device must afford too; null to check only this task.</param>
+    /// <param name="isPaid">Whether the device only repeats a stored answer, which costs nothing.</param>
     /// <exception cref="FederatedException">The task offers less protection than the policy requires.</exception>
-    public Release? Check(TrainingTask task)
+    public Release? Check(TrainingTask task, PrivacyPlan? plan = null, bool isPaid = false)
     {
         sent?.Protection = task.Protection ?? new();
         DevicePolicy policy = account.Policy;
@@ -117,14 +133,19 @@ internal sealed class PolicyGuard
             checkRowPrivacy = null;
         }
 
-        (Release? release, double clip) = FindRelease(task);
+        Release? release = noise.FindRelease(task.Protection, DeviceNoise.CountMembers(task.Protection?.Sum));
+        double clip = task.Protection?.Steps?.Clip ?? task.Protection?.Noise?.Clip ?? 0;
         bool givesGuarantee = release?.IsValid() == true && clip is >= SmallestClip and < FixedPointSum.Limit;
         if (RequiresNoise && !givesGuarantee) throw RefuseMissingNoise(task, release, clip);
         if (RequiresNoise) CheckNoise(task, release!, policy);
+        if (isPaid) return null;
+        if (RequiresNoise) CheckBudget(task, release!, plan);
 
         PrivacyAccount next = givesGuarantee ? account : account with { ExactRun = Run };
         // Only an approved task fixes the unit, so that a refused device can come back with another.
         if (task.Protection?.Steps is not null && run is { } number) next = next with { Training = new(number, UnitOfSamples) };
+        bool isAdmitted = plan is not null && policy.MaximumEpsilon is not null && !IsScore(task);
+        if (isAdmitted) next = next with { Admitted = new(Run, plan!.LastRound) };
         if (next != account) Save(next);
         return givesGuarantee ? release : null;
     }
@@ -143,52 +164,70 @@ internal sealed class PolicyGuard
         if (account.ExactRun == Run) Save(account.Add(new StatedCost(Run, statement.Unit, statement.Epsilon, statement.Delta)));
     }
 
+    private static PrivacyAccount AdoptPolicy(PrivacyAccount stored, FederatedClientOptions options)
+    {
+        DevicePolicy asked = options.Policy;
+        DevicePolicy policy = asked with
+        {
+            RequiresSecureAggregation = asked.RequiresSecureAggregation || asked.MinimumSumClients is not null
+                || options.Members is not null || options.AcceptedSites is not null,
+            MaximumEpsilon = asked.MaximumEpsilon ?? stored.Policy.MaximumEpsilon,
+            Delta = asked.Delta ?? stored.Policy.Delta,
+        };
+        return policy == stored.Policy ? stored : stored with { Policy = policy, Admitted = null };
+    }
+
     private void CheckNoise(TrainingTask task, Release release, DevicePolicy policy)
     {
         // Costs under different definitions of neighbouring data do not add up.
-        Release? limited = account.FirstLimited;
-        foreach (PrivacyScope? required in (PrivacyScope?[])[policy.Scope, limited?.Scope])
+        if (account.FindOtherScope(release) is { } scope)
         {
-            if (required is not { } scope || scope == release.Scope) continue;
             throw Refusal(
                 task, $"it has privacy for {PrivacyAccount.NameScope(release.Scope)}, and this device's policy or account is for "
                 + PrivacyAccount.NameScope(scope));
         }
 
-        if (limited?.Unit is { } unit && unit != release.Unit)
+        if (account.FindOtherUnit(release) is { } unit)
         {
             throw Refusal(
                 task, $"it would protect each {release.Unit}, but this device's epsilon of {Epsilon:0.####} was spent per {unit}: "
                 + $"train per {unit} again, or delete {path} to begin another account");
         }
 
-        if (release.NoiseMultiplier < policy.MinimumNoiseMultiplier)
-        {
-            throw Refusal(
-                task, $"its noise multiplier is {release.NoiseMultiplier:0.####}, below the minimum of {policy.MinimumNoiseMultiplier}"
-                + HintFor(release));
-        }
-
-        if (policy.MaximumEpsilon is { } maximum) CheckBudget(task, release, maximum);
+        if (noise.FindShortfall(release, policy) is { } shortfall) throw Refusal(task, shortfall);
     }
 
-    private void CheckBudget(TrainingTask task, Release release, double maximum)
+    private void CheckBudget(TrainingTask task, Release release, PrivacyPlan? plan)
     {
+        FederatedException? excess = FindExcess(task, release);
+        if (excess is not null && IsScore(task)) throw excess;
+
+        // A plan is checked once, because a sampled device that was selected early would otherwise give up in the middle of the run.
+        // An early score was no part of that check, and must not take what the later rounds need.
+        if (plan is not null && (excess is not null || IsScore(task) || !account.HasAdmitted(Run, plan.LastRound)))
+        {
+            new RemainingRun(account, Run, noise, plan, task).Check();
+        }
+
+        if (excess is not null) throw excess;
+    }
+
+    /// <summary>Returns the refusal of a message that by itself would exceed the maximum epsilon; null if it would not.</summary>
+    private FederatedException? FindExcess(TrainingTask task, Release release)
+    {
+        if (account.Policy.MaximumEpsilon is not { } maximum) return null;
         if (!accountants.TryGetValue(release.Kind, out RenyiAccountant? accountant))
         {
             accountants[release.Kind] = accountant = account.CreateAccountant(release);
         }
 
         double delta = account.Delta;
-        // A site spends nothing on a run that it could not finish.
-        int rounds = countRemainingRounds?.Invoke(task.Round) ?? 1;
-        double epsilon = accountant.CostWith(release.ToMechanism(), release.Steps * rounds, delta).Epsilon;
-        if (epsilon <= maximum) return;
-        string subject = rounds == 1 ? "it" : $"the remaining {rounds} rounds";
-        throw Refusal(
-            task, $"{subject} would raise this device's epsilon from {accountant.CostAt(delta).Epsilon:0.####} to {epsilon:0.####} per "
-            + $"{release.Unit} at delta {delta}, above its maximum of {maximum}{HintFor(release)}; to take part, raise --max-epsilon, or "
-            + "have the coordinator lower --target-epsilon");
+        double epsilon = accountant.CostWith(release.ToMechanism(), release.Steps, delta).Epsilon;
+        if (epsilon <= maximum) return null;
+        return Refusal(
+            task, $"it would raise this device's epsilon from {accountant.CostAt(delta).Epsilon:0.####} to {epsilon:0.####} per "
+            + $"{release.Unit} at delta {delta}, above its maximum of {maximum}{noise.Explain(release)}; to take part, raise --max-epsilon",
+            exceedsBudget: true);
     }
 
     private static void CheckSum(TrainingTask task, DevicePolicy policy)
@@ -200,35 +239,18 @@ internal sealed class PolicyGuard
             throw Refusal(task, "its secure sum withstands only an honest-but-curious server, and this device's threat model is active");
         }
 
-        if (SizeOf(sum) < policy.MinimumSumClients)
+        int members = DeviceNoise.CountMembers(sum);
+        if (members < policy.MinimumSumClients)
         {
-            throw Refusal(task, $"its secure sum has {SizeOf(sum)} clients, and this device requires {policy.MinimumSumClients}");
+            throw Refusal(task, $"its secure sum has {members} clients, and this device requires {policy.MinimumSumClients}");
         }
     }
-
-    /// <summary>Returns the protection that the device can vouch for. Client sampling does not count: the coordinator sees it.</summary>
-    private (Release? Release, double Clip) FindRelease(TrainingTask task) => task.Protection switch
-    {
-        { Steps: { } steps } => (
-            new Release(PrivacyScope.Samples, steps.SamplingRate, steps.Multiplier, steps.Count) { IsByGroup = hasGroups }, steps.Clip),
-        { Noise: { IsLocal: true } noise } => (
-            new Release(PrivacyScope.Updates, 1, noise.Multiplier, RoundPrivacy.AccountedSteps(PrivacyScope.Updates, 1)), noise.Clip),
-        // Members that only the coordinator vouches for may be its own, and add no noise.
-        { Noise: { } noise, Sum: { } sum } => (
-            new Release(PrivacyScope.Clients, 1, noise.Multiplier * (knowsMembers ? 1 : Math.Sqrt(UpdateNoise.Surplus / SizeOf(sum))), 1),
-            noise.Clip),
-        _ => (null, 0),
-    };
 
     private FederatedException RefuseMissingNoise(TrainingTask task, Release? release, double clip) => Refusal(task, release is null
         ? "the device would add no noise: start the server with --privacy samples, --privacy updates, or --privacy clients and "
             + "--secure-aggregation"
         : $"a noise multiplier of {release.NoiseMultiplier:0.####}, a sampling rate of {release.SamplingRate}, {release.Steps} steps and a "
-            + $"clipping norm of {clip} give no guarantee{HintFor(release)}");
-
-    private string HintFor(Release release) => release.Scope == PrivacyScope.Clients && !knowsMembers
-        ? " (without a list of members, only this device's share of the noise counts)"
-        : "";
+            + $"clipping norm of {clip} give no guarantee{noise.Explain(release)}");
 
     private void Save(PrivacyAccount next)
     {
@@ -236,8 +258,11 @@ internal sealed class PolicyGuard
         account = next;
     }
 
-    private static int SizeOf(SecureSum sum) => sum.Members.DistinctBy(static member => member.Client).Count();
+    private static bool IsScore(TrainingTask task) => task.Round <= ScoringMember.FirstQuery;
 
-    private static FederatedException Refusal(TrainingTask task, string reason) =>
-        new($"this device's policy refuses {(task.Round < 0 ? "the statistics of its rows" : $"round {task.Round}")}: {reason}");
+    private static FederatedException Refusal(TrainingTask task, string reason, bool exceedsBudget = false) =>
+        new($"this device's policy refuses {(task.Round < 0 ? "the statistics of its rows" : $"round {task.Round}")}: {reason}")
+        {
+            Refusal = new() { ExceedsBudget = exceedsBudget },
+        };
 }

@@ -28,6 +28,10 @@ internal sealed partial record PrivacyAccount(DevicePolicy Policy, Release[] Spe
     [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
     public StatedCost[]? Stated { get; init; }
 
+    /// <summary>The latest plan that the maximum epsilon has admitted; null for none.</summary>
+    [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
+    public AdmittedPlan? Admitted { get; init; }
+
     [JsonIgnore]
     public double Delta => Policy.Delta ?? DefaultDelta;
 
@@ -60,6 +64,16 @@ internal sealed partial record PrivacyAccount(DevicePolicy Policy, Release[] Spe
 
     public void Save(string path) =>
         DeviceFiles.Write(path, file => JsonSerializer.Serialize(file, this, AccountJson.Default.PrivacyAccount), ownerOnly: true);
+
+    /// <summary>Returns whether the device has begun to spend on a run that it could afford up to this round.</summary>
+    public bool HasAdmitted(int run, int lastRound) => NoisyRun == run && Admitted?.Run == run && Admitted.LastRound >= lastRound;
+
+    /// <summary>Returns the scope that the policy or the account requires, if a release has another; otherwise null.</summary>
+    public PrivacyScope? FindOtherScope(Release release) =>
+        Array.Find([Policy.Scope, FirstLimited?.Scope], scope => scope is not null && scope != release.Scope);
+
+    /// <summary>Returns the unit that the maximum epsilon bounds, if a release has another; otherwise null.</summary>
+    public string? FindOtherUnit(Release release) => FirstLimited?.Unit is { } unit && unit != release.Unit ? unit : null;
 
     public PrivacyAccount Add(Release release, int run)
     {
@@ -106,6 +120,8 @@ internal sealed partial record PrivacyAccount(DevicePolicy Policy, Release[] Spe
 internal sealed record Spending(double Epsilon, string Unit, double Delta, PrivacyScope? Scope);
 
 internal sealed record TrainingUnit(int Run, string Unit);
+
+internal sealed record AdmittedPlan(int Run, int LastRound);
 
 internal sealed record StatedCost(int Run, string Unit, double Epsilon, double Delta);
 

@@ -7,7 +7,7 @@ namespace Skein.Federated.Devices;
 /// The device then forgets what it has stored for the earlier run, and starts again. It owns none of its arguments.
 /// </summary>
 internal sealed class RunFollower(
-    CoordinatorConnection coordinator, DeviceState state, JobSchema schema, PolicyGuard policy, ILogger logger)
+    CoordinatorConnection coordinator, DeviceState state, JobSchema schema, PolicyGuard policy, FederatedClientOptions options)
 {
     /// <summary>The start of every refusal that is due to a later run.</summary>
     public const string NewRun = "another training has begun";
@@ -37,7 +37,7 @@ internal sealed class RunFollower(
     {
         try
         {
-            return await RepeatAsync(EnterAsync, logger).ConfigureAwait(false);
+            return await RepeatAsync(EnterAsync, options.Logger).ConfigureAwait(false);
         }
         finally
         {
@@ -57,7 +57,8 @@ internal sealed class RunFollower(
             }
 
             policy.JoinRun(info.Run);
-            state.JoinRun(info.Run, logger);
+            if (coordinator.IsBoundBy(info.Plan)) await PolicyGuard.CheckRunAsync(options, info).ConfigureAwait(false);
+            state.JoinRun(info.Run, options.Logger);
             coordinator.Run = info.Run;
             Entered = info.Run;
             return await takePart(info).ConfigureAwait(false);

@@ -16,19 +16,21 @@ internal sealed class StatisticsMember(
             if (reply.HasPreprocessing) return reply.Preprocessing;
             StatisticsQuery query = StatisticsQuery.Parse(reply.Task.Query.Span);
             TrainingTask round = NoisyAnswer.AsRound(reply.Task.Round, reply.Task.Query.Span, query.Length, query.Noise, reply.Task.Sum);
-            policy.Approve(round);
+            PrivacyPlan? plan = coordinator.IsBoundBy(reply.Plan) ? reply.Plan : null;
+            Release? cost = policy.Check(round, plan, isPaid: NoisyAnswer.IsStored(round, query.Noise, state));
             Task work = SumMember.AnswerAsync(
-                coordinator, round, state.Identity, options, members => Compute(round, query, members), cancellationToken);
+                coordinator, round, state.Identity, options, members => Compute(round, query, cost, members), cancellationToken);
             await coordinator.AttendAsync(work).ConfigureAwait(false);
             await work.ConfigureAwait(false);
             left = round.Round;
         }
     }
 
-    private long[] Compute(TrainingTask round, StatisticsQuery query, int members)
+    private long[] Compute(TrainingTask round, StatisticsQuery query, Release? cost, int members)
     {
         var exact = new long[query.Length];
         query.AddTo(exact, columns);
+        policy.Charge(cost);
         return NoisyAnswer.Protect(exact, round, query.Noise, members, state);
     }
 }

@@ -116,17 +116,22 @@ internal sealed class SumMember
         coordinator.ExchangeAsync(new SumMessage { Round = round, Step = step++, Parts = { parts } }, cancellationToken);
 
     // A coordinator that gave the others a dead model, a learning rate of 0 or less noise would read this device's update off the sum.
-    private static byte[] DigestOf(TrainingTask task, PersonalTerms? personal) => SHA256.HashData(new TrainingTask
+    private static byte[] DigestOf(TrainingTask task, PersonalTerms? personal)
     {
-        Model = task.Model + personal?.InitialHead,
-        ModelCompression = task.ModelCompression,
-        Epochs = task.Epochs,
-        BatchSize = task.BatchSize,
-        LearningRate = task.LearningRate,
-        Optimizer = task.Optimizer,
-        Proximity = task.Proximity,
-        Protection = task.Protection,
-    }.ToByteArray());
+        var signed = new TrainingTask
+        {
+            Model = task.Model + personal?.InitialHead,
+            ModelCompression = task.ModelCompression,
+            Epochs = task.Epochs,
+            BatchSize = task.BatchSize,
+            LearningRate = task.LearningRate,
+            Optimizer = task.Optimizer,
+            Proximity = task.Proximity,
+            Protection = task.Protection,
+        };
+        if (task.HasMaxSteps) signed.MaxSteps = task.MaxSteps;
+        return SHA256.HashData(signed.ToByteArray());
+    }
 
     private static SumPart Part(int client, byte[] content) =>
         new() { Client = client, Content = UnsafeByteOperations.UnsafeWrap(content) };

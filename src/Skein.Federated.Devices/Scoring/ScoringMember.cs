@@ -23,17 +23,18 @@ internal sealed class ScoringMember(
     public float[]? Find(string hash) => latest.Hash == hash ? latest.Parameters : null;
 
     /// <exception cref="FederatedException">The device's policy refuses exact sums, or the query does not fit its model.</exception>
-    public Task AnswerAsync(ScoringTask task, CancellationToken cancellationToken) =>
-        task.HasCompactQuery ? AnswerCompactlyAsync(task, cancellationToken) : AnswerExactlyAsync(task, cancellationToken);
+    public Task AnswerAsync(ScoringTask task, PrivacyPlan? plan, CancellationToken cancellationToken) =>
+        task.HasCompactQuery ? AnswerCompactlyAsync(task, plan, cancellationToken) : AnswerExactlyAsync(task, cancellationToken);
 
-    private async Task AnswerCompactlyAsync(ScoringTask task, CancellationToken cancellationToken)
+    private async Task AnswerCompactlyAsync(ScoringTask task, PrivacyPlan? plan, CancellationToken cancellationToken)
     {
         if (compactScorer is null) return;
         var query = CompactQuery.Parse(task.CompactQuery.Span);
         TrainingTask round = NoisyAnswer.AsRound(task.Round, task.ToByteArray(), query.Length, query.Noise, task.Sum);
+        Release? cost;
         try
         {
-            policy.Approve(round);
+            cost = policy.Check(round, plan, isPaid: NoisyAnswer.IsStored(round, query.Noise, state));
         }
         catch (FederatedException refusal)
         {
@@ -46,7 +47,11 @@ internal sealed class ScoringMember(
         long[] exact = await compactScorer(parameters, query, cancellationToken).ConfigureAwait(false);
         await SumMember.AnswerAsync(coordinator, round, state.Identity, options, Protect, cancellationToken).ConfigureAwait(false);
 
-        long[] Protect(int members) => NoisyAnswer.Protect(exact, round, query.Noise, members, state);
+        long[] Protect(int members)
+        {
+            policy.Charge(cost);
+            return NoisyAnswer.Protect(exact, round, query.Noise, members, state);
+        }
     }
 
     private async Task AnswerExactlyAsync(ScoringTask task, CancellationToken cancellationToken)

@@ -49,6 +49,8 @@ internal sealed class CoordinatorHost : IAsyncDisposable
 
     public FinalDelivery Delivery => application.Services.GetRequiredService<FinalDelivery>();
 
+    public PrivacyAnnouncement Privacy => application.Services.GetRequiredService<PrivacyAnnouncement>();
+
     public PublishedSource Published => application.Services.GetRequiredService<PublishedSource>();
 
     // Devices see the chain. The servers know each other by the stored certificate, so that they can renew the chain one at a time.
@@ -78,7 +80,7 @@ internal sealed class CoordinatorHost : IAsyncDisposable
         // Vectors travel in small parts, but a message of a secure sum may have an entry for each member, and trees come whole.
         builder.Services.AddGrpc(grpc => grpc.MaxReceiveMessageSize = (options.SecureAggregation || options.GrowsTrees ? 32 : 1) << 20);
         builder.Services.AddSingleton<SiteGroups>().AddSingleton<SharedVectors>().AddSingleton<AnswerReceiver>();
-        builder.Services.AddSingleton<Publisher>().AddSingleton<PublishedSource>();
+        builder.Services.AddSingleton<Publisher>().AddSingleton<PublishedSource>().AddSingleton<PrivacyAnnouncement>();
         builder.Services.AddSingleton<Preparation>().AddSingleton<DeviceSessions>().AddSingleton<PackageSource>().AddSingleton<RunGuard>()
             .AddSingleton(new FinalDelivery(options.RoundTime, static () => Stopwatch.GetElapsedTime(0)));
         builder.Services.AddSingleton(store).AddSingleton(model).AddSingleton(options).AddSingleton<TrainingMemory>()

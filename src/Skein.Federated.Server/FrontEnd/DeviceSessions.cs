@@ -2,6 +2,7 @@ using System.Collections.Concurrent;
 using Grpc.Core;
 using Microsoft.AspNetCore.Connections.Features;
 using Microsoft.Extensions.Logging;
+using Skein.Federated.Devices;
 using Skein.Federated.Devices.Protocol;
 using Skein.Federated.Server.Grains;
 using static Skein.Federated.Devices.Protocol.JoinRequest.Types;
@@ -19,7 +20,7 @@ internal sealed class DeviceSessions(
     /// <summary>The header with the ID of a session.</summary>
     public const string SessionHeader = "skein-session";
 
-    private const int PixelRangeRevision = 3, PersonalRevision = 4, PaddingRevision = 5;
+    private const int PixelRangeRevision = 3, PersonalRevision = 4, PaddingRevision = 5, MaxStepsRevision = 6;
 
     // The time for this process to start training after another has seen the column statistics complete.
     private static readonly TimeSpan StartTime = TimeSpan.FromSeconds(15);
@@ -100,6 +101,14 @@ internal sealed class DeviceSessions(
         "this federation grows trees, which edge devices, custom trainers and older versions of Skein cannot: join with skein federated "
         + "client --data, or a DeviceJob, of the coordinator's version"));
 
+    /// <summary>Returns the words that follow a device's name when its privacy policy has refused the run.</summary>
+    public static string Explain(PolicyRefusal refusal)
+    {
+        if (!refusal.ExceedsBudget) return "has left, because its privacy policy refuses this run; the device's own log has the details";
+        string restart = RemainingRun.DescribeRestart(refusal) is { } changed ? $", or restart this server with {changed}" : "";
+        return $"has left, because the run would exceed its privacy budget: have it raise its --max-epsilon{restart}";
+    }
+
     /// <summary>Returns the site that made a call in a federation of trees. A process's first call starts its session.</summary>
     public async Task<int> IdentifySiteAsync(ServerCallContext context, bool isFirst = false)
     {
@@ -179,6 +188,11 @@ internal sealed class DeviceSessions(
         if (strategy.Personalization is not null && RunGuard.RevisionOf(context) < PersonalRevision)
         {
             option ??= $"the personal models of {strategy.GetType().Name}";
+        }
+
+        if (RunGuard.RevisionOf(context) < MaxStepsRevision && strategy.Configure(options.Local).MaxSteps != int.MaxValue)
+        {
+            option ??= $"the {nameof(LocalTraining.MaxSteps)} of the local training";
         }
 
         if (option is null) return;

@@ -87,7 +87,7 @@ internal sealed partial class FederationService
             && await grains.GetGrain<IDeviceGrain>(client).DescribeAsync().ConfigureAwait(false) is { } device
             && device.Answers(isCompact: query.Compact is not null))
         {
-            return new TaskReply { Scoring = TaskOf(scoring, query) };
+            return new TaskReply { Scoring = TaskOf(scoring, query), Plan = privacy.DescribeRest() };
         }
 
         if (view.Open is { } round && round.Number != request.LeftRound && request.TrainedRound == 0
@@ -96,7 +96,7 @@ internal sealed partial class FederationService
         {
             TrainingTask training = TaskOf(round, place);
             training.IsRefit = view.Scoring is { RefitEnd: not null };
-            return new TaskReply { Training = training };
+            return new TaskReply { Training = training, Plan = privacy.DescribeRest() };
         }
 
         return null;

@@ -1,7 +1,6 @@
 using Google.Protobuf;
 using Grpc.Core;
 using Skein.Federated.Devices.Protocol;
-using Skein.Federated.Privacy;
 using Skein.Federated.Server.Grains;
 using Skein.Federated.Server.Publishing;
 using Skein.Federated.Server.Sites;
@@ -15,7 +14,7 @@ namespace Skein.Federated.Server.FrontEnd;
 internal sealed partial class FederationService(
     IGrainFactory grains, TrainingWatch watch, SharedVectors vectors, UpdateReceiver reception, Aggregation aggregation,
     DeviceSessions sessions, FinalDelivery delivery, PackageSource package, Preparation preparation, ModelSlot model,
-    AnswerReceiver answers, RunGuard runs, PublishedSource published, FederatedServerOptions options)
+    AnswerReceiver answers, RunGuard runs, PublishedSource published, PrivacyAnnouncement privacy, FederatedServerOptions options)
     : Federation.FederationBase
 {
     private ITrainingGrain Training => grains.GetGrain<ITrainingGrain>(options.Run);
@@ -89,6 +88,7 @@ internal sealed partial class FederationService(
         string reason = request.IsPause
             ? "pauses until its daily traffic limit resets"
             : "has stopped with an error; the device's own log has the reason";
+        if (request.Refusal is { } refusal) reason = DeviceSessions.Explain(refusal);
         if (!request.EndsVisit) await sessions.WarnAsync(client, reason).ConfigureAwait(false);
         await sessions.EndAsync(client).ConfigureAwait(false);
         return new Nothing();
@@ -243,40 +243,17 @@ internal sealed partial class FederationService(
             BatchSize = round.Local.BatchSize,
             LearningRate = round.Local.LearningRate,
             Seed = options.Seed,
-            Proximity = round.Proximity,
+            Proximity = round.Proximities is [] ? round.Proximity : round.Proximities[place],
+            Protection = PrivacyAnnouncement.DescribeRound(round.Privacy, SumExchange.Describe(round, options), options),
         };
         if (options is { SecureAggregation: true, MaxClientWeight: { } cap }) task.MaxWeight = cap;
         if (round.Local.Optimizer != LocalTraining.Sgd) task.Optimizer = round.Local.Optimizer;
+        if (round.Local.MaxSteps != int.MaxValue) task.MaxSteps = round.Local.MaxSteps;
         if (round.Local.WeightDecay is { } decay) task.WeightDecay = decay;
         if (round.Local.MaxGradientNorm is { } norm) task.MaxGradientNorm = norm;
         if (options.Compression is { } compression) task.Compression = compression.ToString();
         if (options.ModelCompression is { } modelCompression) task.ModelCompression = modelCompression.ToString();
         if (round.Corrections is [_, ..] corrections && corrections[place] is { } correction) task.Correction = correction;
-        if (SumExchange.Describe(round, options) is { } sum) task.Protection = new Protection { Sum = sum };
-        if (round.Privacy is not null) task.Protection ??= new Protection();
-        if (round.Privacy is { } privacy
-            && (privacy.Scope == PrivacyScope.Updates || (privacy.Scope == PrivacyScope.Clients && round.Sum is not null)))
-        {
-            task.Protection!.Noise = new Noise
-            {
-                Clip = privacy.Clip,
-                Multiplier = privacy.NoiseMultiplier,
-                IsLocal = privacy.Scope == PrivacyScope.Updates,
-            };
-        }
-
-        if (round.Privacy is { Scope: PrivacyScope.Samples } steps)
-        {
-            task.Protection!.Steps = new NoisySteps
-            {
-                Count = (int)steps.Steps,
-                SamplingRate = steps.SamplingRate,
-                Clip = steps.Clip,
-                Multiplier = steps.NoiseMultiplier,
-                ExpectedBatch = steps.SamplingRate * options.SamplesPerClient!.Value,
-            };
-        }
-
         return task;
     }
 

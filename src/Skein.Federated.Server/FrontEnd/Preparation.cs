@@ -8,7 +8,8 @@ using Skein.Federated.Server.Storage;
 namespace Skein.Federated.Server.FrontEnd;
 
 /// <summary>Serves the calls that precede a device's first round: what is trained, and the column statistics. Thread-safe.</summary>
-internal sealed class Preparation(IGrainFactory grains, CoordinatorStore store, ModelSlot model, FederatedServerOptions options)
+internal sealed class Preparation(
+    IGrainFactory grains, CoordinatorStore store, ModelSlot model, PrivacyAnnouncement privacy, FederatedServerOptions options)
 {
     private const string ColumnsName = "columns";
 
@@ -27,6 +28,7 @@ internal sealed class Preparation(IGrainFactory grains, CoordinatorStore store, 
         var reply = new DescribeReply
         {
             Run = options.Run,
+            Plan = privacy.DescribeRest(),
             WasFinished = wasFinished,
             OnlyScores = options.OnlyScores,
             CountsGroups = options.CountsGroups,
@@ -34,13 +36,13 @@ internal sealed class Preparation(IGrainFactory grains, CoordinatorStore store, 
             EdgeHoldsOut = options is { HoldsOut: true, HasGroupColumn: false },
             DrownsModel = options.NoiseWarning is not null,
         };
+        string name = string.Concat(request.Name.Take(DeviceSessions.LongestName).Select(static one => char.IsControl(one) ? '?' : one));
+        if (request.Refusal is { } refusal) options.Logger.LogWarning("a device ({Name}) {Event}", name, DeviceSessions.Explain(refusal));
         if (options.Description is { } description) reply.Description = description;
         if (options.HasPrograms) reply.Roles.Add(await AgreeOnRolesAsync(request).ConfigureAwait(false) ?? []);
         if (request.HasModel && model.Plan is null && request.Model != model.Value.Signature.Digest)
         {
-            options.Logger.LogWarning(
-                "a device ({Name}) was refused: its model has other tensor names, shapes or frozen values",
-                string.Concat(request.Name.Take(DeviceSessions.LongestName).Select(static one => char.IsControl(one) ? '?' : one)));
+            options.Logger.LogWarning("a device ({Name}) was refused: its model has other tensor names, shapes or frozen values", name);
             reply.Expected = ModelTensors.Parser.ParseFrom(model.Value.Signature.ToBytes());
             return reply;
         }
@@ -64,7 +66,8 @@ internal sealed class Preparation(IGrainFactory grains, CoordinatorStore store, 
                 Task<byte[]?> next = statistics.NextAsync(client, request.LeftRound, visit, request.KnowsFleets);
                 if (await next.WaitAsync(cancellationToken).ConfigureAwait(false) is { } task)
                 {
-                    return new QueryReply { Task = StatisticsTask.Parser.ParseFrom(task), TakesPieces = true };
+                    var query = StatisticsTask.Parser.ParseFrom(task);
+                    return new QueryReply { Task = query, TakesPieces = true, Plan = privacy.DescribeRest() };
                 }
 
                 if (await statistics.ResultAsync(TimeSpan.Zero).ConfigureAwait(false) is not null)

@@ -20,6 +20,12 @@ internal sealed class SiloFailure(ILogger logger) : IFatalErrorHandler
                     + "stopped serving; no state is lost: restart it to rejoin"
                 : $"this coordinator process has failed in {context} ({exception.Message}); no state is lost: restart it",
             exception);
+        Fail(error);
+    }
+
+    /// <summary>Stops this process's server with an error that no retry can cure.</summary>
+    public void Fail(FederatedException error)
+    {
         if (failure.TrySetResult(error)) logger.LogError("this coordinator process stops serving devices");
     }
 }

@@ -72,6 +72,7 @@ internal sealed class Aggregation(
         if (options.SecureAggregation && round.Sum is null) hidden!.ReceiveNoise(parameters.Length);
         var accepted = new List<(int Client, DeviceUpdate Update)>();
         bool areEnough = round.Sum is null ? updates.Length >= round.Minimum : sum?.Total is not null;
+        if (areEnough) memory.BeginChange();
         if (areEnough && sum is not null)
         {
             if (Takes(round.Number, "its secure sum", () => hidden!.Receive(sum.Total)))
@@ -133,6 +134,7 @@ internal sealed class Aggregation(
         float[] complete = slot.Value.AppendHead(parameters);
         model.Write(complete);
         var test = options.SkipsTestDataForOwnData && slot.HasSeenOwnData ? null : options.TestData;
+        if (isApplied) state = await memory.KeepAsync(strategy, round.Number, state).ConfigureAwait(false);
         return state with
         {
             Open = null,
@@ -148,7 +150,6 @@ internal sealed class Aggregation(
             ],
             Model = isApplied ? await store.WriteVectorAsync(parameters).ConfigureAwait(false) : state.Model,
             ModelBefore = isApplied ? state.Model : state.ModelBefore,
-            Memory = isApplied ? await memory.KeepAsync(strategy, round.Number).ConfigureAwait(false) : state.Memory,
         };
 
         void Receive(ClientUpdate update)

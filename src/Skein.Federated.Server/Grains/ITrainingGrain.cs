@@ -30,6 +30,9 @@ internal interface ITrainingGrain : IRoundsGrain
     /// <returns>Why that cannot be; null when it can.</returns>
     Task<string?> BeginAsync(TrainingOrigin asked);
 
+    /// <summary>Returns the <see cref="TrainingState.Origin"/>.</summary>
+    Task<string> ReadOriginAsync();
+
     /// <summary>Waits for a moment until something is new.</summary>
     /// <param name="seen">The <see cref="TrainingView.Version"/> that the caller knows; -1 for none.</param>
     [AlwaysInterleave]
@@ -84,6 +87,9 @@ internal sealed record TrainingView(long Version, string Model, OpenRound? Open,
 {
     /// <summary>Whether no further round will open. The queries about held-out rows may still follow.</summary>
     public bool IsTrained { get; init; }
+
+    /// <summary>The last round that the options and the privacy budget allow.</summary>
+    public int LastRound { get; init; }
 
     /// <summary>The last round whose queries and publication have ended too.</summary>
     public int Settled { get; init; }
@@ -140,6 +146,9 @@ internal sealed record OpenRound
     /// <summary>The weight of the pull towards the global model.</summary>
     public float Proximity { get; init; }
 
+    /// <summary>That weight for each of <see cref="Clients"/>, if they differ; otherwise empty.</summary>
+    public float[] Proximities { get; init; } = [];
+
     /// <summary>The hashes of what clients add to their gradients, in the order of <see cref="Clients"/>; empty for nothing.</summary>
     public string[] Corrections { get; init; } = [];
 }
@@ -168,6 +177,9 @@ internal sealed record TrainingState
 
     /// <summary>The name under which the store has the strategy's memory; null when it has none.</summary>
     public string? Memory { get; init; }
+
+    /// <summary>The <see cref="StrategyFields.Unsaved"/> after the last round, which only the process that ran it has.</summary>
+    public string[] UnsavedFields { get; init; } = [];
 
     /// <summary>The number of clients that the next round waits for; null before the first.</summary>
     public int? Expected { get; init; }

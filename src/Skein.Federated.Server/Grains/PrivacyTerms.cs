@@ -1,5 +1,6 @@
 using Microsoft.Extensions.Logging;
 using Skein.Federated.Privacy;
+using Skein.Federated.Privacy.Accounting;
 
 namespace Skein.Federated.Server.Grains;
 
@@ -26,6 +27,37 @@ internal static class PrivacyTerms
     /// <summary>Returns the state with the new budget. A run that had spent a lower budget continues.</summary>
     public static TrainingState Apply(TrainingState state, TrainingOrigin asked) =>
         state with { Origin = asked.Text, Budget = asked.Budget, IsSpent = state.IsSpent && asked.Budget <= state.Budget };
+
+    /// <summary>Returns the sampling and the noise of a round, without its epsilon.</summary>
+    public static RoundPrivacy PlanRound(DifferentialPrivacy privacy, FederatedServerOptions options)
+    {
+        var round = new RoundPrivacy(PrivacyScope.Updates, 1, privacy.NoiseMultiplier, Steps: 1, privacy.Clip, privacy.Delta, Epsilon: 0);
+        if (privacy is ClientPrivacy { IsLocal: true }) return round;
+        if (privacy is ClientPrivacy) return round with { Scope = PrivacyScope.Clients, SamplingRate = options.Fraction };
+        (double rate, int steps) = SamplePrivacy.Plan(options.CreateStrategy().Configure(options.Local), options.SamplesPerClient!.Value);
+        return round with { Scope = PrivacyScope.Samples, SamplingRate = rate, Steps = steps };
+    }
+
+    /// <summary>Returns the last round that the options, their budget and the stored one allow.</summary>
+    public static int FindLastRound(TrainingState state, FederatedServerOptions options)
+    {
+        if (options.CreatePrivacy?.Invoke() is not { } privacy) return options.Rounds;
+        double budget = Math.Min(privacy.Budget, state.Budget ?? double.PositiveInfinity);
+        RoundPrivacy next = PlanRound(privacy, options);
+        RoundPrivacy beforeRounds = next with
+        {
+            Steps = 0,
+            StatisticsNoiseMultiplier = privacy.StatisticsNoiseMultiplier,
+            ScoreNoiseMultiplier = options.ScoreNoise?.Multiplier,
+        };
+        var accountant = new RenyiAccountant();
+        foreach (RoundPrivacy spent in state.Spent.DefaultIfEmpty(beforeRounds)) spent.SpendOn(accountant);
+
+        var mechanism = new SampledGaussian(next.SamplingRate, next.NoiseMultiplier);
+        long steps = RoundPrivacy.AccountedSteps(next.Scope, next.Steps);
+        return state.Completed + Bisection.FindLargest(
+            options.Rounds - state.Completed, rounds => accountant.CostWith(mechanism, steps * rounds, privacy.Delta).Epsilon <= budget);
+    }
 
     /// <summary>Corrects rounds that an older version accounted at half the sensitivity of <see cref="PrivacyScope.Updates"/>.</summary>
     public static TrainingState WithCorrectEpsilons(TrainingState state)

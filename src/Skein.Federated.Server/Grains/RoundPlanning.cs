@@ -8,7 +8,7 @@ namespace Skein.Federated.Server.Grains;
 /// Decides who takes part in the next round, and what they do. Without noise it depends on the state and who is there alone.
 /// </summary>
 internal sealed class RoundPlanning(
-    CoordinatorStore store, Aggregation aggregation, TrainingMemory memory, FederatedServerOptions options)
+    CoordinatorStore store, Aggregation aggregation, TrainingMemory memory, SiloFailure failure, FederatedServerOptions options)
 {
     /// <summary>Draws the next round's clients, and returns what they are to do, once devices can get all that it takes.</summary>
     /// <param name="state">What the training remembers.</param>
@@ -32,13 +32,21 @@ internal sealed class RoundPlanning(
         PrivacyTerms.WarnOfPopulation(clientPrivacy, present.Length, state, options.Logger);
         int enough = aggregation.BufferSize
             ?? (clientPrivacy is null ? FederatedSimulation.ClientsOf(present.Length, options.Fraction) : clients.Length);
-        float proximity = 0;
+        var proximities = new float[clients.Length];
         var corrections = new string[clients.Length];
         foreach ((int place, int client) in clients.Index())
         {
             if (strategy.TermOf(client) is not { } term) continue;
-            proximity = term.Proximity;
+            proximities[place] = term.Proximity;
             if (term.Correction.Length > 0) corrections[place] = await store.WriteVectorAsync(term.Correction).ConfigureAwait(false);
+        }
+
+        bool differ = proximities.Distinct().Count() > 1;
+        if (differ && options.SecureAggregation)
+        {
+            var error = new FederatedException(OptionChecks.DescribeUnequalProximities(strategy));
+            failure.Fail(error);
+            throw error;
         }
 
         (string sent, long bytes) = await SendModelAsync(state.Model, number).ConfigureAwait(false);
@@ -58,7 +66,8 @@ internal sealed class RoundPlanning(
             Model = sent,
             ModelBytes = bytes,
             Privacy = isByGroup ? privacy!.Round! with { IsByGroup = true } : privacy?.Round,
-            Proximity = proximity,
+            Proximity = proximities.FirstOrDefault(),
+            Proximities = differ ? proximities : [],
             Corrections = corrections.Any(static hash => hash is not null) ? corrections : [],
         };
     });

@@ -38,6 +38,8 @@ internal sealed partial class TrainingGrain
     private int[] ListReachable()
     {
         IEnumerable<int> delivered = state.Last?.Round is { } last ? last.Members.Except(last.Dropped) : [];
+        // A restart has cancelled the last round, and its members have yet to reconnect.
+        if (state.Completed > options.Rounds && options.ScoreNoise is not null) delivered = state.Last!.Round.Members;
         return attendance.Available([.. delivered, .. state.Working, .. state.Scoring!.Answered]);
     }
 

@@ -56,7 +56,7 @@ internal sealed partial class TrainingGrain
     {
         string first = await store.WriteVectorAsync(aggregation.FirstModel);
         int last = state.Completed + Math.Max(1, scored.Best.Round);
-        return state with { Model = first, Memory = null, Scoring = scored with { RefitEnd = last } };
+        return state with { Model = first, Memory = null, UnsavedFields = [], Scoring = scored with { RefitEnd = last } };
     }
 
     private async Task OpenStageAsync(ScoringStage stage, ScoringPlan plan)

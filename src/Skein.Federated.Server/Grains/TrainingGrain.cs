@@ -16,7 +16,8 @@ namespace Skein.Federated.Server.Grains;
 [Reentrant]
 internal sealed partial class TrainingGrain(
     [PersistentState("training")] IPersistentState<TrainingState> stored, CoordinatorStore store, RoundPlanning planning,
-    Aggregation aggregation, Publisher publisher, ModelSlot model, FederatedServerOptions options, IHostApplicationLifetime host)
+    Aggregation aggregation, TrainingMemory memory, Publisher publisher, ModelSlot model, FederatedServerOptions options,
+    IHostApplicationLifetime host)
     : RoundsGrain(options.RoundTime, options.Logger, host.ApplicationStopping), ITrainingGrain
 {
     // A client that has delivered comes back at once.
@@ -34,6 +35,7 @@ internal sealed partial class TrainingGrain(
     private TrainingState state = new();
     private bool isClosing;
     private int late;
+    private int lastRound;
 
     protected override OpenRound? Open => state.Open ?? Query?.Round;
 
@@ -46,7 +48,12 @@ internal sealed partial class TrainingGrain(
 
     private bool IsSettled => DueStage is null && !IsReviewDue;
 
-    private bool IsFinished => IsTrained && IsSettled;
+    // An open round may have cost the devices privacy, so the run must record it.
+    private bool IsFinished => IsTrained && IsSettled && state.Open?.Privacy is null;
+
+    // A restart has shortened a private run, perhaps because a device cannot afford this round.
+    private bool IsOpenRoundCancelled =>
+        state.Open is { Privacy: { } privacy } round && (round.Number > options.Rounds || privacy.Epsilon > state.Budget);
 
     private string BestModel => (IsRefitting ? null : state.Scoring?.Model) ?? state.Model;
 
@@ -56,8 +63,10 @@ internal sealed partial class TrainingGrain(
     private long EndedSteps => state.Completed + (state.Scoring?.Queries ?? 0) + (state.Review?.Count ?? 0) + (state.IsSpent ? 1 : 0);
 
     private TrainingView View => new(
-        (2 * EndedSteps) + (Open is null ? 0 : 1), IsFinished ? BestModel : state.Model, state.Open, state.Completed, IsFinished)
+        (2 * EndedSteps) + (Open is null ? 0 : 1), IsFinished ? BestModel : state.Model, IsOpenRoundCancelled ? null : state.Open,
+        state.Completed, IsFinished)
     {
+        LastRound = IsTrained ? state.Completed : lastRound,
         IsTrained = IsTrained && IsRefitting == options.Refits,
         Settled = IsSettled ? state.Completed : state.Completed - 1,
         NextRound = IsTrained ? null : NextRound,
@@ -94,11 +103,15 @@ internal sealed partial class TrainingGrain(
             return conflict;
         }
 
+        bool needsStrategy = !IsTrained || state.Open is not null || (state.IsSpent && PrivacyTerms.Change(state, asked));
+        if (needsStrategy && memory.FindLoss(state) is { } loss) return loss;
         if (!PrivacyTerms.Change(state, asked)) return null;
         await ReplaceAsync(PrivacyTerms.Apply(state, asked));
         await GoOnAsync();
         return null;
     }
+
+    public Task<string> ReadOriginAsync() => Task.FromResult(state.Origin);
 
     public async Task<TrainingView> FollowAsync(long seen)
     {
@@ -208,6 +221,7 @@ internal sealed partial class TrainingGrain(
 
     private async Task GoOnAsync()
     {
+        lastRound = PrivacyTerms.FindLastRound(state, options);
         if (state.Open is { } round)
         {
             foreach ((int client, DeviceRecord? device) in round.Clients.Zip(await GrainFactory.DescribeAsync(round.Clients)))
@@ -294,8 +308,7 @@ internal sealed partial class TrainingGrain(
 
     private async Task CloseAsync(OpenRound round)
     {
-        if (round.Sum is not null) await SumAsync(round);
-        else while (!IsOver(round)) await arrival.WaitAsync(Pause, end.Token);
+        if (!IsOpenRoundCancelled) await AwaitUpdatesAsync(round);
         isClosing = true;
         try
         {
@@ -318,6 +331,12 @@ internal sealed partial class TrainingGrain(
         {
             (isClosing, sum) = (false, null);
         }
+    }
+
+    private async Task AwaitUpdatesAsync(OpenRound round)
+    {
+        if (round.Sum is not null) await SumAsync(round);
+        else while (!IsOver(round)) await arrival.WaitAsync(Pause, end.Token);
     }
 
     /// <summary>Returns what the silos have summed already; what one of them has lost is read from the state instead.</summary>

@@ -1,3 +1,4 @@
+using System.Globalization;
 using System.Text;
 using System.Text.Json;
 using Skein.Federated.Privacy;
@@ -88,6 +89,22 @@ internal sealed record TrainingOrigin(string Text)
             ];
             return string.Join('\n', settings.Select(Invariant));
         }
+    }
+
+    /// <summary>Has a job start again with the noise of a stored run, if it has asked for other noise.</summary>
+    /// <exception cref="StoredNoiseException">Both texts have noise, and it differs.</exception>
+    public static void RequireStoredNoise(string stored, string asked)
+    {
+        if (ReadNoise(stored) is { } noise && ReadNoise(asked) is { } own && noise != own) throw new StoredNoiseException(noise);
+    }
+
+    private static RunNoise? ReadNoise(string text)
+    {
+        return Read("\nnoise multiplier ") is { } training ? new(training, Read(" statistics noise "), Read(" score noise ")) : null;
+
+        double? Read(string name) => text.Split(name) is [_, var rest] ? ParseOrNull(rest.Split(',', ' ', '\n')[0]) : null;
+
+        static double? ParseOrNull(string number) => double.TryParse(number, CultureInfo.InvariantCulture, out double value) ? value : null;
     }
 
     /// <summary>Returns why the stored run cannot be resumed with these settings; null if it can.</summary>

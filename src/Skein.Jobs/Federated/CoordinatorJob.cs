@@ -34,8 +34,8 @@ namespace Skein.Jobs;
 /// <para>
 /// <c>--refit</c> never trains on a site's <c>--test-data</c> or named test split. If a site has neither, its named validation split serves
 /// as the test data, and is not trained on either. With <c>--serve-for 0</c>, the coordinator waits only for the connected devices.
-/// Published models keep their numbering after a restart and after <c>--new-run</c>. A restart with <c>--change-budget</c> must also pass
-/// the <c>--noise-multiplier</c> that the run has used so far.
+/// Published models keep their numbering after a restart and after <c>--new-run</c>. A restart keeps the run's noise, whatever its
+/// <c>--rounds</c> and <c>--target-epsilon</c> are.
 /// </para>
 /// </remarks>
 public sealed record CoordinatorJob : FederatedJob
@@ -157,6 +157,18 @@ public sealed record CoordinatorJob : FederatedJob
     private async Task<FederatedResult> TrainOrScoreAsync(CancellationToken cancellationToken)
     {
         NoticeLog.Begin();
+        try
+        {
+            return await ChooseRunAsync(cancellationToken);
+        }
+        catch (StoredNoiseException stored)
+        {
+            return await (this with { Privacy = Privacy with { Stored = stored.Noise } }).ChooseRunAsync(cancellationToken);
+        }
+    }
+
+    private async Task<FederatedResult> ChooseRunAsync(CancellationToken cancellationToken)
+    {
         if (Weights is not null) return await WeightsCoordination.RunAsync(this, cancellationToken);
         if (OnlyScores) return await ScoreAsync(cancellationToken);
         InitialModel? initial = OpenInitialModel();
@@ -306,6 +318,13 @@ public sealed record CoordinatorJob : FederatedJob
     internal void ReportEarlierTraining(FederatedServer server)
     {
         if (NewRun) Messages.Inform($"training {server.Run + 1} of this federation begins; to resume it, restart without --new-run");
+        if (Privacy.Stored is { } noise && server.LastAffordableRound < Rounds)
+        {
+            Messages.Inform(
+                $"the training in --state keeps its noise multiplier of {noise.Training:0.####}, so its budget ends it after round "
+                + $"{server.LastAffordableRound} of {Rounds}; --new-run would choose the noise for all rounds");
+        }
+
         if (server.WasFinished)
         {
             NoticeLog.Raise(NoticeCode.FinishedFederation,
@@ -372,6 +391,7 @@ public sealed record CoordinatorJob : FederatedJob
             OverSelection = OverSelection,
             CreatePrivacy = Usage.Of(() => Privacy.CreateForDevices(shape, Clients)),
             ChangesBudget = ChangesBudget,
+            AdoptsStoredNoise = Privacy.Stored is null,
             PrivacyExclusions = PrivacyExclusions.List(this, task, clients),
             SamplesPerClient = Privacy.DeviceSamples,
             ThreatModel = Privacy.ThreatModel,
@@ -407,6 +427,13 @@ public sealed record CoordinatorJob : FederatedJob
         options = options with { ScoreNoise = Usage.Of(() => options.CreatePrivacy?.Invoke().ScoreNoise) };
         bool isScored = Privacy.Scope is null ? shape.ScoreSums > 0 : options.ScoreNoise is not null;
         options = options with { HasCompactScore = isScored, HoldsOut = isScored && TimeColumn is null };
+        if (Privacy.Stored is { } stored && !options.Allow(options.CreatePrivacy?.Invoke()))
+        {
+            throw new UsageException(
+                $"the training in --state has a noise multiplier of {stored.Training:0.####}, with which one round alone costs more than "
+                + $"--target-epsilon {Privacy.TargetEpsilon}: add --new-run to start again with more noise");
+        }
+
         Usage.Refusing(static error => error is FederatedException or ArgumentException, () => FederatedServer.Validate(options));
         return options;
     }

@@ -153,6 +153,9 @@ public sealed record DeviceJob
         return await RunFollower.RepeatAsync(() => job.JoinLatestRunAsync(files, cancellationToken), Options.Logger);
     }
 
+    /// <summary>Returns whether the device's privacy policy has refused a run before the device joined it.</summary>
+    internal static bool IsRefusal(FederatedException error) => error.PrecedesWork;
+
     /// <exception cref="UsageException">The coordinator's schema is missing, or exceeds this site's <see cref="Schema"/>.</exception>
     internal void CheckSchema(DataSchema? asked)
     {
@@ -197,6 +200,7 @@ public sealed record DeviceJob
         FederatedTask task = published.ForDevice(job);
         task.CountsGroups = info is { CountsGroups: true };
         job = job with { Options = job.Options with { HasGroups = RowGroups.AreCounted(job, task) } };
+        if (info is not null) await PolicyGuard.CheckRunAsync(job.Options, info);
         if (info is { WasFinished: true, OnlyScores: false })
         {
             NoticeLog.Raise(NoticeCode.FinishedFederation,

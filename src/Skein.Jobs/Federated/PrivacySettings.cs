@@ -16,6 +16,9 @@ public sealed record PrivacySettings
 
     private const double DefaultDelta = 1e-5, DefaultClip = 1;
 
+    // Messages show a noise multiplier to four decimals.
+    private const double ShownPrecision = 1e-4;
+
     /// <summary>The unit that differential privacy protects; null for no differential privacy.</summary>
     public PrivacyScope? Scope { get; init; }
 
@@ -52,6 +55,9 @@ public sealed record PrivacySettings
     /// The sums for a threshold and for a pooled score each cost as much as the statistics.
     /// </summary>
     public double? StatisticsNoiseMultiplier { get; init; }
+
+    /// <summary>The noise of the run that a coordinator resumes, which replaces any derived noise; null for a new run.</summary>
+    internal RunNoise? Stored { get; init; }
 
     private double Budget => TargetEpsilon ?? double.PositiveInfinity;
 
@@ -138,7 +144,7 @@ public sealed record PrivacySettings
             AdaptiveClip = new AdaptiveNorm(random: random),
             Budget = Budget,
             StatisticsNoiseMultiplier = noise.Statistics,
-            ScoreNoise = noise.Score,
+            ScoreNoise = DescribeScore(noise.Score),
         };
     }
 
@@ -183,7 +189,7 @@ public sealed record PrivacySettings
                 Clip = norm,
                 Budget = Budget,
                 StatisticsNoiseMultiplier = noise.Statistics,
-                ScoreNoise = noise.Score,
+                ScoreNoise = DescribeScore(noise.Score),
             }
             : new ClientPrivacy(noise.Training, Delta, random)
             {
@@ -192,8 +198,11 @@ public sealed record PrivacySettings
                 IsLocal = Scope == PrivacyScope.Updates,
                 Population = population,
                 StatisticsNoiseMultiplier = noise.Statistics,
-                ScoreNoise = noise.Score,
+                ScoreNoise = DescribeScore(noise.Score),
             };
+
+    private StatisticsNoise? DescribeScore(double? multiplier) =>
+        multiplier is { } noise ? new StatisticsNoise(Scope!.Value, noise, SecureAggregation) : null;
 
     private double ChooseStatisticsNoise() => StatisticsNoiseMultiplier ?? StatisticsFactor * NoiseMultiplier
         ?? PrivacyAccountant.NoiseFor(static () => new RenyiAccountant(), 1, StatisticsShare * StatisticsNoise.Queries, Delta, Budget);
@@ -202,8 +211,7 @@ public sealed record PrivacySettings
     private StatisticsNoise? ChooseScoreNoise(RunShape run, double? statistics)
     {
         if (run.ScoreSums == 0) return null;
-        double multiplier = (statistics ?? ChooseStatisticsNoise()) / Math.Sqrt(run.ScoreSums * StatisticsNoise.Queries);
-        var noise = new StatisticsNoise(Scope!.Value, Math.Max(SampledGaussian.MinNoise, multiplier), SecureAggregation);
+        StatisticsNoise noise = DescribeScore(DeriveScoreNoise(run, statistics ?? ChooseStatisticsNoise()))!;
         bool drowns = run.Scored is { } scored && NoiseRule.DrownsScore(noise, scored.Clients, scored.UnitsPerClient);
 
         // A given noise multiplier may leave too little of a given budget. The rounds must get at least as much as the score.
@@ -211,6 +219,9 @@ public sealed record PrivacySettings
         bool isTooDear = spent.CostWith(new SampledGaussian(1, noise.Multiplier), 1, Delta).Epsilon > Budget;
         return drowns || isTooDear ? null : noise;
     }
+
+    private static double DeriveScoreNoise(RunShape run, double statistics) =>
+        Math.Max(SampledGaussian.MinNoise, statistics / Math.Sqrt(run.ScoreSums * StatisticsNoise.Queries));
 
     private static RenyiAccountant CreateAccountant(double? statistics, StatisticsNoise? score)
     {
@@ -222,17 +233,27 @@ public sealed record PrivacySettings
 
     private RunNoise NoiseFor(RunShape run, double samples)
     {
+        if (Stored is { } stored) return ResumeNoise(run, stored);
         double? statistics = run.HasStatistics ? ChooseStatisticsNoise() : null;
         StatisticsNoise? score = ChooseScoreNoise(run, statistics);
-        if (NoiseMultiplier is { } given) return new(given, statistics, score);
+        if (NoiseMultiplier is { } given) return new(given, statistics, score?.Multiplier);
         (double rate, int steps) = PlanRound(run, samples);
         // Two clipped updates can be 2 × clip apart.
         double sensitivity = Scope == PrivacyScope.Updates ? 2 : 1;
         double min = PrivacyAccountant.NoiseFor(() => CreateAccountant(statistics, score), rate, (long)run.Rounds * steps, Delta, Budget);
-        return new(sensitivity * min, statistics, score);
+        return new(sensitivity * min, statistics, score?.Multiplier);
     }
 
-    private sealed record RunNoise(double Training, double? Statistics, StatisticsNoise? Score);
+    // A multiplier that the user has given stays, so that the state refuses it if it is another.
+    private RunNoise ResumeNoise(RunShape run, RunNoise stored)
+    {
+        RunNoise noise = stored;
+        if (NoiseMultiplier is { } given && Math.Abs(given - stored.Training) > ShownPrecision) noise = noise with { Training = given };
+        double statistics = StatisticsNoiseMultiplier ?? stored.Statistics ?? ChooseStatisticsNoise();
+        if (run.HasStatistics) noise = noise with { Statistics = statistics };
+        bool isScoreGiven = StatisticsNoiseMultiplier is not null && stored.Score is not null && run.ScoreSums > 0;
+        return isScoreGiven ? noise with { Score = DeriveScoreNoise(run, statistics) } : noise;
+    }
 }
 
 /// <summary>The settings that determine the privacy cost of a run.</summary>

@@ -121,6 +121,23 @@ public sealed class NeighbourTests : IDisposable
     }
 
     [Fact]
+    public async Task The_rows_do_not_decide_whether_a_site_can_afford_a_run()
+    {
+        SimulationJob table = WriteTask("TableNetworkTask");
+        var privacy = new PrivacySettings { Scope = PrivacyScope.Samples, TargetEpsilon = 3, DeviceSamples = 100 };
+        await federation.StartAsync(new() { Schema = table.Schema, Rounds = 2, Privacy = privacy });
+        DeviceJob site = federation.Device("site", table.Data!);
+        site = site with { Options = site.Options with { Policy = new() { MaximumEpsilon = 1 } } };
+
+        var with = await Assert.ThrowsAsync<FederatedException>(() => site.RunAsync());
+        RemoveRows(table.Data!, count: 1);
+        var without = await Assert.ThrowsAsync<FederatedException>(() => site.RunAsync());
+
+        Assert.Equal((with.Message, with.Refusal), (without.Message, without.Refusal));
+        Assert.True(with.Refusal!.ExceedsBudget);
+    }
+
+    [Fact]
     public void The_rows_do_not_extend_a_listed_set_of_clients()
     {
         SimulationJob job = WriteTask("TableNetworkTask") with { Partition = "column:ward", Clients = null };

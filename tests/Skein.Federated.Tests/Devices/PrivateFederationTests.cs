@@ -102,19 +102,6 @@ public sealed class PrivateFederationTests : IDisposable
         Assert.Equal(0, device.Model.parameters().Last().abs().sum().item<float>());
     }
 
-    [Fact]
-    public async Task A_device_stops_at_its_own_maximum_epsilon()
-    {
-        await using FederatedServer server = await StartAsync(Options(50, () => Local(10)));
-        using FederatedClient device = Device(server, 0, new DevicePolicy { MaximumEpsilon = 1.3 });
-
-        await Assert.ThrowsAsync<FederatedException>(() => device.RunAsync());
-
-        // Two rounds cost 1.2, and three 1.5.
-        RoundRecord[] rounds = await server.RoundsAsync().Take(2).ToArrayAsync();
-        Assert.Equal(rounds[1].Round.Privacy!.Epsilon, device.Epsilon!.Value, 1e-9);
-    }
-
     private static ClientPrivacy Local(double noise, double budget = double.PositiveInfinity) =>
         new(noise, 1e-5) { IsLocal = true, Clip = 0.01, Budget = budget };
 

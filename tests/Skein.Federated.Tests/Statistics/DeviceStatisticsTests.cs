@@ -67,7 +67,7 @@ public sealed class DeviceStatisticsTests : IDisposable
         options = options with
         {
             State = Path.Combine(federation.Folder, "private"),
-            CreatePrivacy = static () => new SamplePrivacy(1, 1e-5) { StatisticsNoiseMultiplier = 20 },
+            CreatePrivacy = static () => new SamplePrivacy(20, 1e-5) { StatisticsNoiseMultiplier = 20 },
             SamplesPerClient = 4,
         };
         await using FederatedServer server = await FederatedServer.StartWithStatisticsAsync(Preparation, SquaredError, options);

@@ -117,6 +117,7 @@ internal sealed class SiteRounds(LoopJob job, LoopSite site, FederatedClientOpti
         FederationInfo info = FederationInfo.FetchAsync(recorded).Block();
         plan = WeightsPlan.Parse(info.Description) ?? throw new FederatedException(LoopSite.NeedsWeights(options.Server));
         new JobSchema(options.Schema).Check(info);
+        PolicyGuard.CheckRunAsync(recorded, info).Block();
         model = new SiteModel(plan, job.Models);
         model.CheckRoles(info.Roles);
         if (model.FindOtherFrozenValues() is { } name)
@@ -128,7 +129,7 @@ internal sealed class SiteRounds(LoopJob job, LoopSite site, FederatedClientOpti
 
         // Another site may propose its roles at the same moment.
         if (info.Roles.Count == 0) model.CheckRoles(FederationInfo.FetchAsync(recorded with { Roles = model.Roles }).Block().Roles);
-        var client = new DeviceClient(recorded with { Run = info.Run, CountRemainingRounds = next => plan.CountRemainingRounds(next) });
+        var client = new DeviceClient(recorded with { Run = info.Run });
         site.IsAccepted = true;
         ReportPlan(info);
         memory = new SiteMemory(job, client.State);

@@ -7,7 +7,7 @@ namespace Skein.Training;
 /// <param name="Weights">The tensors of the coordinator's file, in its order.</param>
 /// <param name="Rounds">The number of rounds. A privacy budget may end the training earlier.</param>
 /// <param name="LocalEpochs">The program's epochs in each round.</param>
-/// <param name="Fraction">The fraction of the sites that a round selects.</param>
+/// <param name="Fraction">The fraction of the sites that a round selects. Earlier sites require this field.</param>
 internal sealed record WeightsPlan(IReadOnlyList<PlannedTensor> Weights, int Rounds, int LocalEpochs, double Fraction)
 {
     private static readonly JsonSerializerOptions Json = new(JsonSerializerDefaults.Web) { RespectRequiredConstructorParameters = true };
@@ -24,9 +24,6 @@ internal sealed record WeightsPlan(IReadOnlyList<PlannedTensor> Weights, int Rou
             return null;
         }
     }
-
-    /// <summary>Returns the expected number of rounds that select a site, from a round that has selected it to the end.</summary>
-    public int CountRemainingRounds(int round) => 1 + (int)(Fraction * Math.Max(0, Rounds - round));
 
     public string Format() => JsonSerializer.Serialize(this, Json);
 }
