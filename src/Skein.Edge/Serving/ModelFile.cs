@@ -1,7 +1,5 @@
-using System.Security.Cryptography;
 using Skein.Collectives.Files;
 using Skein.Core.Platform;
-using Skein.Edge.Runtime;
 
 namespace Skein.Edge.Serving;
 
@@ -27,8 +25,7 @@ internal sealed class ModelFile(string path)
     public ModelContent Read()
     {
         if (Directory.Exists(path)) throw new InvalidDataException($"{path} is a folder: name the .onnx file that 'skein export' writes");
-        byte[] bytes = BoundedFile.ReadAllBytes(path, OnnxModel.LargestFileBytes);
-        return new(bytes, Convert.ToHexStringLower(SHA256.HashData(bytes)), FileChecksum.Verify(bytes, path));
+        return ModelContent.Verify(BoundedFile.ReadAllBytes(path, OnnxModel.LargestFileBytes), path);
     }
 
     /// <summary>Returns the file's content if it is complete and may be new; otherwise null.</summary>
@@ -64,9 +61,3 @@ internal sealed class ModelFile(string path)
 
     private sealed record Stamp(long Length, DateTime Written, (long, long) Changed);
 }
-
-/// <summary>One version of a model's file.</summary>
-/// <param name="Bytes">The content.</param>
-/// <param name="Sha256">Its hash, as <c>sha256sum</c> prints it.</param>
-/// <param name="HasChecksum">Whether a checksum in the file proves that it is complete.</param>
-internal sealed record ModelContent(byte[] Bytes, string Sha256, bool HasChecksum);

@@ -1,4 +1,6 @@
+using System.Collections.Concurrent;
 using System.Diagnostics.Metrics;
+using System.Runtime.CompilerServices;
 using Skein.Data;
 using Tag = System.Collections.Generic.KeyValuePair<string, object?>;
 using Totals = System.Collections.Generic.Dictionary<Skein.Data.UnusualValue, (long Count, long Values)>;
@@ -20,6 +22,10 @@ internal sealed class ModelMetrics
 
     private static readonly TimeSpan Window = TimeSpan.FromMinutes(1);
 
+    // A meter never releases an observable instrument. Its models therefore share theirs, so that a disposed model leaves nothing behind.
+    private static readonly ConditionalWeakTable<Meter, Lazy<ObservedModels>> OfMeters = [];
+
+    private readonly ObservedModels observed;
     private readonly object gate = new();
     private readonly Tag model;
     private readonly TimeProvider time;
@@ -38,11 +44,8 @@ internal sealed class ModelMetrics
         duration = meter.CreateHistogram(
             "skein.serving.duration", "s", "Time of a call that predicts for one record or a batch", null,
             new InstrumentAdvice<double> { HistogramBucketBoundaries = [1e-5, 3e-5, 1e-4, 3e-4, 1e-3, 3e-3, 0.01, 0.03, 0.1, 0.3, 1, 3] });
-        reloads = meter.CreateCounter<long>("skein.serving.reloads", "{file}", "Changed files that were loaded or refused");
-        meter.CreateObservableCounter("skein.serving.values", Values, "{value}", "Values that were read in a column");
-        meter.CreateObservableCounter("skein.serving.unusual_values", Unusual, "{value}", "Unseen, missing and out-of-range values");
-        meter.CreateObservableGauge("skein.serving.unusual_share", Shares, "1", "Share of a column's recent values that were unusual");
-        meter.CreateObservableGauge("skein.serving.sessions", Sessions, "{session}", "Versions of the model that are in memory");
+        reloads = meter.CreateCounter<long>("skein.serving.reloads", "{file}", "New versions that were loaded or refused");
+        observed = OfMeters.GetValue(meter, static meter => new(() => new ObservedModels(meter))).Value;
     }
 
     /// <summary>Whether anybody listens to the durations.</summary>
@@ -59,7 +62,11 @@ internal sealed class ModelMetrics
     /// <summary>Starts counting the values of a version.</summary>
     public void Add(ModelVersion version)
     {
-        lock (gate) versions.Add(version);
+        lock (gate)
+        {
+            versions.Add(version);
+            observed.Add(this);
+        }
     }
 
     /// <summary>Keeps the counts of a version that predicts no more.</summary>
@@ -69,6 +76,7 @@ internal sealed class ModelMetrics
         {
             versions.Remove(version);
             AddTo(retired, version);
+            if (versions.Count == 0) observed.Remove(this);
         }
     }
 
@@ -100,9 +108,9 @@ internal sealed class ModelMetrics
 
     private IEnumerable<Measurement<long>> Unusual() => Sum().Select(total => new Measurement<long>(total.Value.Count, TagsOf(total.Key)));
 
-    private Measurement<int> Sessions()
+    private Measurement<int>[] Sessions()
     {
-        lock (gate) return new(versions.Count, model);
+        lock (gate) return [new(versions.Count, model)];
     }
 
     private List<Measurement<double>> Shares()
@@ -127,4 +135,30 @@ internal sealed class ModelMetrics
         model, new("skein.column.name", key.Column),
         new("skein.value.kind", key.Kind == UnusualKind.OutOfRange ? "out_of_range" : key.Kind.ToString().ToLowerInvariant()),
     ];
+
+    /// <summary>The observable instruments of a meter, which report on every model that has a version in memory.</summary>
+    private sealed class ObservedModels
+    {
+        private readonly ConcurrentDictionary<ModelMetrics, bool> models = [];
+
+        public ObservedModels(Meter meter)
+        {
+            meter.CreateObservableCounter(
+                "skein.serving.values", OfAll(static one => one.Values()), "{value}", "Values that were read in a column");
+            meter.CreateObservableCounter(
+                "skein.serving.unusual_values", OfAll(static one => one.Unusual()), "{value}", "Unseen, missing and out-of-range values");
+            meter.CreateObservableGauge(
+                "skein.serving.unusual_share", OfAll(static one => one.Shares()), "1",
+                "Share of a column's recent values that were unusual");
+            meter.CreateObservableGauge(
+                "skein.serving.sessions", OfAll(static one => one.Sessions()), "{session}", "Versions of the model that are in memory");
+        }
+
+        public void Add(ModelMetrics model) => models[model] = true;
+
+        public void Remove(ModelMetrics model) => models.TryRemove(model, out _);
+
+        private Func<IEnumerable<Measurement<T>>> OfAll<T>(Func<ModelMetrics, IEnumerable<Measurement<T>>> measure) where T : struct =>
+            () => models.Keys.SelectMany(measure);
+    }
 }

@@ -8,7 +8,7 @@ using Skein.Edge.Runtime;
 
 namespace Skein.Edge.Serving;
 
-/// <summary>Opens a file as the successor of <paramref name="previous"/>, which is null at start-up.</summary>
+/// <summary>Opens a file as the successor of <paramref name="previous"/>, which is null for the first version.</summary>
 /// <exception cref="InvalidDataException">The model does not run, or breaks the <see cref="ModelContract"/>.</exception>
 internal delegate ModelVersion VersionLoader(OnnxModel model, ModelVersion? previous);
 

@@ -1,46 +1,25 @@
 using System.Diagnostics;
-using Microsoft.Extensions.Diagnostics.HealthChecks;
-using Microsoft.Extensions.Logging;
 using Skein.Data.Images;
 using Skein.Edge.Serving;
 
 namespace Skein.Edge;
 
 /// <summary>
-/// An exported model of any task that follows its file: a new version takes over between requests, and a file that cannot replace the
-/// current version is logged and ignored. Register it with <c>services.AddSkeinModel</c>. The methods of other tasks than the model's throw
-/// <see cref="InvalidOperationException"/>. Thread-safe.
+/// An exported model of any task whose versions come from a file or from <see cref="LoadAsync"/>. A new version takes over between
+/// requests, and one that cannot replace the current version is logged and ignored. Register it with <c>services.AddSkeinModel</c> or
+/// <c>services.AddEmptySkeinModel</c>, or construct it. Thread-safe.
 /// </summary>
-public sealed class ServedModel : IDisposable
+/// <remarks>
+/// The methods of other tasks than the model's throw <see cref="InvalidOperationException"/>. So do all predictions and the properties of
+/// a version until the model <see cref="IsLoaded"/>.
+/// </remarks>
+public sealed partial class ServedModel : IDisposable
 {
-    private readonly object reloading = new();
-    private readonly ModelFile file;
-    private readonly ServedModelOptions options;
-    private readonly ModelMetrics metrics;
-    private readonly TimeProvider time;
-    private readonly ILogger logger;
-    private readonly ITimer timer;
-    private readonly VersionLoader loader;
-    private ModelVersion? current;
-    private volatile string? problem;
-
-    internal ServedModel(
-        string name, string path, VersionLoader loader, ServedModelOptions options, ModelMetrics metrics, TimeProvider time, ILogger logger)
-    {
-        Name = name;
-        file = new(path);
-        this.options = options;
-        this.metrics = metrics;
-        this.time = time;
-        this.logger = logger;
-        this.loader = loader;
-        current = Load(file.Read(), previous: null);
-        logger.LogInformation("The model {Model} is loaded from {Path}, with the SHA-256 {Sha256}", name, path, current.Sha256);
-        timer = time.CreateTimer(_ => Check(), null, options.CheckInterval, options.CheckInterval);
-    }
-
     /// <summary>The model's name in logs, metrics and health reports.</summary>
     public string Name { get; }
+
+    /// <summary>Whether the model has a version to serve. Once it has one, it always has one until it is disposed.</summary>
+    public bool IsLoaded => Volatile.Read(ref current) is not null;
 
     /// <summary>The SHA-256 of the file that is being served, as <c>sha256sum</c> prints it.</summary>
     public string Sha256 => Current.Sha256;
@@ -53,8 +32,6 @@ public sealed class ServedModel : IDisposable
 
     /// <summary>The <see cref="EdgePredictor.PixelRange"/> of the current model, which a reload may change.</summary>
     public PixelRange? PixelRange => Current.PixelRange;
-
-    private ModelVersion Current => Volatile.Read(ref current) ?? throw new ObjectDisposedException(Name);
 
     /// <inheritdoc cref="EdgePredictor.Predict(IReadOnlyDictionary{string, object})"/>
     /// <remarks>A model that was trained with <c>--window</c> adds the row to its series, as <see cref="EdgeSeries"/> does.</remarks>
@@ -76,7 +53,11 @@ public sealed class ServedModel : IDisposable
         Use(rows, static (version, rows) => version.Series?.PredictMany([.. rows]) ?? version.As<EdgePredictor>().PredictMany(rows));
 
     /// <inheritdoc cref="EdgeSeries.Forget"/>
-    public void Forget(string series) => Current.Series?.Forget(series);
+    public void Forget(string series)
+    {
+        ObjectDisposedException.ThrowIf(isDisposed, this);
+        Volatile.Read(ref current)?.Series?.Forget(series);
+    }
 
     /// <inheritdoc cref="EdgeRecommender.Recommend"/>
     public IReadOnlyList<Recommendation> Recommend(IEnumerable<string> history, int top = 10) =>
@@ -128,34 +109,6 @@ public sealed class ServedModel : IDisposable
     public IReadOnlyDictionary<string, OnnxTensor> Run(IReadOnlyDictionary<string, OnnxTensor> inputs) =>
         Use(inputs, static (version, inputs) => version.Run(inputs));
 
-    /// <summary>Reads the file now, without waiting for the next check.</summary>
-    /// <returns>Whether the file's content is now being served. If not, the log and the health check give the reason.</returns>
-    public bool Reload()
-    {
-        lock (reloading)
-        {
-            Update(isForced: true);
-            return problem is null;
-        }
-    }
-
-    /// <summary>Stops following the file, and frees the model once the running predictions have ended.</summary>
-    public void Dispose()
-    {
-        timer.Dispose();
-        Interlocked.Exchange(ref current, null)?.Release(metrics);
-    }
-
-    internal HealthCheckResult CheckHealth()
-    {
-        ModelVersion version = Current;
-        Dictionary<string, object> data = new() { ["path"] = file.Path, ["sha256"] = version.Sha256, ["loaded_at"] = version.LoadedAt };
-        // Requests still succeed, and a restart would fail on the same file, so the state is never unhealthy.
-        return problem is { } reason
-            ? HealthCheckResult.Degraded($"an earlier version is being served: {reason}", data: data)
-            : HealthCheckResult.Healthy(data: data);
-    }
-
     internal TResult Use<TArgument, TResult>(TArgument argument, Func<ModelVersion, TArgument, TResult> predict)
     {
         long start = metrics.IsTimed ? Stopwatch.GetTimestamp() : 0;
@@ -176,58 +129,5 @@ public sealed class ServedModel : IDisposable
             version.Release(metrics);
             if (start != 0) metrics.RecordDuration(Stopwatch.GetElapsedTime(start), failure);
         }
-    }
-
-    private void Check()
-    {
-        // A slow load or a file system that hangs must not pile up threads.
-        if (!Monitor.TryEnter(reloading)) return;
-        try
-        {
-            Update(isForced: false);
-        }
-        finally
-        {
-            Monitor.Exit(reloading);
-        }
-    }
-
-    private void Update(bool isForced)
-    {
-        if (Volatile.Read(ref current) is not { } old) return;
-        try
-        {
-            if ((isForced ? file.Read() : file.ReadIfChanged()) is not { } content) return;
-            if (content.Sha256 != old.Sha256)
-            {
-                ModelVersion next = Load(content, old);
-                bool isDisposed = Interlocked.CompareExchange(ref current, next, old) != old;
-                (isDisposed ? next : old).Release(metrics);
-                if (isDisposed) return;
-                metrics.CountReload("loaded");
-                logger.LogInformation("The model {Model} is reloaded from {Path}, with the SHA-256 {Sha256}", Name, file.Path, next.Sha256);
-            }
-
-            problem = null;
-        }
-        catch (Exception error)
-        {
-            // On the timer's thread, any exception would end the process. An unreadable file is tried at every check, but logged once.
-            bool isRepeated = error is IOException or UnauthorizedAccessException && error.Message == problem;
-            if (isRepeated || !(isForced || file.IsSteady)) return;
-            problem = error.Message;
-            metrics.CountReload("refused");
-            logger.LogWarning("The model {Model} keeps its version with the SHA-256 {Sha256}: {Problem}", Name, old.Sha256, error.Message);
-        }
-    }
-
-    private ModelVersion Load(ModelContent content, ModelVersion? previous)
-    {
-        var loaded = OnnxModel.Load(content.Bytes, file.Path, options.Threads, options.ConfigureSession);
-        ModelVersion version = loaded.HandTo(model => loader(model, previous));
-        (version.Sha256, version.LoadedAt) = (content.Sha256, time.GetUtcNow());
-        version.SendWarningsTo(warning => logger.LogWarning("The model {Model} warns: {Warning}", Name, warning));
-        metrics.Add(version);
-        return version;
     }
 }

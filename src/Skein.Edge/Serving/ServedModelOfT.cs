@@ -1,19 +1,29 @@
 using System.Diagnostics.CodeAnalysis;
+using Microsoft.Extensions.Diagnostics.HealthChecks;
 using Skein.Data.Records;
+using Skein.Edge.Serving;
 
 namespace Skein.Edge;
 
 /// <summary>
-/// A <see cref="ServedModel"/> of a table that predicts for records. Register it with <c>services.AddSkeinModel&lt;TRow&gt;</c>. A model
-/// that was trained with <c>--window</c> remembers each series' latest records, unless they have members for its statistics. Thread-safe.
+/// A <see cref="ServedModel"/> of a table that predicts for records. Register it with <c>services.AddSkeinModel&lt;TRow&gt;</c> or
+/// <c>services.AddEmptySkeinModel&lt;TRow&gt;</c>, or construct it. A model that was trained with <c>--window</c> remembers each series'
+/// latest records, unless they have members for its statistics. Thread-safe.
 /// </summary>
 /// <inheritdoc cref="EdgePredictor{TRow}" path="/typeparam"/>
 public sealed class ServedModel<[DynamicallyAccessedMembers(RecordMember.Kinds)] TRow> : IDisposable
 {
+    /// <inheritdoc cref="ServedModel(string, ServedModelOptions, IServiceProvider)"/>
+    public ServedModel(string name, ServedModelOptions? options = null, IServiceProvider? services = null)
+        : this(new ServedModel(name, path: null, ModelVersion.Load<TRow>, options, services)) { }
+
     internal ServedModel(ServedModel untyped) => Untyped = untyped;
 
     /// <inheritdoc cref="ServedModel.Name"/>
     public string Name => Untyped.Name;
+
+    /// <inheritdoc cref="ServedModel.IsLoaded"/>
+    public bool IsLoaded => Untyped.IsLoaded;
 
     /// <inheritdoc cref="ServedModel.Sha256"/>
     public string Sha256 => Untyped.Sha256;
@@ -43,6 +53,12 @@ public sealed class ServedModel<[DynamicallyAccessedMembers(RecordMember.Kinds)]
 
     /// <inheritdoc cref="ServedModel.Reload"/>
     public bool Reload() => Untyped.Reload();
+
+    /// <inheritdoc cref="ServedModel.LoadAsync"/>
+    public Task LoadAsync(Stream content, CancellationToken cancellationToken = default) => Untyped.LoadAsync(content, cancellationToken);
+
+    /// <inheritdoc cref="ServedModel.CheckHealth"/>
+    public HealthCheckResult CheckHealth() => Untyped.CheckHealth();
 
     /// <inheritdoc cref="ServedModel.Dispose"/>
     public void Dispose() => Untyped.Dispose();

@@ -1,9 +1,6 @@
 using System.Diagnostics.CodeAnalysis;
-using System.Diagnostics.Metrics;
 using Microsoft.Extensions.Diagnostics.HealthChecks;
 using Microsoft.Extensions.Hosting;
-using Microsoft.Extensions.Logging;
-using Microsoft.Extensions.Logging.Abstractions;
 using Skein.Data.Records;
 using Skein.Edge;
 using Skein.Edge.Serving;
@@ -13,17 +10,18 @@ namespace Microsoft.Extensions.DependencyInjection;
 /// <summary>Registers exported models in an application's services.</summary>
 public static class SkeinModelExtensions
 {
-    // For services without a meter factory, which every host has.
-    private static readonly Lazy<Meter> SharedMeter = new(static () => new(ModelMetrics.MeterName));
+    private const string DefaultName = "default";
 
     /// <summary>
     /// Registers a model of any task as the singleton <see cref="ServedModel"/>, with a health check, under the name <c>default</c>. The
-    /// host fails to start if the file cannot be loaded.
+    /// host fails to start if the file cannot be loaded, unless <see cref="ServedModelOptions.WaitForFile"/> is set.
     /// </summary>
     /// <inheritdoc cref="AddSkeinModel(IServiceCollection, string, string, ServedModelOptions)"/>
-    public static IServiceCollection AddSkeinModel(this IServiceCollection services, string path, ServedModelOptions? options = null) =>
-        services.AddSingleton(Prepare(
-            services, "default", path, options, ModelVersion.Load, static provider => provider.GetRequiredService<ServedModel>()));
+    public static IServiceCollection AddSkeinModel(this IServiceCollection services, string path, ServedModelOptions? options = null)
+    {
+        ArgumentException.ThrowIfNullOrEmpty(path);
+        return AddUntyped(services, key: null, path, options);
+    }
 
     /// <summary>Registers one of several models of any task. A handler asks for it with <c>[FromKeyedServices(name)]</c>.</summary>
     /// <param name="services">The application's services.</param>
@@ -34,23 +32,22 @@ public static class SkeinModelExtensions
     public static IServiceCollection AddSkeinModel(
         this IServiceCollection services, string name, string path, ServedModelOptions? options = null)
     {
-        Func<IServiceProvider, ServedModel> create = Prepare(
-            services, name, path, options, ModelVersion.Load, provider => provider.GetRequiredKeyedService<ServedModel>(name));
-        return services.AddKeyedSingleton(name, (provider, _) => create(provider));
+        ArgumentNullException.ThrowIfNull(name);
+        ArgumentException.ThrowIfNullOrEmpty(path);
+        return AddUntyped(services, name, path, options);
     }
 
     /// <summary>
     /// Registers a table or text model as the singleton <see cref="ServedModel{TRow}"/>, with a health check, under the name of the record
-    /// type. The host fails to start if the file cannot be loaded, or if a column has no member that can hold it.
+    /// type. The host fails to start if the file cannot be loaded, or if a column has no member that can hold it, unless
+    /// <see cref="ServedModelOptions.WaitForFile"/> is set.
     /// </summary>
     /// <inheritdoc cref="AddSkeinModel{TRow}(IServiceCollection, string, string, ServedModelOptions)"/>
     public static IServiceCollection AddSkeinModel<[DynamicallyAccessedMembers(RecordMember.Kinds)] TRow>(
         this IServiceCollection services, string path, ServedModelOptions? options = null)
     {
-        Func<IServiceProvider, ServedModel> create = Prepare(
-            services, typeof(TRow).Name, path, options, ModelVersion.Load<TRow>,
-            static provider => provider.GetRequiredService<ServedModel<TRow>>().Untyped);
-        return services.AddSingleton(provider => new ServedModel<TRow>(create(provider)));
+        ArgumentException.ThrowIfNullOrEmpty(path);
+        return AddTyped<TRow>(services, key: null, path, options);
     }
 
     /// <summary>Registers one of several models for a record type. A handler asks for it with <c>[FromKeyedServices(name)]</c>.</summary>
@@ -59,25 +56,69 @@ public static class SkeinModelExtensions
     public static IServiceCollection AddSkeinModel<[DynamicallyAccessedMembers(RecordMember.Kinds)] TRow>(
         this IServiceCollection services, string name, string path, ServedModelOptions? options = null)
     {
-        Func<IServiceProvider, ServedModel> create = Prepare(
-            services, name, path, options, ModelVersion.Load<TRow>,
-            provider => provider.GetRequiredKeyedService<ServedModel<TRow>>(name).Untyped);
-        return services.AddKeyedSingleton(name, (provider, _) => new ServedModel<TRow>(create(provider)));
+        ArgumentNullException.ThrowIfNull(name);
+        ArgumentException.ThrowIfNullOrEmpty(path);
+        return AddTyped<TRow>(services, name, path, options);
     }
+
+    /// <summary>
+    /// Registers a singleton <see cref="ServedModel"/> without a file, which gets its versions from <see cref="ServedModel.LoadAsync"/>.
+    /// Its health check is unhealthy until it has the first one.
+    /// </summary>
+    /// <param name="services">The application's services.</param>
+    /// <param name="name">The service's key, and the model's name in logs, metrics and health reports. Null for no key.</param>
+    /// <param name="options">Null for the defaults.</param>
+    /// <exception cref="ArgumentException">Another model has the same name, or an option is out of range.</exception>
+    public static IServiceCollection AddEmptySkeinModel(
+        this IServiceCollection services, string? name = null, ServedModelOptions? options = null) =>
+        AddUntyped(services, name, path: null, options);
+
+    /// <summary>
+    /// Registers a singleton <see cref="ServedModel{TRow}"/> without a file, which gets its versions from
+    /// <see cref="ServedModel{TRow}.LoadAsync"/>. Its health check is unhealthy until it has the first one.
+    /// </summary>
+    /// <inheritdoc cref="EdgePredictor{TRow}" path="/typeparam"/>
+    /// <inheritdoc cref="AddEmptySkeinModel(IServiceCollection, string, ServedModelOptions)"/>
+    public static IServiceCollection AddEmptySkeinModel<[DynamicallyAccessedMembers(RecordMember.Kinds)] TRow>(
+        this IServiceCollection services, string? name = null, ServedModelOptions? options = null) =>
+        AddTyped<TRow>(services, name, path: null, options);
+
+    private static IServiceCollection AddUntyped(IServiceCollection services, string? key, string? path, ServedModelOptions? options)
+    {
+        Func<IServiceProvider, ServedModel> create = Prepare(
+            services, key ?? DefaultName, path, options, ModelVersion.Load, provider => Find<ServedModel>(provider, key));
+        return Register(services, key, create);
+    }
+
+    private static IServiceCollection AddTyped<[DynamicallyAccessedMembers(RecordMember.Kinds)] TRow>(
+        IServiceCollection services, string? key, string? path, ServedModelOptions? options)
+    {
+        Func<IServiceProvider, ServedModel> create = Prepare(
+            services, key ?? typeof(TRow).Name, path, options, ModelVersion.Load<TRow>,
+            provider => Find<ServedModel<TRow>>(provider, key).Untyped);
+        return Register(services, key, provider => new ServedModel<TRow>(create(provider)));
+    }
+
+    private static IServiceCollection Register<T>(IServiceCollection services, string? key, Func<IServiceProvider, T> create)
+        where T : class =>
+        key is null ? services.AddSingleton(create) : services.AddKeyedSingleton(key, (provider, _) => create(provider));
+
+    private static T Find<T>(IServiceProvider provider, string? key) where T : class =>
+        key is null ? provider.GetRequiredService<T>() : provider.GetRequiredKeyedService<T>(key);
 
     // Adds what surrounds a model, and returns its factory.
     private static Func<IServiceProvider, ServedModel> Prepare(
-        IServiceCollection services, string name, string path, ServedModelOptions? options, VersionLoader loader,
+        IServiceCollection services, string name, string? path, ServedModelOptions? options, VersionLoader loader,
         Func<IServiceProvider, ServedModel> find)
     {
         ArgumentNullException.ThrowIfNull(services);
         ArgumentException.ThrowIfNullOrEmpty(name);
-        ArgumentException.ThrowIfNullOrEmpty(path);
-        (options ??= new()).Validate();
+        options?.Validate(hasFile: path is not null);
         var taken = new TakenName(name);
         if (services.Any(service => service.ServiceType == typeof(TakenName) && taken.Equals(service.ImplementationInstance)))
         {
-            throw new ArgumentException($"a model named '{name}' is already registered: give each its own with AddSkeinModel(name, path)");
+            string call = path is null ? "AddEmptySkeinModel(name)" : "AddSkeinModel(name, path)";
+            throw new ArgumentException($"a model named '{name}' is already registered: give each its own with {call}");
         }
 
         services.AddSingleton(taken);
@@ -85,15 +126,7 @@ public static class SkeinModelExtensions
         services.AddSingleton<IHostedService>(provider => new ModelService(find(provider).CheckHealth));
         services.AddHealthChecks().Add(
             new HealthCheckRegistration($"skein.{name}", provider => new ModelService(find(provider).CheckHealth), null, ["skein"]));
-        return provider =>
-        {
-            TimeProvider time = provider.GetService<TimeProvider>() ?? TimeProvider.System;
-            Meter meter = provider.GetService<IMeterFactory>()?.Create(ModelMetrics.MeterName) ?? SharedMeter.Value;
-            return new ServedModel(
-                name, Path.GetFullPath(Path.Combine(provider.GetService<IHostEnvironment>()?.ContentRootPath ?? "", path)), loader, options,
-                new ModelMetrics(meter, name, time), time,
-                provider.GetService<ILoggerFactory>()?.CreateLogger("Skein.Edge.ServedModel") ?? NullLogger.Instance);
-        };
+        return provider => new ServedModel(name, path, loader, options, provider);
     }
 
     private sealed record TakenName(string Name);

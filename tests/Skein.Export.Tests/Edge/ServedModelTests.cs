@@ -6,7 +6,6 @@ using Microsoft.AspNetCore.Hosting;
 using Microsoft.Extensions.DependencyInjection;
 using Microsoft.Extensions.Diagnostics.HealthChecks;
 using Microsoft.Extensions.Logging;
-using Microsoft.Extensions.Logging.Abstractions;
 using Microsoft.Extensions.Time.Testing;
 using Onnx;
 using Skein.Edge;
@@ -378,13 +377,4 @@ public sealed class ServedModelTests : IDisposable
     }
 
     private string PathOf(string name) => Path.Combine(folder, name);
-
-    private sealed class SkeinLog(ILogger log) : ILoggerProvider
-    {
-        public ILogger CreateLogger(string categoryName) => categoryName is "Skein.Edge.ServedModel" ? log : NullLogger.Instance;
-
-        public void Dispose()
-        {
-        }
-    }
 }
