@@ -1,64 +1,41 @@
-// A service that trains in the background, with what it needs from dependency injection, until it is stopped (SIGTERM, Ctrl-C).
-using Microsoft.Extensions.Configuration;
-using Microsoft.Extensions.DependencyInjection;
-using Microsoft.Extensions.Hosting;
-using Microsoft.Extensions.Logging;
-using Skein.Collectives;
-using Skein.Training;
-using Skein.Workloads;
-using static TorchSharp.torch;
+// A service that predicts rents. It retrains whenever its database has new rentals, and may be stopped or killed at any moment.
+//   dotnet run --project samples/HostedService
+//   curl --json @samples/HostedService/rentals.json http://127.0.0.1:5080/rentals                  # 120 made-up rentals
+//   curl --json '{"area": 75, "floor": 2, "district": "centre"}' http://127.0.0.1:5080/predict     # 503 until the first model exists
+// Settings come from arguments, environment variables or appsettings.json:
+//   State                       The folder of the checkpoints and of the SQLite database. Mount a volume here. Default: state
+//   ConnectionStrings:Postgres  Uses PostgreSQL instead. Pass it as the variable ConnectionStrings__Postgres, since it holds a password
+//   Interval                    The time between two looks for new rentals and models. Default: 00:00:10
+//   Job                         Any property of JobSpec, such as --Job:Model auto --Job:Workers 2. Default: trees on one worker
+// It listens on loopback unless --urls says otherwise. Add authentication and HTTPS before you use any other address.
+using HostedService;
+using Skein.Edge;
 
-HostApplicationBuilder builder = Host.CreateApplicationBuilder(args);
-builder.Logging.AddSimpleConsole(static console => console.SingleLine = true);
-builder.Services.AddSingleton<TrainingStatus>();             // what other services ask how far training is
-builder.Services.AddSingleton<nn.Module<Tensor, Tensor>>(static _ =>
+WebApplicationBuilder builder = WebApplication.CreateBuilder(args);
+builder.WebHost.UseUrls(builder.Configuration["urls"] ?? "http://127.0.0.1:5080");
+builder.Logging.AddFilter("Microsoft.AspNetCore", LogLevel.Warning);
+// Otherwise a misspelled field would be read as zero or null.
+builder.Services.ConfigureHttpJsonOptions(json =>
 {
-    random.manual_seed(1);
-    return nn.Sequential(nn.Linear(64, 32), nn.ReLU(), nn.Linear(32, 10));
+    json.SerializerOptions.RespectRequiredConstructorParameters = true;
+    json.SerializerOptions.RespectNullableAnnotations = true;
 });
-builder.Services.AddHostedService<TrainingService>();
-await builder.Build().RunAsync();
+builder.Services.AddSingleton(builder.Configuration.Get<Settings>() ?? new());
+builder.Services.AddSingleton<Database>();
+builder.Services.AddEmptySkeinModel<Flat>();
+builder.Services.AddSingleton<ModelUpdater>();
+builder.Services.AddHostedService<Retraining>();
 
-internal sealed class TrainingStatus : IProgress<StepInfo>
-{
-    private long steps;
+WebApplication app = builder.Build();
+app.MapPost("/rentals", (Rental[] rentals, Database database, CancellationToken token) => database.AddRentalsAsync(rentals, token));
+app.MapPost("/predict", (Flat flat, ServedModel<Flat> model) => model.IsLoaded
+    ? Results.Ok(new { Rent = model.Predict(flat).Value })
+    : Results.Problem("The first model is not trained yet.", statusCode: StatusCodes.Status503ServiceUnavailable));
+// A service without a model is not ready, but it is alive: a restart would only interrupt its training.
+app.MapHealthChecks("/health/ready");
+app.MapHealthChecks("/health/live", new() { Predicate = _ => false });
 
-    public long Steps => Interlocked.Read(ref steps);
-
-    public void Report(StepInfo value) => Interlocked.Exchange(ref steps, value.Step);
-}
-
-internal sealed class TrainingService(
-    nn.Module<Tensor, Tensor> model, TrainingStatus status, IConfiguration settings, ILogger<TrainingService> logger) : BackgroundService
-{
-    protected override async Task ExecuteAsync(CancellationToken stoppingToken)
-    {
-        await using var group = await ProcessGroup.InitializeAsync(cancellationToken: stoppingToken);
-        using var data = await Workload.Find("digits")!.LoadDataAsync(stoppingToken);
-        using var optimizer = optim.Adam(model.parameters(), 0.002);
-        using var strategy = new DataParallel(group);
-        var trainer = new Trainer(model, optimizer, (output, labels) => nn.functional.cross_entropy(output, labels))
-        {
-            Strategy = strategy,
-            BatchSize = 48,
-            Logger = logger,
-            StepCompleted = step =>
-            {
-                status.Report(step);
-                if (step.Step == 1) logger.LogInformation("training on {Ranks} ranks", group.WorldSize);
-            },
-        };
-        try
-        {
-            await trainer.FitAsync(data.Train, epochs: settings.GetValue("epochs", 5), stoppingToken);
-            EvaluationReport test = await trainer.EvaluateAsync(data.Test, stoppingToken);
-            logger.LogInformation(
-                "trained {Steps} steps, loss {Loss:0.0000}, accuracy {Accuracy:0.000}", status.Steps, test.Loss, test.Accuracy);
-        }
-        catch (OperationCanceledException) when (stoppingToken.IsCancellationRequested)
-        {
-            // All ranks ended after the same step: here is the place to save the model.
-            logger.LogInformation("stopped after {Steps} steps", status.Steps);
-        }
-    }
-}
+// The stored model is loaded before the service listens, so that no request after a deployment goes unanswered.
+await app.Services.GetRequiredService<Database>().CreateTablesAsync();
+await app.Services.GetRequiredService<ModelUpdater>().LoadLatestAsync(CancellationToken.None);
+await app.RunAsync();

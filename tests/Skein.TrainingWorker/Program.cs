@@ -39,6 +39,12 @@ if (args is ["loop", string loopMode, string folder])
     return 0;
 }
 
+if (args is ["service", string epochs])
+{
+    await TrainerService.RunHostAsync(int.Parse(epochs));
+    return 0;
+}
+
 if (args is ["site", string siteMode, string site, string file])
 {
     SiteProgram.Run(siteMode, int.Parse(site), file);

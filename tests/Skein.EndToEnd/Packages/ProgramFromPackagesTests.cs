@@ -142,10 +142,15 @@ public sealed class ProgramFromPackagesTests(PackageFeed feed) : IClassFixture<I
         Assert.DoesNotContain(
             "System.GC.Concurrent", await File.ReadAllTextAsync(Path.ChangeExtension(program, "runtimeconfig.json")),
             StringComparison.Ordinal);
-        await using var service = SkeinProcess.StartProgram("dotnet", [], program);
-        await service.WaitForLinesAsync(1, static line => line.Contains("] trained 150 steps", StringComparison.Ordinal));
-        service.Signal(SkeinProcess.Terminate);
-        Assert.Equal(0, await service.ExitAsync());
+        string folder = feed.MakeFolder("service");
+        using var database = new RentDatabase(folder, postgres: null);
+        await using RentService service = await RentService.StartAsync(program, folder, [], "--Job:Workers=2");
+        await database.AddBatchAsync();
+        await service.WaitForAsync("Serving version 1,");
+        RentDatabase.Flat flat = RentDatabase.FlatNear(rental: 1);
+        Assert.Equal(RentDatabase.RentOf(flat), (await service.AskAsync(flat)).Rent!.Value, tolerance: 100);
+        service.Process.Signal(SkeinProcess.Terminate);
+        Assert.Equal(0, await service.Process.ExitAsync());
     }
 
     [Fact]

@@ -1,20 +1,22 @@
 namespace Skein.EndToEnd;
 
-/// <summary>The sample of a service, which trains until it is done or stopped.</summary>
+/// <summary>A <c>Trainer</c> in a background service, which trains until it is done or stopped.</summary>
 [Trait("Workers", "Cold")]
-public sealed class HostedServiceTests
+public sealed class TrainerServiceTests
 {
+    private static readonly string Program = SampleTests.PathOf("Skein.TrainingWorker");
+
     [Fact]
     [Trait("Platform", "Linux")]
     [Trait("Duration", "Long")]
     public async Task A_service_ends_with_the_same_numbers_on_one_rank_and_on_two_and_stops_when_it_is_told_to()
     {
-        await using var alone = Start();
+        await using var alone = Start(epochs: 5);
         double[] numbers = await TrainAsync(alone, ranks: 1);
         alone.Signal(SkeinProcess.Terminate);
         Assert.Equal(0, await alone.ExitAsync());
 
-        await using var job = SkeinProcess.Start("launch", "-n", "2", "--", "dotnet", SampleTests.PathOf("HostedService"));
+        await using var job = SkeinProcess.Start("launch", "-n", "2", "--", "dotnet", Program, "service", "5");
         double[] others = await TrainAsync(job, ranks: 2);
         foreach (int rank in new[] { 0, 1 }) SkeinProcess.Signal(job.Worker(rank), SkeinProcess.Terminate);
         Assert.Equal(0, await job.ExitAsync());
@@ -29,7 +31,7 @@ public sealed class HostedServiceTests
     [Fact]
     public async Task A_service_that_is_told_to_stop_while_it_trains_ends_well_after_a_step()
     {
-        await using var service = Start("--epochs", "1000000");
+        await using var service = Start(epochs: 1_000_000);
         await service.WaitForLinesAsync(1, static line => line.Contains("training on 1 ranks", StringComparison.Ordinal));
         service.Signal(SkeinProcess.Terminate);
         Assert.Equal(0, await service.ExitAsync());
@@ -38,8 +40,7 @@ public sealed class HostedServiceTests
         Assert.Empty(service.Errors);
     }
 
-    private static SkeinProcess Start(params string[] arguments) =>
-        SkeinProcess.StartProgram("dotnet", [], [SampleTests.PathOf("HostedService"), .. arguments]);
+    private static SkeinProcess Start(int epochs) => SkeinProcess.StartProgram("dotnet", [], Program, "service", $"{epochs}");
 
     /// <summary>Waits until all ranks have trained; steps, loss and accuracy.</summary>
     private static async Task<double[]> TrainAsync(SkeinProcess process, int ranks)
