@@ -215,6 +215,9 @@ public sealed record LaunchOutcome(int ExitCode, int? FailedRank, string? Failur
     /// <summary>The run directory or URL that a stopped <c>skein train</c> can resume; null if it had not begun.</summary>
     internal string? ResumableRun { get; init; }
 
+    /// <summary>Whether a worker of <c>skein train</c> on this node has committed the job's model.</summary>
+    internal bool HasStoredModel { get; init; }
+
     /// <summary>A SIGTERM has stopped a node that will be replaced.</summary>
     internal static LaunchOutcome Preempted { get; } =
         new(Signals.TryAgain, null, "preempted") { IsInterrupted = true, Cause = Core.FailureCause.Preemption };

@@ -69,7 +69,9 @@ internal static class JobLaunch
         }
 
         var result = new JobResult(outcome.ExitCode, Path.GetFullPath(directory));
-        if (outcome.ExitCode == ExitCodes.Done) return result with { Summary = TrainSummary.Read(directory) };
+        // Workers that are stopped while they score or save may still finish, and then leave no checkpoint to resume.
+        bool isDone = outcome.ExitCode == ExitCodes.Done || outcome is { IsStopped: true, HasStoredModel: true };
+        if (isDone) return result with { ExitCode = ExitCodes.Done, Summary = TrainSummary.Read(directory) };
         if (outcome is { IsStopped: true, ResumableRun: { } stopped }) options.Context.Stopped?.Invoke(stopped);
         if (outcome.IsStopped) return result;
         bool isRefused = rollback.RestoreIfRefused(outcome);

@@ -16,7 +16,11 @@ internal static class LaunchStatus
             LaunchOutcome outcome = await Launcher.RunAsync(launch, cancellationToken);
             WorkerReport[] reports = WorkerReport.ReadLast(path);
             Record(launch, outcome, reports);
-            return outcome with { ResumableRun = reports.MaxBy(static report => (report.OwnsRun, report.IsSaved))?.FindResumableRun() };
+            return outcome with
+            {
+                ResumableRun = reports.MaxBy(static report => (report.OwnsRun, report.IsSaved))?.FindResumableRun(),
+                HasStoredModel = reports.Any(static report => report.IsDone),
+            };
         }
         catch (Exception error) when (error is LaunchException or IOException)
         {

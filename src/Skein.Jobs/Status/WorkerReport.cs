@@ -29,6 +29,9 @@ internal sealed record WorkerReport(int Rank, StatusPlace Place)
 
     public bool IsSaved { get; init; }
 
+    /// <summary>Whether this worker has committed the job's model.</summary>
+    public bool IsDone { get; init; }
+
     public string? Error { get; init; }
 
     /// <summary>Returns each rank's last report.</summary>

@@ -68,6 +68,16 @@ internal sealed class WorkerStatus
         }
     }
 
+    /// <summary>Tells the launcher that the model is committed, so that a stop which arrives now does not count.</summary>
+    public void Finish()
+    {
+        lock (gate)
+        {
+            report = report! with { IsDone = true };
+            report.Send();
+        }
+    }
+
     /// <summary>Records this worker's error if it ends the job, or leaves that decision to the launcher.</summary>
     public void Fail(string message)
     {

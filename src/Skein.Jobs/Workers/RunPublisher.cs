@@ -40,6 +40,7 @@ internal sealed class RunPublisher : IDisposable
         }
 
         file.Finish(status.Step);
+        status.Finish();
     }
 
     public void Dispose() => heartbeat.Dispose();
