@@ -50,6 +50,7 @@ public static class ModelExporter
         Boundary.RunAsync(async reword =>
         {
             ModelExportResult result = await CheckAndExportAsync(model, path, options).ConfigureAwait(false);
+            foreach (string file in result.Files) AbandonedFiles.DeleteBeside(file);
             return result with { Notices = [.. result.Notices.Select(reword)] };
         });
 

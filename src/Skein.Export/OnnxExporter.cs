@@ -51,6 +51,7 @@ public static class OnnxExporter
             OnnxFormat.Serialize(captured.Model), content,
             [[.. examples.Select(OnnxFormat.ToRuntime)], .. calibrated.DefaultIfEmpty(captured.Sample)]);
         DurableFile.Write(path, file => file.Write(content));
+        AbandonedFiles.DeleteBeside(path);
         return new OnnxExportResult(content.Length, captured.MaxDifference, captured.Inputs, captured.Outputs, notices)
         {
             QuantizedDifference = loss,

@@ -70,6 +70,8 @@ public sealed partial class RunWriter(string directory) : IDisposable
         }
 
         Delete(Results);
+        AbandonedFiles.DeleteIn(FullPath, isRecursive: false);
+        AbandonedFiles.DeleteIn(PathOf(RunFiles.CheckpointFolder), isRecursive: true);
         if (resumes) return;
         Delete([RunFiles.Membership, RunFiles.CheckpointLog, RunFiles.Choices]);
         Delete(Directory.GetFiles(FullPath, $"{RunFiles.EventsPrefix}*"));

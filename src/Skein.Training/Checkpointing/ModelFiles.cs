@@ -51,6 +51,8 @@ public static class ModelFiles
         folder = Path.TrimEndingDirectorySeparator(Path.GetFullPath(folder));
         if (new DirectoryInfo(folder).LinkTarget is not null) folder = Directory.ResolveLinkTarget(folder, true)!.FullName;
         if (FindBackup(folder) is { } earlier) SystemFiles.Current.MoveDirectory(earlier, folder);
+        AbandonedFiles.DeleteBeside(folder);
+        AbandonedFiles.DeleteBeside(folder, BackupExtension, backup => IsSpent(backup, folder));
         string staged = $"{folder}.{Random.Shared.NextInt64()}.tmp";
         try
         {
@@ -105,6 +107,10 @@ public static class ModelFiles
             .Where(static description => description.Exists)
             .MaxBy(static description => description.LastWriteTimeUtc)?.DirectoryName;
     }
+
+    // A process that died just after a replacement may not have moved the user's files over yet.
+    private static bool IsSpent(FileSystemInfo backup, string folder) =>
+        backup is DirectoryInfo old && old.GetFileSystemInfos().All(entry => Path.Exists(Path.Combine(folder, entry.Name)));
 
     private static void WriteWeights(
         string path, IEnumerable<(string Name, Tensor Value)> state, (string Name, RemoteEmbedding Table)[] tables)
