@@ -19,9 +19,6 @@ internal sealed class Backtest
     private const int EnoughBlocks = 4, MaxBlocks = 10, SeveralSeries = 4;
     private const double PoorCoverage = 0.65;
 
-    // Blocks that are shorter than a horizon share their origins.
-    private const double ShortBlockCorrelation = 0.25;
-
     private readonly ForecastPlan plan;
 
     /// <param name="plan">The plan.</param>
@@ -125,14 +122,16 @@ internal sealed class Backtest
         bool hasShortBlocks = plan.AllowsShortBlocks && span / plan.Horizon < EnoughBlocks && scoredSeries >= SeveralSeries;
         int blockCount = hasShortBlocks ? EnoughBlocks : Math.Clamp(span / plan.Horizon, 2, MaxBlocks);
         Errors[] blocks = [.. Enumerable.Range(0, Math.Min(span, blockCount)).Select(static _ => new Errors())];
-        Errors[] naiveBlocks = Array.ConvertAll(blocks, static _ => new Errors());
+        // Two halves could hardly ever show a win.
+        bool hasShortPeriods = hasShortBlocks || blockCount == 2;
+        int periods = hasShortPeriods ? EnoughBlocks : blockCount;
+        var paired = new PairedErrors(periods, hasShortPeriods);
         Errors all = new(), naive = new();
         peers.Together(() => Array.ForEach(ShareOf(peers), one => Add(one.Series, one.Cases)));
-        foreach (Errors errors in (Errors[])[all, naive, .. blocks, .. naiveBlocks]) errors.Merge(peers);
+        foreach (Errors errors in (Errors[])[all, naive, .. blocks]) errors.Merge(peers);
+        BaselineComparison? comparison = paired.Compare(peers);
         OrderedDictionary<string, double> metrics = all.Metrics(), baseline = naive.Metrics();
         baseline.Remove("coverage");
-        PairedMetrics[] withoutEach =
-            [.. blocks.Zip(naiveBlocks, static (own, plain) => new PairedMetrics(own.Metrics(), plain.Metrics(), own.Count))];
         Notice?[] doubts =
         [
             span < plan.Horizon
@@ -155,8 +154,7 @@ internal sealed class Backtest
             Baseline = season > 1 ? "seasonal naive" : "naive: the last value",
             BaselineMetrics = baseline,
             Intervals = MetricIntervals.Jackknife(metrics, Array.ConvertAll(blocks, static block => block.Metrics()), "coverage"),
-            Comparison = BaselineComparison.Of(new PairedMetrics(metrics, baseline))?.WithJackknife(
-                new(withoutEach, Count) { AreConsecutive = true, MinAutocorrelation = hasShortBlocks ? ShortBlockCorrelation : 0 }),
+            Comparison = comparison,
             Doubts = [.. warnings, .. doubts.OfType<Notice>()],
         };
 
@@ -173,23 +171,23 @@ internal sealed class Backtest
                 all.Add(value.Prediction - actual, unit, isCovered);
                 double naiveError = SmoothedSeries.SeasonalNaive(series.Values, origin, step, season) - actual;
                 naive.Add(naiveError, unit, false);
-                int place = hasShortBlocks ? Math.Min(origin + step - 1, cases[^1].Origin) : origin;
-                long own = (place - cases[0].Origin) * (long)blocks.Length / (cases[^1].Origin - cases[0].Origin + 1);
+                paired.Add(FindBlock(cases, hasShortPeriods ? origin + step - 1 : origin, periods), value.Prediction - actual, naiveError);
+                int own = FindBlock(cases, hasShortBlocks ? origin + step - 1 : origin, blocks.Length);
                 for (int block = 0; block < blocks.Length; block++)
                 {
-                    if (block == own) continue;
-                    blocks[block].Add(value.Prediction - actual, unit, isCovered);
-                    naiveBlocks[block].Add(naiveError, unit, false);
+                    if (block != own) blocks[block].Add(value.Prediction - actual, unit, isCovered);
                 }
             }
         }
     }
 
+    /// <summary>Returns which of so many equal parts of a series' origins a step falls into.</summary>
+    private static int FindBlock(ForecastCase[] cases, int step, int blocks) =>
+        (int)((Math.Min(step, cases[^1].Origin) - cases[0].Origin) * (long)blocks / (cases[^1].Origin - cases[0].Origin + 1));
+
     private sealed class Errors
     {
         private double count, absolute, squared, covered, scaled, scaledCount;
-
-        public double Count => count;
 
         public void Add(double error, double unit, bool isCovered)
         {

@@ -114,6 +114,14 @@ public sealed class VerdictSimulationTests
     public void A_short_backtest_of_one_series_claims_no_false_win(int steps) =>
         Assert.InRange(CountWins(() => ScoreForecasts(series: 1, horizon: 6, steps, isBetter: false), Draws), 0, 0.05);
 
+    [Fact]
+    public void Two_horizons_of_one_series_show_a_win_over_a_baseline_that_misses_the_trend()
+    {
+        double wins = CountWins(() => ScoreForecasts(series: 1, horizon: 12, steps: 24, isBetter: true, slope: 1), DrawsOfBetter);
+
+        Assert.InRange(wins, 0.95, 1);
+    }
+
     [Theory]
     [InlineData(40)]
     [InlineData(120)]
@@ -235,22 +243,24 @@ public sealed class VerdictSimulationTests
         return ScoreRows(WithShares(shares), [.. decisions.SelectMany(one => shares.Select((_, label) => label == one ? 1f : 0))], truth);
     }
 
-    private BaselineComparison? ScoreForecasts(int series, int horizon, int steps, bool isBetter)
+    private BaselineComparison? ScoreForecasts(int series, int horizon, int steps, bool isBetter, double slope = 0)
     {
-        const int Earlier = 5;
+        const int Earlier = 12;
         var plan = new ForecastPlan("y", null, new("t", TimeNotation.Date), new(SeriesTime.Day, StepUnit.Second), horizon, [])
         {
             Smoothing = new(1, 0.02, 0, 0, 0, 0),
             Cycles = [],
             Calendar = [],
             AllowsShortBlocks = true,
+            BaselineSeason = slope > 0 ? horizon : 1,
         };
         SeriesTime[] times = [.. Enumerable.Range(0, Earlier + steps + horizon).Select(static day => new SeriesTime(day * SeriesTime.Day))];
-        TimeSeries[] all =
-            [.. Enumerable.Range(0, series).Select(_ => new TimeSeries("", plan.Frequency, DrawSeries(Earlier + steps), times, []))];
+        TimeSeries[] all = [.. Enumerable.Range(0, series).Select(_ => new TimeSeries("", plan.Frequency, DrawValues(), times, []))];
         return new Backtest(plan, all, ReadingGroup.Alone, times[Earlier].Instant).Score(Predict, [], ReadingGroup.Alone).Comparison;
 
-        // The model makes the errors that the baseline would make on another such series.
+        double[] DrawValues() => [.. DrawSeries(Earlier + steps).Select((value, step) => value + (slope * step))];
+
+        // The model makes the errors that the last value would make on another series without a trend.
         ForecastValue[] Predict(TimeSeries own, ForecastCase[] cases)
         {
             double[] other = DrawSeries(own.Values.Length);
