@@ -6,7 +6,6 @@ using Microsoft.AspNetCore.Builder;
 using Microsoft.AspNetCore.Connections;
 using Microsoft.AspNetCore.Http;
 using Microsoft.Extensions.Hosting;
-using OpenTelemetry.Metrics;
 
 namespace Skein.Hosting.Observability;
 
@@ -26,7 +25,7 @@ internal sealed class MetricsServer : IDisposable
 
     /// <exception cref="IOException">The port is in use, or the address is not this machine's.</exception>
     /// <exception cref="InvalidOperationException">The token is missing or too short.</exception>
-    public MetricsServer(MeterProvider metrics, IPEndPoint listen)
+    public MetricsServer(PrometheusExporter metrics, IPEndPoint listen)
     {
         if (FindTokenProblem(listen.Address) is { } problem) throw new InvalidOperationException(problem);
         if (Token.Length > 0) authorization = Encoding.UTF8.GetBytes($"Bearer {Token}");
@@ -37,7 +36,7 @@ internal sealed class MetricsServer : IDisposable
             else kestrel.Listen(listen);
         }).Build();
         application.Use(AdmitAsync);
-        application.UseOpenTelemetryPrometheusScrapingEndpoint(metrics, null, "/metrics", null, null);
+        application.Map("/metrics", endpoint => endpoint.Run(context => AnswerAsync(context, metrics)));
         try
         {
             application.Start();
@@ -64,6 +63,17 @@ internal sealed class MetricsServer : IDisposable
     }
 
     public void Dispose() => ((IDisposable)application).Dispose();
+
+    private static Task AnswerAsync(HttpContext context, PrometheusExporter metrics)
+    {
+        if (metrics.Scrape() is not { } text)
+        {
+            return DashboardGate.RefuseAsync(context, StatusCodes.Status503ServiceUnavailable, "the metrics could not be read in time");
+        }
+
+        context.Response.ContentType = PrometheusExporter.ContentType;
+        return context.Response.WriteAsync(text, context.RequestAborted);
+    }
 
     private Task AdmitAsync(HttpContext context, RequestDelegate next)
     {

@@ -1,4 +1,6 @@
 using System.Net;
+using Microsoft.Extensions.Configuration;
+using Microsoft.Extensions.DependencyInjection;
 using Microsoft.Extensions.Logging;
 using OpenTelemetry;
 using OpenTelemetry.Metrics;
@@ -77,23 +79,28 @@ public sealed class TelemetryExport : IDisposable
     {
         ResourceBuilder resource = DescribeProcess(rank);
         MeterProviderBuilder metrics = Sdk.CreateMeterProviderBuilder().SetResourceBuilder(resource).AddMeter(Names);
-        if (listen is not null) metrics.AddPrometheusExporter();
+        PrometheusExporter? prometheus = listen is null ? null : new();
+        if (prometheus is not null) metrics.AddReader(prometheus.Reader);
 
         TracerProvider? traces = null;
         OtlpFailures? failures = null;
         if (collector is not null)
         {
             failures = new OtlpFailures(collector, logger);
-            // Only an endpoint from this variable gets the path of each signal appended.
-            Environment.SetEnvironmentVariable(Endpoint, collector.ToString());
-            metrics.AddOtlpExporter();
-            traces = Sdk.CreateTracerProviderBuilder().SetResourceBuilder(resource).AddSource(Names).AddOtlpExporter().Build();
+            // Only an endpoint under this key gets the path of each signal appended. The process's own variables stay unchanged.
+            IConfiguration settings = new ConfigurationBuilder()
+                .AddEnvironmentVariables()
+                .AddInMemoryCollection([new(Endpoint, collector.ToString())])
+                .Build();
+            metrics.ConfigureServices(services => services.AddSingleton(settings)).AddOtlpExporter();
+            traces = Sdk.CreateTracerProviderBuilder().SetResourceBuilder(resource).AddSource(Names)
+                .ConfigureServices(services => services.AddSingleton(settings)).AddOtlpExporter().Build();
         }
 
         var export = new TelemetryExport(metrics.Build(), traces, failures);
         try
         {
-            if (listen is not null) export.server = new MetricsServer(export.metrics, listen);
+            if (prometheus is not null) export.server = new MetricsServer(prometheus, listen!);
             return export;
         }
         catch

@@ -13,7 +13,7 @@ namespace Skein.Hosting.Tests.Observability;
 [Collection(nameof(RunsAlone))]
 public sealed class TelemetryExportTests : IDisposable
 {
-    private const string Protocol = "OTEL_EXPORTER_OTLP_PROTOCOL";
+    private const string Protocol = "OTEL_EXPORTER_OTLP_PROTOCOL", Endpoint = "OTEL_EXPORTER_OTLP_ENDPOINT";
 
     private readonly RecordingLogger logger = new();
     private readonly Meter meter = new("Skein.Test");
@@ -45,6 +45,40 @@ public sealed class TelemetryExportTests : IDisposable
     [InlineData("localhost")]
     public async Task Metrics_are_served_under_both_loopback_names(string host) =>
         Assert.Matches(@"(?m)^skein_test_answer\S* 42", await ScrapeAsync(host));
+
+    [Fact]
+    public async Task Every_kind_of_instrument_has_its_Prometheus_name_and_values()
+    {
+        meter.CreateObservableCounter("skein.test.sent", static () => 5_000_000_000, "By", "Two\nlines");
+        meter.CreateObservableUpDownCounter("skein.test.queue", static () => -3, "{message}");
+        KeyValuePair<string, object?> run = new("skein.run", "C:\\a \"b\"\n");
+        meter.CreateObservableGauge("skein.test.loss", () => new Measurement<double>(double.PositiveInfinity, run), "1");
+        InstrumentAdvice<double> advice = new() { HistogramBucketBoundaries = [1e-5, 0.5, 2] };
+        Histogram<double> durations = meter.CreateHistogram("skein.test.duration", "s", "Waits", tags: null, advice);
+
+        string text = await ScrapeAsync(measure: () => Array.ForEach([0.25, 0.5, 1, 8], durations.Record));
+
+        Assert.Equal(
+            """
+            # TYPE skein_test_answer gauge
+            skein_test_answer{otel_scope_name="Skein.Test"} 42
+            # TYPE skein_test_duration_seconds histogram
+            skein_test_duration_seconds_bucket{otel_scope_name="Skein.Test",le="1e-05"} 0
+            skein_test_duration_seconds_bucket{otel_scope_name="Skein.Test",le="0.5"} 2
+            skein_test_duration_seconds_bucket{otel_scope_name="Skein.Test",le="2.0"} 3
+            skein_test_duration_seconds_bucket{otel_scope_name="Skein.Test",le="+Inf"} 4
+            skein_test_duration_seconds_sum{otel_scope_name="Skein.Test"} 9.75
+            skein_test_duration_seconds_count{otel_scope_name="Skein.Test"} 4
+            # TYPE skein_test_loss gauge
+            skein_test_loss{otel_scope_name="Skein.Test",skein_run="C:\\a \"b\"\n"} +Inf
+            # TYPE skein_test_queue gauge
+            skein_test_queue{otel_scope_name="Skein.Test"} -3
+            # TYPE skein_test_sent_bytes_total counter
+            skein_test_sent_bytes_total{otel_scope_name="Skein.Test"} 5000000000
+            """.ReplaceLineEndings("\n"),
+            string.Join('\n', Regex.Matches(text, "(?m)^(# TYPE )?skein_test_.*")));
+        Assert.Contains("# HELP skein_test_sent_bytes_total Two\\nlines\n", text);
+    }
 
     [Theory]
     [InlineData(null, null, "skein")]
@@ -99,6 +133,8 @@ public sealed class TelemetryExportTests : IDisposable
     {
         Environment.SetEnvironmentVariable(Protocol, "http/protobuf");
         Environment.SetEnvironmentVariable("OTEL_SERVICE_NAME", "fraud-model");
+        string others = $"http://127.0.0.1:{LoopbackPorts.Free()}/";
+        Environment.SetEnvironmentVariable(Endpoint, others);
         var address = new Uri($"http://127.0.0.1:{LoopbackPorts.Free()}/");
         using var collector = new HttpListener { Prefixes = { address.AbsoluteUri } };
         collector.Start();
@@ -109,13 +145,14 @@ public sealed class TelemetryExportTests : IDisposable
             {
                 HttpListenerContext context = await collector.GetContextAsync();
                 using var body = new StreamReader(context.Request.InputStream, Encoding.Latin1);
-                bodies.Enqueue(await body.ReadToEndAsync());
+                bodies.Enqueue($"{context.Request.RawUrl} {await body.ReadToEndAsync()}");
                 context.Response.StatusCode = status;
                 context.Response.Close();
             }
         });
         await Task.Run(() => TelemetryExport.Start(0, null, address, logger).Dispose());
-        Assert.Contains(bodies, static body => body.Contains("fraud-model") && body.Contains("skein.test.answer"));
+        Assert.Contains(bodies, static body => Regex.IsMatch(body, "(?s)^/v1/metrics .*fraud-model.*skein.test.answer"));
+        Assert.Equal(others, Environment.GetEnvironmentVariable(Endpoint));
         if (status == 200) Assert.Empty(logger.Warnings);
         else Assert.Contains($"{status}", Assert.Single(logger.Warnings).Replace(address.Authority, ""));
     }
@@ -134,6 +171,7 @@ public sealed class TelemetryExportTests : IDisposable
         string warning = Assert.Single(logger.Warnings);
         Assert.Contains($"{closed.LocalEndPoint}", warning);
         Assert.DoesNotContain("hunter2", warning);
+        Assert.Null(Environment.GetEnvironmentVariable(Endpoint));
     }
 
     private static void ClearVariables()
@@ -148,10 +186,11 @@ public sealed class TelemetryExportTests : IDisposable
     private static string Attribute(string metrics, string name) =>
         Assert.Single(Regex.Matches(metrics, $"(?m)^target_info.*[{{,]{name}=\"([^\"]+)\"")).Groups[1].Value;
 
-    private static async Task<string> ScrapeAsync(string host = "127.0.0.1")
+    private static async Task<string> ScrapeAsync(string host = "127.0.0.1", Action? measure = null)
     {
         int port = LoopbackPorts.Free();
         using TelemetryExport? export = TelemetryExport.Start(3, port, null);
+        measure?.Invoke();
         using var client = new HttpClient(new SocketsHttpHandler { UseProxy = false });
         return await client.GetStringAsync($"http://{host}:{port}/metrics");
     }
