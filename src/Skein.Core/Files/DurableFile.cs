@@ -74,6 +74,10 @@ public static unsafe class DurableFile
     /// <exception cref="IOException">The file cannot be written.</exception>
     public static void AppendBytes(string path, ReadOnlySpan<byte> bytes) => SystemFiles.Current.Append(LocalPath.Checked(path), bytes);
 
+    /// <summary>Writes a file that several processes may write at once, unless it already has this content.</summary>
+    internal static void WriteOnce(string path, byte[] content) =>
+        WriteOnce(path, () => File.ReadAllBytes(path).AsSpan().SequenceEqual(content), file => file.Write(content));
+
     /// <summary>
     /// Creates a file that many processes may want at once, such as a cached library. The first writer wins: an intact file is never
     /// replaced, since others may have it open or mapped, and on NFS those on other hosts would lose it.

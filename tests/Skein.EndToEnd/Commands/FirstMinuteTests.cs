@@ -99,6 +99,18 @@ public sealed class FirstMinuteTests : IDisposable
         Assert.Contains(directory, images.GetProperty("detail").GetString(), StringComparison.Ordinal);
     }
 
+    // Only a system with GCC 12's libstdc++, such as Debian 12, needs a library from the cache.
+    [Fact]
+    [Trait("Platform", "Linux")]
+    public async Task LibTorch_loads_although_the_cache_is_mounted_noexec()
+    {
+        Namespaces.SkipUnlessAllowed();
+        await using SkeinProcess training = SkeinProcess.StartProgram(
+            "unshare", [("XDG_CACHE_HOME", directory)], "--mount", "sh", "-c", "mount -t tmpfs -o noexec tmpfs \"$0\" && exec \"$@\"",
+            directory, "dotnet", SkeinProcess.Program, "train", "digits", "--max-steps", "1", "--run-dir", Path.Combine(directory, "run"));
+        Assert.True(await training.ExitAsync() == 0, string.Join('\n', training.Errors));
+    }
+
     private static async Task<JsonElement> ImagesAsync((string Name, string? Value)[] environment)
     {
         await using var doctor = Start(environment, "doctor", "--json");

@@ -125,41 +125,37 @@ internal sealed unsafe class LinuxPlatform : NativePlatform
     {
         try
         {
-            byte[] content = GlibcxxRewrite.Apply(File.ReadAllBytes(binding));
-            string path = StoreBinding(content);
-            return (Load(path), path);
+            return LoadCopy(GlibcxxRewrite.Apply(File.ReadAllBytes(binding)));
         }
         catch (Exception e) when (e is DllNotFoundException or InvalidDataException or IOException or UnauthorizedAccessException)
         {
-            string cause = e is DllNotFoundException && e.Message.Contains("failed to map segment", StringComparison.Ordinal)
-                ? "the cache does not allow executable files, so set XDG_CACHE_HOME to a directory that is not mounted noexec"
-                : e.Message;
             throw new DllNotFoundException(
                 $"{binding} needs version {GlibcxxRewrite.MissingVersion} of libstdc++.so.6, which this system lacks "
                 + "(Debian 13, Ubuntu 24.04, Fedora 38, RHEL 10 and later have it), "
-                + $"and no copy could be made to do without: {cause}", e);
+                + $"and no copy could be made to do without: {e.Message}", e);
         }
     }
 
-    private string StoreBinding(byte[] content)
+    private (nint Handle, string Path) LoadCopy(byte[] content)
     {
         string name = FileName(BindingLibrary);
         try
         {
             string path = UserCache.PathOf("native", Convert.ToHexStringLower(SHA256.HashData(content)), name);
-            DurableFile.WriteOnce(path, () => File.ReadAllBytes(path).AsSpan().SequenceEqual(content), file => file.Write(content));
-            return path;
+            DurableFile.WriteOnce(path, content);
+            return (Load(path), path);
         }
-        catch (Exception e) when (e is IOException or UnauthorizedAccessException)
+        catch (Exception e) when (e is IOException or UnauthorizedAccessException or DllNotFoundException)
         {
-            // A container that only predicts may have no writable folder.
+            // A container may have no writable folder, or only one that is mounted noexec.
             const uint CloseOnExec = 1;
             int descriptor = CreateMemoryFile(name, CloseOnExec);
             if (descriptor < 0) throw;
             // It stays open, because the loader would take another file with the same number for this library.
             using var file = new SafeFileHandle(descriptor, ownsHandle: false);
             RandomAccess.Write(file, content, fileOffset: 0);
-            return $"/proc/self/fd/{descriptor}";
+            string path = $"/proc/self/fd/{descriptor}";
+            return (Load(path), path);
         }
     }
 
