@@ -1,6 +1,8 @@
 using System.CommandLine;
+using Skein.Collectives;
 using Skein.Hosting.Clusters;
 using Skein.Training.LibTorch;
+using Skein.Workloads.Ratings;
 
 namespace Skein.Cli.Clusters;
 
@@ -30,9 +32,19 @@ internal static class SshSyntax
             ConfigurationFile = parsed.GetValue(Configuration),
             ConnectionTimeout = TimeSpan.FromSeconds(Usage.Within(ConnectionTimeout.Name, parsed.GetValue(ConnectionTimeout), 2, 86_400)),
             LibTorchPackage = FindLibTorchPackage(),
+            Dataset = FetchRatings(job),
         };
         // The tool's own executable is a shim outside its folder, so the hosts start the assembly.
         return (backend, job with { Launcher = ["dotnet", typeof(SshSyntax).Assembly.Location] });
+    }
+
+    // Hosts may have neither the SDK nor the feed that a download needs.
+    private static (string File, string Folder)? FetchRatings(ClusterJob job)
+    {
+        string name = LectureRatings.Workload.Name;
+        if (!job.Arguments.Any(word => word == name || word == $"--workload={name}")) return null;
+        ExternalFiles.FetchAsync(LectureRatings.Workload, CancellationToken.None).Block();
+        return (Path.Combine(LectureRatingsFile.Data.Find()!, LectureRatingsFile.Name), LectureRatingsFile.FolderName);
     }
 
     // The libraries are in PACKAGE/runtimes/RID/native.

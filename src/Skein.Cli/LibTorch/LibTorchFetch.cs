@@ -33,7 +33,7 @@ internal static class LibTorchFetch
         {
             string cache = LibTorchPackage.WritableCache;
             string package = Directory.CreateDirectory(Path.Combine(cache, name)).FullName;
-            using Turn turn = await Turn.TakeAsync(package, LibTorchRestore.StallTimeout, lines, interruption.Token);
+            using Turn turn = await Turn.TakeAsync(package, PackageRestore.StallTimeout, lines, interruption.Token);
             if (NativeLibTorch.Folder is not null) return;
 
             // Earlier releases linked the package into Skein's cache. A link whose target was deleted would block the download.

@@ -12,7 +12,7 @@ namespace Skein.Workloads.Fetching;
 /// </summary>
 internal sealed record PublishedFiles
 {
-    private const string GivenFolder = "SKEIN_DATA_DIR";
+    internal const string GivenFolder = "SKEIN_DATA_DIR";
 
     /// <summary>The name of the files, for people.</summary>
     internal required string Name { get; init; }

@@ -1,11 +1,10 @@
-using System.Reflection;
 using Skein.Training.Data;
 using static TorchSharp.torch;
 
 namespace Skein.Workloads.Ratings;
 
 /// <summary>
-/// 73,421 ratings of 1,128 lecturers by 2,972 students, in the assembly Skein.Workloads.LectureRatings. A fixed tenth is for
+/// 73,421 ratings of 1,128 lecturers by 2,972 students, from <see cref="LectureRatingsFile"/>. A fixed tenth is for
 /// testing (7,342): the first of the rows when <see cref="DistributedSampler"/> shuffles them with seed 0. The others are for
 /// training (66,079), both in the order of the file. Every column becomes indices from 0 in the order of its values.
 /// </summary>
@@ -13,7 +12,6 @@ internal static class LectureRatings
 {
     internal static readonly RatingShape Shape = new(Users: 2_972, Items: 1_128);
 
-    private const string DataAssembly = "Skein.Workloads.LectureRatings";
     private const int Count = 73_421;
     private const int TestCount = Count / 10;
 
@@ -27,7 +25,7 @@ internal static class LectureRatings
     internal static Workload Workload { get; } = new()
     {
         Name = "lecture-ratings",
-        Description = "73,421 ratings of lecturers by students; no download needed",
+        Description = "73,421 ratings of lecturers by students",
         Models =
         [
             new("mf", embedding => new MatrixFactorization(Shape, dimension: 8, Mean, embedding)),
@@ -36,7 +34,8 @@ internal static class LectureRatings
                 embedding => new TwoTower(Shape, dimension: 8, Mean, embedding),
                 new Hyperparameters(Epochs: 20, BatchSize: 960, Optimizer: "sgd", LearningRate: 1, WeightDecay: 4e-4)),
         ],
-        LoadDataAsync = _ => Task.FromResult(Load()),
+        LoadDataAsync = LoadAsync,
+        External = LectureRatingsFile.Data,
         // A batch has few ratings of any one user, so that a row's gradient is small and the learning rate large.
         Defaults = new Hyperparameters(Epochs: 60, BatchSize: 3840, Optimizer: "sgd", LearningRate: 3, WeightDecay: 5e-4),
         Loss = static (ratings, labels) => nn.functional.mse_loss(ratings, labels),
@@ -46,24 +45,16 @@ internal static class LectureRatings
         DescribeModel = static model => RatingShape.Describe("lecture-ratings", model),
     };
 
-    // The ratings have another licence than this assembly: they are an assembly of their own, which a program may leave out.
-    private static float[] Read()
+    private static async Task<WorkloadData> LoadAsync(CancellationToken cancellationToken)
     {
-        try
-        {
-            return EmbeddedTable.Read(Assembly.Load(DataAssembly), "insteval.csv.gz", hasHeader: true);
-        }
-        catch (FileNotFoundException)
-        {
-            throw new InvalidOperationException(
-                $"the lecture ratings are in a separate, GPL-licensed package: run dotnet add package {DataAssembly}");
-        }
+        using Stream file = await LectureRatingsFile.OpenAsync(cancellationToken).ConfigureAwait(false);
+        return Split(EmbeddedTable.Read(file, LectureRatingsFile.Name, hasHeader: true));
     }
 
-    private static WorkloadData Load()
+    private static WorkloadData Split(float[] cells)
     {
         using var scope = NewDisposeScope();
-        Tensor all = tensor(Read(), Count, RatingShape.Columns + 1), features = all.index_select(1, tensor(FileColumns)).to(int64);
+        Tensor all = tensor(cells, Count, RatingShape.Columns + 1), features = all.index_select(1, tensor(FileColumns)).to(int64);
         for (int column = 0; column < RatingShape.Columns; column++)
         {
             (_, Tensor? indices, _) = features.select(1, column).unique(sorted: true, return_inverse: true);

@@ -30,7 +30,7 @@ internal static class EnvironmentPage
                 """),
             new("SKEIN_DATA_CACHE_SIZE", "The size limit of the data cache, such as `50GiB`. The default is half of the free disk space."),
             new("SKEIN_DATA_VERSION", "The version of a [Delta Lake table](data-formats.md) that training reads."),
-            new("SKEIN_DATA_DIR", "A folder that contains Fashion-MNIST."),
+            new("SKEIN_DATA_DIR", "A folder that contains Fashion-MNIST, or the lecture ratings (`insteval.csv.gz`)."),
             new("XDG_CACHE_HOME", """
                 The parent of Skein's cache folder, `skein`. The default is `~/.cache`. Without a writable home, Skein uses a private
                 temporary folder.

@@ -34,8 +34,8 @@ public sealed class RepositoryTests
         ["Skein.Cli"] =
         [
             "Skein.Collectives", "Skein.ParameterServer", "Skein.Training", "Skein.Training.S3", "Skein.Federated",
-            "Skein.Federated.Server", "Skein.Hosting", "Skein.Workloads", "Skein.Workloads.LectureRatings", "Skein.Export", "Skein.Jobs",
-            "Skein.Kubernetes", "Skein.Training.Azure",
+            "Skein.Federated.Server", "Skein.Hosting", "Skein.Workloads", "Skein.Export", "Skein.Jobs", "Skein.Kubernetes",
+            "Skein.Training.Azure",
         ],
     };
 
@@ -77,8 +77,8 @@ public sealed class RepositoryTests
     public void Assemblies_refer_to_what_their_projects_may_depend_on()
     {
         string[] built = [.. Allowed.Keys.Where(static name => File.Exists(PathOf(name)))];
-        // These two packages have no code of their own.
-        Assert.Equal(Allowed.Keys.Where(static name => name is not ("Skein.Templates" or "Skein.Jobs.Slim")), built);
+        // These packages have no code of their own.
+        Assert.Equal(Allowed.Keys.Except(["Skein.Templates", "Skein.Jobs.Slim", "Skein.Workloads.LectureRatings"]), built);
         foreach (string name in built)
         {
             IEnumerable<string> references = Assembly.LoadFrom(PathOf(name)).GetReferencedAssemblies()

@@ -1,5 +1,7 @@
 using System.CommandLine;
+using System.IO.Compression;
 using Skein.Cli;
+using Skein.TestKit;
 using static Skein.EndToEnd.Packages.SmallPrograms;
 
 namespace Skein.EndToEnd.Packages;
@@ -88,6 +90,47 @@ public sealed class InstalledToolTests(PackageFeed feed) : IClassFixture<Install
         }
     }
 
+    [Fact]
+    public async Task The_lecture_ratings_are_downloaded_on_first_use()
+    {
+        string home = await HomeAsync("ratings", feed.Folder);
+
+        (int code, string[] output, string[] errors) = await TrainOnRatingsAsync(home, workers: 2);
+
+        Assert.True(code == 0, string.Join('\n', errors));
+        Assert.Equal(2, TrainingResult.Parse(output[^1]).GetProperty("steps").GetInt32());
+        Assert.Single(errors, static line => line.Contains("GPL", StringComparison.Ordinal));
+        Assert.Equal(
+            await File.ReadAllBytesAsync(Repository.PathOf("data/insteval.csv.gz")),
+            await File.ReadAllBytesAsync(Path.Combine(home, ".cache", "skein", "lecture-ratings", "insteval.csv.gz")));
+    }
+
+    [Theory]
+    [InlineData(false, "NU1101")]
+    [InlineData(true, "wrong checksum")]
+    [Trait("Duration", "Long")]
+    public async Task Without_the_real_lecture_ratings_one_line_gives_a_remedy_that_works(bool hasOtherFile, string cause)
+    {
+        string source = feed.MakeFolder($"ratings-source-{hasOtherFile}");
+        if (hasOtherFile)
+        {
+            string name = $"Skein.Workloads.LectureRatings.{PackageFeed.Version}.nupkg";
+            File.Copy(Path.Combine(feed.Folder, name), Path.Combine(source, name));
+            using ZipArchive package = ZipFile.Open(Path.Combine(source, name), ZipArchiveMode.Update);
+            using Stream ratings = package.GetEntry("data/insteval.csv.gz")!.Open();
+            ratings.WriteByte(0);
+        }
+
+        string home = await HomeAsync($"no-ratings-{hasOtherFile}", source);
+
+        (int code, _, string[] errors) = await TrainOnRatingsAsync(home, workers: 2);
+
+        Assert.NotEqual(0, code);
+        Assert.Matches($"{cause}.* set SKEIN_DATA_DIR to a folder with insteval.csv.gz", errors[^1]);
+        Assert.False(Directory.Exists(Path.Combine(home, "run")));
+        Assert.Equal(0, (await TrainOnRatingsAsync(home, workers: 1, ("SKEIN_DATA_DIR", Repository.PathOf("data")))).ExitCode);
+    }
+
     private static IEnumerable<string> PathsOf(Command command) =>
         command.Subcommands.SelectMany(PathsOf).Select(path => $"{command.Name} {path}")
             .Concat(command.Action is null ? [] : [command.Name]);
@@ -106,6 +149,11 @@ public sealed class InstalledToolTests(PackageFeed feed) : IClassFixture<Install
 
     private Task<(int ExitCode, string[] Output, string[] Errors)> RunAsync(string home, string folder, params string[] arguments) =>
         feed.RunAsync(feed.Tool, folder, [("HOME", home), ("NUGET_FALLBACK_PACKAGES", null)], arguments);
+
+    private Task<(int ExitCode, string[] Output, string[] Errors)> TrainOnRatingsAsync(
+        string home, int workers, params (string, string?)[] environment) => feed.RunAsync(
+        feed.Tool, home, [("HOME", home), ("SKEIN_DATA_DIR", null), .. environment],
+        "train", "lecture-ratings", "--workers", $"{workers}", "--max-steps", "2", "--json", "--run-dir", "run");
 
     /// <summary>Returns the folder that <c>skein doctor</c> loads LibTorch from.</summary>
     private async Task<string> LibTorchFolderAsync(string home, string folder)

@@ -16,7 +16,8 @@ internal sealed class Deployment
 
     /// <param name="job">The job with this machine's paths.</param>
     /// <param name="libTorchPackage">LibTorch's folder in a NuGet package cache, or null.</param>
-    public Deployment(ClusterJob job, string? libTorchPackage)
+    /// <param name="dataset">See <see cref="SshBackend.Dataset"/>.</param>
+    public Deployment(ClusterJob job, string? libTorchPackage, (string File, string Folder)? dataset = null)
     {
         // The hosts run a copy of this machine's program, with its native libraries.
         if (HostSystem.Refusal("submitting over SSH", "submit from a Linux machine, or run skein launch on each host") is { } refusal)
@@ -34,6 +35,7 @@ internal sealed class Deployment
         }
 
         Job = job with { Launcher = launcher, Program = program[0], Arguments = program[1..] };
+        if (dataset is { } data) copies[data.File] = ProgramCopy.Of(data.File) with { Target = data.Folder };
         bool needsLibTorch = own is not null || copies.Values.Any(copy =>
             program.Any(word => word.StartsWith($"{Cached}{copy.Target}/", StringComparison.Ordinal))
             && Has(copy, "TorchSharp.dll") && !Has(copy, "libtorch_cpu.so"));

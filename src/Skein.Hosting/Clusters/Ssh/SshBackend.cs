@@ -54,6 +54,9 @@ public sealed class SshBackend(params IReadOnlyList<SshHost> hosts) : IClusterBa
     /// <summary>Receives a line for each host that files are copied to, or that is skipped. Default: standard error.</summary>
     public Action<string> Progress { get; init; } = Console.Error.WriteLine;
 
+    /// <summary>A file for hosts that lack it, and its folder within Skein's cache there.</summary>
+    internal (string File, string Folder)? Dataset { get; init; }
+
     internal IReadOnlyList<SshHost> Listed => hosts;
 
     /// <inheritdoc/>
@@ -245,7 +248,7 @@ public sealed class SshBackend(params IReadOnlyList<SshHost> hosts) : IClusterBa
         ClusterJob.Require(ConnectionTimeout.TotalSeconds >= 2, $"{nameof(ConnectionTimeout)} must be at least 2 seconds");
         ClusterJob.Require(ConfigurationFile is null || File.Exists(ConfigurationFile), $"no such ssh configuration: {ConfigurationFile}");
         foreach (SshHost host in hosts) Checked(host);
-        return new Deployment(job, LibTorchPackage);
+        return new Deployment(job, LibTorchPackage, Dataset);
     }
 
     /// <summary>Returns each node's error, or null for a node that has stopped.</summary>
