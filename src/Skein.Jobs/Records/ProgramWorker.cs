@@ -3,6 +3,7 @@ using System.Reflection;
 using Skein.Collectives;
 using Skein.Core;
 using Skein.Core.Platform;
+using Skein.Training.LibTorch;
 
 namespace Skein.Jobs;
 
@@ -79,6 +80,8 @@ internal static class ProgramWorker
             string? name = entry.GetName().Name;
             return Path.GetFileName(program) == name || Path.GetFileName(program) == $"{name}.exe" ? [program] : null;
         }
+
+        if (ScriptPackages.IsScript) return [program, .. ScriptWorker.CreateArguments(entry)];
 
         // A test host runs with the dependencies of the assembly that it tests.
         string deps = $"{AppContext.GetData("APP_CONTEXT_DEPS_FILES")}".Split(';')[0];

@@ -22,9 +22,12 @@ public static class LibTorchPackage
     /// <summary>
     /// The <c>dotnet add package</c> command that installs LibTorch in a project, or an explanation if this platform has no package.
     /// </summary>
-    public static string Remedy => Name is { } name
-        ? $"dotnet add package {name} --version {Version}"
-        : $"LibTorch is not available for {RuntimeInformation.RuntimeIdentifier}: use x64 Linux or Windows, or an ARM Mac";
+    public static string Remedy => Name switch
+    {
+        null => $"LibTorch is not available for {RuntimeInformation.RuntimeIdentifier}: use x64 Linux or Windows, or an ARM Mac",
+        _ when ScriptPackages.IsScript => $"add #r \"nuget: {Name}, {Version}\" to the script",
+        _ => $"dotnet add package {Name} --version {Version}",
+    };
 
     /// <summary>
     /// The user's NuGet package cache: <c>NUGET_PACKAGES</c>, or <c>~/.nuget/packages</c>. Null if the user has no home directory.

@@ -166,8 +166,9 @@ public static class NativeLibTorch
 
     private static bool Has(string folder, string library) => File.Exists(Path.Combine(folder, Platform.FileName(library)));
 
-    // The places where the runtime looks for a program's native libraries.
+    // The places where the runtime looks for a program's native libraries, and those of a script's packages.
     private static string? FindOwn(string library) => $"{AppContext.GetData("NATIVE_DLL_SEARCH_DIRECTORIES")}"
         .Split(Path.PathSeparator, StringSplitOptions.RemoveEmptyEntries).Append(AppContext.BaseDirectory)
+        .Concat(ScriptPackages.NativeFolders.Select(static folder => folder.FullName))
         .FirstOrDefault(folder => Has(folder, library));
 }

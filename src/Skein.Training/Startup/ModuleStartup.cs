@@ -11,6 +11,7 @@ internal static class ModuleStartup
     [SuppressMessage("Usage", "CA2255", Justification = "TorchSharp must find the libraries loaded, whichever member is used first.")]
     internal static void Initialize()
     {
+        ScriptPackages.ResolveWebFramework();
         NativeLibTorch.Initialize();
         if (CheckPlan.OfProcess is not null && NativeLibTorch.Status.Problem is null) CheckedProcess.Prepare();
     }

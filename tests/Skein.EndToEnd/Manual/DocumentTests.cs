@@ -98,7 +98,7 @@ public sealed partial class DocumentTests
                 "csharp" => block.Mark is not null && !block.Continues,
                 "sh" => block.Mark is not null && !block.Continues && !block.IsExample,
                 "text" => block.Mark is not null && !block.IsOutput,
-                "diff" or "mermaid" or "xml" or "python" or "js" => block.Mark is not null,
+                "diff" or "mermaid" or "xml" or "python" or "js" or "fsharp" => block.Mark is not null,
                 _ => true,
             }).Select(static block => $"{block.Place}: {block.Language} {block.Mark}"),
             .. Document.All.Where(static document => 2 * document.Blocks.Count != Fence().Count(ReadText(document.Path)))
