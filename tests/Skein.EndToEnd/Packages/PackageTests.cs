@@ -14,7 +14,7 @@ public sealed class PackageTests(PackageFeed feed) : IClassFixture<InstalledFeed
     {
         var licences = new Dictionary<string, string>
         {
-            ["Skein.Cli"] = "MIT AND CC-BY-4.0 AND GPL-2.0-or-later AND Apache-2.0 AND BSD-3-Clause",
+            ["Skein.Cli"] = "MIT AND CC-BY-4.0 AND Apache-2.0 AND BSD-3-Clause",
             ["Skein.Collectives"] = "MIT",
             ["Skein.Federated"] = "MIT",
             ["Skein.Federated.Devices"] = "MIT",
@@ -77,6 +77,10 @@ public sealed class PackageTests(PackageFeed feed) : IClassFixture<InstalledFeed
             .Where(name => name != "LibTorchSharp" && !notices.Contains(name, StringComparison.Ordinal))];
         Assert.Empty(unnamed);
 
+        // Licence scanners reject the GPL, which the lecture ratings are under.
+        Assert.DoesNotMatch("GPL|General Public", notices);
+        Assert.All(package.Entries, static entry => Assert.DoesNotMatch("LectureRatings|insteval", entry.Name));
+
         // Nothing of this machine.
         using var settings = new StreamReader(package.Entries.Single(entry => entry.Name == "Skein.Cli.runtimeconfig.json").Open());
         Assert.DoesNotContain(Path.GetPathRoot(feed.Folder) + "root", settings.ReadToEnd(), StringComparison.Ordinal);
@@ -128,13 +132,16 @@ public sealed class PackageTests(PackageFeed feed) : IClassFixture<InstalledFeed
     [Fact]
     public void The_slim_package_has_every_dependency_of_Skein_Jobs_except_those_of_S3_and_the_coordinator()
     {
-        // Microsoft.Extensions.Hosting is a dependency of Orleans, which Skein.Jobs lists only because its version is pinned.
-        string[] left = ["Skein.Training.S3", "Skein.Federated.Server", "Microsoft.Extensions.Hosting"];
+        string[] left = ["Skein.Training.S3", "Skein.Federated.Server"];
         Assert.Empty(Closure("Skein.Jobs").Except(Closure("Skein.Jobs.Slim")).Except(left.SelectMany(Closure)).Except(left));
 
         IEnumerable<string> Closure(string id) => Directory.GetFiles(feed.Folder, $"{id}.{PackageFeed.Version}.nupkg")
             .SelectMany(Dependencies).SelectMany(other => Closure(other.Id).Append(other.Id));
     }
+
+    [Fact]
+    public void No_package_depends_on_a_prerelease() => Assert.DoesNotContain(
+        Directory.GetFiles(feed.Folder, "Skein.*.nupkg").SelectMany(Dependencies), static other => other.Version.Contains('-'));
 
     [Theory]
     [InlineData("TorchSharp", "[0.107.0]")]

@@ -1,6 +1,5 @@
 using System.Globalization;
 using System.Text.Json;
-using System.Xml.Linq;
 using Skein.TestKit;
 using static Skein.EndToEnd.Packages.SmallPrograms;
 
@@ -88,11 +87,15 @@ public sealed class PublishedProgramTests(PackageFeed feed) : IClassFixture<Inst
     public async Task Edge_runs_trimmed_on_dotnet_8_and_with_Native_AOT()
     {
         // A service collection, because the generic host would lengthen both publishes.
-        string logging = $"package Microsoft.Extensions.Logging@{VersionOf("Microsoft.Extensions.Hosting")}";
-        string[] edge = [$"package Skein.Edge@{PackageFeed.Version}", logging, "property InvariantGlobalization=true"];
-        string[] trimmed = [.. edge, "property TargetFramework=net8.0", "property PublishAot=false", "property PublishTrimmed=true"];
+        string[] edge = [$"package Skein.Edge@{PackageFeed.Version}", "property InvariantGlobalization=true"];
+        string[] trimmed =
+        [
+            .. edge, "package Microsoft.Extensions.Logging@8.0.0",
+            "property TargetFramework=net8.0", "property PublishAot=false", "property PublishTrimmed=true",
+        ];
         // A file-based app is published with Native AOT by default.
-        string[] native = [.. edge, "property NativeDebugSymbols=false", "property StripSymbols=false"];
+        string[] native =
+            [.. edge, "package Microsoft.Extensions.Logging@10.0.0", "property NativeDebugSymbols=false", "property StripSymbols=false"];
         string[] programs = await Task.WhenAll(PublishAsync("trimmed", Device, trimmed), PublishAsync("native", Device, native));
         string folder = feed.MakeFolder("devices");
         await RunAsync(feed.Tool, folder, "data", "inspect", Penguins, "--target", "species", "--write-schema", "schema.json");
@@ -147,9 +150,6 @@ public sealed class PublishedProgramTests(PackageFeed feed) : IClassFixture<Inst
         Assert.Equal(1, code);
         Assert.Matches(@"NU1202: Package Skein\.Training .* supports: net10\.0", string.Join('\n', output));
     }
-
-    private static string VersionOf(string package) => XDocument.Load(Repository.PathOf("Directory.Packages.props"))
-        .Descendants("PackageVersion").Single(item => item.Attribute("Include")!.Value == package).Attribute("Version")!.Value;
 
     /// <returns>The executable.</returns>
     private async Task<string> PublishAsync(string name, string source, params string[] directives)
