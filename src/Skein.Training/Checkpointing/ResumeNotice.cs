@@ -1,7 +1,10 @@
+using TorchSharp.Modules;
+using static TorchSharp.torch;
+
 namespace Skein.Training.Checkpointing;
 
 /// <summary>
-/// Describes which state a resume restores and which it drops, if the checkpoint comes from another world size or strategy.
+/// Describes which state a resume restores and which it drops, unless it continues exactly as the run would have.
 /// </summary>
 /// <remarks>
 /// The restore itself is done elsewhere, by these rules:
@@ -24,14 +27,24 @@ internal static class ResumeNotice
     /// <param name="index">The checkpoint's index.</param>
     /// <param name="strategyName">The current strategy's name, as an index would record it.</param>
     /// <param name="strategy">The current strategy.</param>
+    /// <param name="model">The model.</param>
     /// <param name="restored">The names of the restored tensors.</param>
-    public static string? Describe(CheckpointIndex index, string strategyName, Strategy strategy, IReadOnlySet<string> restored)
+    public static string? Describe(
+        CheckpointIndex index, string strategyName, Strategy strategy, nn.Module model, IReadOnlySet<string> restored)
     {
         string[] carried = [.. restored.Select(KindOf).OfType<string>().Distinct().Order(StringComparer.Ordinal)];
         string[] dropped = [.. index.Tensors.Select(tensor => KindOf(tensor.Name)).OfType<string>().Except(carried)];
+        if (strategy.WorldSize > 1 && ListUnsavedState(index, strategy, model).ToArray() is [_, ..] unsaved)
+        {
+            dropped = [.. dropped, $"the other workers' {string.Join(" and ", unsaved)}"];
+        }
+
         int worldSize = strategy.Others.Groups.Aggregate(1, static (product, group) => product * group.WorldSize);
         if (index.World.Strategy == strategyName && index.World.Size == worldSize && dropped.Length == 0) return null;
-        return $"resuming step {index.Step} of {index.World.Strategy} on {Plural.Count(index.World.Size, "rank")}; "
+        // Without a process group, one worker saves for all, so the index does not know their number.
+        bool isSavedForAll = index.World.Strategy == strategyName && strategy.Others.Groups.Count == 0 && strategy.WorldSize > 1;
+        string ranks = isSavedForAll ? "" : $" on {Plural.Count(index.World.Size, "rank")}";
+        return $"resuming step {index.Step} of {index.World.Strategy}{ranks}; "
             + $"carried: {string.Join(", ", carried)}; dropped: {(dropped.Length == 0 ? "nothing" : string.Join(", ", dropped))}";
 
         // Returns a tensor's category for the message; null for state that a trainer or the parameter servers restore themselves.
@@ -44,4 +57,20 @@ internal static class ResumeNotice
             var words => words[0],
         };
     }
+
+    /// <summary>Lists the state that differs between several workers, although a checkpoint holds only the first one's.</summary>
+    private static IEnumerable<string> ListUnsavedState(CheckpointIndex index, Strategy strategy, nn.Module model)
+    {
+        bool isSavedAlone = strategy.Others.Groups.Count == 0;
+        if (strategy is IServedModel { Workers: > 1 } && HasSaved("strategy.compression.residual.")) yield return "compression residuals";
+        if (strategy is GossipPush) yield return "weights (averaged) and optimizer state";
+        if (!strategy.Traits.StepsInLockstep && HasSaved("strategy.extra.quantization.")) yield return "quantization ranges";
+        if (isSavedAlone && HasDropout(model)) yield return "random numbers for dropout";
+
+        bool HasSaved(string prefix) => index.Tensors.Any(tensor => tensor.Name.StartsWith(prefix, StringComparison.Ordinal));
+    }
+
+    private static bool HasDropout(nn.Module model) => ModuleTree.OfType<nn.Module>(model)
+        .Any(static module => module is Dropout { p: > 0 } or Dropout1d { p: > 0 } or Dropout2d { p: > 0 } or Dropout3d { p: > 0 }
+            or LoraAdapter { Dropout: > 0 });
 }

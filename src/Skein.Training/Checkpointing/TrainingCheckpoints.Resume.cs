@@ -56,7 +56,7 @@ public sealed partial class TrainingCheckpoints
     internal void Restore(TrainingState state, IReadOnlyList<StateTensor> parts, nn.Module model)
     {
         IReadOnlySet<string> restoredNames = LearnedState.Restore(state, parts, strategy, model);
-        if (strategy.IsMain && resumedCheckpoint?.State == state) RecordResume(resumedCheckpoint, restoredNames);
+        if (strategy.IsMain && resumedCheckpoint?.State == state) RecordResume(resumedCheckpoint, model, restoredNames);
     }
 
     /// <summary>Frees the checkpoint's tensors that this rank has received from other hosts. Call it once all state is restored.</summary>
@@ -86,10 +86,10 @@ public sealed partial class TrainingCheckpoints
     }
 
     /// <summary>Reports the resume to the user. Resuming from a named checkpoint of the same run is recorded as a rollback.</summary>
-    private void RecordResume(Checkpoint checkpoint, IReadOnlySet<string> restoredNames)
+    private void RecordResume(Checkpoint checkpoint, nn.Module model, IReadOnlySet<string> restoredNames)
     {
         options.Report(new ResumeResult(checkpoint.Name, checkpoint.Index.Step));
-        if (ResumeNotice.Describe(checkpoint.Index, StrategyName, strategy, restoredNames) is { } notice) options.Warn(notice);
+        if (ResumeNotice.Describe(checkpoint.Index, StrategyName, strategy, model, restoredNames) is { } notice) options.Warn(notice);
         if (resumedStepInStorage is null) return;
         if (isResumeFromNamed) new RunHistory(options).RollBackTo(checkpoint.Index.Step);
         else if (!isSuccessor) new RunHistory(options).ContinueFrom(checkpoint.Index);

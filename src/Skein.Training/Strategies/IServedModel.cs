@@ -11,6 +11,9 @@ internal interface IServedModel
     /// <summary>Whether <see cref="Salvage"/> has copied the servers' full state to this rank, so that it can save alone.</summary>
     bool IsSalvaged { get; }
 
+    /// <summary>The number of processes that push gradients at the start of the job.</summary>
+    int Workers { get; }
+
     /// <summary>After a failure, ends the job and copies its state to this rank. Does nothing if the job continues without it.</summary>
     void Salvage(Exception cause, Action<string> warn);
 

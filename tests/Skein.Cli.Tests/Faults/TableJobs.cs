@@ -31,11 +31,15 @@ internal sealed class TableJobs : IDisposable
     public TableJobs()
     {
         File.WriteAllLines(Path.Combine(folder, "data.csv"), CreateRows(seed: 1));
+        File.WriteAllLines(Path.Combine(folder, "copy.csv"), CreateRows(seed: 1));
         File.WriteAllLines(Path.Combine(folder, "other.csv"), CreateRows(seed: 2));
         File.WriteAllLines(Path.Combine(folder, "ragged.csv"), [.. CreateRows(seed: 1), "1,2,3,4,5,6,7,8"]);
     }
 
     public void Dispose() => Directory.Delete(folder, recursive: true);
+
+    /// <summary>Returns a job with a new run directory.</summary>
+    public JobSpec CreateSpec(string job) => Parse(job, Path.Combine(folder, $"{runs++}", "run"), earlier: null);
 
     /// <summary>Returns the refusal that a job gets before it reads data, or null.</summary>
     public string? Validate(string job)

@@ -139,6 +139,8 @@ public sealed class HostAggregatedServers : Strategy, IServedModel
 
     bool IServedModel.IsSalvaged => leader is IServedModel { IsSalvaged: true };
 
+    int IServedModel.Workers => Settings.Workers;
+
     void IServedModel.Salvage(Exception cause, Action<string> warn) => ((IServedModel?)leader)?.Salvage(cause, warn);
 
     void IServedModel.PushState(TrainingState saved) => ((IServedModel?)leader)?.PushState(saved);

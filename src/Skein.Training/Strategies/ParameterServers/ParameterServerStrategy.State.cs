@@ -13,6 +13,8 @@ public sealed partial class ParameterServerStrategy
 {
     bool IServedModel.IsSalvaged => served.IsSalvaged;
 
+    int IServedModel.Workers => Settings.Workers;
+
     /// <inheritdoc/>
     public override IEnumerable<StateTensor> State(nn.Module model) =>
     [

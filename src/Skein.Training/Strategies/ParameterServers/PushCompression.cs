@@ -20,6 +20,7 @@ internal sealed class PushCompression(CompressionSpec spec, IReadOnlyList<NamedP
     // A push writes its new residuals to pendingResidual. They take effect only when the servers have accepted the push.
     private readonly float[][] residual = AllocateResiduals(spec, parameters);
     private readonly float[][] pendingResidual = AllocateResiduals(spec, parameters);
+    private long earlierPushes;
     private long plainBytes;
     private long encodedBytes;
 
@@ -48,6 +49,13 @@ internal sealed class PushCompression(CompressionSpec spec, IReadOnlyList<NamedP
         encoded.Clear();
     }
 
+    /// <summary>Makes the codecs continue after so many pushes of a restored run, instead of repeating their random numbers.</summary>
+    public void ContinueAfter(long pushes)
+    {
+        earlierPushes = pushes;
+        codecs.Clear();
+    }
+
     /// <summary>Returns the residuals by parameter name, for a checkpoint.</summary>
     public IEnumerable<StateTensor> State() => residual.Zip(parameters, static (values, entry) => StateTensor.OfArray(
         "compression.residual", entry.Name, values, 0, new Placement(TensorSlice.Whole(entry.Parameter.shape), StateRule.Averaged)));
@@ -57,6 +65,7 @@ internal sealed class PushCompression(CompressionSpec spec, IReadOnlyList<NamedP
         if (!codecs.TryGetValue((parameter, start), out Codec? codec))
         {
             codecs[(parameter, start)] = codec = spec.CreateCodec(unchecked((((seed * 1_000_003) + parameter) * 1_000_003) + start));
+            codec.Position = earlierPushes;
         }
 
         var payload = new byte[codec.MaxEncodedLength(gradient.Length)];

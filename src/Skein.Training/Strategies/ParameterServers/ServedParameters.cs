@@ -161,6 +161,7 @@ internal sealed class ServedParameters(CoordinatorClient coordinator, JobMember 
             new ServerState(Client, Held!, settings.Optimizer).Push(saved);
         }
 
+        if (saved.Numbers("position") is [_, ..] position) compression?.ContinueAfter(TrainingPosition.OfNumbers(position).TotalSteps);
         // The other workers wait here until the servers have the restored state.
         member.BroadcastFromFirst(0);
         Client!.PullAll(values!.Memory);
