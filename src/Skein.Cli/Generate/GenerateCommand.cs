@@ -1,5 +1,6 @@
 using System.CommandLine;
 using System.Diagnostics;
+using Microsoft.Extensions.Logging.Abstractions;
 using Skein.Cli.Checkpoints;
 using Skein.Cli.LibTorch;
 using Skein.Workloads.FineTuning;
@@ -115,6 +116,8 @@ internal static class GenerateCommand
         var generator = new TextGenerator(model, MarkupDecoder.Create(folder.Tokenizer, tags?.Markup), folder.Context)
         {
             TextGenerated = isJson ? null : piece => Show(piece, isLast: false),
+            // The note follows the text's last line.
+            Logger = NullLogger.Instance,
         };
         if (!isJson) Console.Write(opening);
         long start = Stopwatch.GetTimestamp();
@@ -133,6 +136,7 @@ internal static class GenerateCommand
             TokensPerSecond = generator.GeneratedTokens / seconds,
         };
         asked.Parsed.Print(result, string.Concat(texts.Skip(1).Select(text => $"\n\n{opening}{text}")));
+        if (generator.DroppedContext.Raised is { } dropped) NoticeLog.Raise(dropped);
 
         (string Reasoning, string Answer) Separate(string text) =>
             new ReasoningReader(tags, folder.Tokenizer, prompt).Read(text, isLast: true);

@@ -251,6 +251,12 @@ internal enum NoticeCode
     [Note] UnfinishedAnswers,
 
     /// <summary>
+    /// The prompt and the generated text together are longer than the model's context. Whenever the context is full, the model continues
+    /// from its newer half, and so no longer sees the start of the prompt. Shorten the prompt, or lower <c>--tokens</c>.
+    /// </summary>
+    [Note] DroppedContext,
+
+    /// <summary>
     /// The anomaly threshold in this device's copy of the model comes from the device's own rows. No privacy guarantee covers that
     /// threshold, so treat the copy as private.
     /// </summary>

@@ -149,7 +149,12 @@ public sealed class JobReplay
     private JobResult Compare(JobResult result)
     {
         string? replayed = result.Summary?.ParameterChecksum;
-        if (replayed == checksum) return result;
+        if (replayed == checksum)
+        {
+            Messages.Inform($"the replay has reproduced the run: their weights are equal, bit for bit (parameter checksum {checksum})");
+            return result;
+        }
+
         string advice = ExplainDifference(jobs[0], spansHosts: segments.Any(static segment => segment.Transport == "shm+tcp"));
         if (changedOptions.Length > 0) advice = $"{DescribeChange(changedOptions)}, which may give the earlier steps another schedule";
         if (jobs[0].LocalData) advice = $"the run used --local-data, so this machine needs all hosts' files, in their order; and {advice}";

@@ -46,6 +46,9 @@ internal sealed class GeneratedSequence
     /// <summary>Restricts the new tokens; null allows all.</summary>
     public TokenConstraint? Constraint { get; init; }
 
+    /// <summary>Returns whether the latest token was chosen from a text that is longer than a model's context.</summary>
+    public bool HasOutgrown(int context) => NewTokens > 0 && PromptTokens + NewTokens - 1 > context;
+
     /// <summary>Chooses the next token. It may change the logits.</summary>
     public void Append(Span<float> logits)
     {

@@ -1,3 +1,4 @@
+using Microsoft.Extensions.Logging;
 using Skein.Training;
 using static TorchSharp.torch;
 
@@ -15,6 +16,9 @@ namespace Skein.Workloads.Language;
 /// </param>
 public sealed class TextGenerator(nn.Module<Tensor, Tensor> model, TextTokenizer tokenizer, int context)
 {
+    /// <summary>Receives a warning when a text first outgrows the model's context. Null writes it to standard error.</summary>
+    public ILogger? Logger { get; init; }
+
     /// <summary>The number of tokens that this generator has produced, in all texts, including end-of-sequence tokens.</summary>
     public long GeneratedTokens { get; private set; }
 
@@ -23,6 +27,8 @@ public sealed class TextGenerator(nn.Module<Tensor, Tensor> model, TextTokenizer
 
     /// <summary>Stops a generation before its next token, with an <see cref="OperationCanceledException"/>.</summary>
     public CancellationToken CancellationToken { get; init; }
+
+    internal ContextNotice DroppedContext { get; } = new(context);
 
     /// <summary>Generates a continuation of <paramref name="prompt"/>, and returns only the new text.</summary>
     /// <exception cref="ArgumentException">The prompt is empty, or an option out of range.</exception>
@@ -52,6 +58,7 @@ public sealed class TextGenerator(nn.Module<Tensor, Tensor> model, TextTokenizer
         using var modes = TrainingModes.Evaluate(model);
         GenerationBatch.Complete(model, context, texts, SendPiece, CancellationToken);
         GeneratedTokens += texts.Sum(static text => (long)text.NewTokens);
+        foreach (GeneratedSequence text in texts) DroppedContext.Check(text, Logger);
         return Array.ConvertAll(texts, static text => text.Decode());
 
         void SendPiece()

@@ -71,6 +71,34 @@ public sealed class PromptCommandTests : IDisposable
         Assert.Equal(0, metrics.GetProperty("exact_match").GetDouble());
     }
 
+    [Fact]
+    [Trait("Tier", "Full")]
+    public async Task A_text_that_outgrows_the_context_gets_one_note()
+    {
+        const string Dropped = "context of 8 tokens, so the model no longer saw its start";
+        string run = folder.PathOf("run");
+        string text = Write("text.txt", [.. Enumerable.Repeat("abcd", 99)]);
+        await JsonAsync(
+            "train", text, "--task", "language-model", "--model", "gpt-tiny", "--context", "8", "--max-steps", "1", "--run-dir", run);
+        string[] generate = ["generate", run, "--prompt", "abcd", "--texts", "3", "--tokens"];
+
+        // The fifth new token is chosen from exactly eight.
+        Assert.Empty((await InProcess.RunAsync([.. generate, "5"])).Errors);
+        MessageAssert.Names($"note: …{Dropped}", Assert.Single((await InProcess.RunAsync([.. generate, "6"])).Errors));
+        JsonElement result = await JsonAsync(
+            "predict", run, Write("prompts.csv", "prompt", "abcd"), "--output", folder.PathOf("answers.jsonl"), "--tokens", "6");
+        Assert.Equal("dropped-context", result.GetProperty("notices").EnumerateArray().Single().GetProperty("code").GetString());
+
+        var logger = new RecordingLogger();
+        using var client = Workloads.SkeinChatClient.Load(run);
+        client.Logger = logger;
+        await client.GetResponseAsync("abcd", new() { MaxOutputTokens = 5 }, TestContext.Current.CancellationToken);
+        Assert.Empty(logger.Warnings);
+        await client.GetResponseAsync("abcd", new() { MaxOutputTokens = 6 }, TestContext.Current.CancellationToken);
+        await client.GetResponseAsync("abcd", new() { MaxOutputTokens = 20 }, TestContext.Current.CancellationToken);
+        Assert.Contains(Dropped, Assert.Single(logger.Warnings), StringComparison.Ordinal);
+    }
+
     [Theory]
     [InlineData("--top-k requires --generate", "evaluate llama2 --top-k 3")]
     [InlineData("…holds BERT…", "evaluate bert --generate")]

@@ -40,6 +40,7 @@ public sealed class ElasticTests(TrainingRuns runs) : IDisposable
         JsonElement undisturbed = await TrainingResult.OfAsync(replay);
         Assert.Equal(undisturbed.Checksum(), result.Checksum());
         Assert.Equal(undisturbed.Losses(), result.Losses());
+        Assert.Contains($"equal, bit for bit (parameter checksum {result.Checksum()})", replay.Errors[^1], StringComparison.Ordinal);
     }
 
     [Fact]

@@ -1,5 +1,6 @@
 using System.Runtime.CompilerServices;
 using Microsoft.Extensions.AI;
+using Microsoft.Extensions.Logging;
 using Skein.Workloads.Language;
 using static TorchSharp.torch;
 
@@ -21,18 +22,26 @@ public sealed class SkeinChatClient : IChatClient
     private readonly LanguageModelFolder folder;
     private readonly ChatProtocol protocol;
     private readonly ChatScheduler scheduler;
+    private readonly ContextNotice droppedContext;
     private readonly string modelId;
 
     internal SkeinChatClient(LanguageModelFolder folder, Device? device)
     {
         this.folder = folder;
         protocol = new(folder);
+        droppedContext = new(folder.Context);
         modelId = Path.GetFileName(Path.TrimEndingDirectorySeparator(Path.GetFullPath(folder.Path)));
         scheduler = new(folder.Load(device ?? CPU), folder.Context);
     }
 
     /// <summary>Facts that affect the answers, such as unused settings or a fine-tune that kept its base; usually empty.</summary>
     public IReadOnlyList<Notice> Notices => folder.Notices;
+
+    /// <summary>
+    /// Receives a warning when a text first outgrows the context of a base model, which then continues without the text's start. Null
+    /// writes it to standard error. <c>AddSkeinChatClient</c> sets the application's logger.
+    /// </summary>
+    public ILogger? Logger { get; set; }
 
     /// <summary>Loads a fine-tuned, pretrained or built-in language model. Its id is the name of its folder.</summary>
     /// <param name="path">A run directory, its <c>model</c> folder, or a Hugging Face folder.</param>
@@ -81,6 +90,7 @@ public sealed class SkeinChatClient : IChatClient
         scheduler.Enqueue(request);
         await foreach (AIContent piece in request.ReadAsync().ConfigureAwait(false)) yield return CreateUpdate(piece, null);
 
+        droppedContext.Check(request.Text, Logger);
         var usage = new UsageDetails { InputTokenCount = request.Text.PromptTokens, OutputTokenCount = request.Text.NewTokens };
         usage.TotalTokenCount = usage.InputTokenCount + usage.OutputTokenCount;
         yield return CreateUpdate(new UsageContent(usage), request.FinishReason);

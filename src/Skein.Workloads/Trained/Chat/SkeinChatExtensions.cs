@@ -1,4 +1,5 @@
 using Microsoft.Extensions.AI;
+using Microsoft.Extensions.Logging;
 using Skein.Workloads;
 using Skein.Workloads.Language;
 using static TorchSharp.torch;
@@ -17,7 +18,7 @@ public static class SkeinChatExtensions
     {
         ArgumentNullException.ThrowIfNull(services);
         LanguageModelFolder folder = Open(path);
-        return services.AddSingleton<IChatClient>(_ => new SkeinChatClient(folder, device));
+        return services.AddSingleton<IChatClient>(provider => Create(provider, folder, device));
     }
 
     /// <summary>Registers one of several language models. A handler asks for it with <c>[FromKeyedServices(name)]</c>.</summary>
@@ -32,8 +33,11 @@ public static class SkeinChatExtensions
         ArgumentNullException.ThrowIfNull(services);
         ArgumentException.ThrowIfNullOrEmpty(name);
         LanguageModelFolder folder = Open(path);
-        return services.AddKeyedSingleton<IChatClient>(name, (_, _) => new SkeinChatClient(folder, device));
+        return services.AddKeyedSingleton<IChatClient>(name, (provider, _) => Create(provider, folder, device));
     }
+
+    private static SkeinChatClient Create(IServiceProvider provider, LanguageModelFolder folder, Device? device) =>
+        new(folder, device) { Logger = provider.GetService<ILogger<SkeinChatClient>>() };
 
     private static LanguageModelFolder Open(string path)
     {

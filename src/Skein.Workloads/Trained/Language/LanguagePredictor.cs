@@ -118,6 +118,13 @@ internal sealed class LanguagePredictor(LanguageModelFolder folder, nn.Module<Te
                 prompts.Note(answer.Row, NoticeCode.UnfinishedAnswers, $"the answer is cut off at {limit}");
             }
 
+            // A prompt that is too long by itself already has a warning.
+            foreach (Answer answer in answers.Where(answer => answer.Sequence?.PromptTokens <= folder.Context))
+            {
+                if (!answer.Sequence!.HasOutgrown(folder.Context)) continue;
+                prompts.Note(answer.Row, NoticeCode.DroppedContext, ContextNotice.Describe(folder.Context));
+            }
+
             yield return answers;
         }
     }
