@@ -63,6 +63,14 @@ internal static class SkeinCommand
             WorkloadOption.Assemblies,
         };
         root.Options.OfType<HelpOption>().Single().Action = new ShowHelp();
+        AcceptHelpAll(root);
         return root;
+    }
+
+    // Only the help of skein train advertises the option, because the help of most commands is complete.
+    private static void AcceptHelpAll(Command command)
+    {
+        foreach (Command subcommand in command.Subcommands) AcceptHelpAll(subcommand);
+        if (!command.Options.Contains(TrainHelp.All)) command.Options.Add(ShowHelp.CreateHiddenAll());
     }
 }

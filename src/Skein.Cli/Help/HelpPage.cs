@@ -22,7 +22,8 @@ internal sealed record HelpPage(
 
     /// <summary>Describes the last command of a path.</summary>
     /// <param name="path">The commands from the root down.</param>
-    public static HelpPage Of(IReadOnlyList<Command> path)
+    /// <param name="isComplete">Whether <c>skein tune</c> also lists the options of <c>skein train</c>.</param>
+    public static HelpPage Of(IReadOnlyList<Command> path, bool isComplete = false)
     {
         Command command = path[^1];
         string name = string.Join(' ', path.Skip(1).Select(static step => step.Name).Prepend("skein"));
@@ -32,7 +33,7 @@ internal sealed record HelpPage(
         Command[] commands = [.. command.Subcommands.Where(static subcommand => !subcommand.Hidden)];
         bool isTrain = TrainHelp.IsFor(command);
         // skein tune has the options of skein train too, and refers to its help for them.
-        if (!isTrain && options.Contains(TuneCommand.Space)) options = [.. TuneCommand.Options.Union(inherited)];
+        if (!isTrain && !isComplete && options.Contains(TuneCommand.Space)) options = [.. TuneCommand.Options.Union(inherited)];
         IEnumerable<(string Title, Option[] Options)> groups = isTrain ? TrainHelp.Arrange(options) : [("Options", options)];
         HelpSection[] sections =
         [

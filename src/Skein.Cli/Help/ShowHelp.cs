@@ -13,11 +13,18 @@ internal sealed class ShowHelp : SynchronousCommandLineAction
     // Help must work when the rest of the command line is incomplete.
     public override bool ClearsParseErrors => true;
 
+    /// <summary>Whether the page also lists the options that a command shares with <c>skein train</c>.</summary>
+    private bool IsComplete { get; init; }
+
+    /// <summary>Creates the <c>--help-all</c> of a command other than <c>skein train</c>.</summary>
+    public static Option<bool> CreateHiddenAll() =>
+        new(TrainHelp.All.Name) { Hidden = true, Arity = ArgumentArity.Zero, Action = new ShowHelp { IsComplete = true } };
+
     public override int Invoke(ParseResult parseResult)
     {
         List<Command> path = [];
         for (var step = parseResult.CommandResult; step is not null; step = step.Parent as CommandResult) path.Insert(0, step.Command);
-        HelpPage page = HelpPage.Of(path);
+        HelpPage page = HelpPage.Of(path, IsComplete);
         if (path is [RootCommand]) page = CommandGroups.Arrange(page);
         if (TrainHelp.IsFor(path[^1])) page = TrainHelp.Narrow(page, parseResult);
         foreach (string line in Lines(page, ScreenWidth)) parseResult.InvocationConfiguration.Output.WriteLine(line);

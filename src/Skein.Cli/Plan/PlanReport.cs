@@ -19,6 +19,8 @@ internal sealed record PlanReport(
     // A person reads the first few.
     private const int ShownPlans = 12;
 
+    private const string BestLabel = "best: ";
+
     private static readonly string[][] Headers =
     [
         ["", "", "", "micro-", "", "", "", "MB sent", "seconds"],
@@ -53,7 +55,7 @@ internal sealed record PlanReport(
         string memory = Quantity.FormatBytes(MemoryBytes);
         string place = Hosts > 1 ? "separate hosts" : "this machine";
         WriteWrapped($"{Workload} {Model}, {Workers} workers on {place} with {memory} each");
-        foreach (string line in PlanText.Describe(TrainingPlan!)) writer.WriteLine(line);
+        foreach (string line in PlanText.Describe(ApplyMicroBatches(TrainingPlan!, Plans[0]))) writer.WriteLine(line);
         writer.WriteLine();
         PlanRow[] shown = [.. all ? Plans : Plans.Take(ShownPlans)];
         foreach (string line in Printing.Columns([.. Headers, .. shown.Select(ListCells)])) writer.WriteLine(line);
@@ -76,6 +78,14 @@ internal sealed record PlanReport(
         writer.WriteLine($"memory: predicted {predicted}, measured {measured} ({bytes:0.00} times)");
 
         void WriteWrapped(string text) => writer.WriteLine(string.Join(writer.NewLine, TerminalText.Wrap("", text)));
+    }
+
+    // The training plan has the micro-batches that suit this machine, but the best row has those of the planned workers.
+    private static TrainingPlan ApplyMicroBatches(TrainingPlan plan, PlanRow best)
+    {
+        if (plan.GradientAccumulation == best.GradientAccumulation) return plan;
+        Dictionary<string, string> sources = plan.Sources.Where(static source => source.Key != "gradient_accumulation").ToDictionary();
+        return plan with { GradientAccumulation = best.GradientAccumulation, Sources = sources };
     }
 
     private static string[] ListCells(PlanRow row) =>
@@ -106,18 +116,30 @@ internal sealed record PlanReport(
         return PlanSyntax.FindUntimedOption(spec) is null ? spec with { PlannedStep = Math.Round(prediction.StepSeconds, 6) } : spec;
     }
 
-    /// <summary>Returns the shell command that trains a job, with every default that the plan has resolved.</summary>
-    public static string FormatCommand(JobSpec spec, PlanOptions options) =>
-        string.Join(' ', ListWords(spec, options).Select(ShellWord.Quote));
+    /// <summary>Returns the shell command that trains a job, with every default that the plan has resolved from all of its data.</summary>
+    public static string FormatCommand(JobSpec spec, PlanOptions options)
+    {
+        // The defaults of a sample would not suit its corpus.
+        if (options.Planner.IsOfSample) spec = RemoveDefaults(spec, options);
+        return string.Join(' ', ListWords(spec, options).Select(ShellWord.Quote));
+    }
 
-    /// <summary>Returns the lines of that command for people, without the defaults that <c>skein train</c> resolves alike.</summary>
+    /// <summary>Returns the lines of that command for people, without the defaults, which <c>skein train</c> resolves itself.</summary>
     public static IEnumerable<string> DescribeBest(JobSpec spec, PlanOptions options)
     {
-        // The defaults for a corpus follow from a sample here, and from all of it in training.
-        bool isOfSample = options.Planner.Steps is not null;
-        if (!isOfSample) spec = spec with { Model = options.Given.Model, Resolved = options.Given.Resolved };
-        return TerminalText.WrapCommand("best: ", ListWords(spec, options));
+        spec = RemoveDefaults(spec, options);
+        int hosts = Math.Min(options.Hosts, spec.Workers ?? 1);
+        if (hosts == 1) return TerminalText.WrapCommand(BestLabel, ListWords(spec, options));
+
+        // On its own, skein train would start all workers on one machine.
+        string[] gpus = spec.Device == "cuda" ? ["--gpus", "1"] : [];
+        string[] submit = ["skein", "submit", "slurm", "--nodes", $"{hosts}", .. gpus, "--"];
+        IEnumerable<string> command = TerminalText.WrapCommand(BestLabel, [.. submit, .. ListWords(spec with { Workers = null }, options)]);
+        return command.Append("without Slurm, start the same job with skein submit ssh or skein submit kubernetes");
     }
+
+    private static JobSpec RemoveDefaults(JobSpec spec, PlanOptions options) =>
+        spec with { Model = options.Given.Model, Resolved = options.Given.Resolved };
 
     private static string[] ListWords(JobSpec spec, PlanOptions options)
     {

@@ -45,7 +45,8 @@ public sealed record PlanCheck(int Steps, double PredictedStepSeconds, double St
 /// </para>
 /// <para>
 /// If no plan fits, <c>skein plan</c> warns, or exits with 1 if <c>--memory</c> was given. Its JSON has the command of every plan, with the
-/// defaults fixed by <c>--resolved</c>. <c>training_plan</c> is the plan of <c>skein train</c> with the same options.
+/// defaults fixed by <c>--resolved</c> unless the data is a sample. <c>training_plan</c> is the plan of <c>skein train</c> with the same
+/// options.
 /// </para>
 /// </remarks>
 public sealed class JobPlanner
@@ -114,6 +115,9 @@ public sealed class JobPlanner
 
     /// <summary>The number of steps of a language model's fit on the user's data; null for other jobs.</summary>
     public long? Steps => options.Network?.Size.TestSamples is null ? null : ExtendToCorpus(options.Plan).Steps;
+
+    /// <summary>Whether the data counts as a sample of a larger corpus.</summary>
+    internal bool IsOfSample => options.NetworkPlan is not null && options.Size.IsSample;
 
     /// <summary>Whether the data cannot fill a batch, and is not a sample of a corpus. Predictions assume full batches.</summary>
     internal bool HasPartialBatches => options.Size is { Samples: > 0, IsSample: false } && options.Size.Samples < options.Plan.BatchSize;
@@ -185,7 +189,8 @@ public sealed class JobPlanner
     public JobSpec Apply(ParallelPlan plan)
     {
         ArgumentNullException.ThrowIfNull(plan);
-        bool namesAccumulation = plan.Schedule is null && (plan.MicroBatches > 1 || Spec.GradientAccumulation is not null);
+        bool splitsOtherwise = Spec.GradientAccumulation is not null || Recipes.DataParallel.NetworkPlan?.GradientAccumulation > 1;
+        bool namesAccumulation = plan.Schedule is null && (plan.MicroBatches > 1 || splitsOtherwise);
         JobSpec job = Planned with { GradientAccumulation = namesAccumulation ? plan.MicroBatches : null };
         if (plan.Mesh.WorldSize == 1) return job with { Workers = null };
         string strategy = (plan.Data > 1, plan.Stages > 1, plan.Tensor > 1) switch

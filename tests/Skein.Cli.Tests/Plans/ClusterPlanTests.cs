@@ -1,4 +1,7 @@
 using System.Text.Json;
+using System.Text.RegularExpressions;
+using Skein.Cli.Plan;
+using Skein.TestKit;
 using Skein.Training;
 using Skein.Training.Planning;
 using Skein.Workloads.Tasks;
@@ -84,6 +87,31 @@ public sealed class ClusterPlanTests : IDisposable
             Assert.Equal(plan.MicroBatches, trained.Plan.GradientAccumulation);
             Assert.Equal(Prepare(command with { Resolved = null }).Plan.LearningRate, trained.Plan.LearningRate);
         }
+    }
+
+    [Fact]
+    public void A_plan_for_hosts_submits_its_job_without_the_defaults_of_a_sample()
+    {
+        JobSpec job = CreateJob("100M", workers: 8) with { Tokens = "20B", BatchSize = 4096 };
+        var planner = new JobPlanner(job);
+        var options = new PlanOptions(planner, 3 * Gibibyte, null, null, new(), []) { Given = job, Hosts = 8 };
+        PlanPrediction best = Rank(planner, options.MemoryBytes).First(static one => one.Plan.Schedule is null);
+        PlanRow row = PlanReport.Row(best, options);
+        var report = new PlanReport("corpus", "model", 8, options.MemoryBytes, 4096, [row], null, null, null)
+        {
+            TrainingPlan = planner.TrainingPlan,
+        };
+        using var output = new StringWriter();
+
+        report.WriteForPeople(output, PlanReport.DescribeBest(PlanReport.ApplyPlan(best, options), options), all: false);
+
+        string text = Regex.Replace($"{output}", @"[\s\\]+", " ");
+        int count = best.Plan.MicroBatches;
+        Assert.NotEqual(count, planner.TrainingPlan!.GradientAccumulation);
+        Assert.Contains($" {count} micro-batches per worker", text, StringComparison.Ordinal);
+        MessageAssert.Names($"best: skein submit slurm --nodes 8 -- skein train …--gradient-accumulation {count} ", text);
+        Assert.DoesNotContain("--resolved", text + row.Command, StringComparison.Ordinal);
+        Assert.DoesNotContain("--workers", text, StringComparison.Ordinal);
     }
 
     [Fact]

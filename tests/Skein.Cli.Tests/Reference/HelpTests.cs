@@ -53,6 +53,28 @@ public sealed class HelpTests
         static string ListNames(HelpEntry entry) => entry.Name.StartsWith('-') ? entry.Name : entry.Description;
     }
 
+    [Theory]
+    [InlineData("")]
+    [InlineData("predict")]
+    [InlineData("launch")]
+    [InlineData("submit slurm")]
+    [InlineData("federated server")]
+    public async Task Help_all_prints_the_help_of_a_command_whose_help_is_complete(string command)
+    {
+        string[] words = command.Split(' ', StringSplitOptions.RemoveEmptyEntries);
+
+        Assert.Equal(await InProcess.SucceedsAsync([.. words, "--help"]), await InProcess.SucceedsAsync([.. words, "--help-all"]));
+    }
+
+    [Fact]
+    public async Task Help_all_of_tune_adds_the_options_of_training()
+    {
+        Assert.DoesNotContain(await InProcess.SucceedsAsync("tune", "--help"), IsTarget);
+        Assert.Contains(await InProcess.SucceedsAsync("tune", "--help-all"), IsTarget);
+
+        static bool IsTarget(string line) => line.StartsWith("  --target ", StringComparison.Ordinal);
+    }
+
     [Fact]
     public void Train_help_fits_one_screen_and_starts_with_a_file_and_its_target()
     {
