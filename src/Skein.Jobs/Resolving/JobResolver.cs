@@ -19,7 +19,7 @@ internal static class JobResolver
     /// <summary>The version of a Delta Lake table that the launcher has read, for workers that have no group to agree in.</summary>
     public const string DataVersionVariable = "SKEIN_DATA_VERSION";
 
-    private const double DefaultBucketMib = 25;
+    public const double DefaultBucketMib = 25;
 
     /// <summary>The value of <see cref="DataVersionVariable"/>, or null.</summary>
     public static long? GivenDataVersion => Environment.GetEnvironmentVariable(DataVersionVariable) switch

@@ -21,6 +21,8 @@ internal sealed record OptionalGroup(string? Obstacle)
     /// <summary>Returns the job with the decision of all its workers. It lists their files, but reads none. Collective.</summary>
     public static async Task<ValidatedJob> DecideAsync(ValidatedJob job)
     {
+        // Hosts with other options would not all vote, or would join different kinds of jobs.
+        await SharedOptions.CheckLaunchedAsync(job);
         if (job is not { WorldSize: > 1, Strategy.Traits.MayFormGroup: true, Task.Traits.DividesData: true }) return job;
         string? path = DataChoice.NamesData(job.Spec) ? job.Spec.Workload : job.Spec.Text;
         if (path is null) return job;

@@ -16,10 +16,10 @@ internal enum Effect
     /// <summary>Where training ends. A higher value extends a run.</summary>
     Limit = 8,
 
-    /// <summary>The division of the work among the workers. All hosts must agree on it, but a resume may change it.</summary>
+    /// <summary>The division of the work among the workers. A resume may change it.</summary>
     Layout = 16,
 
-    /// <summary>Where and when the work is done. A host may have its own value.</summary>
+    /// <summary>Where and when the work is done.</summary>
     Placement = 32,
 
     /// <summary>What is saved, checked or shown along the way, and never the model.</summary>
@@ -27,4 +27,7 @@ internal enum Effect
 
     /// <summary>The effects that decide which model a job ends with.</summary>
     Result = Rows | Model | Training | Limit,
+
+    /// <summary>Selects every option.</summary>
+    Any = Result | Layout | Placement | Observation,
 }

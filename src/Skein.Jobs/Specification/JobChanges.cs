@@ -4,7 +4,7 @@ namespace Skein.Jobs;
 
 /// <summary>Compares jobs by the declared effects of their options. No result depends on an option's help section.</summary>
 /// <remarks>
-/// <c>SharedOptions</c> compares the model, the training, the limit and the layout between hosts. <c>ResumeRules</c>, <c>RunExtension</c>,
+/// <c>SharedOptions</c> compares all options between hosts, by their <see cref="Locality"/>. <c>ResumeRules</c>, <c>RunExtension</c>,
 /// <c>FinishedJob</c> and <c>FoldStore</c> compare the rows, the model, the training and the limit. To decide whether new rows start a new
 /// run, <c>ResumeRules</c> compares only the rows and the limit.
 /// </remarks>

@@ -56,6 +56,9 @@ internal sealed class JobOptionAttribute(HelpGroup group, Effect effect, string 
     /// <summary>The strategies that accept the option. Default: those of its <see cref="Group"/>.</summary>
     public Strategies For { get; set; } = SectionAttribute.Of(group).Accepting;
 
+    /// <summary>Whether the hosts of a job may differ in the value. By default, they may not.</summary>
+    public Locality Locality { get; set; }
+
     /// <summary>A value that asks for nothing, so that every strategy accepts it.</summary>
     public string? Neutral { get; set; }
 

@@ -91,7 +91,8 @@ public sealed partial record JobSpec
     /// <summary>Skip and count rows that cannot be read or have no target, instead of refusing the data.</summary>
     [JobOption(
         HelpGroup.Data, Effect.Rows, "--skip-bad-rows",
-        "Skip and count rows that cannot be read or have no target, instead of refusing the data", For = Strategies.Train)]
+        "Skip and count rows that cannot be read or have no target, instead of refusing the data", For = Strategies.Train,
+        Locality = Locality.Files)]
     public bool SkipBadRows { get; init; }
 
     /// <summary>A run, model folder or checkpoint to start from. It supplies the weights, task, target, model and preprocessing.</summary>
@@ -161,43 +162,56 @@ public sealed partial record JobSpec
     public string? Augment { get; init; }
 
     /// <summary>Field separator of CSV files: one character, or <c>tab</c>.</summary>
-    [JobOption(HelpGroup.TableFormat, Effect.Rows, "--separator", "CHAR", "CSV field separator, or 'tab' [default: detected]")]
+    [JobOption(
+        HelpGroup.TableFormat, Effect.Rows, "--separator", "CHAR", "CSV field separator, or 'tab' [default: detected]",
+        Locality = Locality.Files)]
     public string? Separator { get; init; }
 
     /// <summary>Decimal mark of numbers that are stored as text: <c>.</c> or <c>,</c>.</summary>
-    [JobOption(HelpGroup.TableFormat, Effect.Rows, "--decimal", "CHAR", "Decimal mark, '.' or ',' [default: detected]")]
+    [JobOption(
+        HelpGroup.TableFormat, Effect.Rows, "--decimal", "CHAR", "Decimal mark, '.' or ',' [default: detected]", Locality = Locality.Files)]
     public string? DecimalMark { get; init; }
 
     /// <summary>Order of day and month in dates such as 01/02/2024: <c>dmy</c> or <c>mdy</c>.</summary>
-    [JobOption(HelpGroup.TableFormat, Effect.Rows, "--date-order", "dmy|mdy", "Order of day and month in 01/02/2024 [default: detected]")]
+    [JobOption(
+        HelpGroup.TableFormat, Effect.Rows, "--date-order", "dmy|mdy", "Order of day and month in 01/02/2024 [default: detected]",
+        Locality = Locality.Files)]
     public string? DateOrder { get; init; }
 
     /// <summary>Whether the first row names the columns: <c>true</c> or <c>false</c>.</summary>
     [JobOption(
         HelpGroup.TableFormat, Effect.Rows, "--header", JobOptionAttribute.TrueOrFalse,
-        "Whether row 1 names the columns [default: detected]")]
+        "Whether row 1 names the columns [default: detected]", Locality = Locality.Files)]
     public string? Header { get; init; }
 
     /// <summary>Encoding of CSV and JSON Lines files.</summary>
-    [JobOption(HelpGroup.TableFormat, Effect.Rows, "--encoding", "NAME", "Text encoding of a table, such as shift_jis [default: detected]")]
+    [JobOption(
+        HelpGroup.TableFormat, Effect.Rows, "--encoding", "NAME", "Text encoding of a table, such as shift_jis [default: detected]",
+        Locality = Locality.Files)]
     public string? TextEncoding { get; init; }
 
     /// <summary>Worksheet of an xlsx file.</summary>
-    [JobOption(HelpGroup.TableFormat, Effect.Rows, "--sheet", "NAME", "Worksheet of an xlsx file [default: the first table]")]
+    [JobOption(
+        HelpGroup.TableFormat, Effect.Rows, "--sheet", "NAME", "Worksheet of an xlsx file [default: the first table]",
+        Locality = Locality.Files)]
     public string? Sheet { get; init; }
 
     /// <summary>Values that are missing in every column, separated by commas. An empty one makes words such as NA ordinary text.</summary>
     [JobOption(
         HelpGroup.TableFormat, Effect.Rows, "--missing", "A,B",
-        "Further values that count as missing, such as -999; pass \"\" to read words such as NA as ordinary text")]
+        "Further values that count as missing, such as -999; pass \"\" to read words such as NA as ordinary text",
+        Locality = Locality.Files)]
     public string? Missing { get; init; }
 
     /// <summary>Character around the quoted fields of CSV files, or <c>none</c> if quotes are ordinary text.</summary>
-    [JobOption(HelpGroup.TableFormat, Effect.Rows, "--quote", "CHAR|none", "Character around quoted CSV fields [default: detected]")]
+    [JobOption(
+        HelpGroup.TableFormat, Effect.Rows, "--quote", "CHAR|none", "Character around quoted CSV fields [default: detected]",
+        Locality = Locality.Files)]
     public string? Quote { get; init; }
 
     /// <summary>Character before a quote inside a quoted field, such as a backslash.</summary>
     [JobOption(
-        HelpGroup.TableFormat, Effect.Rows, "--escape", "CHAR", "Character before a quote inside a quoted CSV field [default: detected]")]
+        HelpGroup.TableFormat, Effect.Rows, "--escape", "CHAR", "Character before a quote inside a quoted CSV field [default: detected]",
+        Locality = Locality.Files)]
     public string? Escape { get; init; }
 }

@@ -14,7 +14,8 @@ public sealed partial record JobSpec
         HelpGroup.Common, Effect.Placement, "--workers", "N",
         "Number of worker processes on this machine, or auto for one per GPU or NUMA node [default: 1]", AtLeast = 1,
         For = Strategies.Train,
-        FederatedHelp = "Number of clients trained in parallel; does not affect the result [default: the number of CPUs]")]
+        FederatedHelp = "Number of clients trained in parallel; does not affect the result [default: the number of CPUs]",
+        Locality = Locality.Host)]
     public int? Workers { get; init; }
 
     /// <summary>
@@ -32,7 +33,8 @@ public sealed partial record JobSpec
         "Distribution strategy: single, ddp, auto, sharded, pipeline, tensor, mesh, local-sgd, gossip, parameter-server or federated. "
         + "A pipeline needs a trainable layer for each worker, and cannot train linear, anomaly, detection or segmentation models. "
         + "Tensor parallelism needs a transformer or an mlp with hidden layers, whose widths divide evenly among the workers. "
-        + "Combine with --help to list only that strategy's options [default: single for one worker, otherwise ddp]", For = Strategies.All)]
+        + "Combine with --help to list only that strategy's options [default: single for one worker, otherwise ddp]", For = Strategies.All,
+        Locality = Locality.FirstRank)]
     public string? Strategy { get; init; }
 
     /// <summary>Number of epochs.</summary>
@@ -87,7 +89,9 @@ public sealed partial record JobSpec
     public long? CheckpointEvery { get; init; }
 
     /// <summary>Resume from the latest checkpoint, if there is one.</summary>
-    [JobOption(HelpGroup.Common, Effect.Placement, "--resume", "Resume from the latest checkpoint, if there is one", IsRecorded = false)]
+    [JobOption(
+        HelpGroup.Common, Effect.Placement, "--resume", "Resume from the latest checkpoint, if there is one", IsRecorded = false,
+        Locality = Locality.FirstRank)]
     public bool Resume { get; init; }
 
     /// <summary>Stop after K optimizer steps.</summary>
@@ -98,7 +102,7 @@ public sealed partial record JobSpec
     [JobOption(
         HelpGroup.Training, Effect.Placement, "--gradient-accumulation", "G",
         "Number of micro-batches into which each worker splits its share of a batch. More of them need less memory, and the batch size "
-        + "stays the same [default: as few as fit into memory; 1 with batch norm or dropout]", AtLeast = 1)]
+        + "stays the same [default: as few as fit into memory; 1 with batch norm or dropout]", AtLeast = 1, Locality = Locality.Host)]
     public int? GradientAccumulation { get; init; }
 
     /// <summary>Weight decay, 0 or more: decoupled for adamw and muon, and an L2 penalty for the others, as in PyTorch.</summary>
@@ -125,7 +129,7 @@ public sealed partial record JobSpec
     /// <summary>Allows TensorFloat-32 in a GPU's float32 matrix products. The switch covers each worker's whole process.</summary>
     [JobOption(
         HelpGroup.Training, Effect.Placement, "--tf32",
-        "Allow TensorFloat-32 in a GPU's float32 matrix products, which then use tensor cores")]
+        "Allow TensorFloat-32 in a GPU's float32 matrix products, which then use tensor cores", Locality = Locality.Host)]
     public bool Tf32 { get; init; }
 
     /// <summary>
@@ -133,12 +137,14 @@ public sealed partial record JobSpec
     /// worker's whole process.
     /// </summary>
     [JobOption(
-        HelpGroup.Training, Effect.Placement, "--deterministic", "Use only deterministic kernels, so that a GPU run repeats bit for bit")]
+        HelpGroup.Training, Effect.Placement, "--deterministic", "Use only deterministic kernels, so that a GPU run repeats bit for bit",
+        Locality = Locality.Host)]
     public bool Deterministic { get; init; }
 
     /// <summary>Device to train on: cpu or cuda.</summary>
     [JobOption(
-        HelpGroup.Training, Effect.Placement, "--device", "D", "Device to train on: cpu or cuda [default: cpu]", Choices = ["cpu", "cuda"])]
+        HelpGroup.Training, Effect.Placement, "--device", "D", "Device to train on: cpu or cuda [default: cpu]", Choices = ["cpu", "cuda"],
+        Locality = Locality.Host)]
     public string? Device { get; init; }
 
     /// <summary>Random seed, 0 or greater.</summary>
@@ -154,7 +160,7 @@ public sealed partial record JobSpec
     /// <summary>Keep training when the loss is NaN or infinite, and let parameter servers apply such gradients.</summary>
     [JobOption(
         HelpGroup.Training, Effect.Observation, "--allow-non-finite",
-        "Keep training when the loss is NaN or infinite, and let parameter servers apply such gradients")]
+        "Keep training when the loss is NaN or infinite, and let parameter servers apply such gradients", Locality = Locality.FirstRank)]
     public bool AllowNonFinite { get; init; }
 
     /// <summary>
@@ -246,7 +252,7 @@ public sealed partial record JobSpec
     /// </summary>
     [JobOption(
         HelpGroup.Checkpoints, Effect.Observation, "--checkpoint-interval", "DURATION",
-        "Time between checkpoints, such as 10m, or off [default: 10m, unless --checkpoint-every is given]")]
+        "Time between checkpoints, such as 10m, or off [default: 10m, unless --checkpoint-every is given]", Locality = Locality.FirstRank)]
     public string? CheckpointInterval { get; init; }
 
     /// <summary>Resume from this checkpoint: a step-N directory, or a run or checkpoint directory for its latest.</summary>
@@ -259,32 +265,35 @@ public sealed partial record JobSpec
     /// <summary>Keep only the latest N checkpoints.</summary>
     [JobOption(
         HelpGroup.Checkpoints, Effect.Observation, "--keep", "N",
-        "Keep only the latest N checkpoints [default: all; with the default interval, older ones thin out with age]", AtLeast = 1)]
+        "Keep only the latest N checkpoints [default: all; with the default interval, older ones thin out with age]", AtLeast = 1,
+        Locality = Locality.FirstRank)]
     public int? Keep { get; init; }
 
     /// <summary>With --keep, also keep the first checkpoint at or after each multiple of K steps.</summary>
     [JobOption(
         HelpGroup.Checkpoints, Effect.Observation, "--keep-every", "K",
         "With --keep, also keep the first checkpoint at or after each multiple of K steps", AtLeast = 1,
-        Needs = "--keep N, the number of latest checkpoints to keep")]
+        Needs = "--keep N, the number of latest checkpoints to keep", Locality = Locality.FirstRank)]
     public long? KeepEvery { get; init; }
 
     /// <summary>Block training while a checkpoint is written, instead of writing it in the background.</summary>
     [JobOption(
         HelpGroup.Checkpoints, Effect.Observation, "--checkpoint-sync",
-        "Block training while a checkpoint is written, instead of writing it in the background")]
+        "Block training while a checkpoint is written, instead of writing it in the background", Locality = Locality.Host)]
     public bool CheckpointSync { get; init; }
 
     /// <summary>Time allowed for saving a checkpoint after SIGTERM (preemption).</summary>
     [JobOption(
         HelpGroup.Checkpoints, Effect.Observation, "--grace", "SECONDS",
-        "Time allowed for saving a checkpoint after SIGTERM (preemption) [default: 30]", Above = 0, AtMost = 86_400)]
+        "Time allowed for saving a checkpoint after SIGTERM (preemption) [default: 30]", Above = 0, AtMost = 86_400,
+        Locality = Locality.Host)]
     public double? Grace { get; init; }
 
     /// <summary>Endpoint of an S3-compatible service: http://HOST:PORT or https://HOST:PORT.</summary>
     [JobOption(
         HelpGroup.Checkpoints, Effect.Placement, "--s3-endpoint", "URL",
-        "Endpoint of an S3-compatible service: http://HOST:PORT or https://HOST:PORT [default: AWS_ENDPOINT_URL, or else Amazon S3]")]
+        "Endpoint of an S3-compatible service: http://HOST:PORT or https://HOST:PORT [default: AWS_ENDPOINT_URL, or else Amazon S3]",
+        Locality = Locality.Host)]
     public string? S3Endpoint { get; init; }
 
     /// <summary>Print a breakdown of each worker's step time after training.</summary>
@@ -295,13 +304,14 @@ public sealed partial record JobSpec
     [JobOption(
         HelpGroup.Monitoring, Effect.Observation, "--trace", "steps=A..B",
         "Record a timeline of every rank in trace.json in the run directory, optionally for a range of steps [default: all steps]",
-        ValueIsOptional = true)]
+        ValueIsOptional = true, Locality = Locality.Host)]
     public string? Trace { get; init; }
 
     /// <summary>Trace a NaN or infinite loss or gradient to the layer, rank, step and samples where it first appeared.</summary>
     [JobOption(
         HelpGroup.Monitoring, Effect.Observation, "--detect-anomaly",
-        "Trace a NaN or infinite loss or gradient to the layer, rank, step and samples where it first appeared; not with fp16-mixed")]
+        "Trace a NaN or infinite loss or gradient to the layer, rank, step and samples where it first appeared; not with fp16-mixed",
+        Locality = Locality.Host)]
     public bool DetectAnomaly { get; init; }
 
     /// <summary>Check every K steps that all replicas are identical.</summary>
@@ -314,56 +324,60 @@ public sealed partial record JobSpec
     [JobOption(
         HelpGroup.Monitoring, Effect.Observation, "--hang-after", "SECONDS",
         "Treat the job as hung when no rank makes progress for this long, and print where each rank is stuck [default: never]", AtLeast = 1,
-        AtMost = 1e6)]
+        AtMost = 1e6, Locality = Locality.Host)]
     public double? HangAfter { get; init; }
 
     /// <summary>Action after a hang is reported: end (stop the job) or go-on (keep waiting).</summary>
     [JobOption(
         HelpGroup.Monitoring, Effect.Observation, "--on-hang", "WHAT",
         "Action after a hang is reported: end (stop the job) or go-on (keep waiting) [default: end]", Choices = ["end", "go-on"],
-        Noun = "--on-hang", Needs = "--hang-after SECONDS")]
+        Noun = "--on-hang", Needs = "--hang-after SECONDS", Locality = Locality.Host)]
     public string? OnHang { get; init; }
 
     /// <summary>Serve Prometheus metrics at http://localhost:P/metrics.</summary>
     [JobOption(
         HelpGroup.Monitoring, Effect.Observation, "--metrics-port", "P",
         "Serve Prometheus metrics at http://localhost:P/metrics; local rank N uses port P+N", AtLeast = 1, AtMost = 65_535,
-        For = Strategies.All, IsRecorded = false)]
+        For = Strategies.All, IsRecorded = false, Locality = Locality.Host)]
     public int? MetricsPort { get; init; }
 
     /// <summary>IP address of the Prometheus endpoint. Any but loopback needs a bearer token in <c>SKEIN_METRICS_TOKEN</c>.</summary>
     [JobOption(
         HelpGroup.Monitoring, Effect.Observation, "--metrics-listen", "ADDRESS",
         "IP address for --metrics-port, such as 0.0.0.0; any but loopback needs a bearer token in SKEIN_METRICS_TOKEN [default: 127.0.0.1]",
-        For = Strategies.All, IsRecorded = false)]
+        For = Strategies.All, IsRecorded = false, Locality = Locality.Host)]
     public string? MetricsListen { get; init; }
 
     /// <summary>Send metrics and traces to this OpenTelemetry collector, for example http://localhost:4317.</summary>
     [JobOption(
         HelpGroup.Monitoring, Effect.Observation, "--otlp", "URL",
         "Send metrics and traces to this OpenTelemetry collector, for example http://localhost:4317", For = Strategies.All,
-        IsRecorded = false)]
+        IsRecorded = false, Locality = Locality.Host)]
     public string? Otlp { get; init; }
 
     /// <summary>Step time predicted by skein plan.</summary>
     [JobOption(
         HelpGroup.Monitoring, Effect.Observation, "--planned-step", "SECONDS",
-        "Step time predicted by skein plan; the metrics then report the ratio of measured to predicted time", AtLeast = 1e-6, AtMost = 1e9)]
+        "Step time predicted by skein plan; the metrics then report the ratio of measured to predicted time", AtLeast = 1e-6, AtMost = 1e9,
+        Locality = Locality.Host)]
     public double? PlannedStep { get; init; }
 
     /// <summary>Make one rank compute FACTOR times slower.</summary>
-    [JobOption(HelpGroup.Faults, Effect.Observation, "--straggler", "RANK:FACTOR", "Make one rank compute FACTOR times slower")]
+    [JobOption(
+        HelpGroup.Faults, Effect.Observation, "--straggler", "RANK:FACTOR", "Make one rank compute FACTOR times slower",
+        Locality = Locality.Host)]
     public string? Straggler { get; init; }
 
     /// <summary>Faults to inject, for example <c>kill:every=30s</c>.</summary>
     [JobOption(
-        HelpGroup.Faults, Effect.Placement, "--chaos", "FAULTS", "Faults to inject, for example \"kill:every=30s; slow:rank=1,factor=3\"")]
+        HelpGroup.Faults, Effect.Placement, "--chaos", "FAULTS", "Faults to inject, for example \"kill:every=30s; slow:rank=1,factor=3\"",
+        Locality = Locality.Host)]
     public string? Chaos { get; init; }
 
     /// <summary>Random seed for the times and ranks of injected faults.</summary>
     [JobOption(
         HelpGroup.Faults, Effect.Placement, "--chaos-seed", "N",
         "Random seed for the times and ranks of injected faults [default: the value of --seed]",
-        Needs = "--chaos, which specifies the faults to inject")]
+        Needs = "--chaos, which specifies the faults to inject", Locality = Locality.Host)]
     public long? ChaosSeed { get; init; }
 }

@@ -28,7 +28,7 @@ public sealed partial record JobSpec
     [JobOption(
         HelpGroup.Communication, Effect.Placement, "--bucket-mib", "M",
         "Maximum gradient bucket size in MiB [default: 25, cut further for overlap]", AtLeast = 0.001, AtMost = 1024, IsHint = true,
-        For = Strategies.Ddp | Strategies.Pipeline | Strategies.Tensor | Strategies.Mesh)]
+        For = Strategies.Ddp | Strategies.Pipeline | Strategies.Tensor | Strategies.Mesh, Locality = Locality.FirstRank)]
     public double? BucketMib { get; init; }
 
     /// <summary>
@@ -56,7 +56,8 @@ public sealed partial record JobSpec
         "Give slow workers a smaller share of each batch; --balance false turns this off. Not with --deterministic. With parameter "
         + "servers, it requires --consistency async, and lets workers join or leave [default: on if the hosts are unequal, unless you "
         + "pass a --strategy other than auto]",
-        For = Strategies.Single | Strategies.Ddp | Strategies.Auto | Strategies.Sharded | Strategies.LocalSgd | Strategies.ParameterServer)]
+        For = Strategies.Single | Strategies.Ddp | Strategies.Auto | Strategies.Sharded | Strategies.LocalSgd | Strategies.ParameterServer,
+        Locality = Locality.Servers)]
     internal bool? RequestedBalance { get; init; }
 
     /// <summary>Finish each step without the gradients of the B slowest workers.</summary>
@@ -74,7 +75,7 @@ public sealed partial record JobSpec
         + "topk:0.01;bias,norm=none [default: none]", Neutral = "none",
         For = Strategies.Compressing | Strategies.ParameterServer | Strategies.Federated,
         FederatedHelp = $"Compression of client updates: {JobOptionAttribute.PointToPointChoices} [default: none]",
-        IsAdjustable = true)]
+        IsAdjustable = true, Locality = Locality.Servers)]
     public string? Compression { get; init; }
 
     /// <summary>Number of warm-up steps over which top-k reduces the fraction it sends from 25% to RATIO.</summary>
@@ -100,7 +101,8 @@ public sealed partial record JobSpec
     /// <summary>When a host gets SIGTERM, remove only that host from an elastic job. The launchers on a cluster carry this out.</summary>
     [JobOption(
         HelpGroup.Elastic, Effect.Placement, "--preemptible",
-        "When a host gets SIGTERM, remove only that host from an elastic job, as long as MIN workers remain", IsRecorded = false)]
+        "When a host gets SIGTERM, remove only that host from an elastic job, as long as MIN workers remain", IsRecorded = false,
+        Locality = Locality.Host)]
     public bool Preemptible { get; init; }
 
     /// <summary>
@@ -143,13 +145,13 @@ public sealed partial record JobSpec
     /// <summary>Keep the sharded optimizer state in CPU memory.</summary>
     [JobOption(
         HelpGroup.ModelParallel, Effect.Placement, "--offload-optimizer", "Keep the sharded optimizer state in CPU memory",
-        For = Strategies.Sharded | Strategies.Mesh)]
+        For = Strategies.Sharded | Strategies.Mesh, Locality = Locality.Host)]
     public bool OffloadOptimizer { get; init; }
 
     /// <summary>Save memory by recomputing activations in the backward pass.</summary>
     [JobOption(
         HelpGroup.Training, Effect.Placement, "--activation-checkpointing",
-        "Save memory by recomputing activations in the backward pass, which makes each step slower")]
+        "Save memory by recomputing activations in the backward pass, which makes each step slower", Locality = Locality.Host)]
     public bool ActivationCheckpointing { get; init; }
 
     /// <summary>Pipeline schedule: gpipe, 1f1b, interleaved:V or zero-bubble.</summary>
@@ -254,30 +256,34 @@ public sealed partial record JobSpec
     /// <summary>Maximum total number of restarts of failed workers.</summary>
     [JobOption(
         HelpGroup.Gossip, Effect.Placement, "--restarts", "N",
-        "Maximum total number of restarts of failed workers; requires --gossip push [default: 0]", AtLeast = 0, Neutral = "0")]
+        "Maximum total number of restarts of failed workers; requires --gossip push [default: 0]", AtLeast = 0, Neutral = "0",
+        Locality = Locality.Host)]
     public int? Restarts { get; init; }
 
     /// <summary>Number of parameter-server shards.</summary>
     [JobOption(
-        HelpGroup.ParameterServers, Effect.Placement, "--servers", "S", "Number of parameter-server shards [default: 1]", AtLeast = 1)]
+        HelpGroup.ParameterServers, Effect.Placement, "--servers", "S", "Number of parameter-server shards [default: 1]", AtLeast = 1,
+        Locality = Locality.Servers)]
     public int? Servers { get; init; }
 
     /// <summary>Number of servers per shard: 1, or 2 for a backup that takes over on failure.</summary>
     [JobOption(
         HelpGroup.ParameterServers, Effect.Placement, "--replicas", "R",
-        "Number of servers per shard: 1, or 2 for a backup that takes over on failure [default: 1]")]
+        "Number of servers per shard: 1, or 2 for a backup that takes over on failure [default: 1]", Locality = Locality.Servers)]
     public int? Replicas { get; init; }
 
     /// <summary>Consistency model: bsp (synchronous), ssp:BOUND (bounded staleness) or async.</summary>
     [JobOption(
         HelpGroup.ParameterServers, Effect.Training, "--consistency", "C",
-        "Consistency model: bsp (synchronous), ssp:BOUND (bounded staleness) or async [default: bsp]", IsAdjustable = true)]
+        "Consistency model: bsp (synchronous), ssp:BOUND (bounded staleness) or async [default: bsp]", IsAdjustable = true,
+        Locality = Locality.Servers)]
     public string? Consistency { get; init; }
 
     /// <summary>How stale gradients are down-weighted: none, inverse, exponential:RATE or polynomial:ALPHA.</summary>
     [JobOption(
         HelpGroup.ParameterServers, Effect.Training, "--staleness-weighting", "W",
-        "How stale gradients are down-weighted: none, inverse, exponential:RATE or polynomial:ALPHA [default: none]", IsAdjustable = true)]
+        "How stale gradients are down-weighted: none, inverse, exponential:RATE or polynomial:ALPHA [default: none]", IsAdjustable = true,
+        Locality = Locality.Servers)]
     public string? StalenessWeighting { get; init; }
 
     /// <summary>
@@ -292,7 +298,8 @@ public sealed partial record JobSpec
     /// <summary>Strength of delay compensation for stale gradients (DC-ASGD).</summary>
     [JobOption(
         HelpGroup.ParameterServers, Effect.Training, "--delay-compensation", "LAMBDA",
-        "Strength of delay compensation for stale gradients (DC-ASGD); 0 disables it [default: 0]", AtLeast = 0, IsAdjustable = true)]
+        "Strength of delay compensation for stale gradients (DC-ASGD); 0 disables it [default: 0]", AtLeast = 0, IsAdjustable = true,
+        Locality = Locality.Servers)]
     public float? DelayCompensation { get; init; }
 
     /// <summary>Sum the gradients of K workers on the same host before pushing them.</summary>
@@ -305,6 +312,6 @@ public sealed partial record JobSpec
     [JobOption(
         HelpGroup.ParameterServers, Effect.Placement, "--coordinator", "HOST:PORT",
         "Join the parameter-server job run by this coordinator [default: SKEIN_COORDINATOR if set, otherwise start a new job]",
-        IsRecorded = false)]
+        IsRecorded = false, Locality = Locality.Host)]
     public string? Coordinator { get; init; }
 }

@@ -74,6 +74,13 @@ internal sealed class MeshTraining : TrainStrategy
 
     public override bool InspectsModel => schedule is not null || DividesLayers;
 
+    public override bool CommunicatesBy(string option) => option switch
+    {
+        "--gradient-accumulation" => InspectsModel || zero >= ZeroStage.Gradients,
+        "--activation-checkpointing" => DividesLayers,
+        _ => false,
+    };
+
     public override int DataWorkers(int worldSize) => shape[MeshShape.Data];
 
     public override PlanLayout DescribeLayout(int worldSize) =>

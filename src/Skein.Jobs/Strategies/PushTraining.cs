@@ -97,6 +97,9 @@ internal sealed class PushTraining : GossipTraining
         };
     }
 
+    public override Task CompareOptionsAsync(Worker worker, Strategy joined, CancellationToken cancellationToken) =>
+        SharedOptions.CheckAsync(worker, (GossipPush)joined, cancellationToken);
+
     // Unless the launcher tolerates losses, it ends the job with any worker, so the workers may as well depend on each other's samples.
     private static string? FindObstacleOfLauncher()
     {

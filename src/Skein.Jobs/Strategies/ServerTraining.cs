@@ -90,6 +90,12 @@ internal sealed class ServerTraining(ShardServerOptions server, JobSettings sett
         return Joined(worker, hosts, hosts.Leader, hosts.Settings);
     }
 
+    public override Task CompareOptionsAsync(Worker worker, Skein.Training.Strategy joined, CancellationToken cancellationToken)
+    {
+        SharedOptions.CheckWorkers(worker, (ParameterServerStrategy)joined);
+        return Task.CompletedTask;
+    }
+
     private static ServerTraining Read(ValidatedJob asked, TrainingPlan? plan)
     {
         JobSpec spec = asked.Spec;

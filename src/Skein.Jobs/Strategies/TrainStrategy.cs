@@ -30,6 +30,9 @@ internal abstract class TrainStrategy(string name)
     /// <summary>Returns the strategy with the settings that follow from a network's optimizer.</summary>
     public virtual TrainStrategy Follow(ValidatedJob job, TrainingPlan plan) => this;
 
+    /// <summary>Returns whether its collectives depend on an option that is otherwise local to a host.</summary>
+    public virtual bool CommunicatesBy(string option) => false;
+
     /// <summary>Whether it suits only some models, so that <see cref="CheckModel"/> needs LibTorch.</summary>
     public virtual bool InspectsModel => false;
 
@@ -71,6 +74,10 @@ internal abstract class TrainStrategy(string name)
 
     /// <summary>Adds its part of <c>config.json</c>.</summary>
     public virtual TrainConfiguration Describe(TrainConfiguration configuration) => configuration;
+
+    /// <summary>Compares the options of workers that have joined, but have no process group to compare them in.</summary>
+    /// <exception cref="UsageException">An option differs.</exception>
+    public virtual Task CompareOptionsAsync(Worker worker, Strategy joined, CancellationToken cancellationToken) => Task.CompletedTask;
 
     /// <summary>Joins the job as this worker.</summary>
     public abstract Task<JoinedStrategy> JoinAsync(Worker worker, CancellationToken cancellationToken);

@@ -15,10 +15,18 @@ internal sealed class GenerationData(ValidatedJob options, ProcessGroupOptions p
     private readonly KeptData? kept = place.Elastic is null ? null : options.Task.CreateKeptData();
     private (int Rows, (uint?, string?) Identity)? trained;
 
+    // For each rank of an elastic job's generation, whether it has not trained yet.
+    private bool[] areNew = [];
+
     /// <summary>The job with the latest generation's size, and its data once that is read.</summary>
     public ValidatedJob Options { get; private set; } = options;
 
     private PreparedJob Prepared => (PreparedJob)Options;
+
+    private bool HasJoiners => areNew.Contains(true) && areNew.Contains(false);
+
+    // The rank whose options the others must have.
+    private int FirstMember => Math.Max(0, Array.IndexOf(areNew, false));
 
     /// <summary>Moves to a new generation, once nothing uses the previous one's data. Collective.</summary>
     /// <exception cref="UsageException">The data is bad or has changed, or this worker joins with other data or options.</exception>
@@ -27,15 +35,27 @@ internal sealed class GenerationData(ValidatedJob options, ProcessGroupOptions p
     {
         Options.Resolved.IsRecorded = false;
         bool hasTrained = trained is not null;
-        // Another host's program may have found work to continue.
-        bool mayResume = isElastic || Options.Checkpoints.Resume || Options.Checkpoints.ResumeFrom is not null
-            || RepeatedCall.IsOfProgram || place.LocalWorldSize < place.WorldSize;
-        if (mayResume && group is { WorldSize: > 1 }) AgreeOnResumedRun(group);
-        if (!isElastic && place.LocalWorldSize < place.WorldSize) CompareOptions(group, hasJoiners: false);
+        // Another host may have found work to continue, even if this one has not.
+        if (group is { WorldSize: > 1 }) AgreeOnResumedRun(group);
+        if (!isElastic && group is { WorldSize: > 1 }) await CompareOptionsAsync(group);
         if (isElastic) await DivideAgainAsync(group!, cancellationToken);
         else if (Options is not PreparedJob) await LoadAsync(group!, cancellationToken);
         Options = GpuAgreement.Agree(Prepared, place, group, hasTrained);
         return Prepared;
+    }
+
+    /// <summary>Compares the options of an elastic job's new ranks, before they get any state. Collective.</summary>
+    /// <inheritdoc cref="EnterAsync" path="/exception"/>
+    public async Task CheckNewRanksAsync(ProcessGroup group)
+    {
+        areNew = group.GatherObjects(trained is null);
+        if (!areNew.Contains(true)) return;
+        await AdmitAsync(group, () =>
+        {
+            RankOptions local = RankOptions.Of(Options, place, isJoined: HasJoiners).BeforeResume();
+            SharedOptions.Check(local, SharedReading.Of(group), FirstMember);
+            return Task.CompletedTask;
+        });
     }
 
     /// <summary>Makes later generations keep the batch that the link has given a job.</summary>
@@ -60,8 +80,24 @@ internal sealed class GenerationData(ValidatedJob options, ProcessGroupOptions p
 
     private void DisposeData() => (Options as PreparedJob)?.Data.Dispose();
 
-    private void CompareOptions(ProcessGroup? group, bool hasJoiners) =>
-        SharedOptions.Check(Options, SharedReading.Of(group), continuesRun: hasJoiners || Options.Resumed is not null);
+    private async Task CompareOptionsAsync(ProcessGroup group)
+    {
+        var local = RankOptions.Of(Options, place, isJoined: HasJoiners);
+        if (Options is PreparedJob loaded && !WorkerData.IsReadTogether(Options)) local = local.WithData(loaded);
+        int first = FirstMember;
+        RankOptions[] all = SharedOptions.Check(local, SharedReading.Of(group), first);
+        await SharedOptions.CheckRowsAsync(all, first, SharedReading.Of(group), host => IdentifyRowsAsync(host, group));
+        Options = all[first].CopyTo(Options);
+    }
+
+    /// <summary>Prepares the data with another host's options, only to see which rows they give. Collective.</summary>
+    private async Task<string> IdentifyRowsAsync(RankOptions host, ProcessGroup group)
+    {
+        PreparedJob trial = JobResolver.PrepareData(host.CopyTo(Options) with { Resolved = new() }, group);
+        using TaskData data = trial.Data;
+        await WorkerData.LoadAsync(trial, CancellationToken.None);
+        return RankOptions.IdentifyRows(data);
+    }
 
     private void AgreeOnResumedRun(ProcessGroup group)
     {
@@ -71,25 +107,32 @@ internal sealed class GenerationData(ValidatedJob options, ProcessGroupOptions p
         if (!WorkerData.IsReadTogether(Options)) Options = JobResolver.Plan(Prepared);
     }
 
-    private async Task DivideAgainAsync(ProcessGroup group, CancellationToken cancellationToken)
+    private Task DivideAgainAsync(ProcessGroup group, CancellationToken cancellationToken)
     {
         Options = JobResolver.Resize(Options, group.WorldSize);
-        bool[] areNew = group.GatherObjects(trained is null);
-        bool hasJoiners = areNew.Contains(true) && areNew.Contains(false);
+        return AdmitAsync(group, async () =>
+        {
+            if (areNew.Contains(true)) await CompareOptionsAsync(group);
+            if (WorkerData.IsReadTogether(Options)) await LoadAsync(group, cancellationToken);
+            Usage.Refusing(Usage.IsBadData, () => CheckSame(SharedReading.Of(group)));
+            trained = (Prepared.Data.Rows, Prepared.Data.Identity);
+        });
+    }
+
+    /// <summary>Runs a check that fails on all ranks or on none. If it fails while workers join, only they leave the job.</summary>
+    private async Task AdmitAsync(ProcessGroup group, Func<Task> check)
+    {
         try
         {
-            if (areNew.Contains(true)) CompareOptions(group, hasJoiners);
-            if (WorkerData.IsReadTogether(Options)) await LoadAsync(group, cancellationToken);
-            Usage.Refusing(Usage.IsBadData, () => CheckSame(SharedReading.Of(group), hasJoiners));
-            trained = (Prepared.Data.Rows, Prepared.Data.Identity);
+            await check();
         }
-        catch (UsageException error) when (hasJoiners && trained is null)
+        catch (UsageException error) when (HasJoiners && trained is null)
         {
             var refusal = new UsageException($"this worker cannot join the job, which continues without it: {error.Message}");
             group.ExplainLeaving(refusal);
             throw refusal;
         }
-        catch (UsageException) when (hasJoiners)
+        catch (UsageException) when (HasJoiners)
         {
             // Bad data is found on all ranks, so the joiners leave, and this call fails. The next generation shows whether it was theirs.
             await group.BarrierAsync();
@@ -114,7 +157,7 @@ internal sealed class GenerationData(ValidatedJob options, ProcessGroupOptions p
         }
     }
 
-    private void CheckSame(ReadingGroup ranks, bool hasJoiners)
+    private void CheckSame(ReadingGroup ranks)
     {
         TaskData data = Prepared.Data;
         bool hasChanged = trained is not null && trained != (data.Rows, data.Identity);
@@ -126,6 +169,6 @@ internal sealed class GenerationData(ValidatedJob options, ProcessGroupOptions p
         }
 
         // Ranks that prepare together have compared their files already.
-        if (hasJoiners && !WorkerData.IsReadTogether(Options) && data.Options.Data.Length > 0) data.CheckSame(ranks);
+        if (HasJoiners && !WorkerData.IsReadTogether(Options) && data.Options.Data.Length > 0) data.CheckSame(ranks);
     }
 }

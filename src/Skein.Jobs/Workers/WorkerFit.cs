@@ -167,6 +167,7 @@ internal abstract class WorkerFit : IWorkerFit
             job = await strategy.JoinAsync(worker, cancellationToken);
             if (worker.Fold is not null) return create(worker, job, null);
 
+            if (worker.Group is null) await strategy.CompareOptionsAsync(worker, job.Strategy, cancellationToken);
             bool isMain = worker.RankIn(job) == 0;
             if (isMain && !worker.IsSuccessor && job.Notice is { } notice) Messages.Inform(notice);
             string? run = FindRunDirectory(worker, isMain);

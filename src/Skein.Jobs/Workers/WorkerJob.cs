@@ -41,6 +41,7 @@ internal sealed class WorkerJob : IAsyncDisposable
         supervisor = CreateSupervisor(options, control);
         data = new(options, place);
         folds = new(supervisor.Control, interruption.Token);
+        supervisor.CheckRanksAsync = data.CheckNewRanksAsync;
         supervisor.EndEarlierFits = folds.End;
         supervisor.SavedAlone = options.Context.Status.MarkSavedAlone;
         interruption.Abandoning = ReportUnsavedSteps;

@@ -60,6 +60,9 @@ internal sealed partial class Supervisor : IAsyncDisposable
     /// <summary>The checkpoint options with which a new rank saves the state that it has received, before it has a fit.</summary>
     public CheckpointOptions? CheckpointOptions { get; init; }
 
+    /// <summary>Runs after each rendezvous of an elastic job, before the ranks exchange any state. It may refuse the new ranks.</summary>
+    public Func<ProcessGroup, Task>? CheckRanksAsync { get; set; }
+
     /// <summary>The step of the state from which this generation continues; null if there is none.</summary>
     public long? SurvivingStep => retained.ExchangedStep;
 
@@ -202,6 +205,7 @@ internal sealed partial class Supervisor : IAsyncDisposable
 
         // The launchers are told which processes hold the job's latest state. One that joins a running job lacks it until the exchange.
         if (isNew && newGroup.Generation > 0) await newGroup.Communicator.ReportStateAsync(isHeld: false).ConfigureAwait(false);
+        if (CheckRanksAsync is not null) await CheckRanksAsync(newGroup).ConfigureAwait(false);
         bool anyRankStops = await TrainingThread.Run($"skein-meet-{newGroup.Rank}", ExchangeState).ConfigureAwait(false);
         if (anyRankStops) throw SaveAndStop(cancellationToken);
         await newGroup.Communicator.ReportStateAsync(isHeld: true).ConfigureAwait(false);

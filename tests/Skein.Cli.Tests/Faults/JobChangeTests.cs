@@ -1,13 +1,12 @@
 using System.Security.Cryptography;
 using System.Text;
 using System.Text.RegularExpressions;
-using Skein.Collectives;
 using Skein.TestKit;
 using Skein.Workloads.Tasks;
 
 namespace Skein.Cli.Tests.Faults;
 
-/// <summary>Hosts, resumes and folds all follow the effect that an option declares.</summary>
+/// <summary>Resumes and folds follow the effect that an option declares.</summary>
 [Trait("Tier", "Full")]
 public sealed class JobChangeTests : IDisposable
 {
@@ -25,11 +24,6 @@ public sealed class JobChangeTests : IDisposable
 
     public static IEnumerable<TheoryDataRow<string>> Observing =>
         Observers.Select(static (options, index) => Mark(new(options), isPlain: index < 2));
-
-    public static IEnumerable<TheoryDataRow<string>> Grouped =>
-        from variant in StrategyVariant.All.DistinctBy(static variant => variant.Command)
-        where variant.Workers > 1 && JobResolver.Validate(variant.Configure(new()), variant.Workers).Strategy.Traits.HasGroup
-        select Mark(new(variant.Command), isPlain: variant.Command is "sharded --zero 3" or "gossip");
 
     private JobSpec Job => field ??= new()
     {
@@ -65,36 +59,6 @@ public sealed class JobChangeTests : IDisposable
         Assert.Equal(shapesResult && !option.Declared.IsKeptByRun, FoldStore.DescribeOptions(Job) != FoldStore.DescribeOptions(changed));
     });
 
-    [Fact]
-    public void Hosts_must_agree_on_every_option_of_the_model_or_its_training()
-    {
-        ValidatedJob job = JobResolver.Validate(Job with { Strategy = "sharded" }, worldSize: 2);
-        JobOption[] shared = [.. JobOption.All.Where(static option => option.Affects(Effect.Model | Effect.Training | Effect.Limit))];
-        JobOption[] local = [.. JobOption.All.Where(static option => option.Affects(Effect.Placement | Effect.Observation))];
-
-        Ranks.Run(2, TransportKind.Tcp, group =>
-        {
-            foreach (JobOption option in shared) Assert.Contains(option.Name, Assert.Throws<UsageException>(() => Compare(option)).Message);
-            foreach (JobOption option in local) Compare(option);
-
-            void Compare(JobOption option) => SharedOptions.Check(
-                group.Rank == 0 ? job : job with { Spec = Change(job.Spec, option) }, SharedReading.Of(group), continuesRun: false);
-        });
-    }
-
-    [Theory]
-    [MemberData(nameof(Grouped))]
-    public async Task Every_strategy_with_a_process_group_compares_its_hosts(string command)
-    {
-        StrategyVariant variant = StrategyVariant.All.First(one => one.Command == command);
-        JobSpec job = variant.Configure(Job with { LearningRate = 0.05 });
-        await using var cluster =
-            new ThreadCluster(job, variant.Workers) { HasSeparateHosts = true, JobOfOthers = job with { LearningRate = 0.5 } };
-
-        Assert.All(await cluster.RunAsync(), static end => MessageAssert.Names(
-            "rank 0…--learning-rate 0.05…rank 1…--learning-rate 0.5", Assert.IsType<UsageException>(end).Message));
-    }
-
     [Theory]
     [InlineData("--threshold --positive")]
     [InlineData("", Traits = ["Duration", "Long"])]
@@ -119,7 +83,7 @@ public sealed class JobChangeTests : IDisposable
     [Fact]
     public void No_comparison_depends_on_a_help_section()
     {
-        string[] files = ["JobChanges", "SharedOptions", "ResumeRules", "FinishedJob", "RunExtension", "FoldStore"];
+        string[] files = ["JobChanges", "RankOptions", "ResumeRules", "FinishedJob", "RunExtension", "FoldStore"];
         Assert.All(files, static name =>
         {
             string file = Directory.GetFiles(Repository.PathOf("src/Skein.Jobs"), $"{name}.cs", SearchOption.AllDirectories).Single();

@@ -72,6 +72,23 @@ public sealed class LocalDataTests : IDisposable
         }
     }
 
+    // With these, the ranks would never connect to each other, so only their launcher's store can compare them.
+    [Theory]
+    [InlineData("--transport", "tcp")]
+    [InlineData("--strategy", "gossip --gossip push", Traits = ["Duration", "Long"])]
+    public async Task Hosts_that_would_connect_differently_are_refused_by_name(string option, string value)
+    {
+        string launch = $"launch -n 1 --nodes 2 --rendezvous 127.0.0.1:{LoopbackPorts.Free()}";
+        string[] folders = [Directory.CreateDirectory(PathOf("0")).FullName, Directory.CreateDirectory(PathOf("1")).FullName];
+
+        string[] outputs = await Task.WhenAll(
+            RunAsync("0", $"{launch} --node-rank 0 -- SKEIN train digits", exitCode: 2),
+            RunAsync("1", $"{launch} --node-rank 1 -- SKEIN train digits {option} {value}", exitCode: 2));
+
+        MessageAssert.Names($"but rank 1 has…{option} {value.Split(' ')[0]}", outputs[1]);
+        Assert.Empty(folders.SelectMany(Directory.GetFileSystemEntries));
+    }
+
     private string PathOf(string name) => Path.Combine(folder, name);
 
     private Task<string[]> OnHostsAsync(string command, int exitCode = 0)

@@ -11,7 +11,8 @@ namespace Skein.Jobs;
 /// </remarks>
 internal static class PlanArguments
 {
-    private static readonly string[] Options =
+    /// <summary>The options that set a network's plan.</summary>
+    public static readonly string[] Options =
         ["--optimizer", "--learning-rate", "--batch-size", "--epochs", "--warmup-steps", "--weight-decay", "--max-gradient-norm"];
 
     /// <summary>Returns the arguments for those of a network's values that the job does not give.</summary>

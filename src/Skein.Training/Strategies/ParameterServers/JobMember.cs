@@ -83,17 +83,26 @@ internal sealed class JobMember(CoordinatorClient coordinator, JobSettings setti
     public string? FindDifference(string[] facts)
     {
         string name = $"agreement-{comparisons++}";
-        string? difference = FailOnError(() =>
-        {
-            if (Id != 0) return Replicas.Difference([(0, FetchFacts(name)), (Id, facts)]);
-            coordinator.KeepAsync(name, Encoding.UTF8.GetBytes(string.Join('\n', facts))).Block();
-            return null;
-        });
-        if (difference is null) return null;
-        Failed = true;
-        if (!settings.Elastic) Fail(difference);
+        string first = BroadcastText(name, string.Join('\n', facts));
+        string? difference = Id == 0 ? null : Replicas.Difference([(0, first.Split('\n')), (Id, facts)]);
+        if (difference is not null) Reject(difference);
         return difference;
     }
+
+    /// <summary>Marks this worker as failed because it differs from worker 0. That fails the job, unless the job is elastic.</summary>
+    public void Reject(string difference)
+    {
+        Failed = true;
+        if (!settings.Elastic) Fail(difference);
+    }
+
+    /// <summary>Returns the text that worker 0 passes under the same name, and waits for it if necessary.</summary>
+    public string BroadcastText(string name, string local) => FailOnError(() =>
+    {
+        if (Id != 0) return Encoding.UTF8.GetString(coordinator.FetchAsync(name).Block().Span);
+        coordinator.KeepAsync(name, Encoding.UTF8.GetBytes(local)).Block();
+        return local;
+    });
 
     /// <summary>Returns worker 0's value, and waits for it if necessary.</summary>
     public long BroadcastFromFirst(long local) => Broadcast($"of-first-{broadcasts++}", local);
@@ -207,9 +216,6 @@ internal sealed class JobMember(CoordinatorClient coordinator, JobSettings setti
         coordinator.KeepAsync(name, BitConverter.GetBytes(local)).Block();
         return local;
     });
-
-    private string[] FetchFacts(string name) =>
-        Encoding.UTF8.GetString(coordinator.FetchAsync(name).Block().Span).Split('\n');
 
     private void UpdateRank(IReadOnlyList<int> workers)
     {

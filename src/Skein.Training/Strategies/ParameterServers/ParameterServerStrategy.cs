@@ -117,6 +117,8 @@ public sealed partial class ParameterServerStrategy : Strategy, IServedModel, ID
 
     internal ServerRates Rates { get; }
 
+    internal JobMember Member => member;
+
     /// <summary>The assignment of parameters to servers; null until a model is attached.</summary>
     public ServerPlacement? ServerPlacement => served.Client?.Placement;
 

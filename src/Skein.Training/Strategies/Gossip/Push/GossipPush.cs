@@ -102,6 +102,8 @@ public sealed partial class GossipPush : Strategy
     /// <summary>The number of times a failed rank has rejoined. Counted on rank 0; always 0 on other ranks.</summary>
     public int Restarts => server?.Restarts ?? 0;
 
+    internal RankMembership Membership => network.Membership;
+
     /// <summary>
     /// Joins the job described by the process group options in <paramref name="place"/> and returns the strategy, without waiting for the
     /// other ranks.

@@ -28,6 +28,8 @@ internal sealed class PushNetwork(RankMembership member) : IAsyncDisposable
     /// <summary>Raised on an arbitrary thread when a peer is found to be lost.</summary>
     public event Action<int>? PeerLost;
 
+    public RankMembership Membership => member;
+
     public ProcessGroupOptions Options => member.Options;
 
     public int Rank => Options.Rank;

@@ -1,0 +1,78 @@
+using System.Text;
+using Skein.Collectives;
+using Skein.Collectives.Rendezvous;
+
+namespace Skein.Training;
+
+/// <summary>Compares each rank's settings with those of rank 0 through the rendezvous store, for ranks without a process group.</summary>
+/// <remarks>
+/// Each rank makes at most four requests. A rank that differs publishes the difference as the verdict, and the last of all ranks to match
+/// publishes an empty verdict. A restarted rank finds the earlier verdict.
+/// </remarks>
+internal static class StoreComparison
+{
+    // Such jobs may survive a missing rank, so the others do not wait long. A late rank still finds its own difference.
+    private static readonly TimeSpan VerdictTimeout = TimeSpan.FromSeconds(10);
+
+    /// <summary>Connects to the job's store only for the comparison.</summary>
+    /// <inheritdoc cref="FindDifferenceAsync(RankMembership, string, Func{string, string}, CancellationToken)"/>
+    public static async Task<string?> FindDifferenceAsync(ProcessGroupOptions place, string settings, Func<string, string?> compare)
+    {
+        ProcessGroupOptions beforeJob = place with { JobId = $"{place.JobId}-launched" };
+        RankMembership member = await RankMembership.OpenAsync(beforeJob, CancellationToken.None).ConfigureAwait(false);
+        await using (member.ConfigureAwait(false))
+        {
+            return await FindDifferenceAsync(member, settings, compare, CancellationToken.None).ConfigureAwait(false);
+        }
+    }
+
+    /// <summary>Returns this rank's difference, or else another rank's; null if none is known.</summary>
+    /// <param name="member">A rank of a job with several ranks.</param>
+    /// <param name="settings">This rank's settings.</param>
+    /// <param name="compare">Gets rank 0's settings, and describes this rank's difference from them; returns null if there is none.</param>
+    /// <param name="cancellationToken">Cancels the waits.</param>
+    public static async Task<string?> FindDifferenceAsync(
+        RankMembership member, string settings, Func<string, string?> compare, CancellationToken cancellationToken)
+    {
+        Store store = member.Store!;
+        ProcessGroupOptions place = member.Options;
+        string prefix = $"{member.JobName}/settings";
+        string? difference = null;
+        if (place.Rank == 0) await PublishAsync("first", settings).ConfigureAwait(false);
+        else difference = compare(await ReadFirstAsync().ConfigureAwait(false));
+
+        if (difference is not null)
+        {
+            await PublishAsync("verdict", difference).ConfigureAwait(false);
+            return difference;
+        }
+
+        long matching = await store.AddAsync($"{prefix}/matching", 1, cancellationToken).ConfigureAwait(false);
+        if (matching == place.WorldSize) await PublishAsync("verdict", "").ConfigureAwait(false);
+        try
+        {
+            TimeSpan timeout = place.Timeout < VerdictTimeout ? place.Timeout : VerdictTimeout;
+            byte[] verdict = await store.GetAsync($"{prefix}/verdict", timeout, cancellationToken).ConfigureAwait(false);
+            return verdict.Length == 0 ? null : Encoding.UTF8.GetString(verdict);
+        }
+        catch (CollectiveTimeoutException)
+        {
+            return null;
+        }
+
+        Task PublishAsync(string key, string text) => store.SetAsync($"{prefix}/{key}", Encoding.UTF8.GetBytes(text), cancellationToken);
+
+        async Task<string> ReadFirstAsync()
+        {
+            try
+            {
+                byte[] first = await store.GetAsync($"{prefix}/first", place.Timeout, cancellationToken).ConfigureAwait(false);
+                return Encoding.UTF8.GetString(first);
+            }
+            catch (CollectiveTimeoutException error)
+            {
+                throw member.CreateJoinTimeoutError(0, error);
+            }
+        }
+    }
+}
