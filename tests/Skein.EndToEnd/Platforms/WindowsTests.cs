@@ -109,7 +109,8 @@ public sealed class WindowsTests(Wine wine) : IClassFixture<Wine>, IDisposable
     [Fact]
     public async Task A_job_with_a_node_on_each_system_ends_with_the_losses_of_one_process()
     {
-        const string Train = "train digits --max-steps 5 --json";
+        // Without a strategy, the job might leave all training to its first rank.
+        const string Train = "train digits --max-steps 5 --strategy ddp --json";
         string launch = $"launch -n 1 --nodes 2 --rendezvous 127.0.0.1:{LoopbackPorts.Free()}";
         (string, string?)[] job = [("SKEIN_JOB_SECRET", SkeinProcess.Secret(1)), ("SKEIN_ENCRYPTION", "on")];
         string tool = Repository.PathOf("artifacts/wine/skein/skein.exe");

@@ -55,11 +55,14 @@ internal sealed class CheckpointCallback(TrainerState state) : ITrainerCallback
     public TrainingCheckpoints? Open()
     {
         if (Options is not { } options) return null;
+        // A job has already compared its ranks' options. They use rank 0's run directory, which Windows and Linux spell differently.
+        bool isOfJob = state.Budget is not null;
+        // If only the first rank writes, the other ranks may have any location.
+        bool comparesLocation = state.Strategy.Others.Groups.Any() ? !isOfJob : options.Resume;
         TrainingSetupCheck.Check(
             state.Strategy, ("whether to resume", options.Resume), ("the checkpoint to resume from", options.ResumeFrom),
             ("the steps between checkpoints", options.EverySteps), ("the time between checkpoints", options.Interval),
-            // If only the first rank writes, the other ranks may have any location.
-            ("the checkpoint location", options.Resume || state.Strategy.Others.Groups.Any() ? options.Storage.Name : null));
+            ("the checkpoint location", comparesLocation ? options.Storage.Name : null));
         SavedStep = null;
         if (!state.Control.IsSupervised) state.Control.IsSavingToStop = false;
         bool isNew = state.IsNew && !IsLaterGeneration;
