@@ -43,7 +43,7 @@ internal sealed record RankOptions(
         }
 
         string[] open = [.. from option in JobOption.All where IsOpen(option, job, isJoined) select option.Name];
-        bool isSoleRank = place.LocalWorldSize == 1 && job.Transport is (null or TransportKind.Auto or TransportKind.Tcp);
+        bool isSoleRank = place.LocalWorldSize == 1 && job.Transport is null or TransportKind.Auto or TransportKind.Tcp;
         string? machine = isSoleRank ? place.HostId ?? Environment.MachineName : null;
         return new(values, open, job.Task.Name, Copy(job.Spec, new(), job).ToJson(), job.Strategy.Traits.HasGroup, machine);
     }

@@ -6,8 +6,8 @@ namespace Skein.Training;
 
 /// <summary>Compares each rank's settings with those of rank 0 through the rendezvous store, for ranks without a process group.</summary>
 /// <remarks>
-/// Each rank makes at most four requests. A rank that differs publishes the difference as the verdict, and the last of all ranks to match
-/// publishes an empty verdict. A restarted rank finds the earlier verdict.
+/// Each rank makes at most five requests. A rank that differs publishes the difference as the verdict, and the last of all ranks to match
+/// publishes an empty verdict. A program may run several jobs with one store, so each rank counts its comparisons.
 /// </remarks>
 internal static class StoreComparison
 {
@@ -36,12 +36,17 @@ internal static class StoreComparison
     {
         Store store = member.Store!;
         ProcessGroupOptions place = member.Options;
-        string prefix = $"{member.JobName}/settings";
-        string? difference = null;
+        // A launcher restarts a rank with the same command.
+        if (place.Restarts > 0) return null;
+        long number = await store.AddAsync($"{member.JobName}/comparisons/{place.Rank}", 1, cancellationToken).ConfigureAwait(false);
+        string prefix = $"{member.JobName}/settings/{number}";
+        TimeSpan shortWait = place.Timeout < VerdictTimeout ? place.Timeout : VerdictTimeout;
         if (place.Rank == 0) await PublishAsync("first", settings).ConfigureAwait(false);
-        else difference = compare(await ReadFirstAsync().ConfigureAwait(false));
+        // A later comparison may also be that of a rank that the user has restarted, in which rank 0 takes no part.
+        string? first = await ReadAsync("first", number == 1 ? place.Timeout : shortWait).ConfigureAwait(false);
+        if (first is null) return number > 1 ? null : throw member.CreateJoinTimeoutError(0, new TimeoutException());
 
-        if (difference is not null)
+        if (compare(first) is { } difference)
         {
             await PublishAsync("verdict", difference).ConfigureAwait(false);
             return difference;
@@ -49,29 +54,21 @@ internal static class StoreComparison
 
         long matching = await store.AddAsync($"{prefix}/matching", 1, cancellationToken).ConfigureAwait(false);
         if (matching == place.WorldSize) await PublishAsync("verdict", "").ConfigureAwait(false);
-        try
-        {
-            TimeSpan timeout = place.Timeout < VerdictTimeout ? place.Timeout : VerdictTimeout;
-            byte[] verdict = await store.GetAsync($"{prefix}/verdict", timeout, cancellationToken).ConfigureAwait(false);
-            return verdict.Length == 0 ? null : Encoding.UTF8.GetString(verdict);
-        }
-        catch (CollectiveTimeoutException)
-        {
-            return null;
-        }
+        string? verdict = await ReadAsync("verdict", shortWait).ConfigureAwait(false);
+        return verdict is "" ? null : verdict;
 
         Task PublishAsync(string key, string text) => store.SetAsync($"{prefix}/{key}", Encoding.UTF8.GetBytes(text), cancellationToken);
 
-        async Task<string> ReadFirstAsync()
+        // Returns null after the timeout.
+        async Task<string?> ReadAsync(string key, TimeSpan timeout)
         {
             try
             {
-                byte[] first = await store.GetAsync($"{prefix}/first", place.Timeout, cancellationToken).ConfigureAwait(false);
-                return Encoding.UTF8.GetString(first);
+                return Encoding.UTF8.GetString(await store.GetAsync($"{prefix}/{key}", timeout, cancellationToken).ConfigureAwait(false));
             }
-            catch (CollectiveTimeoutException error)
+            catch (CollectiveTimeoutException)
             {
-                throw member.CreateJoinTimeoutError(0, error);
+                return null;
             }
         }
     }
