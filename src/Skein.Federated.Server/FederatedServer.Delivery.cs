@@ -33,7 +33,7 @@ public sealed partial class FederatedServer
         for (var clock = Stopwatch.StartNew(); !delivery.IsOver() && !host.Failure.IsCompleted;)
         {
             await Task.Delay(Glance, cancellationToken).ConfigureAwait(false);
-            if (isReported || clock.Elapsed < FinalDelivery.Grace / 2) continue;
+            if (isReported || clock.Elapsed < FinalDelivery.Grace / 2 || delivery.Pending is []) continue;
             isReported = true;
             options.Logger.LogWarning("training is complete; waiting for {Clients} to fetch the final model", List(delivery.Pending));
             if (OnDeliveryDelayed is null) continue;
