@@ -136,7 +136,7 @@ internal sealed class WeightsCoordination(CoordinatorJob job, WeightsFile file, 
         {
             Folder = claim.FullPath,
             Logger = LauncherEnvironment.CreateLogger(),
-            Description = new WeightsPlan(tensors, options.Rounds, options.Local.Epochs, options.Fraction).Format(),
+            Description = new WeightsPlan(tensors, options.Rounds, options.Local.Epochs).Format(),
             ArrangeWeights = Arrange,
             // The warning must come before any site, and so before it is known which parameters are frozen.
             NoiseWarning = new NoiseWarning(job, task: null, size, shape).Find(CountParameters()),

@@ -7,8 +7,7 @@ namespace Skein.Training;
 /// <param name="Weights">The tensors of the coordinator's file, in its order.</param>
 /// <param name="Rounds">The number of rounds. A privacy budget may end the training earlier.</param>
 /// <param name="LocalEpochs">The program's epochs in each round.</param>
-/// <param name="Fraction">The fraction of the sites that a round selects. Earlier sites require this field.</param>
-internal sealed record WeightsPlan(IReadOnlyList<PlannedTensor> Weights, int Rounds, int LocalEpochs, double Fraction)
+internal sealed record WeightsPlan(IReadOnlyList<PlannedTensor> Weights, int Rounds, int LocalEpochs)
 {
     private static readonly JsonSerializerOptions Json = new(JsonSerializerDefaults.Web) { RespectRequiredConstructorParameters = true };
 
