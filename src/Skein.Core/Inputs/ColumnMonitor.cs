@@ -233,7 +233,7 @@ internal sealed class ColumnMonitor
         if (counts[(int)UnusualKind.OutOfRange] == 0) yield break;
         yield return Note(NoticeCode.OutOfRange, UnusualKind.OutOfRange, Type == "datetime" ? "date" : "value", Type switch
         {
-            "datetime" => $" outside the training range of {Format(ranges[0].Low)} to {Format(ranges[0].High)}",
+            "datetime" => $" far outside the training range of {Format(ranges[0].Low)} to {Format(ranges[0].High)}",
             "text" or "sequence" => $" far longer than the {length} tokens that the model reads",
             _ => " far outside the training range",
         });

@@ -112,8 +112,8 @@ internal enum NoticeCode
 
     /// <summary>
     /// The data has equal rows, images or texts. Skein keeps the copies on one side of the split, or leaves out the training copies of
-    /// held-out samples, so that they do not inflate the score. Duplicates that chance explains are trained on. The message says which case
-    /// applies, and you need not act.
+    /// held-out samples, so that they do not inflate the score. Duplicates that chance explains are trained on. If under 1% of your own
+    /// test data repeats training samples, the summary adds a score without them. You need not act.
     /// </summary>
     [Note] Duplicates,
 
@@ -309,7 +309,7 @@ internal enum NoticeCode
     [Warning] TimeLeakage,
 
     /// <summary>
-    /// Held-out samples have copies or near-copies in the training data, so the metrics are too good. Remove the copies, or pass
+    /// Held-out samples have copies or near-copies in the training data, so the metrics may be too good. Remove the copies, or pass
     /// <c>--group-column</c> with a column that names their source. If <c>--test-data</c> repeats only some training inputs, the result's
     /// <c>unseen_test_metrics</c> scores its other rows.
     /// </summary>
@@ -433,31 +433,32 @@ internal enum NoticeCode
 
     /// <summary>
     /// The model is no better than its baseline on the held-out data. A forecast is compared with a simple rule, and a fine-tuned language
-    /// model with its base model. Prefer the baseline for now. Add data, or fine-tune with a lower <c>--learning-rate</c>.
+    /// model with its base model. Prefer the baseline for now, and add data. If the loss rose, fine-tune with the lower
+    /// <c>--learning-rate</c> that the message gives.
     /// </summary>
     [Warning] WorseThanBaseline,
 
     /// <summary>
     /// The new model is no better on the held-out data than the model of <c>--init-from</c>. Keep the earlier model, or retrain with more
-    /// data or a lower <c>--learning-rate</c>.
+    /// data.
     /// </summary>
     [Warning] WorseThanInitial,
 
     /// <summary>
-    /// The training loss rose and stayed high, so the saved model is probably poor. The message names the likely cause. Usually, you need a
-    /// lower <c>--learning-rate</c>, or a milder <c>--compression</c>. See <see href="../operate/troubleshooting.md">Troubleshooting</see>.
+    /// The training loss rose and stayed high, so the saved model is probably poor. The message gives a lower <c>--learning-rate</c>, or
+    /// the options to change. See <see href="../operate/troubleshooting.md">Troubleshooting</see>.
     /// </summary>
     [Warning] DivergingLoss,
 
     /// <summary>
-    /// The model is hardly better than guessing. The message names the likely cause, such as the learning rate or too little training.
-    /// Otherwise, the inputs may not predict the target: check the data, or try another <c>--model</c>.
+    /// The model is hardly better than guessing. One run rarely shows why, so the message says what to try next, such as a run without your
+    /// <c>--optimizer</c>. If the defaults do no better, check that the inputs can predict the target.
     /// </summary>
     [Warning(IsPublishable = true)] AtChance,
 
     /// <summary>
-    /// The model misses nearly all positive rows, masks or objects in the held-out data. Train for more <c>--epochs</c> or <c>--rounds</c>.
-    /// If that does not help, check the labels, or try another <c>--model</c>.
+    /// The model misses nearly all positive rows, masks or objects in the held-out data. If it ranks the rows well, lower
+    /// <c>--threshold</c>. If its loss was still falling, train for longer. Otherwise, check the labels.
     /// </summary>
     [Warning(IsPublishable = true)] FindsNothing,
 
@@ -469,8 +470,8 @@ internal enum NoticeCode
     [Warning] SmallDevices,
 
     /// <summary>
-    /// The network's log loss is far above that of guessing, so its probabilities are unreliable even if it ranks the rows well. The usual
-    /// cause is overfitting. Add data, or train for fewer <c>--epochs</c>.
+    /// The network's log loss is far above that of guessing, so its probabilities are unreliable even if it ranks the rows well. If its
+    /// training loss is low, add training data that resembles the held-out data.
     /// </summary>
     [Warning] Overconfident,
 
@@ -503,8 +504,8 @@ internal enum NoticeCode
     // Warnings about a federation
 
     /// <summary>
-    /// Another round had a clearly lower test loss than the round whose model was saved. If the last round was saved, lower <c>--rounds</c>
-    /// or the learning rate. If validation chose the round, the validation rows are too few, or unlike the test rows.
+    /// Another round had a clearly lower test loss than the round whose model was saved. If the last round was saved, lower
+    /// <c>--rounds</c>. If validation chose the round, check whether the validation rows are too few, or unlike the test rows.
     /// </summary>
     [Warning] WorseRound,
 

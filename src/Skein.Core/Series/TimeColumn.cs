@@ -178,9 +178,16 @@ internal sealed partial record TimeColumn(
         $"{place}: '{Name}' has the duplicate time {Format(time)}"
         + $"{(series is "" ? "" : $" in the series {CellText.Quote(series)}")}, as in {earlierPlace}; keep one row for "
         + $"each time{(series is "" ? ", or pass --group-column if the rows belong to several series" : "")}"
-        + (AreDates
-            ? " (a forecast sums transactions if it is trained with --frequency hour, day, week or month)"
-            : " (a forecast takes two columns as --time-column YEAR,MONTH; otherwise join the parts of a time, as in 2024-03)"));
+        + $" ({AdviseOnDuplicate(time)})");
+
+    private string AdviseOnDuplicate(SeriesTime time)
+    {
+        const string Sums = "a forecast sums transactions if it is trained with --frequency";
+        if (!AreDates) return "a forecast takes two columns as --time-column YEAR,MONTH; otherwise join the parts of a time, as in 2024-03";
+        return time.Clock % SeriesTime.Day == 0
+            ? $"if another column has the hour, join the two, as in 2024-03-01T14:00; {Sums} day, week or month"
+            : $"{Sums} hour, day, week or month";
+    }
 
     // Local clocks repeat an hour when daylight saving time ends: in Europe, in North America, and in Australia and New Zealand.
     private bool MayRepeat(SeriesTime time) => Notation == TimeNotation.Date && time.Offset is null

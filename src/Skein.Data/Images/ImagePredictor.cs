@@ -124,7 +124,10 @@ public sealed class ImagePredictor(ImageShape shape, Target target, Func<byte[],
 
         double[] truth = labels is null ? [] : Array.ConvertAll(images, image => (double)labels.ClassOf(image.Label!));
         cases?.Add(images, probabilities, truth);
-        return new(probabilities, truth, [Column.FromTexts("path", [.. images.Select(static image => image.Path)])]);
+        return new(probabilities, truth, [Column.FromTexts("path", [.. images.Select(static image => image.Path)])])
+        {
+            UnknownLabel = UnknownLabel.Find(truth, at => images[at].Label),
+        };
 
         float[] PredictChunk(byte[] pixels)
         {

@@ -162,6 +162,9 @@ public sealed record PredictedRows(float[] Predictions, double[] Truth, IReadOnl
 
     /// <summary>The weights that were read with the <see cref="Truth"/>, or null.</summary>
     internal double[]? Weights { get; init; }
+
+    /// <summary>One of the labels whose <see cref="Truth"/> is -1, or null.</summary>
+    internal string? UnknownLabel { get; init; }
 }
 
 /// <summary>The prediction for one row.</summary>

@@ -91,21 +91,25 @@ public abstract class Predictor : IDisposable
         RefuseFrameRate(options);
         var evaluation = new Evaluation(TargetFor(options));
         PredictionInput input = Open(data, options, withTarget: true);
+        string? example = null;
         options.Group.Together(() =>
         {
             foreach (PredictedRows rows in Run(input, options, static rows => rows))
             {
                 evaluation.Add(rows.Predictions, rows.Truth, rows.Weights);
+                example = UnknownLabel.Choose(example, rows.UnknownLabel);
             }
         });
         input.Conclude?.Invoke();
         if (options.Group.Size > 1) evaluation.Merge(options.Group);
+        example = UnknownLabel.Choose(options.Group.AllGather(example));
         evaluation.OfCases = input.EvaluateCases?.Invoke(evaluation.Target);
         long unknown = evaluation.RowsWithUnknownLabel;
         if (unknown > 0)
         {
             options.NoticeRaised?.Invoke(NoticeCode.UnknownLabels,
-                $"{Plural.Count(unknown, "row has an unknown label, which counts", "rows have unknown labels, which count")} as wrong");
+                $"{Plural.Count(unknown, "row has an unknown label, which counts", "rows have unknown labels, which count")} as wrong"
+                + UnknownLabel.Describe(example, evaluation.Target));
         }
 
         if (evaluation is { Rows: > 0, Weight: 0 }) throw Preprocessing.RowWeights.AllZero(Target, $"rows of {data}");

@@ -62,6 +62,9 @@ internal sealed class TableInput(Table table, IReadOnlyList<ColumnSpec> inputs, 
                     {
                         Inputs = given,
                         Weights = truth.Length > 1 ? rows.Weights.ToArray() : null,
+                        UnknownLabel = target is { IsClassification: true }
+                            ? UnknownLabel.Find(rows.Targets, row => rows.Columns[^1].Texts[row])
+                            : null,
                     };
                 }
             }

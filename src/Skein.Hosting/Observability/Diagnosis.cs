@@ -48,7 +48,9 @@ public static class Diagnosis
         if (found.Length == 0 && CompletionChecks.Interrupted(run, notes.Add) is { } interrupted) found = [interrupted];
         StepReplay? replay = StepReplay.Of(run);
         (Finding Finding, LossSpike Steps)? spike = LossChecks.Find(run);
-        bool hasDiverged = spike?.Finding.Cause == LossChecks.DivergingLoss;
+        // Without other ranks to compare, a rise that ends in NaN is no evidence of a bad batch.
+        bool hasDiverged = spike?.Finding.Cause == LossChecks.DivergingLoss
+            || (run.Steps.Count == 1 && Array.Exists(found, static end => end.Cause == "non-finite-loss"));
         Finding[] slow = replay is null
             ? []
             : [.. AgreementChecks.Find(replay), .. SpeedChecks.Find(run, replay), .. TrendChecks.Find(run, replay, hasDiverged)];

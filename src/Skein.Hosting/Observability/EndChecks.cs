@@ -99,13 +99,13 @@ internal static partial class EndChecks
         wentOn = lines.Where(entry => entry.Line.Step == step).All(entry => run.Steps[entry.Rank][^1].Step != step);
         int[] own = [.. lines.Where(entry => entry.Line.Step == step && !entry.Line.OwnLossIsFinite).Select(static entry => entry.Rank)];
         bool isCommon = own.Length == 0 || own.Length == run.Steps.Count;
+        // No update precedes the first step.
+        string remedy = "check that step's samples for NaN, infinity or out-of-range labels";
+        if (step > 1) remedy = $"{OutcomeChecks.AdviseOnInstability(run)}; also {remedy}";
         var finding = new Finding(
             "non-finite-loss",
             $"the loss is NaN or infinite from step {step} on, starting on {(isCommon ? "every rank" : $"rank {RankList.Format(own)}")}",
-            OutcomeChecks.AddLossyMethods(
-                run,
-                "lower the learning rate, or clip gradients; if only one rank is affected, check its samples for NaN, infinity or "
-                + "out-of-range labels"))
+            remedy)
         {
             Rank = own.Length == 1 && !isCommon ? own[0] : null,
             SinceStep = step,

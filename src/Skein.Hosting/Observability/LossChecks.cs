@@ -55,7 +55,7 @@ internal static class LossChecks
             DivergingLoss,
             $"the loss reached {reached:g3}, but has been above {limit:g3} in every step since {points[since].Step}, and was "
             + $"{points[^1].Value:g3} in step {points[^1].Step}",
-            OutcomeChecks.AddLossyMethods(run, "lower the learning rate, add a warm-up, or clip gradients"))
+            OutcomeChecks.AdviseOnInstability(run))
         {
             SinceStep = points[since].Step,
         };

@@ -6,8 +6,8 @@ namespace Skein.Hosting.Observability;
 /// <summary>Repeats a finished run's warning that its training has failed. Only the run knows the score of guessing.</summary>
 internal static class OutcomeChecks
 {
-    /// <summary>The words with which the second part of such a warning starts, after a semicolon.</summary>
-    public const string LikelyCause = "the likely cause is ";
+    /// <summary>The words before the second of two remedies.</summary>
+    public const string Otherwise = "if that does not help,";
 
     // A loss has stalled if its last tenth is not this much below its first, after so many lines.
     private const double MinFall = 0.02;
@@ -21,8 +21,7 @@ internal static class OutcomeChecks
         {
             string? code = notice.Text("code");
             if (code is not (LossChecks.DivergingLoss or "at-chance" or "finds-nothing" or "overconfident")) continue;
-            string[]? parts = notice.Text("text")?.Split($"; {LikelyCause}", 2);
-            if (parts is [var evidence, var cause]) return new Finding(code, evidence, LikelyCause + cause);
+            if (notice.Text("text")?.Split("; ", 2) is [var evidence, var advice]) return new Finding(code, evidence, advice);
         }
 
         return null;
@@ -41,7 +40,7 @@ internal static class OutcomeChecks
         double last = Median(losses[^tenth..]);
         // A fit may also converge within its first tenth.
         if (last < (1 - MinFall) * Math.Max(first, losses[0])) return null;
-        return AddLossyMethods(run, $"the loss began near {first:g3} and is still {last:g3}: check the data and the learning rate");
+        return $"the loss began near {first:g3} and is still {last:g3}: check the data and the learning rate";
 
         static double Median(double[] values) => values.Order().ElementAt(values.Length / 2);
     }
@@ -56,7 +55,10 @@ internal static class OutcomeChecks
         return $"the run has no test score, so its model was not judged: each site can measure it {means}";
     }
 
-    /// <summary>Adds the run's lossy methods, if it has any, to the usual remedy for a loss that grows.</summary>
-    public static string AddLossyMethods(RunRecord run, string remedy) =>
-        run.Methods.BlameLossyMethods() is { } blame ? $"{remedy}; the cause may also be {blame}" : remedy;
+    /// <summary>Returns the remedy for a loss that has grown or become NaN.</summary>
+    public static string AdviseOnInstability(RunRecord run)
+    {
+        string remedy = $"lower the learning rate{(run.Methods.HasMuon ? " and pass --optimizer muon" : "")}, or clip gradients";
+        return run.Methods.AdviseOnLossyMethods() is { } lossy ? $"{remedy}; {Otherwise} {lossy}" : remedy;
+    }
 }

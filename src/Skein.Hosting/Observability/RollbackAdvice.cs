@@ -37,8 +37,8 @@ internal static class RollbackAdvice
         if (earlier.Length == 0)
         {
             string problem = $"no checkpoint from before step {spike.First} is left, so a new run is needed";
-            if (!canSkip) return $"{problem}: {DescribeLowerRate(run)}";
-            return $"{problem}, in which --skip-steps {first}:{last} skips those batches";
+            string skipping = canSkip ? $", or --skip-steps {first}:{last} to skip those batches" : "";
+            return $"{problem}: {DescribeLowerRate(run)}{skipping}";
         }
 
         // The checkpoint just before the rise has the weights that gave the first high loss.
@@ -71,8 +71,11 @@ internal static class RollbackAdvice
         return string.Join(' ', words.Select(static word => ShellWord.Quote(word)));
     }
 
-    private static string DescribeLowerRate(RunRecord run) =>
-        HalveRate(run) is { } rate ? $"add --learning-rate {rate} to halve the rate" : "add --learning-rate to lower the rate";
+    private static string DescribeLowerRate(RunRecord run)
+    {
+        string options = run.Methods.HasMuon ? "--optimizer muon --learning-rate" : "--learning-rate";
+        return HalveRate(run) is { } rate ? $"add {options} {rate} to halve the rate" : $"add {options} to lower the rate";
+    }
 
     private static string? HalveRate(RunRecord run) =>
         run.Configuration.Number("learning_rate") is { } rate ? FormattableString.Invariant($"{rate / 2:g3}") : null;

@@ -20,6 +20,9 @@ internal sealed class RunMethods(JsonElement configuration)
         ? rules
         : null;
 
+    /// <summary>Whether a job trains with Muon, which <c>--learning-rate</c> alone would replace in a new run.</summary>
+    public bool HasMuon => configuration.Text("optimizer") == "muon";
+
     private bool HasLossyChoice { get; init; }
 
     private JsonElement Servers => configuration.Object("servers");
@@ -38,14 +41,14 @@ internal sealed class RunMethods(JsonElement configuration)
         };
     }
 
-    /// <summary>Names the settings by which the run's updates differ from one process's, with remedies; null if there is none.</summary>
-    public string? BlameLossyMethods()
+    /// <summary>Advises how to rule out the settings by which the run's updates differ from one process's; null if it has none.</summary>
+    public string? AdviseOnLossyMethods()
     {
         (string Cause, string Remedy)[] suspects = [.. ListLossyMethods()];
         if (suspects.Length == 0) return null;
         string causes = string.Join(" or ", suspects.Select(static suspect => suspect.Cause));
         string remedies = string.Join(", or ", suspects.Select(static suspect => suspect.Remedy));
-        return $"{causes}: {remedies}";
+        return $"rule out {causes}: {remedies}";
     }
 
     private IEnumerable<(string Cause, string Remedy)> ListLossyMethods()
@@ -68,7 +71,7 @@ internal sealed class RunMethods(JsonElement configuration)
         }
 
         if (hasPeers && Strategy == "gossip") yield return ("the workers' drift under gossip", $"use a denser --topology or {Exact}");
-        if (Compression is not null) yield return ($"--compression {Compression}", "compress less");
+        if (Compression is not null) yield return ($"--compression {Compression}", "remove it");
         if (HasLossyChoice) yield return ("the compression or local steps that --strategy auto chose", $"use {Exact}");
     }
 }

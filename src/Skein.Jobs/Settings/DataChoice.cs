@@ -50,7 +50,7 @@ internal static class DataChoice
         if (IsRemote(spec)) S3Data.Register(spec.S3Endpoint);
     }
 
-    /// <summary>Returns the task, once it is known to accept all options. Reads no data.</summary>
+    /// <summary>Returns the task, once it is known to accept all options. Reads no samples.</summary>
     /// <exception cref="UsageException">An option is invalid, or does not apply to the task.</exception>
     public static LearningTask TaskOf(JobSpec spec) => PretrainedChoice.Opening(() =>
     {
@@ -58,13 +58,14 @@ internal static class DataChoice
         OpenSources(spec);
         TaskOptions options = spec.ToTaskOptions(ReadingGroup.Alone);
         PretrainedChoice.CheckKept(options.Pretrained, spec.RunDirectory);
+        if (options is { Initial: null, Goal: null } && !IsRemote(spec)) MistakenData.Refuse(options);
         LearningTask task = options.Initial is { } initial
             ? TaskRegistry.Of(initial.Description)
             : TaskRegistry.All.First(one => one.Claims(options));
         if (RefusedBy(task.Traits, spec) is not { } refused) return task;
         // A mistyped folder of images is taken for a table.
-        bool isMissing = !IsRemote(spec) && !options.Data.AsSpan().ContainsAny('*', '?', '{') && !Path.Exists(options.Data);
-        if (isMissing && spec is { Task: null, Target: null, Model: null }) throw new UsageException($"{options.Data} does not exist");
+        bool isFallback = task == TaskRegistry.All[^1];
+        if (isFallback && spec is { Task: null, Target: null } && !IsRemote(spec)) MistakenData.RefuseMissing(options.Data);
         string remedy = refused == $"--strategy {spec.Strategy}" ? $"; --workers divides its {task.Traits.Partition}" : "";
         throw new UsageException(TaskRegistry.AlternativesTo(task).FirstOrDefault(one => one.Traits.Options.Contains(refused)) is { } taker
             ? $"{refused} needs --model {taker.Name}"

@@ -1,5 +1,6 @@
 using Skein.Collectives;
 using Skein.Core;
+using Skein.Hosting.Observability;
 using Skein.Training;
 using Skein.Training.LibTorch;
 using static TorchSharp.torch;
@@ -13,11 +14,14 @@ namespace Skein.Jobs;
 /// <param name="leavesOut">Whether such a step changes nothing, so that training goes on.</param>
 internal sealed class DivergenceGuard(ProcessGroup? group, int rank, string rateAdvice, bool leavesOut = false) : ITrainerCallback
 {
+    private const string FirstStepRemedy =
+        "no update has preceded it, so pass --detect-anomaly to find the samples and the layer, or --allow-non-finite to continue anyway";
+
     /// <summary>Called with a step that a non-finite loss ends early.</summary>
     public Action<long>? Diverging { get; init; }
 
-    /// <summary>Names the job's lossy methods with their remedies, or returns null if it has none.</summary>
-    public Func<string?>? BlameLossyMethods { get; init; }
+    /// <summary>Advises how to rule out the job's lossy methods, or returns null if it has none.</summary>
+    public Func<string?>? AdviseOnLossyMethods { get; init; }
 
     private bool began;
     private long steps;
@@ -43,6 +47,8 @@ internal sealed class DivergenceGuard(ProcessGroup? group, int rank, string rate
         throw Error(number, steps + 1);
     }
 
+    public void OnFitStart(FitContext fit) => steps = fit.Position.TotalSteps;
+
     public void OnStepEnd(FitContext fit, StepInfo info) => Check(info);
 
     /// <summary>Called after each step, on every rank.</summary>
@@ -63,10 +69,10 @@ internal sealed class DivergenceGuard(ProcessGroup? group, int rank, string rate
     }
 
     private string Remedy => RemedyFor(rateAdvice, allowsNonFinite: false)
-        + (BlameLossyMethods?.Invoke() is { } blame ? $"; the cause may also be {blame}" : "");
+        + (AdviseOnLossyMethods?.Invoke() is { } lossy ? $"; {OutcomeChecks.Otherwise} {lossy}" : "");
 
     private DivergenceException Error(double value, long step) =>
-        new($"the loss is {value} in step {step}{Where()}; {Remedy}");
+        new($"the loss is {value} in step {step}{Where()}; {(step == 1 ? FirstStepRemedy : Remedy)}");
 
     private string Where()
     {

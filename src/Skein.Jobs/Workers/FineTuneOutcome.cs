@@ -25,6 +25,9 @@ internal sealed record FineTuneOutcome(long Samples, TestLosses Before, TestLoss
     // Another number of workers rounds differently, which must not count as progress.
     private const double Rounding = 1e-5;
 
+    // A loss that has risen by less than this share is no evidence against the learning rate.
+    private const double MinRise = 0.01;
+
     /// <summary>The examples that decide.</summary>
     public ComparedRows Rows { get; init; }
 
@@ -47,16 +50,25 @@ internal sealed record FineTuneOutcome(long Samples, TestLosses Before, TestLoss
         }
     }
 
+    private bool HasRisen => Judged.After > Judged.Before * (1 + MinRise)
+        || (Validations is [var first, .., var last] && !(last.Value <= first.Value * (1 + MinRise)));
+
     private bool JudgesUnseen => Before.Unseen is not null && After.Unseen is not null;
 
     private (double Before, double After) Judged => JudgesUnseen ? (Before.Unseen!.Value, After.Unseen!.Value) : (Before.All, After.All);
 
     /// <summary>Returns the warning of a run that saves its starting weights.</summary>
-    public static Notice WarnOfUnchanged(PreparedJob job) => new(
-        ChooseCode(job),
-        $"{(StartsUntrained(job) ? "training" : "fine-tuning")} did not improve on {NameBaseline(job)}: no validation had a lower loss, so "
-        + $"its weights are saved unchanged; {Advise(job)}. To learn the examples by heart instead, pass the training data as "
-        + "--test-data too");
+    /// <param name="job">The job.</param>
+    /// <param name="hasRisen">Whether the validation loss is known to have risen.</param>
+    public static Notice WarnOfUnchanged(PreparedJob job, bool hasRisen = false)
+    {
+        // If a usual rate never lowers the validation loss, a lower one only takes the same path more slowly.
+        bool hasOvershot = hasRisen && job.Spec.LearningRate > PlanNotices.FindDefaultRate(job);
+        return new(ChooseCode(job),
+            $"{(StartsUntrained(job) ? "training" : "fine-tuning")} did not improve on {NameBaseline(job)}: no validation had a lower "
+            + $"loss, so its weights are saved unchanged; {Advise(job, hasOvershot)}. To learn the examples by heart instead, pass the "
+            + "training data as --test-data too");
+    }
 
     public TaskScore ToScore(PreparedJob job) => new(Samples, LanguageUsage.ListMetrics(After.All, Text?.Test))
     {
@@ -65,7 +77,7 @@ internal sealed record FineTuneOutcome(long Samples, TestLosses Before, TestLoss
         Baseline = NameBaseline(job),
         BaselineMetrics = LanguageUsage.ListMetrics(Before.All, Text?.Test),
         Comparison = CompareLosses(),
-        Doubts = BestStep == 0 ? [WarnOfUnchanged(job)] : IsImproved == false ? [WarnOfLoss(job)] : [],
+        Doubts = BestStep == 0 ? [WarnOfUnchanged(job, HasRisen)] : IsImproved == false ? [WarnOfLoss(job)] : [],
         Charts = new() { ["fine_tuning"] = ToChart(job) },
     };
 
@@ -80,7 +92,9 @@ internal sealed record FineTuneOutcome(long Samples, TestLosses Before, TestLoss
         return StartsUntrained(job) ? "the untrained model" : "the base model";
     }
 
-    private static string Advise(PreparedJob job) => $"add data, or use a --learning-rate below {job.Plan.LearningRate:G2}";
+    private static string Advise(PreparedJob job, bool lowersRate) => lowersRate
+        ? $"{PlanNotices.AdviseLowerRate(job)}, or add data"
+        : OutcomeEvidence.AdviseDefaults(job.Spec) ?? "add data";
 
     private BaselineComparison CompareLosses()
     {
@@ -94,7 +108,7 @@ internal sealed record FineTuneOutcome(long Samples, TestLosses Before, TestLoss
     {
         (double before, double after) = Judged;
         string examples = JudgesUnseen ? "the test examples that were not trained on" : "the test data";
-        string remedy = BestStep is null ? $"{Advise(job)} or fewer --epochs" : Advise(job);
+        string remedy = Advise(job, HasRisen);
         string model = StartsUntrained(job) ? "the trained model" : "the fine-tuned model";
         return new(ChooseCode(job),
             $"{model} is {(after > before ? "worse than" : "not better than")} {NameBaseline(job)} on {examples} "

@@ -106,5 +106,5 @@ internal sealed record FoldFit(int Index, CheckpointOptions Saving, bool IsShown
     }
 
     private UsageException Diverged(PreparedJob options) =>
-        new($"the loss of fold {Index + 1} is NaN or infinite: lower --learning-rate, which is {options.NetworkPlan?.LearningRate}");
+        new($"the loss of fold {Index + 1} is NaN or infinite: {PlanNotices.AdviseLowerRate(options)}");
 }

@@ -62,8 +62,10 @@ internal sealed class MemoryAdvice(ValidatedJob job, Func<MemoryUse, double> est
         return bytes <= memory ? $"pass {Join(chosen)}, which needs about {Quantity.FormatBytes(bytes)}" : null;
     }
 
-    private string LastResort =>
-        "use a smaller model or --context" + (asked.IsOnGpu ? ", or divide it among more GPUs (see skein plan)" : "");
+    private bool HasContext => job.Workload.Language is not null || job.Task.Traits.Options.Contains("--context");
+
+    private string LastResort => $"use a smaller model{(HasContext ? " or --context" : "")}"
+        + (asked.IsOnGpu ? ", or divide it among more GPUs (see skein plan)" : "");
 
     private static string AccumulationOption(ValidatedJob job) =>
         job.Spec.MicroBatches is null ? "--gradient-accumulation" : "--micro-batches";

@@ -53,7 +53,7 @@ internal sealed class NetworkFit : WorkerFit
             ? null
             : new DivergenceGuard(
                 options.Strategy.Traits.AllReducesLoss ? worker.Group : null, rank, rateAdvice, options.Strategy.Traits.SkipsNonFiniteSteps)
-            { Diverging = Recording.AddUnfinished, BlameLossyMethods = () => TrainingOutcome.BlameOptions(options) };
+            { Diverging = Recording.AddUnfinished, AdviseOnLossyMethods = () => TrainingOutcome.AdviseOnLossyOptions(options) };
         quantization = spec.QuantizationAware ? new() : null;
         pruning = spec.Sparsity is { } sparsity ? new(sparsity) : null;
         PlannedPause? pause = spec.PauseAt is { } fraction ? new(fraction) : null;

@@ -75,7 +75,7 @@ internal sealed record SavedModel(string? Folder, ModelDescription Description)
         TaskScore test = task.Score(context);
         if (!double.IsFinite(test.Loss ?? 0))
         {
-            string remedy = data.Network is null ? "" : "; lower --learning-rate";
+            string remedy = data.Network is null ? "" : "; keep the plan's --optimizer, and lower its --learning-rate";
             throw new DivergenceException($"held-out loss {test.Loss}{remedy}");
         }
 
@@ -162,6 +162,6 @@ internal sealed record SavedModel(string? Folder, ModelDescription Description)
         if (!(maximizes ? now < old - (Tolerance / 2) : now > old * (1 + Tolerance))) return;
         NoticeLog.Raise(NoticeCode.WorseThanInitial,
             $"the new model is worse than {data.Options.Initial!.Folder} on the held-out data ({metric} {now:G4}, before {old:G4}): keep "
-            + $"that model, or retrain with more rows{(data.Network is null ? "" : " or a lower --learning-rate")}");
+            + $"that model, or retrain with more rows");
     }
 }

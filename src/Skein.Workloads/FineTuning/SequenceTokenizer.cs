@@ -262,7 +262,7 @@ internal sealed class SequenceTokenizer
             $"{all.Truncated:N0} of {all.Rows:N0} examples of {path} are truncated to {context:N0} tokens "
             + $"(the longest has {all.Longest:N0})"
             + (all.Dropped > 0 ? $", and {all.Dropped:N0} are left out because no answer remains" : "")
-            + (model.IsPretrainedBySkein ? "; train with a larger --context" : $"; --context allows up to {model.Context:N0}"));
+            + (model.CanExtendContext ? "; train with a larger --context" : DataReport.AdviseContext(context, model.Context)));
     }
 
     private sealed record Summary(ExampleTally Tally, ExampleFindings.Finding[] Findings);

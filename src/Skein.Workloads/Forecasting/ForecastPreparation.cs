@@ -245,6 +245,15 @@ internal sealed class ForecastPreparation
             + "them like 2024-03-01 or 2024-03-01T14:30");
     }
 
+    private void CheckFrequency(TimeColumn time, OwnedSeries rows)
+    {
+        if (options.Frequency is not { } period) return;
+        // A run that was started without this check can still be resumed.
+        uint?[] resumed = Group.AllGather(options.ReadResumedChecksum?.Invoke());
+        if (resumed.Any(static checksum => checksum is not null)) return;
+        FrequencyCheck.Run(period, rows.Times, $"'{time.Name}' of {table.Name}", Group);
+    }
+
     private TimeColumn InferNotation(string column, ColumnRoles roles)
     {
         TimeColumn time = SeriesRows.InferTime(table, column, roles.Types, notices);
@@ -327,6 +336,7 @@ internal sealed class ForecastPreparation
         int[][] series = sums is null ? Group.Together(() => time.Order(rows.Names, rows.Times, rows.Locate)) : [];
         int horizon = options.Horizon!.Value;
         PlanBacktest(rows, horizon);
+        CheckFrequency(time, rows);
         Frequency frequency =
             sums?.Frequency ?? InferFrequency(time, [.. series.Select(own => Array.ConvertAll(own, row => rows.Times[row]))]);
         if (options.Rules.SkipsClosedTimes && sums?.IsAdditive != true) frequency = WithOpeningHours(frequency, rows);

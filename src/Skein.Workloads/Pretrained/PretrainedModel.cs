@@ -103,6 +103,9 @@ public sealed class PretrainedModel
     /// <summary>Whether Skein has trained it, or the model that it was fine-tuned from, from random weights.</summary>
     internal bool IsPretrainedBySkein => file[OriginField]?.ToString() == OwnOrigin;
 
+    /// <summary>Whether a job may choose a longer context than <see cref="Context"/>.</summary>
+    internal bool CanExtendContext => IsPretrainedBySkein && Config.Shape.Rotary is { } rotary && rotary == new RotaryScheme(rotary.Base);
+
     /// <summary>The files that a saved model copies, by name. They are read with the weights, since the folder may move later.</summary>
     internal IReadOnlyDictionary<string, byte[]> SmallFiles => smallFiles.Value;
 
@@ -248,8 +251,7 @@ public sealed class PretrainedModel
     /// </summary>
     internal PretrainedModel ExtendContext(int tokens)
     {
-        bool hasPlainPositions = Config.Shape.Rotary is { } rotary && rotary == new RotaryScheme(rotary.Base);
-        if (tokens <= Context || !hasPlainPositions || !IsPretrainedBySkein || IsUntrained) return this;
+        if (tokens <= Context || !CanExtendContext || IsUntrained) return this;
         JsonObject config = file.Fields.DeepClone().AsObject();
         config["max_position_embeddings"] = tokens;
         return new(Folder, config, weights, smallFiles.Value);

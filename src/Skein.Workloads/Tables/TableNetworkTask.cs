@@ -88,16 +88,15 @@ internal sealed class TableNetworkTask : RowTask
         }
 
         if (!options.Rules.ProbesText) return $"a network reads the text; {Linear}, which is usually faster";
-        return $"a network reads the text, because {ExplainNetwork(preprocessor, options)}; {Linear}";
+        return ExplainNetwork(preprocessor, options) is { } reason ? $"a network reads the text, because {reason}; {Linear}" : null;
     }
 
-    private static string ExplainNetwork(TablePreprocessor preprocessor, TaskOptions options)
+    // Null if a sample has shown that a linear model gains nothing from the text, which leaves the user nothing to try.
+    private static string? ExplainNetwork(TablePreprocessor preprocessor, TaskOptions options)
     {
         if (NeedsLayers(options)) return "this job's options need layers";
         if (preprocessor.Target.Width > TextProbeStage.MaxClasses) return $"there are over {TextProbeStage.MaxClasses:N0} classes";
-        return preprocessor.Columns.OfType<SequenceEncoder>().FirstOrDefault() is { } sequence
-            ? $"'{sequence.Name}' is a sequence"
-            : "in a sample, it added nothing to a linear model, or its effect depended on other columns";
+        return preprocessor.Columns.OfType<SequenceEncoder>().FirstOrDefault() is { } sequence ? $"'{sequence.Name}' is a sequence" : null;
     }
 
     private static NgramUse ChooseNgrams(TaskOptions options)

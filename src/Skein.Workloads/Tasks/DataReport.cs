@@ -70,8 +70,7 @@ internal sealed class DataReport(IEnumerable<string> lines, IEnumerable<Notice> 
     public static DataReport Of(TextTable texts, long[] rows, string model, double meanTokens, long truncated, int context, int longest)
     {
         string test = texts.HasTest ? $"; {rows[2]:N0} test rows" : "";
-        string cut = $"{Plural.Count(truncated, "text is", "texts are")} truncated to {context:N0} tokens; "
-            + $"--context allows up to {longest:N0}";
+        string cut = $"{Plural.Count(truncated, "text is", "texts are")} truncated to {context:N0} tokens{AdviseContext(context, longest)}";
         string[] lines =
         [
             $"{texts.Name}: {CountSides(rows[0], rows[1], texts.HasTest)} rows{test}",
@@ -82,6 +81,9 @@ internal sealed class DataReport(IEnumerable<string> lines, IEnumerable<Notice> 
         IEnumerable<Notice> notices = truncated > 0 ? [.. texts.Findings, new(NoticeCode.Truncated, cut)] : texts.Findings;
         return new(lines, NotesFirst(notices)) { Columns = texts.Usage };
     }
+
+    /// <summary>Returns the end of a warning about truncated texts; empty if the context is the model's longest.</summary>
+    public static string AdviseContext(int context, int longest) => context < longest ? $"; --context allows up to {longest}" : "";
 
     /// <summary>Counts the two sides of a split. Without test data the second gives the score, and is named as in the summary.</summary>
     public static string CountSides(long training, long heldOut, bool hasTest)

@@ -55,6 +55,9 @@ internal static class TaskRegistry
         || TableModels.Names.Contains(model) || All.Any(task => task.Traits.Learner?.Model == model)
         || (goal == ModelTasks.LanguageModel && (model == PretrainingTask.Model || LanguageModel.HasModel(model)));
 
+    /// <summary>Returns the network to try instead of a table's linear model; null for any other model.</summary>
+    public static string? FindNonLinear(string? model) => model == TableModels.Linear ? TableModels.Names[0] : null;
+
     /// <summary>The options that some task accepts.</summary>
     public static IEnumerable<string> Options => All.Reverse().SelectMany(static task => task.Traits.Options).Distinct();
 

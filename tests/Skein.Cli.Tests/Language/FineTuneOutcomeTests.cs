@@ -63,6 +63,16 @@ public sealed class FineTuneOutcomeTests : IDisposable
     }
 
     [Theory]
+    [InlineData(1e-12, "without LearningRate")]
+    [InlineData(null, "unchanged; add data")]
+    public async Task A_rate_that_did_not_overshoot_is_not_lowered(double? rate, string advice)
+    {
+        TrainSummary run = await TrainAsync(Overfitting with { LearningRate = rate, MaxSteps = 4 });
+
+        MessageAssert.Names(advice, Assert.Single(run.Warnings!));
+    }
+
+    [Theory]
     [InlineData(null)]
     [InlineData("push")]
     public async Task Test_rows_that_were_trained_on_do_not_count_as_an_improvement(string? gossip)
@@ -102,7 +112,7 @@ public sealed class FineTuneOutcomeTests : IDisposable
 
         Assert.Equal((null, false), (run.BestStep, run.Improved));
         Assert.Contains(run.Notices, static notice => notice.Text.Contains("too small to validate", StringComparison.Ordinal));
-        MessageAssert.Names("worse than the base model…Epochs", Assert.Single(run.Warnings!));
+        MessageAssert.Names("worse than the base model…LearningRate below 30", Assert.Single(run.Warnings!));
     }
 
     [Fact]

@@ -3,7 +3,7 @@ using Skein.TestKit;
 
 namespace Skein.Cli.Tests;
 
-/// <summary>A run that diverged or ended at chance says so with the likely cause, and no other run does.</summary>
+/// <summary>A run that diverged or ended at chance says so with advice, and no other run does.</summary>
 [Trait("Tier", "Full")]
 public sealed class TrainingOutcomeTests : IDisposable
 {
@@ -42,7 +42,7 @@ public sealed class TrainingOutcomeTests : IDisposable
     }
 
     [Theory]
-    [InlineData("--rounds 20 --batch-size 512 --learning-rate 1e-7", "guessing…accuracy…remove --learning-rate")]
+    [InlineData("--rounds 20 --batch-size 512 --learning-rate 1e-7", "guessing…accuracy…without --learning-rate")]
     [InlineData("--rounds 3 --privacy clients --noise-multiplier 50", "guessing…accuracy…differential privacy")]
     [InlineData("--rounds 3", null)]
     [InlineData("--rounds 1 --learning-rate 0.001", null)]
@@ -77,7 +77,7 @@ public sealed class TrainingOutcomeTests : IDisposable
         await InProcess.SucceedsAsync(
             ["train", table, "--target", "y", "--model", "trees", "--trees", "30", "--tree-option", "learning_rate=20", "--run-dir", Run]);
 
-        AssertOutcome("diverged…learning_rate=20");
+        AssertOutcome("diverged…without --tree-option");
     }
 
     [Fact]
@@ -128,14 +128,14 @@ public sealed class TrainingOutcomeTests : IDisposable
     [InlineData("gossip", "--topology", "ring", "gossip…--topology")]
     [InlineData("ddp", "--compression", "signsgd", "--compression signsgd")]
     [InlineData("ddp", "--compression", "none", null)]
-    public void The_likely_cause_follows_from_the_configuration(string strategy, string option, string value, string? expected)
+    public void The_lossy_methods_to_rule_out_follow_from_the_configuration(string strategy, string option, string value, string? expected)
     {
         ValidatedJob job = JobResolver.Validate(new JobSpec { Strategy = strategy }.With(option, value), worldSize: 4);
 
-        string? blame = TrainingOutcome.BlameOptions(job);
+        string? advice = TrainingOutcome.AdviseOnLossyOptions(job);
 
-        if (expected is null) Assert.Null(blame);
-        else MessageAssert.Names(expected, blame!);
+        if (expected is null) Assert.Null(advice);
+        else MessageAssert.Names(expected, advice!);
     }
 
     [Theory]

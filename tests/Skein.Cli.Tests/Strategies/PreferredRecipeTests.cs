@@ -103,8 +103,8 @@ public sealed class PreferredRecipeTests : IDisposable
     }
 
     [Theory]
-    [InlineData("", "use --optimizer muon with a --learning-rate below 0.018")]
-    [InlineData("learning-rate 0.1", "use a --learning-rate below 0.1")]
+    [InlineData("", "use --optimizer muon with a --learning-rate below 0.018, such as 0.006")]
+    [InlineData("learning-rate 0.1", "use a --learning-rate below 0.1, such as 0.033")]
     public void Advice_on_the_rate_keeps_the_optimizer(string options, string advice) =>
         Assert.Equal(advice, PlanNotices.AdviseLowerRate(Resolve("fashion-mnist", options)));
 

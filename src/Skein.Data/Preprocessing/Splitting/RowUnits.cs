@@ -6,6 +6,9 @@ internal sealed class RowUnits(TableDraft draft, ScannedTables scanned)
     // A plain table of more rows that is not divided is taken to have no duplicates if a sample of this size has none.
     private const int SampledRows = 1 << 20;
 
+    // Duplicates get a note from this number on, or from this share of the rows.
+    private const double NotedCopies = 5, NotedShare = 0.05;
+
     private readonly ReadingGroup ranks = draft.Table.Group;
     private readonly ComparedColumns compared = new(draft);
     private readonly long rows = draft.ClassRows.Sum();
@@ -56,11 +59,11 @@ internal sealed class RowUnits(TableDraft draft, ScannedTables scanned)
 
         double twinShare = 1 - ((double)found.Unique / Math.Max(1, found.Rows));
         if (scanned.Test?.Prints is { } tested && !TestOverlap.IsMeasured(draft)) MarkTested([.. prints, .. tested], roles, twinShare);
-        if (found.Repeated > 0)
+        if (found.Repeated >= Math.Clamp(NotedShare * found.Rows, 1, NotedCopies))
         {
             draft.Notices.Add(NoticeCode.Duplicates,
-                $"{Plural.Count(found.Repeated, "row duplicates", "rows duplicate")} the features of another, "
-                + "and will stay on its side of the split");
+                $"{Plural.Count(found.Repeated, "row duplicates", "rows duplicate")} the features of another; "
+                + "copies stay on one side of the split");
         }
 
         return found.FirstRows;

@@ -6,6 +6,8 @@ namespace Skein.Data.Preprocessing;
 /// </summary>
 internal sealed record SplitAudit
 {
+    private const double MinWarnedShare = 0.01;
+
     private SplitAudit(SplitKeys? keys, bool[]? seen)
     {
         Keys = keys;
@@ -70,6 +72,10 @@ internal sealed record SplitAudit
         return [.. copies.Take(contents.Length).Select(static count => count > 0)];
     }
 
+    /// <summary>Returns a warning with its effect. A few copies get only a note, until the second score shows that they matter.</summary>
+    public static Notice DescribeCopies(long copies, long samples, string finding, string effect) =>
+        copies < MinWarnedShare * samples ? new(NoticeCode.Duplicates, finding) : new(NoticeCode.DuplicateLeakage, finding + effect);
+
     // The units also divide the cross-fitted outputs in a checkpoint, so a stored run keeps its independent samples.
     private static RowKeys FindRelated(SampleKeys scored, SplitRequest request) => request.Rules.SharesHoldOut
         ? SampleUnits.Find(scored, request with { GroupColumn = null }).Related
@@ -84,8 +90,9 @@ internal sealed record SplitAudit
         int first = Array.IndexOf(areCopies, true);
         string?[] paths = ranks.AllGather(first < 0 ? null : scored.Locate?.Invoke(first));
         string example = paths.OfType<string>().FirstOrDefault() is { } path ? $", such as {path}," : "";
-        request.Notices.Add(NoticeCode.DuplicateLeakage,
-            $"{copies:N0} of {Plural.Count(all, $"held-out {request.Unit}")}{example} {Plural.Choose(copies, "has", "have")} a copy that "
-            + $"is trained on in {trainedName}, so the score is too good: remove the duplicates, or add other data");
+        string finding = $"{copies:N0} of {Plural.Count(all, $"held-out {request.Unit}")}{example} {Plural.Choose(copies, "has", "have")} "
+            + $"a copy that is trained on in {trainedName}";
+        const string Effect = ", so the score may be too good: remove the duplicates, or add other data";
+        request.Notices.Add(DescribeCopies(copies, all, finding, Effect));
     }
 }

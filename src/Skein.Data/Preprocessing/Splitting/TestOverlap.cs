@@ -29,9 +29,10 @@ internal static class TestOverlap
         if (repeats == 0) return null;
 
         long rows = ranks.Total(tested.Length);
-        draft.Notices.Add(NoticeCode.DuplicateLeakage,
-            $"{repeats:N0} of {Plural.Count(rows, "row")} in {draft.Test!.Name} {Plural.Choose(repeats, "duplicates", "duplicate")} the "
-            + $"features of a row in {draft.Table.Name}: all are kept, so the test metrics are too good unless new data repeats as often");
+        string finding = $"{repeats:N0} of {Plural.Count(rows, "row")} in {draft.Test!.Name} "
+            + $"{Plural.Choose(repeats, "duplicates", "duplicate")} the features of a row in {draft.Table.Name}";
+        const string Effect = ": all are kept, so the test metrics may be too good unless new data repeats as often";
+        draft.Notices.Add(SplitAudit.DescribeCopies(repeats, rows, finding, Effect));
         return seen;
     }
 }

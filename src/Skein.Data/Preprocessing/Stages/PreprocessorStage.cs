@@ -4,6 +4,7 @@ namespace Skein.Data.Preprocessing;
 internal sealed class PreprocessorStage : DecisionStage
 {
     private const int MaxNames = 10;
+    private const string KeyByName = "' is read as identifier because of its name";
 
     protected override void Apply(TableDraft draft)
     {
@@ -20,6 +21,8 @@ internal sealed class PreprocessorStage : DecisionStage
         ColumnEncoder[] encoders = [.. fitted.Encoders.OfType<ColumnEncoder>()];
         if (encoders is []) throw InputStage.NoInputs(draft.Table);
 
+        // The notes below name the identifiers, with the same remedy.
+        draft.Notices.RemoveAll(static notice => notice.Text.Contains(KeyByName, StringComparison.Ordinal));
         string[] accounted = [draft.Target.Name, .. draft.LeftOut, .. encoders.Select(static encoder => encoder.Name)];
         IEnumerable<ColumnProfile> unused = draft.Profile.Columns.ExceptBy(accounted, static column => column.Name);
         foreach (IGrouping<string, ColumnProfile> columns in unused.GroupBy(ExplainUnused))

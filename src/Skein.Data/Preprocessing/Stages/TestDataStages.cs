@@ -1,3 +1,5 @@
+using Skein.Data.Prediction;
+
 namespace Skein.Data.Preprocessing;
 
 /// <summary>Counts this rank's usable test rows, and refuses those that the model cannot read.</summary>
@@ -42,13 +44,14 @@ internal sealed class TestDataStage : StatisticStage<TestDataStage.Census>
         if (statistics is not [var census]) return;
         string name = draft.Test!.Name;
         long usable = census.Rows.Usable;
-        if (usable == 0) throw new InvalidDataException($"{name} has no row with a label or value that the model could predict");
+        string example = UnknownLabel.Describe(census.Example, draft.Target);
+        if (usable == 0) throw new InvalidDataException($"{name} has no row with a label or value that the model could predict{example}");
         long skipped = census.Rows.Skipped;
         if (skipped > 0) draft.Notices.Add(NoticeCode.BadRows, $"skipped {Plural.Count(skipped, "bad row")} of {name}");
         if (census.Unknown > 0)
         {
             draft.Notices.Add(NoticeCode.UnknownLabels,
-                $"the test metrics leave out {Plural.Count(census.Unknown, "row")} of {name} with labels unseen in training");
+                $"the test metrics leave out {Plural.Count(census.Unknown, "row")} of {name} with labels unseen in training{example}");
         }
 
         // A test row with a bad cell in a column that got no encoder is scored, but was skipped when the keys were read.
@@ -66,23 +69,29 @@ internal sealed class TestDataStage : StatisticStage<TestDataStage.Census>
         /// <summary>The number of further rows, whose label is not among the classes.</summary>
         public long Unknown { get; private set; }
 
+        /// <summary>One of those labels.</summary>
+        public string? Example { get; private set; }
+
         public void Add(RowBatch rows)
         {
             int unknown = RowKeys.CountOf(rows.Split.Roles, RowRole.LeftOut);
             Rows.Add(rows.Count - unknown, rows.Source.SkippedRows);
             Unknown += unknown;
+            if (unknown > 0) Example = UnknownLabel.Choose(Example, UnknownLabel.Find(rows.Split.Targets, row => rows.Target.Texts[row]));
         }
 
         public void Write(BinaryWriter writer)
         {
             Rows.Write(writer);
             writer.Write(Unknown);
+            writer.Write(Example ?? "");
         }
 
         public void Merge(BinaryReader other)
         {
             Rows.Merge(other);
             Unknown += other.ReadInt64();
+            if (other.ReadString() is [_, ..] label) Example = UnknownLabel.Choose(Example, label);
         }
     }
 }

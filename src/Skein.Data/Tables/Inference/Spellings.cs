@@ -44,8 +44,8 @@ internal sealed partial class Spellings(int capacity)
         if (type != ColumnType.Category) return null;
         bool hasLooseAccents = values.Exists(static value => value.AsSpan().ContainsAnyInRange('\u0300', '\u036F'));
         return values.GroupBy(value => Simplify(value, hasLooseAccents)).FirstOrDefault(static same => same.Count() > 1) is { } twins
-            ? $"has both {CellText.Quote(twins.First())} and {CellText.Quote(twins.Last())}, which differ only in letter case, spaces, a "
-                + "period or Unicode form, but are different categories"
+            ? $"has both {CellText.Quote(twins.First())} and {CellText.Quote(twins.Last())}, which are different categories; "
+                + "if they mean the same, write them alike"
             : null;
     }
 

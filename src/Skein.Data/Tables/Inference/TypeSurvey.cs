@@ -97,7 +97,7 @@ internal sealed class TypeSurvey(Table table, bool? infersTimeSpellings = null)
         ColumnType ofValues = statistics.InfersKeysFromValues ? ApplyRules(column, usesName: false, notices: []) : chosen;
         if (ofValues == chosen) return chosen;
         notices.Add(NoticeCode.ColumnType,
-            $"column '{statistics.Name}' is read as {chosen.ToName()} because of its name: if it holds no keys or codes, pass --column "
+            $"column '{statistics.Name}' is read as {chosen.ToName()} because of its name; otherwise pass --column "
             + ShellWord.Quote($"{statistics.Name}:{ofValues.ToName()}"));
         return chosen;
     }

@@ -31,7 +31,7 @@ internal static class FederatedWarning
         // The loss of a refit starts again.
         if (!run.Refitted && evidence.DescribeDivergence() is { } rise)
         {
-            return Warn(NoticeCode.DivergingLoss, rise, Blame(job, isUnstable: true));
+            return Warn(NoticeCode.DivergingLoss, rise, Advise(job, run, isUnstable: true));
         }
 
         // The shared part of personal models need not predict anything.
@@ -39,11 +39,12 @@ internal static class FederatedWarning
         bool isUnstable = !evidence.FitsTrainingData && (evidence.Curve.HasSpiked || HasExploded(run));
         if (evidence.DescribeChance() is { } chance && (isUnstable || !IsCutShort(job, run, evidence.Curve)))
         {
-            return Warn(NoticeCode.AtChance, chance, Blame(job, isUnstable));
+            return Warn(NoticeCode.AtChance, chance, Advise(job, run, isUnstable));
         }
 
         // Few rounds explain such a model, but the sites that receive it must still know.
-        return evidence.WarnOfNothingFound(IsShort(job) ? "too few rounds: train for longer" : Blame(job, isUnstable));
+        string longer = $"the run was short, so raise {(job.GrowsTrees ? "--trees" : "--rounds")}";
+        return evidence.WarnOfNothingFound(IsShort(job) && !isUnstable ? longer : Advise(job, run, isUnstable));
     }
 
     private static bool HasExploded(TrainSummary run)
@@ -61,16 +62,20 @@ internal static class FederatedWarning
         return run.Steps < (long)FewestSteps * run.ClientsPerRound || curve.IsStillFalling;
     }
 
-    private static string Blame(FederatedJob job, bool isUnstable)
+    private static string Advise(FederatedJob job, TrainSummary run, bool isUnstable)
     {
-        List<string> causes = [];
-        if (job.LearningRate is { } rate) causes.Add($"the learning rate: {(isUnstable ? "lower" : "remove")} --learning-rate {rate:G6}");
-        if (BlameTreeOptions(job.Spec) is { } options) causes.Add(options);
-        if (job.Privacy.Scope is not null) causes.Add("the noise of differential privacy: add clients or data, or allow a larger epsilon");
-        if (job.Compression is { } compression) causes.Add($"--compression {compression}: remove it");
-        bool hasOtherStrategy = job.Sized is null && job.Strategy != FederatedJob.DefaultStrategy;
-        if (hasOtherStrategy) causes.Add($"--strategy {job.Strategy}: try {FederatedJob.DefaultStrategy}");
-        if (causes.Count > 0) return string.Join("; or else ", causes);
-        return isUnstable ? "the learning rate: lower --learning-rate" : $"{UselessInputs}; or else too few rounds";
+        List<string> suspects = [];
+        if (job.Sized is null && job.Strategy != FederatedJob.DefaultStrategy && job.GivenStrategy is not null) suspects.Add("--strategy");
+        if (isUnstable && job.Compression is not null) suspects.Add("--compression");
+        string? defaults = AdviseDefaults(job.Spec, suspects);
+        if (job.Privacy.Scope is not null)
+        {
+            const string Noise = "rule out the noise of differential privacy: add clients or data, or allow a larger epsilon";
+            return defaults is null ? Noise : $"{defaults}, and {Noise}";
+        }
+
+        if (defaults is not null) return defaults;
+        if (isUnstable && !job.GrowsTrees) return $"use a --learning-rate below {run.TrainingPlan?.LearningRate:G6}";
+        return (job.Schema is null ? null : AdviseNetwork(job.Spec)) ?? CheckInputs;
     }
 }

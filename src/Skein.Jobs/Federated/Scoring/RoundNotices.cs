@@ -76,6 +76,6 @@ internal static class RoundNotices
         if (hasOtherLoss && lowest.Accuracy < saved.Accuracy + MinAccuracyGap) return;
         NoticeLog.Raise(NoticeCode.WorseRound,
             $"round {index + 1} was better than the saved model (test loss {lowest.Loss:G4}, against {saved.Loss:G4}): "
-            + (best is null ? "lower --rounds or the learning rate" : "the validation rows are too few or unlike the test rows"));
+            + (best is null ? $"pass --rounds {index + 1} to stop there" : "the validation rows, which chose the model, disagree"));
     }
 }

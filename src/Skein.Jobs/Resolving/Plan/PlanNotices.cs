@@ -8,6 +8,9 @@ internal static class PlanNotices
     // With fewer samples, a worker's step is mostly overhead and communication.
     private const int UsefulShare = 4;
 
+    // A rate that is only a little lower diverges again.
+    private const int RateDivisor = 3;
+
     /// <summary>Returns the notices about a job that has a plan.</summary>
     public static IEnumerable<Notice> List(PreparedJob job)
     {
@@ -23,8 +26,14 @@ internal static class PlanNotices
     public static string AdviseLowerRate(PreparedJob job)
     {
         bool hasDefaultMuon = job is { Plan.Optimizer: OptimizerChoice.MuonName, Spec.Optimizer: null };
-        return $"use {(hasDefaultMuon ? "--optimizer muon with " : "")}a --learning-rate below {job.Plan.LearningRate:G6}";
+        double lower = Math.Min(FindDefaultRate(job), job.Plan.LearningRate / RateDivisor);
+        return $"use {(hasDefaultMuon ? "--optimizer muon with " : "")}a --learning-rate below {job.Plan.LearningRate:G6}, "
+            + $"such as {lower:G2}";
     }
+
+    /// <summary>Returns the rate that a job's optimizer would get without <c>--learning-rate</c>.</summary>
+    public static double FindDefaultRate(PreparedJob job) =>
+        PlanBuilder.Build(job.Plan.Choice!, job.Size, job.Spec with { LearningRate = null }, job.Layout).LearningRate;
 
     private static Notice? NoteClassic(PreparedJob job)
     {

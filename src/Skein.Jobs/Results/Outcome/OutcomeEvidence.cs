@@ -1,7 +1,7 @@
 using Skein.Data.Detection;
 using Skein.Data.Segmentation;
-using Skein.Hosting.Observability;
 using Skein.Workloads;
+using Skein.Workloads.Tasks;
 
 namespace Skein.Jobs;
 
@@ -17,8 +17,8 @@ internal sealed class OutcomeEvidence(TrainSummary run, Guessing? guessing)
     /// <summary>Nobody expects a good model of fewer steps.</summary>
     public const int FewestSteps = 50;
 
-    /// <summary>The cause to name if no setting is suspect.</summary>
-    public const string UselessInputs = "inputs that do not predict the target: check the data, or try another --model";
+    /// <summary>The advice that remains if the job has the default settings.</summary>
+    public const string CheckInputs = "check that the inputs can predict the target";
 
     // Fewer test labels prove nothing.
     private const int FewestLabels = 50;
@@ -33,6 +33,12 @@ internal sealed class OutcomeEvidence(TrainSummary run, Guessing? guessing)
     // If one class is more frequent, a good model may have the accuracy of guessing too.
     private const double EvenShare = 0.6;
 
+    private static readonly string[] OptimizerOptions =
+    [
+        "--optimizer", "--server-optimizer", "--learning-rate", "--lr-schedule", "--warmup-steps", "--decay-steps", "--weight-decay",
+        "--max-gradient-norm", "--tree-option",
+    ];
+
     public LossCurve Curve { get; } = new(run.LossHistory, run.GuessingLoss);
 
     public bool FitsTrainingData => run.TrainLoss < (1 - MinLossGain) * run.GuessingLoss;
@@ -42,12 +48,23 @@ internal sealed class OutcomeEvidence(TrainSummary run, Guessing? guessing)
     /// <summary>Returns whether a workload's loss is a cross-entropy. A program's own may have any loss function.</summary>
     public static bool HasLogLoss(string workload) => Workload.Registered.All(registered => registered.Name != workload);
 
-    public static Notice Warn(NoticeCode code, string evidence, string cause) =>
-        new(code, $"{evidence}; {OutcomeChecks.LikelyCause}{cause}");
+    /// <summary>Returns a warning that <c>skein diagnose</c> can split at its first semicolon.</summary>
+    public static Notice Warn(NoticeCode code, string evidence, string advice) => new(code, $"{evidence}; {advice}");
 
-    /// <summary>Names the tree options of a job as a cause; null if it has none.</summary>
-    public static string? BlameTreeOptions(JobSpec spec) =>
-        spec.TreeOptions is [_, ..] options ? $"--tree-option {string.Join(", ", options)}: try the defaults" : null;
+    /// <summary>Advises a run without the options that change how a job learns; null if it has none.</summary>
+    /// <remarks>One run cannot show whether such an option is at fault, or in which direction. The defaults are known to learn.</remarks>
+    /// <param name="spec">The job.</param>
+    /// <param name="others">Further options of the job that are suspect.</param>
+    public static string? AdviseDefaults(JobSpec spec, params IEnumerable<string> others)
+    {
+        string[] given = [.. OptimizerOptions.Where(spec.Has), .. others];
+        return given is [] ? null : $"compare with a run without {string.Join(" and ", given)}";
+    }
+
+    /// <summary>Advises a network to a job that has chosen a linear model of its table; otherwise null.</summary>
+    public static string? AdviseNetwork(JobSpec spec) => spec.InitFrom is null && TaskRegistry.FindNonLinear(spec.Model) is { } network
+        ? $"compare with --model {network}, which also learns non-linear effects"
+        : null;
 
     /// <summary>Describes a training loss that has ended far above an earlier level; otherwise null.</summary>
     public string? DescribeDivergence()
@@ -63,8 +80,8 @@ internal sealed class OutcomeEvidence(TrainSummary run, Guessing? guessing)
         HasEnoughLabels && CompareWithChance() is { } figures ? $"the model is hardly better than guessing ({figures})" : null;
 
     /// <summary>Warns of a model that misses nearly all positive rows, masks or objects; otherwise null.</summary>
-    /// <param name="cause">The likely cause, unless the model ranks well and only its threshold is wrong.</param>
-    public Notice? WarnOfNothingFound(string cause)
+    /// <param name="advice">The advice, unless the model ranks well and only its threshold is wrong.</param>
+    public Notice? WarnOfNothingFound(string advice)
     {
         if (run.TestMetrics is not { } metrics) return null;
         // Without an AUC, the test rows have nothing to find.
@@ -72,15 +89,24 @@ internal sealed class OutcomeEvidence(TrainSummary run, Guessing? guessing)
         string[] names = judgesClasses ? ["f1"] : [MaskOverlap.DiceName, AveragePrecision.Map50];
         if (Array.Find(names, name => metrics.GetValueOrDefault(name, double.NaN) < MinFound) is not { } metric) return null;
         bool hasThreshold = run.TestCharts is not { Labels.Count: > 2 };
-        if (auc >= MinAuc && hasThreshold) cause = $"the decision threshold, since the auc is {auc:0.000}: pass a lower --threshold";
+        if (auc >= MinAuc && hasThreshold) advice = $"its auc is {auc:0.000}, so pass a lower --threshold{SuggestThreshold()}";
         string figure = $"{metric} {metrics[metric]:0.000}";
-        return Warn(NoticeCode.FindsNothing, $"the model finds next to nothing in the held-out data ({figure})", cause);
+        return Warn(NoticeCode.FindsNothing, $"the model finds next to nothing in the held-out data ({figure})", advice);
     }
 
     /// <summary>Describes a test loss far above that of guessing; otherwise null.</summary>
     public string? DescribeOverconfidence() => HasEnoughLabels && Verdict.HasLossFarAboveGuessing(run)
         ? $"the model's probabilities are worse than guessing (held-out loss {run.TestLoss:G3} against {run.GuessingLoss:G3})"
         : null;
+
+    // A model that ranks well gives most positive rows a probability above the share of their class.
+    private string SuggestThreshold()
+    {
+        if (run.TestCharts is not { PositiveLabel: { } positive } charts) return "";
+        long positives = charts.Confusion.Where((_, label) => charts.Labels[label] == positive).Sum(static row => row.Sum());
+        double share = (double)positives / charts.Confusion.Sum(static row => row.Sum());
+        return share < (run.DecisionThreshold ?? 0.5) ? $", such as {share:G2}" : "";
+    }
 
     /// <summary>Returns the figures that show a model at chance; null for a better one, and for a task without such a measure.</summary>
     private string? CompareWithChance()

@@ -7,7 +7,11 @@ using static Skein.Jobs.OutcomeEvidence;
 
 namespace Skein.Jobs;
 
-/// <summary>Warns of a model whose training has diverged or has taught it nothing, and names the likely cause.</summary>
+/// <summary>Warns of a model whose training has diverged or has taught it nothing, and advises what to try next.</summary>
+/// <remarks>
+/// Only a loss that rose or spiked is evidence for a lower learning rate, or against a lossy method. A loss that stands still looks the
+/// same for a rate that is too low, a model that is too simple, and inputs that say nothing, so its warning names no cause.
+/// </remarks>
 /// <param name="job">The job.</param>
 /// <param name="run">Its summary, with the test scores.</param>
 /// <param name="guessing">The scores of guessing; null if the labels are not classes or tokens.</param>
@@ -16,9 +20,10 @@ internal sealed class TrainingOutcome(PreparedJob job, TrainSummary run, Guessin
     // With usual options, a boosted loss never exceeds that of guessing by this much, even with class weights.
     private const double Overshoot = 2;
 
-    private readonly OutcomeEvidence evidence = new(run, guessing);
+    // A rate below this share of the default explains a standstill.
+    private const double TinyRate = 0.1;
 
-    private double UsualRate => OptimizerChoice.LearningRateOf(job.Plan.Optimizer, job.Plan.Choice!.Recipe.Settings);
+    private readonly OutcomeEvidence evidence = new(run, guessing);
 
     private bool IsLearnerCutShort => job.Spec is { MaxSteps: < FewestSteps } or { Trees: < FewestSteps } or { PauseAt: not null };
 
@@ -34,12 +39,13 @@ internal sealed class TrainingOutcome(PreparedJob job, TrainSummary run, Guessin
         var outcome = new TrainingOutcome(job, run, guessing);
         Notice? warning = job.Network is null ? outcome.JudgeLearner() : outcome.JudgeNetwork();
         warning ??= outcome.JudgeFindings();
-        return warning is null ? run : run.With([warning]);
+        if (warning is not null) run = run.With([warning]);
+        return CopiedRows.WarnOfInflatedScore(job, run) is { } copies ? run.With([copies]) : run;
     }
 
-    /// <summary>Names a job's lossy options with their remedies, on any rank; null if it has none.</summary>
-    public static string? BlameOptions(ValidatedJob job) =>
-        new RunMethods(JsonSerializer.SerializeToElement(TrainConfiguration.Of(job), TrainSummary.Json)).BlameLossyMethods();
+    /// <summary>Advises how to rule out a job's lossy options, on any rank; null if it has none.</summary>
+    public static string? AdviseOnLossyOptions(ValidatedJob job) =>
+        new RunMethods(JsonSerializer.SerializeToElement(TrainConfiguration.Of(job), TrainSummary.Json)).AdviseOnLossyMethods();
 
     private static Guessing? ScoreGuessing(PreparedJob job, TrainSummary run, TaskScore? score)
     {
@@ -53,11 +59,10 @@ internal sealed class TrainingOutcome(PreparedJob job, TrainSummary run, Guessin
     // Trees and blends stop when they cease to improve, so few steps excuse only a run that an option has ended.
     private Notice? JudgeLearner()
     {
-        string? options = BlameTreeOptions(job.Spec);
-        if (options is not null && DescribeOvershoot() is { } rise) return Warn(NoticeCode.DivergingLoss, rise, options);
-        if (evidence.DescribeChance() is not { } chance) return null;
-        string cause = options is null ? UselessInputs : $"{options}; or else {UselessInputs}";
-        return IsLearnerCutShort ? null : Warn(NoticeCode.AtChance, chance, cause);
+        string? defaults = AdviseDefaults(job.Spec);
+        if (defaults is not null && DescribeOvershoot() is { } rise) return Warn(NoticeCode.DivergingLoss, rise, defaults);
+        if (IsLearnerCutShort || evidence.DescribeChance() is not { } chance) return null;
+        return Warn(NoticeCode.AtChance, chance, defaults ?? CheckInputs);
     }
 
     // The first loss of trees is measured after their first round, which may have diverged already.
@@ -69,20 +74,23 @@ internal sealed class TrainingOutcome(PreparedJob job, TrainSummary run, Guessin
     {
         // Pruning raises the loss on purpose.
         string? rise = job.Spec.Sparsity is null ? evidence.DescribeDivergence() : null;
-        if (rise is not null) return Warn(NoticeCode.DivergingLoss, rise, BlameInstability());
+        if (rise is not null) return Warn(NoticeCode.DivergingLoss, rise, AdviseOnInstability());
 
-        string? chance = evidence.DescribeChance();
-        if (chance is not null && evidence.Curve.HasSpiked) return Warn(NoticeCode.AtChance, chance, BlameInstability());
-        if (chance is not null) return IsCutShort() ? null : Warn(NoticeCode.AtChance, chance, BlameStandstill());
+        if (evidence.DescribeChance() is { } chance)
+        {
+            return evidence.Curve.HasSpiked || !IsCutShort() ? Warn(NoticeCode.AtChance, chance, AdviseOnPoorNetwork()) : null;
+        }
+
         if (evidence.DescribeOverconfidence() is not { } loss || run.Steps < FewestSteps) return null;
-        if (evidence.FitsTrainingData) return Warn(NoticeCode.Overconfident, loss, BlameOverfitting());
-        return IsCutShort() ? null : Warn(NoticeCode.Overconfident, loss, BlameStandstill());
+        if (!evidence.FitsTrainingData) return IsCutShort() ? null : Warn(NoticeCode.Overconfident, loss, AdviseOnPoorNetwork());
+        string advice = $"its training loss is only {run.TrainLoss:G3}, so add training data that resembles the held-out data";
+        return Warn(NoticeCode.Overconfident, loss, advice);
     }
 
     private Notice? JudgeFindings()
     {
-        bool isTrial = job.Network is null ? IsLearnerCutShort : run.Steps < FewestSteps;
-        return isTrial ? null : evidence.WarnOfNothingFound($"too little training; or else {UselessInputs}");
+        if (job.Network is null) return IsLearnerCutShort ? null : evidence.WarnOfNothingFound(AdviseDefaults(job.Spec) ?? CheckInputs);
+        return run.Steps < FewestSteps ? null : evidence.WarnOfNothingFound(AdviseOnPoorNetwork());
     }
 
     private bool IsCutShort()
@@ -92,21 +100,32 @@ internal sealed class TrainingOutcome(PreparedJob job, TrainSummary run, Guessin
         return hasGivenLength && (run.Steps <= job.Plan.WarmupSteps || evidence.Curve.IsStillFalling);
     }
 
-    private string BlameInstability()
+    private string AdviseOnInstability()
     {
-        string rate = $"the learning rate: {PlanNotices.AdviseLowerRate(job)}";
-        if (RunMethods.Read(run.RunDirectory).BlameLossyMethods() is not { } lossy) return rate;
-        return job.Spec.LearningRate > UsualRate ? $"{rate}; or else {lossy}" : $"{lossy}; or else {rate}";
+        string lower = PlanNotices.AdviseLowerRate(job);
+        if (RunMethods.Read(run.RunDirectory).AdviseOnLossyMethods() is not { } lossy) return lower;
+        bool hasHighRate = job.Spec.LearningRate > PlanNotices.FindDefaultRate(job);
+        return hasHighRate ? $"{lower}; {OutcomeChecks.Otherwise} {lossy}" : $"{lossy}; {OutcomeChecks.Otherwise} {lower}";
     }
 
-    private string BlameStandstill()
+    private string AdviseOnPoorNetwork()
     {
-        if (job.Spec.LearningRate < UsualRate / 10) return $"the learning rate: raise --learning-rate towards {UsualRate:G6}";
-        bool isLossy = RunMethods.Read(run.RunDirectory).BlameLossyMethods() is not null;
-        if (isLossy || job.Spec.LearningRate > UsualRate) return BlameInstability();
-        if (evidence.FitsTrainingData) return BlameOverfitting();
-        return run.Perplexity is null ? $"{UselessInputs} or --learning-rate" : "too little training: add text, or raise --epochs";
-    }
+        if (evidence.Curve.HasSpiked) return $"the loss spiked, so {AdviseOnInstability()}";
+        if (evidence.FitsTrainingData) return $"it fits only its training data (loss {run.TrainLoss:G3}), so {CheckInputs}";
 
-    private string BlameOverfitting() => $"overfitting, since the training loss is {run.TrainLoss:G3}: add data, or use fewer --epochs";
+        // The default rate of another optimizer than the recipe's is not tuned for the model.
+        double defaultRate = PlanNotices.FindDefaultRate(job);
+        bool hasTunedOptimizer = job.Plan.Optimizer == job.Plan.Choice!.Recipe.Settings.Optimizer;
+        if (hasTunedOptimizer && job.Spec.LearningRate < TinyRate * defaultRate)
+        {
+            return $"raise --learning-rate to its default of {defaultRate:G2}";
+        }
+
+        if (AdviseDefaults(job.Spec) is { } defaults) return defaults;
+        if (job.Task.Traits.EncodesRows && !IsCutShort() && AdviseNetwork(job.Spec) is { } network) return network;
+
+        bool hasStoppedEarly = run.Steps < job.Plan.Steps;
+        if (hasStoppedEarly || !evidence.Curve.IsStillFalling) return CheckInputs;
+        return $"the loss was still falling, so raise {(job.Plan.Steps < job.Plan.ScheduledSteps ? "--max-steps" : "--epochs")}";
+    }
 }
