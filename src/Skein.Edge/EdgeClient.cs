@@ -146,7 +146,15 @@ public sealed partial class EdgeClient : IDisposable
         using var trainer = new OnnxTrainer(package, samples, options, served);
         device.CompactScorer = trainer.ScoreAsync;
         await Task.Run(() => samples.Load(options.TestData, cancellationToken), cancellationToken).ConfigureAwait(false);
-        return await device.RunAsync(trainer, cancellationToken).ConfigureAwait(false);
+        await Task.Run(() => data.CheckEmptyCells(JobSchema.ListNeverEmpty(run)), cancellationToken).ConfigureAwait(false);
+        int rounds = await device.RunAsync(trainer, cancellationToken).ConfigureAwait(false);
+        if (device.Statement is not null && package.Manifest.Labels.Count > 0 && !ModelThreshold.Calibrates(device.Settings))
+        {
+            connection.Logger.LogWarning(
+                "this model's scores are not calibrated probabilities, because training with differential privacy distorts them");
+        }
+
+        return rounds;
     }
 
     private void Store(Dictionary<string, string?>[] added)

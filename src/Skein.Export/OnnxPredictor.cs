@@ -45,9 +45,17 @@ public static class OnnxPredictor
     {
         if (!Path.Exists(path)) throw new FileNotFoundException($"{path} does not exist: create it with skein export", path);
         // A predictor's workers are the parallelism.
-        return OnnxModel.Open(path, threads: 1).HandTo(model => model.Metadata.TryGetValue(OnnxModel.DescriptionKey, out string? json)
-            ? create(model, ModelDescription.Parse(Encoding.UTF8.GetBytes(json), $"the metadata of {path}"))
-            : throw new InvalidDataException(
-                $"{path} was not written by skein export, so its columns and labels are unknown: run it with Skein.Edge.OnnxModel"));
+        return OnnxModel.Open(path, threads: 1).HandTo(model =>
+        {
+            if (!model.Metadata.TryGetValue(OnnxModel.DescriptionKey, out string? json))
+            {
+                throw new InvalidDataException(
+                    $"{path} was not written by skein export, so its columns and labels are unknown: run it with Skein.Edge.OnnxModel");
+            }
+
+            var description = ModelDescription.Parse(Encoding.UTF8.GetBytes(json), $"the metadata of {path}");
+            UncalibratedScores.Report(description);
+            return create(model, description);
+        });
     }
 }

@@ -232,7 +232,7 @@ public sealed partial class DeviceClient : IDisposable
                         .ConfigureAwait(false);
                 }
 
-                Settings = [.. finished.Settings];
+                Settings = [.. finished.Settings, .. finished.Calibration];
                 Statement = finished.HasPrivacyStatement ? PrivacyStatements.Parse(finished.PrivacyStatement) : null;
                 if (Statement is not null) policy.Record(Statement);
                 trainer.Finish(last);

@@ -1,6 +1,7 @@
 using System.Globalization;
 using System.Text.Json.Nodes;
 using Skein.Data.Csv;
+using Skein.Data.Schemas;
 
 namespace Skein.Data;
 
@@ -27,7 +28,7 @@ internal sealed class ColumnMonitor
     private readonly (double Low, double High)[] ranges = [];
     private readonly Dictionary<string, int> known = [];
     private readonly string[] categories = [];
-    private readonly bool expectsMissing, isUnscaled, isOfDetector, findsSpikes, keepsMissingWords, isUnused;
+    private readonly bool isUnscaled, isOfDetector, findsSpikes, keepsMissingWords, isUnused;
     private readonly double margin = Margin;
     private readonly int length;
     private readonly NgramVocabulary? ngrams;
@@ -80,8 +81,9 @@ internal sealed class ColumnMonitor
         isUnused = (bool?)encoder["is_unused"] == true;
         if (isUnused) ranges = [];
 
-        expectsMissing = (bool?)encoder["flags_missing"] == true || known.ContainsKey("") || Reading?.HasMissing == true;
-        expectsMissing |= findsSpikes && !reading!.Window!.Columns.Contains(Name);
+        ExpectsMissing = (bool?)encoder["flags_missing"] == true || known.ContainsKey("") || Reading?.HasMissing == true;
+        ExpectsMissing |= (bool?)encoder[SchemaFields.MayBeEmpty] == true;
+        ExpectsMissing |= findsSpikes && !reading!.Window!.Columns.Contains(Name);
 
         double Number(string field) => (double?)encoder[field] ?? double.NaN;
         IEnumerable<JsonNode> List(string field) => (encoder[field]?.AsArray() ?? []).OfType<JsonNode>();
@@ -103,6 +105,9 @@ internal sealed class ColumnMonitor
 
     /// <summary>The column's notation in the training data; null if the model does not record it.</summary>
     public ColumnReading? Reading { get; }
+
+    /// <summary>Whether missing values are usual in the column.</summary>
+    public bool ExpectsMissing { get; }
 
     /// <summary>Whether new data may lack the column, whose values then count as missing: a detector's machine or clock.</summary>
     public bool IsOptional { get; }
@@ -249,7 +254,7 @@ internal sealed class ColumnMonitor
     {
         Interlocked.Increment(ref rows);
         if (isMissing) Interlocked.Increment(ref empty);
-        unusual = isMissing && !expectsMissing ? Count(UnusualKind.Missing) : null;
+        unusual = isMissing && !ExpectsMissing ? Count(UnusualKind.Missing) : null;
         return isMissing;
     }
 

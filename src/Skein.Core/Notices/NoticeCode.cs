@@ -809,10 +809,18 @@ internal enum NoticeCode
     /// <summary>
     /// Under differential privacy, the result lacks its held-out metrics or its tuned threshold, or the metrics clip large errors. The run
     /// may also have saved its last round instead of its best one. Exact sums over the sites' rows would break the guarantee, and noisy
-    /// sums need enough rows. Add sites, or allow a larger epsilon in a new run. You can also set <c>--threshold</c> yourself, and each
-    /// site can score the model with <c>--compare</c>. See the <see href="../federate/privacy.md">guide to privacy</see>.
+    /// sums need enough rows. Add data, or allow a larger epsilon in a new run. Each site can score the model on new rows with
+    /// <c>skein evaluate</c>, or join the next run with <c>--compare</c>. See the
+    /// <see href="../federate/privacy.md">guide to privacy</see>.
     /// </summary>
     [Warning(IsOperational = true, IsPublishable = true)] WithheldScore,
+
+    /// <summary>
+    /// A classifier was trained with differential privacy, and Skein could not calibrate it. Its scores still rank the rows, but they may
+    /// be several times too low or too high as probabilities. To get probabilities, calibrate the scores on labeled data that you may use.
+    /// The <see href="../federate/privacy.md#calibrated-probabilities">guide to privacy</see> says which models Skein calibrates.
+    /// </summary>
+    [Warning(IsOperational = true, IsPublishable = true)] UncalibratedScores,
 
     /// <summary>
     /// The shared model may reveal more about one patient or other group than the schema's <c>min_count</c> or epsilon suggests. If an

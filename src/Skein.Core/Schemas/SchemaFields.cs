@@ -14,6 +14,9 @@ internal sealed class SchemaFields
     /// <summary>The size limit of a schema file, in bytes.</summary>
     public const int SizeLimit = 8 << 20;
 
+    /// <summary>A column's field in a schema, and in a federated model's preprocessing.</summary>
+    public const string MayBeEmpty = "may_be_empty";
+
     private readonly Dictionary<string, JsonElement> unread = new(StringComparer.OrdinalIgnoreCase);
     private readonly SortedSet<string> known = new(StringComparer.Ordinal);
     private readonly string source;
@@ -35,6 +38,11 @@ internal sealed class SchemaFields
     public static StoredFormat Format { get; } = new("skein-schema", 1);
 
     public string Owner { get; set; }
+
+    /// <summary>Returns the warning of a party that has empty cells in a column that the schema calls never empty.</summary>
+    public static string DescribeEmptyCells(string column, int cells) =>
+        $"'{column}' has {Plural.Count(cells, "empty cell")} here, but the schema says that it is never empty, so the model cannot learn "
+        + $"from that: check the export, or have its '{MayBeEmpty}' set to true in the schema of a new training";
 
     /// <summary>Reads a schema file in UTF-8, UTF-16 or Windows-1252.</summary>
     /// <exception cref="InvalidDataException">The file is too large.</exception>

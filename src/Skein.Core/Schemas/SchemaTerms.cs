@@ -94,7 +94,7 @@ internal sealed record SchemaTerms(
             Length = type is "vector" or "text" or "sequence" ? length ?? SchemaFields.DefaultTokens : 0,
             HasTime = fields.Flag("has_time") ?? false,
         };
-        fields.End("min", "max", "day_first");
+        fields.End("min", "max", "day_first", SchemaFields.MayBeEmpty);
         return column;
     }
 

@@ -60,6 +60,11 @@ public sealed record Target(string Name)
     [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
     public string? Metric { get; init; }
 
+    /// <summary>Of two classes, what <see cref="Decode"/> applies to a private model's logits; null for other models.</summary>
+    [JsonInclude]
+    [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
+    internal LogOddsCalibration? Calibration { get; init; }
+
     /// <summary>Whether there are classes.</summary>
     [JsonIgnore]
     public bool IsClassification => Labels.Count > 0;
@@ -75,6 +80,8 @@ public sealed record Target(string Name)
 
     /// <summary>Whether the <see cref="Metric"/> depends on the threshold.</summary>
     internal bool OptimizesDecisions => Labels.Count == 2 && Metric is "f1" or "accuracy";
+
+    internal bool HasValidCalibration => Calibration is null || (Calibration.IsValid && Labels.Count == 2);
 
     /// <summary>The number that a regression's baseline predicts.</summary>
     internal float Baseline => Mean ?? Center;
@@ -105,6 +112,7 @@ public sealed record Target(string Name)
         for (int start = 0; start < outputs.Length; start += Width)
         {
             Span<float> logits = outputs.Slice(start, Width);
+            Calibration?.Apply(logits, PositiveClass);
             float largest = float.NegativeInfinity;
             foreach (float logit in logits) largest = Math.Max(largest, logit);
             double sum = 0;
@@ -125,6 +133,7 @@ public sealed record Target(string Name)
     /// <exception cref="ArgumentException">The properties, which may come from a damaged file, contradict each other.</exception>
     internal void Validate()
     {
+        if (!HasValidCalibration) throw new ArgumentException($"the calibration of '{Name}' needs two classes and a scale above 0");
         bool areClassesValid = Labels.Count != 1 && Labels.OfType<string>().Distinct().Count() == Labels.Count
             && (Shares.Count == 0 || Shares.Count == Labels.Count) && PositiveClass is 0 or 1 && (Threshold is null || Labels.Count == 2);
         if (!areClassesValid || !float.IsFinite(Center) || !float.IsFinite(Spread) || Spread <= 0)

@@ -19,7 +19,7 @@ internal static class TargetFit
         string[] labels = [.. classes.Select(static entry => entry.Label)];
         Target target = initial is null
             ? new(name) { Labels = labels, PositiveClass = PositiveOf(classes) }
-            : Extend(initial, labels, notices);
+            : Extend(initial with { Calibration = null }, labels, notices);
         var lookup = new LabelLookup(target.Labels);
         var rows = new long[target.Width];
         foreach ((string label, long count) in classes) rows[lookup.IndexOf(label)] += count;

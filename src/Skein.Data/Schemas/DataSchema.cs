@@ -53,7 +53,7 @@ public sealed record DataSchema
 
     /// <summary>
     /// Drafts a schema from one partner's table. It discloses the columns' names and types, all labels, a rounded range that holds 98% of
-    /// each number or date column, and the categories and words that occur in at least five rows.
+    /// each number or date column, the categories and words that occur in at least five rows, and the columns with as many empty cells.
     /// </summary>
     /// <exception cref="InvalidDataException">The table is bad, or its target is absent or constant.</exception>
     public static DataSchema Infer(Table table, TableTask task)
@@ -162,6 +162,12 @@ public sealed record SchemaColumn(string Name, ColumnType Type)
 
     /// <summary>Whether the time of day of a date column is a feature.</summary>
     public bool HasTime { get; init; }
+
+    /// <summary>
+    /// Whether an input may have empty cells, which the model then tells from all values. If false, a site that has some is warned.
+    /// Default null: true under differential privacy, and otherwise if any site has some.
+    /// </summary>
+    public bool? MayBeEmpty { get; init; }
 
     /// <summary>Whether the model reads 01/02/2024 as 1 February in a file that allows both orders; null refuses it.</summary>
     internal bool? DayFirst { get; init; }

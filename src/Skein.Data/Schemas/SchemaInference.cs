@@ -33,7 +33,7 @@ internal static class SchemaInference
         ColumnProfile own = profile.Columns.First(column => column.Name == name);
         own = own with { Type = isClassification ? ColumnType.Identifier : ColumnType.Number };
         SchemaColumn[] columns = Describe(table, [.. profile.Columns.Where(column => column.Name != name), own], groups);
-        DataSchema schema = isClassification ? WithLabels(target) : new DataSchema { Target = columns[^1] };
+        DataSchema schema = isClassification ? WithLabels(target) : new DataSchema { Target = columns[^1] with { MayBeEmpty = null } };
         return Checked(schema with { Columns = columns[..^1] }, table);
     }
 
@@ -70,6 +70,7 @@ internal static class SchemaInference
         private readonly NumberSketch sketch = new();
         private readonly ValueCounts counts = new();
         private bool hasTime;
+        private long emptyCells;
 
         public ColumnProfile Profile => profile;
 
@@ -77,7 +78,12 @@ internal static class SchemaInference
         {
             for (int row = 0; row < cells.Length; row++)
             {
-                if (cells.IsMissing(row)) continue;
+                if (cells.IsMissing(row))
+                {
+                    emptyCells++;
+                    continue;
+                }
+
                 switch (profile.Type)
                 {
                     case ColumnType.Number or ColumnType.DateTime:
@@ -103,6 +109,9 @@ internal static class SchemaInference
         {
             IEnumerable<string> values = counts.FindTopByCount(MaxValues, MinimumCount).Where(value => shared?.Contains(value) != false);
             SchemaColumn plain = column with { Length = 0, Values = [.. values.Order(StringComparer.Ordinal)] };
+
+            // Other sites may have empty cells where this table has none, so a draft never says false.
+            if (emptyCells >= MinimumCount && profile.Type != ColumnType.Identifier) plain = plain with { MayBeEmpty = true };
             if (profile.Type is ColumnType.Text or ColumnType.Sequence)
             {
                 int usual = sketch.Count == 0 ? 1 : (int)sketch.Quantiles(1 - Tail)[0];

@@ -126,6 +126,7 @@ internal sealed class SchemaReader(string source)
             Values = fields.Texts("values") ?? [],
             HasTime = fields.Flag("has_time") ?? false,
             DayFirst = fields.Flag("day_first"),
+            MayBeEmpty = fields.Flag(SchemaFields.MayBeEmpty),
         };
         int? length = fields.Integer("length", 1, column.Type == ColumnType.Vector ? LongestVector : TokenEncoder.LongestInput);
         column = column.Type switch

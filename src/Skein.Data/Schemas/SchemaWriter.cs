@@ -14,7 +14,7 @@ internal static class SchemaWriter
         bool isClassification = schema.Target.Type == ColumnType.Category;
         IEnumerable<(string, JsonNode?)> target = isClassification
             ? [("name", schema.Target.Name), ("labels", ListOf(schema.Target.Values)), ("positive", schema.PositiveLabel)]
-            : FieldsOf(schema.Target).Where(static field => field.Name != "type");
+            : FieldsOf(schema.Target).Where(static field => field.Name is not ("type" or SchemaFields.MayBeEmpty));
         List<string> lines =
         [
             $"\"format\": \"{SchemaFields.Format.Name}\"", $"\"version\": {SchemaFields.Format.Version}",
@@ -54,7 +54,7 @@ internal static class SchemaWriter
         [
             ("name", column.Name), ("type", column.Type.ToName()), ("length", column.Length > 0 ? column.Length : null),
             ("min", Bound(column.Minimum)), ("max", Bound(column.Maximum)), ("has_time", column.HasTime ? true : null),
-            ("day_first", column.DayFirst),
+            ("day_first", column.DayFirst), (SchemaFields.MayBeEmpty, column.MayBeEmpty),
             ("values", column.Type is ColumnType.Category or ColumnType.Text or ColumnType.Sequence ? ListOf(column.Values) : null),
         ];
 

@@ -93,7 +93,8 @@ internal sealed partial class DeviceModel(string folder, long largest, ILogger l
             throw new FederatedException($"published model {offer.Number} is damaged at the coordinator, so this device keeps its model");
         }
 
-        Save(package.ModelWith(MemoryMarshal.Cast<byte, float>(parameters)), [.. offer.Settings], PublishedModel.Of(offer));
+        byte[] model = package.ModelWith(MemoryMarshal.Cast<byte, float>(parameters));
+        Save(model, [.. offer.Settings, .. offer.Calibration], PublishedModel.Of(offer));
 
         Task<byte[]?> DownloadAsync(byte[] stored, PublishedFile file) =>
             coordinator.DownloadPackageAsync(stored, largest, cancellationToken, offer.Number, file);

@@ -1,5 +1,6 @@
 using Microsoft.Extensions.Logging;
 using Skein.Data.Csv;
+using Skein.Data.Schemas;
 using Skein.Edge.Inputs;
 using Skein.Federated.Devices;
 using Skein.Federated.Statistics;
@@ -87,6 +88,16 @@ internal sealed class LocalData(string? file, RecordLog records, ILogger logger)
                 where !row.Second
                 select row.First;
             return training.Concat(Enumerable.Repeat(missing, count)).Take(count);
+        }
+    }
+
+    /// <summary>Warns of empty cells in the columns that the federation's schema calls never empty.</summary>
+    public void CheckEmptyCells(string[] neverEmpty)
+    {
+        foreach (string name in neverEmpty)
+        {
+            int empty = Read(rows => RawInputs.Texts(rows, name).Count(string.IsNullOrEmpty), StatisticsBatch).Sum();
+            if (empty > 0) Notify(SchemaFields.DescribeEmptyCells(name, empty));
         }
     }
 

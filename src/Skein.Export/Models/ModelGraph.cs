@@ -43,7 +43,7 @@ internal sealed class ModelGraph
     /// <summary>What the model predicts; null if the file returns the network's output unchanged.</summary>
     public Target? Target { get; }
 
-    /// <summary>Whether a model of two classes decides by <see cref="ModelThreshold.Initializer"/>, which a device replaces.</summary>
+    /// <summary>Whether a model of two classes has the initializers of <see cref="ModelThreshold"/>, which a device replaces.</summary>
     public bool HasOpenThreshold { get; init; }
 
     public bool IsLanguageModel => description.Task == ModelTasks.LanguageModel;
@@ -87,7 +87,7 @@ internal sealed class ModelGraph
         }
         else if (Target.IsClassification)
         {
-            Value probabilities = result.Cast(DataType.Float).Op("Softmax");
+            Value probabilities = Calibrate(Target, result.Cast(DataType.Float)).Op("Softmax");
             graph.Output(Prediction, graph.Strings(Target.Labels, "/labels").Gather(Decide(Target, probabilities), 0), BatchAxis);
             graph.Output(Probabilities, probabilities, BatchAxis, (long)Target.Width);
         }
@@ -104,6 +104,17 @@ internal sealed class ModelGraph
         if (Target is { IsClassification: true }) metadata["labels"] = JsonSerializer.Serialize(Target.Labels);
         if (description.PreprocessingKind == ImagePreprocessing.Kind) metadata[ImageResizeKey] = ImageResize;
         return graph.Build(metadata);
+    }
+
+    private Value Calibrate(Target target, Value logits)
+    {
+        if (target.Calibration is null && !HasOpenThreshold) return logits;
+        Value scale = Store(ModelThreshold.Scale, target.Calibration?.Scale ?? 1);
+        Value intercept = Store(ModelThreshold.Intercept, target.Calibration?.Intercept ?? 0);
+        Value isPositive = logits.Graph.Floats(1 - target.PositiveClass, target.PositiveClass);
+        return (logits * scale) + (isPositive * intercept);
+
+        Value Store(string name, float value) => logits.Graph.Constant(OnnxFormat.ToProto<float>(DataType.Float, [value]), name);
     }
 
     private Value Decide(Target target, Value probabilities)

@@ -31,19 +31,12 @@ internal sealed class JobSchema
     }
 
     /// <summary>Returns the text of a job's schema; null if it has none.</summary>
-    public static string? FindText(FederationInfo job)
-    {
-        try
-        {
-            var task = JsonNode.Parse(job.Description ?? "null") as JsonObject;
-            return task?["schema"] is JsonValue text ? text.ToString() : null;
-        }
-        catch (JsonException)
-        {
-            // A program's own coordinator may publish any text.
-            return null;
-        }
-    }
+    public static string? FindText(FederationInfo job) => ReadTask(job)?["schema"] is JsonValue text ? text.ToString() : null;
+
+    /// <summary>Returns the inputs that a job's schema calls never empty, which are published beside it.</summary>
+    public static string[] ListNeverEmpty(FederationInfo job) => (ReadTask(job)?["sites"] as JsonObject)?["neverEmpty"] is JsonArray names
+        ? [.. names.Select(static name => $"{name}")]
+        : [];
 
     /// <summary>Returns a job's schema; null if it has none that this version can read.</summary>
     public static SchemaTerms? Find(FederationInfo job)
@@ -83,6 +76,19 @@ internal sealed class JobSchema
     public void CheckImages()
     {
         if (accepted is { Image: null }) throw Refuse("it reads images");
+    }
+
+    private static JsonObject? ReadTask(FederationInfo job)
+    {
+        try
+        {
+            return JsonNode.Parse(job.Description ?? "null") as JsonObject;
+        }
+        catch (JsonException)
+        {
+            // A program's own coordinator may publish any text.
+            return null;
+        }
     }
 
     private FederatedException Refuse(string excess) =>

@@ -29,7 +29,7 @@ internal abstract class ModelSubscriber
         IsStanding = reply.IsStanding;
         IsFinalWithheld = Follows && reply.Finished is { IsWithheld: true };
         Final = !IsFinalWithheld && reply.Published?.Model == reply.Finished?.Model ? reply.Published : null;
-        if (reply.Finished is { } finished) FinalSettings = [.. finished.Settings];
+        if (reply.Finished is { } finished) FinalSettings = [.. finished.Settings, .. finished.Calibration];
         if (!Follows || Final is not null || reply.Published is not { } offer) return;
 
         // A round that has selected the device must not take it for absent meanwhile.

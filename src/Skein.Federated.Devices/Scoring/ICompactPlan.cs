@@ -6,9 +6,15 @@ internal interface ICompactPlan
     /// <summary>Returns the first query: a calibration for two classes, and otherwise the score.</summary>
     CompactQuery Begin(bool hasNoise);
 
-    /// <summary>Returns the settings for the devices, which are empty if the total says too little, and the query for the score.</summary>
+    /// <summary>Returns what follows from the total of a calibration.</summary>
     /// <param name="query">The calibration.</param>
     /// <param name="total">The sum of its answers, with all noise.</param>
     /// <param name="devices">The number of answers.</param>
-    (double[] Settings, CompactQuery Score) Calibrate(CompactQuery query, long[] total, int devices);
+    CompactOutcome Calibrate(CompactQuery query, long[] total, int devices);
 }
+
+/// <summary>The result of <see cref="ICompactPlan.Calibrate"/>.</summary>
+/// <param name="Settings">The settings for the devices; empty if the total says too little.</param>
+/// <param name="Calibration">Further settings, which a device appends unless it is of an earlier release; may be empty.</param>
+/// <param name="Score">The query for the score.</param>
+internal sealed record CompactOutcome(double[] Settings, double[] Calibration, CompactQuery Score);

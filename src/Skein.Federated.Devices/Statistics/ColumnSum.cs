@@ -37,12 +37,20 @@ internal sealed record ValueCount(string? Column) : ColumnSum
     [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
     public double? Below { get; init; }
 
+    /// <summary>
+    /// Counts the device once if a row has no value in this category column. Earlier releases ignore this field, and add nothing if
+    /// <see cref="Below"/> is set.
+    /// </summary>
+    [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
+    public string? EmptyIn { get; init; }
+
     internal override long Length => 1;
 
     public override bool IsValid(bool hasNoise) => !hasNoise;
 
     public override void AddTo(Span<long> sum, LocalColumns columns, double? unit) => sum[0] += (Column, Below) switch
     {
+        _ when EmptyIn is not null => columns.HasEmptyCell(EmptyIn) ? 1 : 0,
         (null, null) => columns.Rows,
         (null, _) => 0,
         ({ } name, null) => columns.NumbersOf(name).Length,

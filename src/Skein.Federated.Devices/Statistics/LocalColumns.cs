@@ -8,6 +8,7 @@ public sealed class LocalColumns
 
     private readonly Dictionary<string, double[]> numbers = [], ungrouped = [];
     private readonly Dictionary<string, (KeyValuePair<string, int>[] Rows, int MaxPerRow)> categories = [];
+    private readonly HashSet<string> withEmptyCells = [];
     private readonly Func<string, IEnumerable<double>> readNumbers = static name => throw Missing(name);
     private readonly Func<string, IEnumerable<string?>> readCategories = static name => throw Missing(name);
     private (string? Name, float[] Values) sorted = (null, []);
@@ -47,7 +48,7 @@ public sealed class LocalColumns
     public void AddTokens(string name, IEnumerable<IEnumerable<string>> rows, int mostPerRow)
     {
         ArgumentOutOfRangeException.ThrowIfLessThan(mostPerRow, 1);
-        IEnumerable<string> tokens = Checked(name, rows).SelectMany(row => row.Distinct().Take(mostPerRow));
+        IEnumerable<string> tokens = Checked(name, rows).SelectMany(row => ReadRow(name, row, mostPerRow));
         categories.Add(name, ([.. tokens.CountBy(static token => token)], mostPerRow));
     }
 
@@ -59,7 +60,7 @@ public sealed class LocalColumns
     {
         IEnumerable<(string Token, string Group)> pairs =
             from row in Checked(name, rows).Index()
-            from token in row.Item.Distinct().Take(maxPerRow)
+            from token in ReadRow(name, row.Item, maxPerRow)
             select (token, groups[row.Index]);
         categories.Add(name, ([.. pairs.Distinct().CountBy(static pair => pair.Token)], maxPerRow));
     }
@@ -104,6 +105,23 @@ public sealed class LocalColumns
     {
         if (!categories.ContainsKey(name)) AddCategories(name, readCategories(name));
         return categories[name];
+    }
+
+    /// <summary>Returns whether a row of a category column has no category.</summary>
+    internal bool HasEmptyCell(string name)
+    {
+        if (!categories.ContainsKey(name)) AddCategories(name, readCategories(name));
+        return withEmptyCells.Contains(name);
+    }
+
+    /// <summary>For a column with the categories of whole groups, records that one of their rows has none.</summary>
+    internal void MarkEmptyCell(string name) => withEmptyCells.Add(name);
+
+    private string[] ReadRow(string name, IEnumerable<string> row, int maxPerRow)
+    {
+        string[] tokens = [.. row.Distinct().Take(maxPerRow)];
+        if (tokens is []) MarkEmptyCell(name);
+        return tokens;
     }
 
     // The bound on one row's influence, on which differential privacy rests, needs exactly one value per row.

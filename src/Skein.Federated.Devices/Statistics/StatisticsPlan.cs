@@ -21,6 +21,9 @@ public sealed record StatisticsPlan(IReadOnlyList<NumberPlan> Numbers, IReadOnly
 
     /// <summary>The number columns that also get a <see cref="NumberStatistics.Histogram"/>.</summary>
     internal IReadOnlyList<string> Histograms { get; init; } = [];
+
+    /// <summary>Whether statistics without noise also find the <see cref="PooledStatistics.CategoriesWithEmptyCells"/>.</summary>
+    internal bool FindsEmptyCells { get; init; }
 }
 
 /// <summary>A number column of a <see cref="StatisticsPlan"/>.</summary>
@@ -48,6 +51,10 @@ public sealed record PooledStatistics(
     /// <summary>Whether the histograms were left out, because a device of an earlier release cannot count them.</summary>
     [JsonInclude]
     internal bool HasEarlierDevices { get; init; }
+
+    /// <summary>The category, text and sequence columns in which some device has a row without a value.</summary>
+    [JsonInclude]
+    internal IReadOnlyList<string> CategoriesWithEmptyCells { get => field ?? []; init; }
 
     /// <summary>Whether the run admits devices that know no logarithmic scales. The coordinator stores this separately.</summary>
     internal bool NeedsPlainScales { get; init; }

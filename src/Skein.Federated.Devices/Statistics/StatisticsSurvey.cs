@@ -44,6 +44,7 @@ public sealed class StatisticsSurvey
     private readonly Dictionary<string, List<(long Prefix, long Count)>> frequent = [];
     private readonly Queue<HistogramSearch> searches = [];
     private readonly List<HistogramSearch> asked = [];
+    private readonly List<string> withEmptyCells = [];
     private long? rows;
     private bool hasEarlierDevices;
 
@@ -73,6 +74,7 @@ public sealed class StatisticsSurvey
         {
             vocabularies.Add(name, new SortedSet<string>(known, StringComparer.Ordinal));
             pending.Enqueue(new HashCounts(name, known, Depth: 0, [0]));
+            if (noise is null && plan.FindsEmptyCells) pending.Enqueue(new ValueCount(null) { Below = 0, EmptyIn = name });
         }
 
         Query = NextQuery();
@@ -85,7 +87,7 @@ public sealed class StatisticsSurvey
     public PooledStatistics Result => new(
         rows, numbers.ToDictionary(),
         vocabularies.ToDictionary(static one => one.Key, static one => (IReadOnlyList<string>)[.. one.Value]))
-    { HasEarlierDevices = hasEarlierDevices };
+    { HasEarlierDevices = hasEarlierDevices, CategoriesWithEmptyCells = [.. withEmptyCells] };
 
     /// <summary>The devices that answer. Set it before the first <see cref="Apply"/>.</summary>
     internal SurveyAudience Audience { get; set; }
@@ -156,6 +158,9 @@ public sealed class StatisticsSurvey
                 if (sum[0] < plan.MinimumCount) break;
                 pending.Enqueue(new ExactMoments(column));
                 if (!hasEarlierDevices && plan.Histograms.Contains(column)) searches.Enqueue(new(column, plan.MinimumCount, IsShort));
+                break;
+            case ValueCount { EmptyIn: { } column }:
+                if (sum[0] != 0) withEmptyCells.Add(column);
                 break;
             case ValueCount { Below: not null }:
                 hasEarlierDevices = sum[0] != 0;

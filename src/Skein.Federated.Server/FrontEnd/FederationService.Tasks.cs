@@ -76,6 +76,7 @@ internal sealed partial class FederationService
         if (view.IsFinished)
         {
             var finished = new Finished { Model = view.Model, Settings = { view.Scoring?.Settings ?? [] } };
+            finished.Calibration.Add(view.Scoring?.Calibration ?? []);
             finished.IsWithheld = view.Objection is not null;
             if (view.Statement is { } statement) finished.PrivacyStatement = statement;
             if (view.Scoring is { RefitEnd: not null }) finished.ScoredModel = view.Scoring.Model;

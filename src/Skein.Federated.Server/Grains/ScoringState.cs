@@ -40,6 +40,9 @@ internal sealed record ScoringState(string Model)
     /// <summary>The result of <see cref="ScoringPlan.Calibrate"/>; empty if there is none.</summary>
     public double[] Settings { get; init; } = [];
 
+    /// <summary>The settings that only <see cref="Model"/> has, and that devices of earlier releases ignore; empty for none.</summary>
+    public double[] Calibration { get; init; } = [];
+
     /// <summary>The devices in the sum of the last query.</summary>
     public int[] Answered { get; init; } = [];
 
@@ -79,15 +82,16 @@ internal sealed record ScoringState(string Model)
         if (stage == ScoringStage.Calibration) return next.AfterCalibration(total, plan);
         if (stage == ScoringStage.Score || !training.Last!.Round.IsApplied) return next;
         BestRound best = Best.After(next.Rounds, total is [var change, > 0] ? change < 0 : null);
-        return next with { Best = best, Model = best.Round == next.Rounds ? training.Model : Model };
+        string model = best.Round == next.Rounds ? training.Model : Model;
+        return next with { Best = best, Model = model, Calibration = model == Model ? Calibration : [] };
     }
 
     private ScoringState AfterCalibration(long[]? total, ScoringPlan plan)
     {
         if (Compact is { IsCalibration: true } query)
         {
-            (double[] settings, CompactQuery score) = plan.Compact!.Calibrate(query, total ?? new long[query.Length], Answered.Length);
-            return this with { Settings = settings, Compact = score };
+            CompactOutcome found = plan.Compact!.Calibrate(query, total ?? new long[query.Length], Answered.Length);
+            return this with { Settings = found.Settings, Calibration = found.Calibration, Compact = found.Score };
         }
 
         // A model that the privacy budget leaves unscored keeps the latest threshold.
@@ -127,6 +131,9 @@ internal sealed record ScoringPlan(int CalibrationLength, Func<long[], double[]>
 /// <summary>The outcome of all queries. A sum is empty if too few devices have answered.</summary>
 internal sealed record HeldOutSums(ScoringState State, long[] Calibration, long[] Score)
 {
+    /// <summary>All settings, as a device puts them together.</summary>
+    public double[] Settings => [.. State.Settings, .. State.Calibration];
+
     public static async Task<HeldOutSums> ReadAsync(ScoringState state, CoordinatorStore store)
     {
         byte[]? calibration = await store.ReadAsync(ScoringState.SumName(ScoringStage.Calibration)).ConfigureAwait(false);

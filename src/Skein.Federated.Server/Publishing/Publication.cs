@@ -16,6 +16,9 @@ internal sealed record Publication(PublishedModel Model, string Hash, double[] S
     /// <summary>By metric, the highest error that a later model of the same training may have.</summary>
     public Dictionary<string, double> Limits { get; init; } = [];
 
+    /// <inheritdoc cref="ScoringState.Calibration"/>
+    public double[] Calibration { get; init; } = [];
+
     public static string NamePackage(int training) => $"{RunStore.PublishedFiles}package-{training}";
 
     /// <summary>Returns the name under which one of its files is stored.</summary>
@@ -34,6 +37,7 @@ internal sealed record Publication(PublishedModel Model, string Hash, double[] S
         Metrics = { Model.Metrics.ToDictionary() },
         Model = Hash,
         Settings = { Settings },
+        Calibration = { Calibration },
     };
 }
 

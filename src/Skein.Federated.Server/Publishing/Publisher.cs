@@ -41,6 +41,7 @@ internal sealed class Publisher(IGrainFactory grains, CoordinatorStore store, Mo
         bool hasFolder = options.Publishing is not null && isStanding;
         var next = new Publication(model, hash, settings, options.Publishing?.Subject, hasFolder)
         {
+            Calibration = state.Scoring?.Calibration ?? [],
             Limits = PublicationGate.FindLimits(score, isGuarded && served!.Model.Training == model.Training ? served : null),
         };
         bool isChosen = state.Scoring?.Best is { Excuses: > 0 };

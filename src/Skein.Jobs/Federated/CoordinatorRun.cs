@@ -151,7 +151,7 @@ internal sealed partial class CoordinatorRun(CoordinatorJob job, FederatedTask t
             if (heldOut is not null) summary = AddScore(summary, heldOut);
             if (privacy is null) ReportScore(summary, heldOut, rounds);
             else if (heldOut is not null) RoundNotices.NoisyScore(summary, description.ReadTarget());
-            else RoundNotices.Private(hasPublicTestData: false);
+            else RoundNotices.Private(isSimulated: false);
         }
 
         bool lossRanksRounds = job.Schema is null || task.ChoosesRound;
@@ -216,7 +216,7 @@ internal sealed partial class CoordinatorRun(CoordinatorJob job, FederatedTask t
     {
         bool isPrivate = job.Privacy.Scope is not null;
         ModelDescription description = task.Describe(agreed, data, hasOwnData, isPrivate);
-        if (task.Calibration is not { } calibration) return heldOut is null ? description : Scoring.Describe(heldOut.State.Settings);
+        if (task.Calibration is not { } calibration) return heldOut is null ? description : Scoring.Describe(heldOut.Settings);
         // Without secure aggregation, devices of every release report their counts as they leave.
         var reported = reports.Select(static report => report.Metrics);
         return heldOut is { Calibration: [_, ..] total }
@@ -226,7 +226,7 @@ internal sealed partial class CoordinatorRun(CoordinatorJob job, FederatedTask t
     }
 
     private TrainSummary AddScore(TrainSummary summary, HeldOutSums heldOut) => heldOut.State.Compact is { } query
-        ? Compact.AddTo(summary, heldOut.State.Settings, query, heldOut.Score, heldOut.State.Answered.Length)
+        ? Compact.AddTo(summary, heldOut.Settings, query, heldOut.Score, heldOut.State.Answered.Length)
         : Scoring.AddTo(summary, heldOut.State.Settings, heldOut.Score);
 
     private void ReportScore(TrainSummary summary, HeldOutSums? heldOut, List<RoundRecord> rounds)

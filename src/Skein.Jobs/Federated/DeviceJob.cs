@@ -17,7 +17,7 @@ namespace Skein.Jobs;
 /// Of two processes with one state folder, the earlier fails. A restart during a run is refused if the rows, their order or the split
 /// options have changed, unless the site holds its rows out by hash. Sites under <c>--privacy samples</c> or their own <c>--max-epsilon</c>
 /// do so, because one more row could move others across an ordinary split. So do sites under other differential privacy, unless they have
-/// <c>--compare</c>, a group column or a time column. In a run without a score, they train on all rows.
+/// <c>--compare</c>, a group column or a time column. Without a score and <c>--compare</c>, they train on all rows.
 /// <para>
 /// <c>--compare</c> trains the same kind of model with the federation's preprocessing, and with the defaults and early stopping of
 /// <c>skein train</c>. Without a schema, columns are matched by name to the first site's order, and an unusable row is refused before
@@ -99,6 +99,9 @@ public sealed record DeviceJob
 
     /// <inheritdoc cref="FederationInfo.WasFinished"/>
     internal bool WasFinished { get; private init; }
+
+    /// <inheritdoc cref="FederationInfo.DrownsModel"/>
+    internal bool DrownsModel { get; private init; }
 
     /// <inheritdoc cref="FederationInfo.SiteHoldsOut"/>
     internal bool HoldsOut { get; init; }
@@ -195,7 +198,7 @@ public sealed record DeviceJob
         }
 
         DeviceJob job = this with { Options = Options with { Run = info?.Run }, WasFinished = info is { WasFinished: true } };
-        job = job with { HoldsOut = info is { SiteHoldsOut: true } };
+        job = job with { HoldsOut = info is { SiteHoldsOut: true }, DrownsModel = info is { DrownsModel: true } };
         FederatedTask published = FederatedTask.Parse(info?.Description, Model) ?? new WorkloadTask(Workload, Model);
         FederatedTask task = published.ForDevice(job);
         task.CountsGroups = info is { CountsGroups: true };

@@ -69,8 +69,8 @@ internal static class SchemaFiles
 
         Usage.Refusing(IsOfInput, () => schema.Save(path));
         string disclosed = schema.Image is null
-            ? "the columns' names and types, all labels, a rounded range of each number and date column, and every category and word that "
-                + $"occurs in {schema.MinimumCount} or more rows, or groups of --group-column"
+            ? "the columns' names and types, which of them have empty cells, all labels, a rounded range of each number and date column, "
+                + $"and every category and word that occurs in {schema.MinimumCount} or more rows, or groups of --group-column"
             : "the classes, the size of the images, whether they are gray, and a rounded range of the values of scans";
         if (schema.Masks is not null) disclosed = $"the values of the masks, a patch size that suits their objects, {disclosed}";
         Messages.Inform($"wrote {path}, which discloses {disclosed}. No privacy guarantee covers it: review it before you share it.");

@@ -49,8 +49,15 @@ internal sealed class SimulationRun(
             if (simulation.HasPersonalModels) WritePersonalModels(run.Results, outcome.Description, personal);
             if (!job.Compare) return summary;
             summary = await data.CompareAsync(summary, simulation.Model, cancellationToken);
+            bool isPrivate = simulation.Privacy is not null;
+            if (isPrivate) ClientComparisons.ReportPrivately(summary, outcome.Description);
             if (summary.ClientAccuracies is null) return summary;
             comparison = await Comparison.TrainAsync(job, task, data, simulation.Local, cancellationToken);
+            if (isPrivate && job.Schema is null)
+            {
+                ClientComparisons.ReportPrivately("accuracy", maximizes: true, [.. comparison.Local.Zip(summary.ClientAccuracies)]);
+            }
+
             return summary with { LocalAccuracies = comparison.Local, PooledAccuracies = comparison.Pooled };
         }
     }
@@ -92,7 +99,7 @@ internal sealed class SimulationRun(
         var clock = Stopwatch.StartNew();
         TimeSpan training = default, due = ProgressInterval;
         var rounds = new List<FederatedRound>();
-        var evaluations = new List<EvaluationReport>();
+        var evaluations = new List<EvaluationReport?>();
         using var ledger = new RoundLedger(Path.Combine(run.FullPath, RunFiles.Ledger));
         while (rounds.Count < job.Rounds && !best.Stops(job.Rounds))
         {
@@ -110,7 +117,8 @@ internal sealed class SimulationRun(
             if (job.Schema is not null) await simulation.MeasureStatisticsAsync(round, cancellationToken);
             training += clock.Elapsed - start;
             if (round.IsApplied) await ValidateAsync(round.Round, cancellationToken);
-            EvaluationReport evaluation = await simulation.EvaluateAsync(data.Samples.Test, cancellationToken);
+            EvaluationReport? evaluation =
+                data.HasPrivateTestRows ? null : await simulation.EvaluateAsync(data.Samples.Test, cancellationToken);
             ledger.Add(round.ForLedger(ParameterChecksum.Of(simulation.Model), simulation.SecureAggregation));
             rounds.Add(round);
             if (round.Privacy is not null) spent.Add(round.Privacy);
@@ -151,9 +159,12 @@ internal sealed class SimulationRun(
         }
         else if (task.PoolsScore)
         {
-            if (simulation.Privacy is { ScoreNoise: null }) RoundNotices.Private(hasPublicTestData: true);
+            if (simulation.Privacy is { ScoreNoise: null }) RoundNotices.Private(isSimulated: true);
             bool hasOtherLoss = task.ValidationLoss is not null;
-            bool lossRanksRounds = task.ChoosesRound && !simulation.Strategy.HasPersonalHead;
+
+            // Under clipping, a classifier's loss rises as it grows overconfident, even while it ranks better.
+            bool isClipped = simulation.Privacy is not null && evaluations[^1]?.Accuracy is not null;
+            bool lossRanksRounds = task.ChoosesRound && !simulation.Strategy.HasPersonalHead && !isClipped;
             if (lossRanksRounds) RoundNotices.Saved(saved, evaluations, job.Rounds, hasOtherLoss);
         }
 
@@ -164,7 +175,7 @@ internal sealed class SimulationRun(
         {
             BestRound = saved,
             Refitted = refit is not null,
-            TestLoss = evaluations[keptRounds - 1].Loss,
+            TestLoss = evaluations[keptRounds - 1]?.Loss ?? double.NaN,
             Workers = job.Workers,
             ComputeSeconds = training.TotalSeconds,
             Compression = $"{simulation.Compression ?? CompressionSpec.None}",

@@ -53,7 +53,7 @@ internal sealed class BatchScorer(nn.Module<Tensor, Tensor> model, ReadingGroup 
             Tensor outputs = ModelScoring.Run(model, features, MicroBatch).to(float32, CPU);
             (double[] truth, double[]? weights) = RowLabels.Read(labels, target);
             double weight = weights?.Sum() ?? samples.Length;
-            if (loss is not null) losses.Add(((double)loss(outputs, labels).item<float>() * samples.Length, weight));
+            if (loss is not null) losses.Add(((double)loss(Calibrate(outputs, target), labels).item<float>() * samples.Length, weight));
             return new(samples, ModelScoring.Decode(outputs, target), truth, weights);
         }
     }
@@ -61,4 +61,12 @@ internal sealed class BatchScorer(nn.Module<Tensor, Tensor> model, ReadingGroup 
     /// <summary>Returns the merged evaluation of rows whose labels are scaled as the target says.</summary>
     public Evaluation Evaluate(Dataset<(Tensor Features, Tensor Labels)> rows, Target target, MetricIntervals? intervals = null) =>
         ScoredBatch.Evaluate(Predict(rows, target), target, peers, intervals);
+
+    private static Tensor Calibrate(Tensor outputs, Target target)
+    {
+        if (target.Calibration is not { } calibration) return outputs;
+        float[] intercepts = [0, 0];
+        intercepts[target.PositiveClass] = calibration.Intercept;
+        return (outputs * calibration.Scale) + tensor(intercepts);
+    }
 }

@@ -144,7 +144,8 @@ public sealed record ModelDescription
     /// <exception cref="InvalidDataException">The stored target is damaged, or contradicts the labels.</exception>
     public Target ReadTarget() => Preprocessing?["target"] is not { } stored ? new("label") { Labels = Labels } : ReadPart<Target>(
         stored, $"the target in {ModelFolder.DescriptionFile} is damaged",
-        target => target.Labels.SequenceEqual(Labels) && target.PositiveClass is 0 or 1, "it contradicts 'labels'");
+        target => target.Labels.SequenceEqual(Labels) && target.PositiveClass is 0 or 1 && target.HasValidCalibration,
+        "it contradicts 'labels', or its 'calibration' is invalid");
 
     /// <summary>Returns the content of <c>model.json</c> in UTF-8, with the format's name and version.</summary>
     public byte[] ToJson() => ModelFiles.Serialize(ToFields());

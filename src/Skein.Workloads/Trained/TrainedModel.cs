@@ -58,6 +58,7 @@ public sealed class TrainedModel : IDisposable
         ModelDescription description = ModelFolder.Describe(folder);
         if (!File.Exists(weights)) throw new InvalidDataException($"{folder} is incomplete: {ModelFolder.WeightsFile} is missing");
         CheckpointModel.NoteUncalibrated(description);
+        UncalibratedScores.Report(description);
         if (description.HasUntrainedHead)
         {
             NoticeLog.Raise(NoticeCode.PersonalModels,

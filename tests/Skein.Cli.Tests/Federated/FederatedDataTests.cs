@@ -74,7 +74,7 @@ public sealed class FederatedDataTests : IDisposable
         DeviceJob device = Device(Write(repeatsRows: true));
 
         Assert.Equal(Rows, AtSite(job, device).Train.Rows.Length);
-        Assert.Throws<UsageException>(() => AtSite(job, device with { Compare = true }));
+        Assert.Equal(Rows, AtSite(job, device with { Compare = true }).Train.Rows.Length);
     }
 
     [Fact]

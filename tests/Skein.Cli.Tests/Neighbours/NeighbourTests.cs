@@ -82,6 +82,42 @@ public sealed class NeighbourTests : IDisposable
         AssertNeighbours(job with { TableOptions = options }, () => File.Copy(with, without, overwrite: true), row.Refusal);
     }
 
+    [Theory]
+    [InlineData("iid", null, false)]
+    [InlineData("iid", "patient", false)]
+    [InlineData("column:ward", null, false)]
+    [InlineData("column:ward", null, true)]
+    public void One_unit_moves_no_other_into_the_rows_of_a_comparison(string partition, string? group, bool hasOnlyCategories)
+    {
+        SimulationJob job = WriteTask("TableNetworkTask") with { Partition = partition, GroupColumn = group, Compare = true };
+        job = job with { TestData = null, Clients = partition == "iid" ? 3 : null };
+        if (hasOnlyCategories)
+        {
+            IEnumerable<SchemaColumn> columns = job.Schema!.Columns.Select(static column =>
+                column.Type == ColumnType.Identifier ? column : new(column.Name, ColumnType.Category));
+            job = job with { Schema = job.Schema with { Columns = [.. columns] } };
+        }
+
+        Assert.All(units.List(job), list => Assert.InRange(list.Length, 1, group is null ? 59 : 29));
+        AssertNeighbours(job, () => RemoveRows(job.Data!, count: group is null ? 1 : 2));
+    }
+
+    [Fact]
+    public async Task One_empty_cell_does_not_decide_the_features()
+    {
+        SimulationJob job = PatientTable.Simulate(federation) with { Data = PatientTable.Write(federation, 0, 100), Rounds = 1 };
+        job = job with { Schema = job.Schema! with { Columns = [.. job.Schema.Columns, new("day", ColumnType.Category)] } };
+        job = job with { Privacy = job.Privacy with { StatisticsNoiseMultiplier = 1e4 } };
+        string without = await DescribeAsync();
+        File.AppendAllLines(job.Data!, [",,yes"]);
+
+        Assert.Equal(without, await DescribeAsync());
+
+        // The statistics drown, so the schema scales the columns.
+        async Task<string> DescribeAsync() =>
+            ModelFolder.Describe((await job.RunAsync()).Summary.RunDirectory).Preprocessing!["columns"]!.ToJsonString();
+    }
+
     [Fact]
     public void A_row_of_totals_is_refused()
     {

@@ -23,7 +23,8 @@ internal sealed class TrainedUnits(JobFederation federation)
 
     public string[] ListAtSite(SimulationJob job)
     {
-        DeviceJob site = federation.Device("site", job.Data!) with { TableOptions = job.TableOptions, HoldsOut = true };
+        DeviceJob site = federation.Device("site", job.Data!) with { TableOptions = job.TableOptions };
+        site = site with { HoldsOut = !job.Compare, Compare = job.Compare };
         var task = SchemaFederation.Of(job);
         var split = SiteSplit.Read(site, task, new(job.Data!, HoldsOut ? null : job.TestData));
         split = HashedTestRows.Divide(site, task, split) ?? split;

@@ -44,6 +44,36 @@ public sealed class NoisyScoreTests
         Assert.InRange(scores.Count(score => score.Intervals!["auc"][0] > truth || score.Intervals["auc"][1] < truth), 0, 3);
     }
 
+    // Three sites of 1,000 rows at an epsilon of 3, whose first histogram has wider bins.
+    [Fact]
+    public void The_auc_under_the_privacy_of_samples_is_not_biased()
+    {
+        var task = SchemaFederation.Of(new SimulationJob { Schema = PatientTable.Schema, Privacy = PatientTable.Privacy });
+        CompactScoring ofSamples = new(task, task.Agree(SimulatedStatistics.Compute(task.Plan!, [])));
+        CompactQuery first = ofSamples.Begin(hasNoise: true) with { Noise = new(PrivacyScope.Samples, 4.7, IsSecure: false) };
+
+        double[] areas = [.. Enumerable.Range(0, Trials).Select(_ => Score()).OfType<TaskScore>().Select(static one => one.Metrics["auc"])];
+
+        Assert.Equal(0.802, areas.Average(), 0.05);
+
+        TaskScore? Score()
+        {
+            CompactOutcome found = ofSamples.Calibrate(first, AskSites(first, rows: 2400), devices: 3);
+            Target target = ofSamples.Describe([.. found.Settings, .. found.Calibration]).ReadTarget();
+            return CompactTotal.Of(found.Score, AskSites(found.Score, rows: 600), devices: 3).Score(target);
+        }
+
+        long[] AskSites(CompactQuery query, int rows)
+        {
+            var scores = new float[rows];
+            new GaussianNoise(random.NextBytes).AddTo(scores, 1);
+            int[] labels = [.. scores.Select(static (_, row) => row % 6 == 0 ? 1 : 0)];
+            long[] total = query.Sum(scores.Zip(labels, static (score, label) => new ScoredRow(score + (1.2f * label) - 4, label)));
+            query.Noise!.AddSimulated(total, devices: 3, random.NextBytes);
+            return total;
+        }
+    }
+
     [Fact]
     public void Overwhelming_noise_gives_neither_a_threshold_nor_a_score() => Assert.Equal((null, null), Estimate(1000, distance: 1.2f));
 
@@ -62,8 +92,9 @@ public sealed class NoisyScoreTests
     private (float? Threshold, TaskScore? Score) Estimate(double multiplier, float distance)
     {
         CompactQuery first = scoring.Begin(hasNoise: true) with { Noise = new(PrivacyScope.Clients, multiplier, IsSecure: false) };
-        (double[] settings, CompactQuery second) = scoring.Calibrate(first, Ask(first, distance, share: 0.8), Devices);
-        Target target = scoring.Describe(settings).ReadTarget();
+        long[] total = Ask(first, distance, share: 0.8);
+        (double[] settings, double[] calibration, CompactQuery second) = scoring.Calibrate(first, total, Devices);
+        Target target = scoring.Describe([.. settings, .. calibration]).ReadTarget();
         return (target.Threshold, CompactTotal.Of(second, Ask(second, distance, share: 0.2), Devices).Score(target));
     }
 

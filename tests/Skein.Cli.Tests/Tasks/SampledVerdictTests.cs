@@ -110,7 +110,8 @@ public sealed class SampledVerdictTests : IDisposable
         using var scope = NewDisposeScope();
         using InMemoryDataset rows = CreateRows(static row => row is > 0 and <= 10 ? 2 : row % 2);
 
-        IEnumerable<Notice> notices = ModelChecks.Run(new("y") { Labels = ["a", "b", "c"] }, new(rows, null, null), Predict);
+        IEnumerable<Notice> notices =
+            ModelChecks.Run(new("y") { Labels = ["a", "b", "c"] }, new(rows, null, null), Predict, growsTrees: false);
 
         Assert.Equal(expected, string.Join(' ', notices.Select(static notice => notice.Kind)));
 

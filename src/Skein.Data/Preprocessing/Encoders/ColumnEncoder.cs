@@ -47,6 +47,11 @@ public abstract class ColumnEncoder
     [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingDefault)]
     internal bool IsUnused { get; init; }
 
+    /// <summary>Whether a federation expects missing values in a column whose encoder does not show that. It changes no feature.</summary>
+    [JsonInclude]
+    [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingDefault)]
+    internal bool MayBeEmpty { get; init; }
+
     /// <summary>Returns the request that reads the column in the representation that this encoder takes.</summary>
     public virtual ColumnSpec ToSpec() => new(Name, Type.ToKind());
 

@@ -126,9 +126,11 @@ internal sealed record DeviceData(
 
         if (job.Compare && (split.Test ?? split.Validation) is null)
         {
-            throw new UsageException($"--compare needs held-out rows, and {files.Train} has too few: pass --test-data");
+            string reason = hasFittedAll ? "this site has begun the training without any" : $"{files.Train} has too few";
+            throw new UsageException($"--compare needs held-out rows, and {reason}: pass --test-data");
         }
 
+        if (split.Train.Samples.Rows is { } table) EmptyCells.Check(table, task.NeverEmpty);
         LocalColumns? columns =
             task.Plan is null ? null : ColumnPooling.ColumnsOf(task.Schema, split.Train.Samples.Rows!, split.Train.Rows);
         bool mayAddNoise = task.Privacy is not null || job.Options.Policy is { MaximumEpsilon: not null } or { Scope: not null };

@@ -16,6 +16,8 @@ internal sealed class OwnSimulationData(SchemaFederation task, SiteSplit sides, 
     private readonly SiteSplit sides = sides;
     private DifferentialPrivacy? privacy;
 
+    public override bool HasPrivateTestRows => task.Privacy is not null && !HasTestData;
+
     protected override bool HasTestData => sides.Test!.Samples != train.Samples;
 
     /// <summary>The class of each training row, if the partition follows the classes; otherwise null.</summary>
@@ -31,6 +33,7 @@ internal sealed class OwnSimulationData(SchemaFederation task, SiteSplit sides, 
         if (sides.Test is null) sides = sides with { Validation = null, Test = sides.Validation };
         PartySamples all = sides.Train.Samples;
         RowGroups groups = task.CountsGroups ? RowGroups.Of(sides) : RowGroups.None;
+        if (all.Rows is { } table) EmptyCells.Check(table, task.NeverEmpty);
         if (task.Privacy == PrivacyScope.Samples) RowGroups.ReportUnit(task, all);
         if (split.Column is null)
         {
@@ -134,8 +137,16 @@ internal sealed class OwnSimulationData(SchemaFederation task, SiteSplit sides, 
             Agreed = scoring.Describe(settings);
         }
 
+        if (HasPrivateTestRows) return summary with { DecisionThreshold = Agreed!.ReadTarget().Threshold };
         TaskScore score = task.Score(Agreed!, model, rows with { SeenTests = sides.SeenTests });
         summary = summary.With(score);
+
+        // The rounds have measured the loss of the network's own logits.
+        if (Agreed!.ReadTarget().Calibration is not null)
+        {
+            summary = summary with { TestLoss = new PooledScoring(task, Agreed).Predict(model, Samples.Test, static (_, _, _) => { }) };
+        }
+
         return privacy is not null ? summary with { BaselineMetrics = null, Verdict = null } : summary;
     }
 

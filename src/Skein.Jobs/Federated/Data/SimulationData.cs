@@ -46,6 +46,9 @@ internal class SimulationData(FederatedTask task) : IDisposable
     /// <summary>Scores those models in place of the shared one; null if there are none, or they cannot be pooled.</summary>
     public PersonalScoring? HeadScoring { get; set; }
 
+    /// <summary>Whether the test samples are protected ones, so that only <c>--compare</c> may score them.</summary>
+    public virtual bool HasPrivateTestRows => false;
+
     /// <summary>Whether the user has named separate test data.</summary>
     protected virtual bool HasTestData => false;
 
@@ -77,7 +80,7 @@ internal class SimulationData(FederatedTask task) : IDisposable
         {
             Privacy = privacy,
             HasTestData = HasTestData,
-            TestData = Samples.Test,
+            TestData = HasPrivateTestRows ? null : Samples.Test,
         };
     }
 

@@ -41,12 +41,15 @@ internal sealed record SiteSplit(Selection Train, Selection? Validation, Selecti
     public static SiteSplit Read(SimulationJob job, SchemaFederation task, string? sourceColumn)
     {
         var files = OwnFiles.Find(job.Data!, job.TestData);
-        if (files.Test is null && task.Privacy is not null) throw RefusePrivateScore();
+        bool hasPersonalModels = Usage.Of(() => job.CreateAlgorithm(clients: 1)).Personalization is not null;
+
+        // The comparison is outside the guarantee anyway. A detector's threshold and a personal model's score would be published.
+        bool mayHoldOut = job is { Compare: true, TimeColumn: null } && task.Schema.HasTarget && !hasPersonalModels;
+        if (files.Test is null && task.Privacy is not null && !mayHoldOut) throw RefusePrivateScore();
 
         TablePlan asked = PlanSplit(task, job.GroupColumn, job.TimeColumn, job.Seed) with { ValidationSplit = job.ValidationSplit };
         ColumnRoles? roles = task.Rules.CountsGroupsOfCategories || task.Schema.Image is not null ? asked.Roles : null;
         if (job is { ValidationSplit: not null, TestData: null } && !task.Rules.SharesHoldOut) files = files with { Test = null };
-        bool hasPersonalModels = Usage.Of(() => job.CreateAlgorithm(clients: 1)).Personalization is not null;
 
         // The file holds the rows of all clients, so even the privacy of a whole client needs them read one by one.
         TableOptions reading = task.Privacy is null ? job.TableOptions : job.TableOptions.IsolateRows();
@@ -62,9 +65,11 @@ internal sealed record SiteSplit(Selection Train, Selection? Validation, Selecti
         if (task.Privacy is not null)
         {
             // A test split without labels has been left out.
-            if (whole.Test is null) throw RefusePrivateScore();
+            bool holdsOut = whole.Test is null && mayHoldOut;
+            SiteSplit? tested = holdsOut ? HashedTestRows.Divide(task, whole) : whole;
+            if (tested?.Test is null) throw RefusePrivateScore();
             whole.NoteUnusedColumns(task, asked, UnderPrivacy);
-            return whole.AuditTestData(asked);
+            return holdsOut ? tested : whole.AuditTestData(asked);
         }
 
         if (!task.Rules.SplitsSitesLikeTraining) whole.NoteUnusedColumns(task, asked, "with --data-rules 1 or 2");
@@ -107,7 +112,12 @@ internal sealed record SiteSplit(Selection Train, Selection? Validation, Selecti
 
         SiteSplit Unchanged(string reason)
         {
-            if (job.Compare && whole.Test is null) throw new UsageException($"--compare needs --test-data {reason}");
+            if (job.Compare && whole.Test is null && !HashedTestRows.SuitsComparison(job, task))
+            {
+                string withTime = asked.Roles.Time is null ? "" : ", because the rows have a --time-column";
+                throw new UsageException($"{reason}, --compare needs --test-data{withTime}");
+            }
+
             whole.NoteUnusedColumns(task, asked, reason);
             if (task.Schema.HasTarget) return whole;
             PartySamples all = whole.Train.Samples;

@@ -1,6 +1,7 @@
 using Skein.Federated;
 using Skein.Hosting;
 using Skein.Training;
+using Skein.Workloads;
 
 namespace Skein.Jobs;
 
@@ -48,6 +49,12 @@ internal static class ProgramSite
                 Notices = info.DrownsModel ? [new(NoticeCode.LargeNoise, FederationInfo.NoiseWarning)] : [],
                 Sent = SentSummary.Read(options.StateDirectory),
             };
+            if (report.Statement is not null)
+            {
+                NoticeLog.Raise(UncalibratedScores.OfProgram);
+                result = result with { Notices = [.. result.Notices, UncalibratedScores.OfProgram] };
+            }
+
             return result.With(report.Spending, options);
         }
         finally

@@ -4,6 +4,7 @@ using Skein.Federated.Devices;
 using Skein.Federated.Privacy;
 using Skein.Federated.Server;
 using Skein.Training;
+using Skein.Workloads;
 
 namespace Skein.Jobs;
 
@@ -161,6 +162,7 @@ internal sealed class WeightsCoordination(CoordinatorJob job, WeightsFile file, 
         RoundPrivacy? privacy = rounds[^1].Privacy;
         CoordinatorRun.ReportSpentBudget(privacy, rounds.Count, job.Rounds);
         RoundNotices.Failed([.. rounds]);
+        if (privacy is not null) NoticeLog.Raise(UncalibratedScores.OfProgram);
         var evaluations = new EvaluationReport?[rounds.Count];
         string model = Path.GetFileName(job.Weights)!;
         TrainSummary summary = FederatedSummary.Of(

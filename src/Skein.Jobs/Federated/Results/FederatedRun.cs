@@ -104,6 +104,7 @@ internal sealed class FederatedRun : IDisposable
             HasUntrainedHead = outcome.HasPersonalHead,
             PrivacyStatement = outcome.Statement,
         };
+        UncalibratedScores.Report(description);
         if (!outcome.IsWithheld) return Results.WriteModel(description, outcome.Model);
         string folder = Path.Combine(FullPath, PublishedFolder.WithheldName);
         ModelFolder.Write(folder, description, outcome.Model);

@@ -7,7 +7,8 @@ namespace Skein.Jobs;
 /// <summary>
 /// A block is the confusion matrix, followed by each scored class's histogram of log-odds, for its own rows and for the others. The
 /// calibration is the <see cref="GroupCounts"/> of the training rows by class and, for two classes, a block of validation rows and one that
-/// includes training rows. The settings are the threshold, or NaN, and the class shares.
+/// includes training rows. The settings are the threshold, or NaN, and the class shares. Under differential privacy, two classes may add a
+/// scale, an intercept, and the threshold of the calibrated probabilities.
 /// </summary>
 internal sealed record ClassSums(Target Target) : TargetSums(Target)
 {
@@ -64,9 +65,18 @@ internal sealed record ClassSums(Target Target) : TargetSums(Target)
         return [target.Threshold ?? double.NaN, .. target.Shares];
     }
 
-    public override TargetSums With(double[] settings) => settings.Length != 1 + Classes
-        ? this
-        : new ClassSums(Target with { Threshold = double.IsNaN(settings[0]) ? null : (float)settings[0], Shares = settings[1..] });
+    public override TargetSums With(double[] settings)
+    {
+        if (Classes == 2 && settings is [_, var first, var second, var scale, var intercept, var threshold])
+        {
+            Target calibrated = With([threshold, first, second]).Target with { Calibration = new((float)scale, (float)intercept) };
+            return calibrated.HasValidCalibration ? new ClassSums(calibrated) : With(settings[..3]);
+        }
+
+        return settings.Length != 1 + Classes
+            ? this
+            : new ClassSums(Target with { Threshold = double.IsNaN(settings[0]) ? null : (float)settings[0], Shares = settings[1..] });
+    }
 
     public override void AddTest(Span<long> sums, int block, ReadOnlySpan<float> prediction, double truth)
     {

@@ -1,3 +1,5 @@
+using Skein.Core.Runs;
+using Skein.Data.Prediction;
 using Skein.Training.Data;
 using Skein.Workloads;
 using Skein.Workloads.Tasks;
@@ -35,6 +37,11 @@ internal static class ClientComparisons
             using InMemoryDataset? validation = Subset(data.Validation, data.ValidationClients?[client]
                 ?? [.. Enumerable.Range(0, share).Select(row => (int)((client + ((long)row * heldOut / share)) % heldOut))]);
             var rows = new SiteRows(train, validation, test ?? data.Samples.Test);
+            if (task.Privacy is not null && data.Groups.Train is { } groups)
+            {
+                rows = rows with { Groups = RowGroups.None with { Train = [.. samples.Select(row => groups[row])] } };
+            }
+
             using nn.Module<Tensor, Tensor>? personal = data.CreateModelWithHead?.Invoke(client);
             personal?.eval();
             SiteComparison comparison =
@@ -45,6 +52,37 @@ internal static class ClientComparisons
         }
 
         return summary with { OwnMetrics = own, SharedMetrics = common, PooledMetrics = together };
+    }
+
+    /// <summary>Tells the person who runs a private simulation the result of <see cref="AddAsync"/>, if it has one.</summary>
+    public static void ReportPrivately(TrainSummary summary, ModelDescription description)
+    {
+        if (summary is not { OwnMetrics: { } own, SharedMetrics: { } shared }) return;
+        IReadOnlyList<TaskMetric> ofTask = TaskRegistry.Of(description).Traits.Metrics;
+        TaskMetric[] preferred = [new("auc", Maximizes: true), new("rmse", Maximizes: false), .. ofTask];
+        foreach ((string metric, bool maximizes) in preferred)
+        {
+            (double, double)[] clients =
+            [
+                .. from client in own.Zip(shared)
+                   where client.First.ContainsKey(metric) && client.Second.ContainsKey(metric)
+                   select (client.First[metric], client.Second[metric]),
+            ];
+            if (clients is []) continue;
+            ReportPrivately(metric, maximizes, clients);
+            return;
+        }
+    }
+
+    /// <summary>Says how many clients do better alone, in a notice that a private run does not publish.</summary>
+    public static void ReportPrivately(string metric, bool maximizes, (double Alone, double Federated)[] clients)
+    {
+        int better = clients.Count(client => maximizes ? client.Alone > client.Federated : client.Alone < client.Federated);
+        NoticeLog.Raise(NoticeCode.ScoreCaveat,
+            $"a client's own model, without privacy, has the better {metric} at {better} of {Plural.Count(clients.Length, "client")}: "
+            + $"on average {MetricTable.Text(clients.Average(static client => client.Alone))}, against the shared model's "
+            + $"{MetricTable.Text(clients.Average(static client => client.Federated))}. Epsilon covers neither this line nor the "
+            + $"clients' figures in {RunFiles.OutsideGuarantee}: do not publish them");
     }
 
     /// <summary>Returns a client's rows, which the caller disposes; null if it has none.</summary>

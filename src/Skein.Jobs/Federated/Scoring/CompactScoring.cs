@@ -10,7 +10,7 @@ using Tensor = TorchSharp.torch.Tensor;
 
 namespace Skein.Jobs;
 
-/// <summary>The threshold and the score of a private run or an edge fleet, from the sums of a <see cref="CompactQuery"/>.</summary>
+/// <summary>Calibrates and scores the model of a private run or an edge fleet, from the sums of a <see cref="CompactQuery"/>.</summary>
 /// <remarks>
 /// A device of a dozen rows cannot spare validation rows, so a histogram of the training rows chooses the threshold. It also places the
 /// bins of the held-out rows, which have no part in any choice.
@@ -26,11 +26,18 @@ namespace Skein.Jobs;
 /// errors are clipped at three times the target's spread. A site whose <c>--max-epsilon</c> does not cover the sums sends none, and still
 /// gets the model.
 /// </para>
+/// <para>
+/// Clipping shrinks the gradients of a rare class most, so a private model's own probabilities are far too low. The histogram of the
+/// training rows therefore also gives a <see cref="LogOddsCalibration"/>. The weights and all edges keep the network's own log-odds.
+/// </para>
 /// </remarks>
 internal sealed class CompactScoring(SchemaFederation task, ModelDescription agreed) : ICompactPlan
 {
     // Each bin has noise of its own. Fewer than six would lower an AUC by more than about 0.02.
     private const int ExactBins = 256, NoisyBins = 64, FewestScoreBins = 6, DeviationsPerScoreBin = 5;
+
+    // DP-SGD spreads the scores over so many bins that their noise would decide a small federation's calibration.
+    private const int SampleBins = 32;
 
     // The edges reach log-odds of 16, and are almost even up to 4.
     private const double EvenLogOdds = 4, Reach = 4;
@@ -38,18 +45,22 @@ internal sealed class CompactScoring(SchemaFederation task, ModelDescription agr
     private readonly PooledScoring pooled = new(task, agreed);
     private readonly Target target = agreed.ReadTarget();
 
-    /// <summary>Returns the log-odds from which the positive class is predicted.</summary>
-    public static float FindDecisionEdge(Target target) =>
-        target.Threshold is { } threshold ? Math.Clamp(MathF.Log(threshold / (1 - threshold)), -100, 100) : 0;
+    /// <summary>Returns the network's log-odds from which the positive class is predicted.</summary>
+    public static float FindDecisionEdge(Target target)
+    {
+        float edge = target.Threshold is { } threshold ? MathF.Log(threshold / (1 - threshold)) : 0;
+        return Math.Clamp(target.Calibration?.Invert(edge) ?? edge, -100, 100);
+    }
 
     public CompactQuery Begin(bool hasNoise)
     {
         int classes = target.Labels.Count;
-        float[] edges = classes == 2 ? SpreadEdges(hasNoise ? NoisyBins : ExactBins) : [];
+        int noisyBins = task.Privacy == PrivacyScope.Samples ? SampleBins : NoisyBins;
+        float[] edges = classes == 2 ? SpreadEdges(hasNoise ? noisyBins : ExactBins) : [];
         return new(classes, target.PositiveClass, target.Standardize(target.Baseline), edges, IsCalibration: classes == 2, Noise: null);
     }
 
-    public (double[] Settings, CompactQuery Score) Calibrate(CompactQuery query, long[] total, int devices)
+    public CompactOutcome Calibrate(CompactQuery query, long[] total, int devices)
     {
         var sums = CompactTotal.Of(query, total, devices);
         double[] negatives = Estimate(areHits: false), positives = Estimate(areHits: true);
@@ -58,9 +69,17 @@ internal sealed class CompactScoring(SchemaFederation task, ModelDescription agr
         Target tuned = hasBothClasses ? target with { Shares = query.Positive == 1 ? [1 - share, share] : [share, 1 - share] } : target;
         if (hasBothClasses && target.Threshold is null) tuned = sums.Evaluate(tuned, negatives, positives).TuneThreshold();
 
+        double[] settings = hasBothClasses ? [tuned.Threshold ?? double.NaN, .. tuned.Shares] : [];
+        double[] calibration = [];
+        if (hasBothClasses && query.Noise is not null && sums.FitCalibration() is { } fitted)
+        {
+            tuned = ApplyCalibration(tuned, fitted, sums, negatives, positives);
+            calibration = [fitted.Scale, fitted.Intercept, tuned.Threshold ?? double.NaN];
+        }
+
         IEnumerable<float> edges = query.Noise is null ? query.Edges : MergeBins(sums, negatives, positives);
         CompactQuery score = query with { IsCalibration = false, Edges = [.. edges.Union([FindDecisionEdge(tuned)]).Order()] };
-        return (hasBothClasses ? [tuned.Threshold ?? double.NaN, .. tuned.Shares] : [], score);
+        return new(settings, calibration, score);
 
         double[] Estimate(bool areHits) => NoisyCounts.RemoveNegatives(NoisyCounts.KeepSignal(sums.ListCounts(areHits), sums.Deviation));
     }
@@ -118,7 +137,8 @@ internal sealed class CompactScoring(SchemaFederation task, ModelDescription agr
         }
 
         query.Noise!.AddSimulated(total, clients.Count, privacy.Generator);
-        return Calibrate(query, total, clients.Count).Settings;
+        CompactOutcome found = Calibrate(query, total, clients.Count);
+        return [.. found.Settings, .. found.Calibration];
     }
 
     private static float[] SpreadEdges(int bins) =>
@@ -131,10 +151,23 @@ internal sealed class CompactScoring(SchemaFederation task, ModelDescription agr
         if (classes is []) return SpreadEdges(FewestScoreBins);
         double filled = Math.Min(negatives.Sum(), positives.Sum()) / (DeviationsPerScoreBin * sums.Deviation);
         int bins = (int)Math.Clamp(filled, FewestScoreBins, NoisyBins);
-        return Enumerable.Range(1, bins - 1)
-            .Select(bin => sums.Query.Edges.Index().MinBy(edge => Math.Abs((ShareBelow(edge.Index) * bins) - bin)).Item);
+        double[] shares = [.. negatives.Select((_, bin) => classes.Average(counts => counts[bin] / counts.Sum()))];
+        float[] bounds = sums.ListBounds();
+        return Enumerable.Range(1, bins - 1).Select(edge => FindQuantile((double)edge / bins));
 
-        double ShareBelow(int edge) => classes.Average(counts => counts.Take(edge + 1).Sum() / counts.Sum());
+        float FindQuantile(double share)
+        {
+            int bin = 0;
+            while (share > shares[bin]) share -= shares[bin++];
+            return float.Lerp(bounds[bin], bounds[bin + 1], (float)(share / shares[bin]));
+        }
+    }
+
+    // The user's threshold is a probability. Any other is tuned again, because the default of one half now decides otherwise.
+    private Target ApplyCalibration(Target tuned, LogOddsCalibration fitted, CompactTotal sums, double[] negatives, double[] positives)
+    {
+        Target calibrated = tuned with { Calibration = fitted, Threshold = target.Threshold };
+        return target.Threshold is null ? sums.Evaluate(calibrated, negatives, positives).TuneThreshold() : calibrated;
     }
 
     private ScoredRow[] Predict(nn.Module<Tensor, Tensor> model, InMemoryDataset? rows, CompactQuery query)

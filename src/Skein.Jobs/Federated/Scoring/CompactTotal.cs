@@ -1,5 +1,6 @@
 using Skein.Data.Prediction;
 using Skein.Federated.Devices;
+using Skein.Federated.Privacy;
 using Skein.Federated.Privacy.Noise;
 using Skein.Workloads.Tasks;
 
@@ -25,6 +26,18 @@ internal sealed record CompactTotal(CompactQuery Query, double[] Sums, double De
     /// <summary>Returns the positive rows by bin or the right predictions by class; or else the others.</summary>
     public double[] ListCounts(bool areHits) => [.. Sums.Where((_, sum) => sum % 2 == (areHits ? 1 : 0))];
 
+    /// <summary>Returns the edges of all bins of two classes, with a width of 1 for the outer ones.</summary>
+    public float[] ListBounds() => [Query.Edges[0] - 1, .. Query.Edges, Query.Edges[^1] + 1];
+
+    /// <inheritdoc cref="CalibrationFit.Find" path="/summary"/>
+    public LogOddsCalibration? FitCalibration()
+    {
+        float[] bounds = ListBounds();
+        double[] middles = [.. bounds.Zip(bounds.Skip(1), static (low, high) => (low + high) / 2.0)];
+        bool clipsClients = Query.Noise!.Scope != PrivacyScope.Samples;
+        return CalibrationFit.Find(middles, ListCounts(areHits: false), ListCounts(areHits: true), Deviation, clipsClients);
+    }
+
     /// <summary>Returns the score with its intervals; null without rows, or if the noise drowns them.</summary>
     public TaskScore? Score(Target target)
     {
@@ -41,10 +54,11 @@ internal sealed record CompactTotal(CompactQuery Query, double[] Sums, double De
     {
         var evaluation = new Evaluation(target);
         int positive = target.PositiveClass;
-        float[] edges = [Query.Edges[0] - 1, .. Query.Edges, Query.Edges[^1] + 1];
+        float[] edges = ListBounds();
         for (int bin = 0; bin < positives.Length; bin++)
         {
-            float probability = 1 / (1 + MathF.Exp(-(edges[bin] + edges[bin + 1]) / 2));
+            float logOdds = (edges[bin] + edges[bin + 1]) / 2;
+            float probability = (float?)target.Calibration?.ToProbability(logOdds) ?? 1 / (1 + MathF.Exp(-logOdds));
             int predicted = edges[bin] >= CompactScoring.FindDecisionEdge(target) ? positive : 1 - positive;
             Add(1 - positive, negatives[bin]);
             Add(positive, positives[bin]);

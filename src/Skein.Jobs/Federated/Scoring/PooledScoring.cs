@@ -182,7 +182,7 @@ internal sealed class PooledScoring : SiteScoring
     public override TaskScore Score(nn.Module<Tensor, Tensor> model, SiteRows rows) => task.Score(agreed, model, rows);
 
     public override IEnumerable<Notice> CheckModel(nn.Module<Tensor, Tensor> model, SiteRows rows) =>
-        ModelChecks.Run(sums.Target, rows, (some, add) => Predict(model, some, add));
+        ModelChecks.Run(sums.Target, rows, (some, add) => Predict(model, some, add), growsTrees: task.Learner is not null);
 
     /// <summary>Passes on each row, and returns the mean loss.</summary>
     public double Predict(nn.Module<Tensor, Tensor> model, InMemoryDataset rows, RowAction add)

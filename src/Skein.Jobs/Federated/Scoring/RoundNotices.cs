@@ -11,14 +11,16 @@ internal static class RoundNotices
     private const double WorseLoss = 1.1, MinGap = 0.01, MinAccuracyGap = 0.03;
 
     /// <summary>Says what differential privacy rules out in a run without noisy sums.</summary>
-    public static void Private(bool hasPublicTestData) => NoticeLog.Raise(NoticeCode.WithheldScore,
+    public static void Private(bool isSimulated) => NoticeLog.Raise(NoticeCode.WithheldScore,
         "epsilon would not cover exact sums over the sites' held-out rows, and noisy ones do not suit this run's task, size or budget, so "
         + "the last round is saved, no threshold is tuned, and the result has "
-        + (hasPublicTestData ? "no baseline" : "no held-out metrics: each site can measure the model with --compare"));
+        + (isSimulated
+            ? "no baseline"
+            : "no held-out metrics: a site can measure the model on new rows with skein evaluate, or join the next run with --compare"));
 
     /// <summary>Says that a noisy histogram has not shown both classes.</summary>
     public static void DrownedThreshold() => NoticeLog.Raise(NoticeCode.WithheldScore,
-        "no threshold is tuned, because the noise drowns one of the classes: add sites, allow a larger epsilon, or pass --threshold");
+        "no threshold is tuned, because the noise drowns one of the classes: add data, or allow a larger epsilon");
 
     /// <summary>Says how to read a private coordinator's score, or why it has none.</summary>
     public static void NoisyScore(TrainSummary summary, Target target)

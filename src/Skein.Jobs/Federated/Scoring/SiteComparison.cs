@@ -1,5 +1,7 @@
 using Skein.Data.Prediction;
+using Skein.Data.Preprocessing;
 using Skein.Training;
+using Skein.Training.Data;
 using Skein.Workloads;
 using Skein.Workloads.Tasks;
 using static TorchSharp.torch;
@@ -9,6 +11,8 @@ namespace Skein.Jobs;
 /// <summary>Says whether joining paid: the scores of a site's own model and of the shared one, on the site's test rows.</summary>
 internal sealed record SiteComparison(TaskScore Own, TaskScore Shared)
 {
+    private const int ValidatedOneIn = 10, FewestValidated = 10;
+
     /// <summary>Trains the site's own model, and scores both. It sends nothing.</summary>
     /// <param name="task">What the federation trains.</param>
     /// <param name="description">The shared model's description, with its threshold.</param>
@@ -32,6 +36,15 @@ internal sealed record SiteComparison(TaskScore Own, TaskScore Shared)
     public static async Task<(nn.Module<Tensor, Tensor> Model, ModelDescription Description)> TrainAsync(
         SchemaFederation task, ModelDescription description, SiteRows rows, TaskOptions options, CancellationToken cancellationToken)
     {
+        // A private run has no validation rows. Without them, the own model would overfit and lack a threshold, and lose unfairly.
+        bool needsValidation = task is { Privacy: not null, ChoosesRound: true, Schema.Image: null } && rows.Validation is null;
+        ILookup<bool, int> isValidated = Enumerable.Range(0, needsValidation ? rows.Train.Count : 0)
+            .ToLookup(row => ValidationSplit.Mix((ulong)(rows.Groups.Train?[row] ?? row) + 1) % ValidatedOneIn == 0);
+        bool canValidate = isValidated[true].Count() >= FewestValidated && isValidated.Contains(false);
+        using InMemoryDataset? fitted = canValidate ? ClientComparisons.Subset(rows.Train, [.. isValidated[false]]) : null;
+        using InMemoryDataset? validation = canValidate ? ClientComparisons.Subset(rows.Train, [.. isValidated[true]]) : null;
+        if (fitted is not null) rows = new(fitted, validation, rows.Test);
+
         description = task.Uncalibrated(description);
         nn.Module<Tensor, Tensor> model = task.CreateModel(description, options.Seed);
         try

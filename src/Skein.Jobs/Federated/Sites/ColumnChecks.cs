@@ -72,7 +72,7 @@ internal static class ColumnChecks
         // A column with one value at each site, such as its region, differs by nature.
         if (frequent.Length < 2) return null;
         HashSet<int> used = [.. counts.Select(one => known.IdOf(one.Key))];
-        string[] unused = [.. known.Values.Where(value => !used.Contains(known.IdOf(value)))];
+        string[] unused = [.. known.Values.Where(value => value != "" && !used.Contains(known.IdOf(value)))];
         bool wouldShowAll = counts.Sum(static one => one.Value) >= FewestValues * used.Count;
         bool differs = column.Values is [] ? wouldShowAll && unused.Length >= used.Count : !column.Values.Except(unused).Any();
         return differs ? $"has {NameLookup.List(frequent)} at this site, but {NameLookup.List(unused)} at others: check its codes" : null;

@@ -104,6 +104,7 @@ internal sealed class DeviceRun(DeviceJob job, FederatedTask task, DeviceData da
         DeviceData shared = data with { Description = outcome.Description };
         EarlierPersonalModel.Replace(directory.FullPath, SaveModels);
         published.RecordFinal();
+        UncalibratedScores.Report(outcome.Description);
         if (published.IsFinalWithheld)
         {
             NoticeLog.Raise(NoticeCode.WithheldModel, $"the coordinator has not published its final model, so that is saved in {folder}");

@@ -1,5 +1,6 @@
 using Skein.Data.Prediction;
 using Skein.Training.Data;
+using Skein.Workloads;
 using Skein.Workloads.Tasks;
 using static TorchSharp.torch;
 
@@ -7,6 +8,7 @@ namespace Skein.Jobs;
 
 /// <summary>Looks for signs that the shared model contradicts a site's labels. It sends nothing.</summary>
 /// <remarks>
+/// A model that has learned nothing is worse than chance at about half of the sites, and one site's rows cannot tell that from wrong codes.
 /// A real difference between populations can also cause <c>site-difference</c>. The warning <c>rare-class</c> means that the model has not
 /// learned one of the site's classes, for example because the site joined a run of trees too late for its rows to be used.
 /// </remarks>
@@ -20,7 +22,7 @@ internal static class ModelChecks
     private const double UnlearnedProbability = 0.01, UnlearnedShare = 0.1;
 
     /// <summary>Returns warnings if the model is worse than chance, or has not learned one of the site's classes.</summary>
-    public static IEnumerable<Notice> Run(Target target, SiteRows rows, Action<InMemoryDataset, RowAction> predict)
+    public static IEnumerable<Notice> Run(Target target, SiteRows rows, Action<InMemoryDataset, RowAction> predict, bool growsTrees)
     {
         ScoredRow[] tested = rows.Test is null ? [] : PredictSample(target, rows.Test, predict);
         ScoredRow[] all = [.. tested, .. PredictSample(target, rows.Train, predict)];
@@ -29,7 +31,8 @@ internal static class ModelChecks
         if (MeasureAgreement(tested, target) < WorstAgreement || MeasureAgreement(all, target) < WorstAgreement)
         {
             yield return new(NoticeCode.SiteDifference,
-                $"the shared model is worse than chance on this site's rows: check whether '{target.Name}' is inverted or has other codes");
+                "the shared model is worse than chance on this site's rows. If it is no better at the other sites, the training has "
+                + $"failed; otherwise check whether '{target.Name}' is inverted or has other codes here");
         }
 
         if (!target.IsClassification) yield break;
@@ -41,8 +44,26 @@ internal static class ModelChecks
             if (same.Count() < FewestOfClass || probability >= min) continue;
             yield return new(NoticeCode.RareClass,
                 $"the shared model has not learned the class '{target.Labels[same.Key]}', whose rows here get a probability of "
-                + $"{probability:G2}: if this site joined late, ask for a --new-run that waits for all sites with --clients");
+                + $"{probability:G2}"
+                + (growsTrees ? ": if this site joined late, ask for a --new-run that waits for all sites with --clients" : ""));
         }
+    }
+
+    /// <summary>Raises a site's warnings about the shared model, unless the run shows that its noise explains them.</summary>
+    /// <param name="doubts">The warnings.</param>
+    /// <param name="model">The shared model, whose calibration tells how it ranks the rows of all sites.</param>
+    /// <param name="drownsModel">Whether the coordinator has warned of the noise.</param>
+    public static void Report(Notice[] doubts, ModelDescription model, bool drownsModel)
+    {
+        if (doubts is []) return;
+        if (drownsModel || model.ReadTarget().Calibration?.Scale <= CalibrationFit.MinScale)
+        {
+            string cause = drownsModel ? "as the warning about the noise has predicted" : "and is no better over all sites' rows";
+            NoticeLog.Raise(NoticeCode.AtChance, $"the shared model fails on this site's rows, {cause}: do not use it");
+            return;
+        }
+
+        Array.ForEach(doubts, NoticeLog.Raise);
     }
 
     private static ScoredRow[] PredictSample(Target target, InMemoryDataset rows, Action<InMemoryDataset, RowAction> predict)

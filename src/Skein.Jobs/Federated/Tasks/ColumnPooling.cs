@@ -124,6 +124,11 @@ internal static class ColumnPooling
         };
     }
 
+    /// <summary>Returns whether an input may be empty: as the schema says, or else as exact statistics show.</summary>
+    public static bool MayBeEmpty(SchemaColumn column, PooledStatistics statistics) => column.MayBeEmpty
+        ?? (statistics.CategoriesWithEmptyCells.Contains(column.Name)
+            || NumbersOf(column).Any(name => statistics.Numbers[name].Count < statistics.Rows));
+
     /// <summary>Names the columns whose agreed scale a site's extreme values have distorted, as they can without histograms.</summary>
     public static void CheckScales(LocalColumns columns, TablePreprocessor agreed)
     {
@@ -184,15 +189,17 @@ internal static class ColumnPooling
         ColumnSummary summary = column.Type == ColumnType.Number && sketches is [{ } sketch]
             ? NumberFit.Describe(column.Name, sketch, scales[0], offset: 0, mayBeSkewed)
             : new(column.Name, column.Type) { Scales = scales };
+        bool mayBeEmpty = MayBeEmpty(column, statistics);
+        IReadOnlyList<string> known = statistics.Categories.GetValueOrDefault(column.Name, []);
         return summary with
         {
             // The least and the greatest value are single rows', and are known only roughly.
             Range = null,
-            HasMissing = numbers.Any(one => one.Count < statistics.Rows),
+            HasMissing = mayBeEmpty,
             Dates = column.Type == ColumnType.DateTime ? SpanOf(numbers[0], histograms[0]) : default,
             HasTime = column.HasTime,
             DayFirst = column.DayFirst,
-            Values = statistics.Categories.GetValueOrDefault(column.Name, []),
+            Values = mayBeEmpty && column.Type == ColumnType.Category ? [.. known.Union([""])] : known,
             Length = column.Length,
         };
 

@@ -34,6 +34,7 @@ internal static class GroupColumns
         {
             int maxPerGroup = hasNoise ? ColumnPooling.CountMaxTokens(column) : int.MaxValue;
             columns.AddTokens(column.Name, groups.Select(group => group.Rotate().SelectMany(read)), maxPerGroup);
+            if (rows.Any(row => !read(row).Any())) columns.MarkEmptyCell(column.Name);
         }
 
         return columns;

@@ -94,7 +94,7 @@ internal static class InitialSchema
             throw new UsageException($"--init-from {initial.Folder} is not a table's {model} model: remove --model, or --init-from");
         }
 
-        Target target = initial.Table.Target with { Threshold = null, Metric = null, WeightColumn = null };
+        Target target = initial.Table.Target with { Threshold = null, Calibration = null, Metric = null, WeightColumn = null };
         return initial.Description.WithTarget(target) with { IntervalCalibration = null, WeightsSha256 = null };
     }
 

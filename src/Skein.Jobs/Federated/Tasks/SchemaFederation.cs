@@ -22,19 +22,21 @@ internal sealed class SchemaFederation : FederatedTask
 
     private readonly LearningTask task;
     private readonly FederatedRecipe recipe;
+    private readonly bool findsEmptyCells;
     private SiteSettings? sites;
     private ModelDescription? inherited;
     private Func<Tensor, Tensor, Tensor>? loss;
 
-    private SchemaFederation(string json, string source, TaskOptions options, SiteSettings? sites)
+    private SchemaFederation(string json, string source, TaskOptions options, SiteSettings? sites, bool findsEmptyCells = false)
     {
+        this.findsEmptyCells = findsEmptyCells;
         (this.sites, Options) = (sites, sites?.ApplyTo(options) ?? options);
         Schema = Usage.OfData(() => DataSchema.Parse(json, source));
         DataSchema read = SharedProportions.Apply(SharedPixelRange.Apply(Schema, sites), sites);
         Options = Options with { ImageProgress = static line => Messages.Inform(line) };
         (task, recipe) = PretrainedChoice.Opening(() => TaskRegistry.All
             .Select(one => (one, Recipe: one.Federate(read, Options)!)).First(static offer => offer.Recipe is not null));
-        Plan = recipe.PoolsStatistics ? ColumnPooling.PlanOf(Schema) : null;
+        Plan = recipe.PoolsStatistics ? ColumnPooling.PlanOf(Schema) with { FindsEmptyCells = findsEmptyCells } : null;
         CountsGroups = Rules.CountsGroupsEverywhere;
         if (Plan is not null && !Rules.PoolsHistograms) Plan = Plan with { Histograms = [] };
     }
@@ -107,8 +109,18 @@ internal sealed class SchemaFederation : FederatedTask
 
     public override bool SuitsEdgeDevices => !IsPretrained && OwnScore is null && !MapsBytes;
 
+    /// <inheritdoc cref="SiteSettings.NeverEmpty"/>
+    public IReadOnlyList<string>? NeverEmpty => sites?.NeverEmpty;
+
     protected override PublishedTask Published =>
-        new(null, IsPretrained ? Agree(null).Architecture.Model : Model, Schema.ToJson()) { Tokenizer = recipe.Tokenizer, Sites = sites };
+        new(null, IsPretrained ? Agree(null).Architecture.Model : Model, EmptyCells.Omit(Schema).ToJson())
+        {
+            Tokenizer = recipe.Tokenizer,
+            Sites = sites,
+        };
+
+    // The schema from which the features follow.
+    private DataSchema Completed => findsEmptyCells ? EmptyCells.Complete(Schema, isPrivate: Privacy is not null) : Schema;
 
     private bool FloorsAtZero { get; init; }
 
@@ -133,12 +145,13 @@ internal sealed class SchemaFederation : FederatedTask
             // The values of each kind of model have names of their own.
             Resolved = job.Resolved.Open(ResolvedJob.ModelName, "federation"),
         };
-        var sites = SiteSettings.Of(job);
+        SiteSettings sites = SiteSettings.Of(job) with { NeverEmpty = EmptyCells.ListNeverEmpty(schema) };
         if (schema.Image is not null && options.Rules.TrainsFederatedImagesLikePooled) sites = sites.WithImageDefaults(options.Resolved);
         sites = SharedPixelRange.Choose(sites, job, options.Resolved);
         sites = SharedProportions.Choose(sites, job, options);
+        bool findsEmptyCells = schema.Image is null && Usage.Of(() => options.Resolved.Choose("empty-cells", true, earlier: false));
         bool floorsAtZero = schema.Target.Minimum >= 0 && options.ChooseFloor();
-        var task = new SchemaFederation(schema.ToJson(), "the schema", options, sites) { FloorsAtZero = floorsAtZero };
+        var task = new SchemaFederation(schema.ToJson(), "the schema", options, sites, findsEmptyCells) { FloorsAtZero = floorsAtZero };
         task.CheckWeights(job);
         if (task.Learner is null) return task;
 
@@ -146,7 +159,7 @@ internal sealed class SchemaFederation : FederatedTask
         sites = sites with { Trees = job.Trees ?? task.recipe.DefaultTrees };
         IReadOnlyList<string> defaults = task.recipe.DefaultTreeOptions;
         if (defaults is not []) sites = sites with { TreeOptions = [.. defaults, .. job.TreeOptions ?? []] };
-        return new(schema.ToJson(), "the schema", options with { Resolved = ResolvedGroup.CreateEmpty() }, sites)
+        return new(schema.ToJson(), "the schema", options with { Resolved = ResolvedGroup.CreateEmpty() }, sites, findsEmptyCells)
         {
             FloorsAtZero = floorsAtZero,
         };
@@ -257,6 +270,7 @@ internal sealed class SchemaFederation : FederatedTask
         InitialSchema.CheckImages(initial, Images);
         SharedPixelRange.NoteOverride(Schema, sites);
         if (Plan is not null) inherited = InitialSchema.Inherit(initial, Model);
+        if (inherited is not null) EmptyCells.CheckInitial(Schema, inherited);
         ModelArchitecture architecture = initial.Description.Architecture;
         if (Schema.HasBoxes && architecture.Model == Model) sites = sites! with { Architecture = architecture };
         if (Schema.Image is not null && Rules.TrainsFederatedImagesLikePooled)
@@ -287,7 +301,7 @@ internal sealed class SchemaFederation : FederatedTask
         // After a finished training, today's held-out rows may have been fitted.
         if (Schema.HasTarget && !job.WasFinished)
         {
-            foreach (Notice doubt in CreateScoring(final).CheckModel(data.Model, data.Rows)) NoticeLog.Raise(doubt);
+            ModelChecks.Report([.. CreateScoring(final).CheckModel(data.Model, data.Rows)], final, job.DrownsModel);
             if (data.Test is not null && !job.Compare) return result.With(Score(final, data.Model, data.Rows));
         }
 
@@ -315,9 +329,9 @@ internal sealed class SchemaFederation : FederatedTask
         return new(data, description, model, ReadingGroup.Alone) { Blocks = rows.TestBlocks, Seen = rows.SeenTests };
     }
 
-    /// <summary>Returns a description with no threshold but the user's.</summary>
-    public ModelDescription Uncalibrated(ModelDescription description) => Schema.HasTarget && Options.Threshold is null
-        ? description.WithTarget(description.ReadTarget() with { Threshold = null })
+    /// <summary>Returns a description with no calibration, and no threshold but the user's.</summary>
+    public ModelDescription Uncalibrated(ModelDescription description) => Schema.HasTarget
+        ? description.WithTarget(description.ReadTarget() with { Threshold = Options.Threshold, Calibration = null })
         : description;
 
     /// <inheritdoc cref="FederatedRecipe.DefaultsAlone"/>
@@ -328,7 +342,7 @@ internal sealed class SchemaFederation : FederatedTask
     {
         if (statistics is not null && inherited is not null && SharedPreprocessing.HasUnusedColumns(inherited))
         {
-            TablePreprocessor pooled = ColumnPooling.FitScales(Schema, statistics, mayBeSkewed: false, growsTrees: true, MinimumGroups);
+            TablePreprocessor pooled = ColumnPooling.FitScales(Completed, statistics, mayBeSkewed: false, growsTrees: true, MinimumGroups);
             inherited = SharedPreprocessing.RestoreUnusedColumns(inherited, pooled);
         }
 
@@ -339,12 +353,13 @@ internal sealed class SchemaFederation : FederatedTask
         }
 
         ModelDescription agreed = inherited ?? recipe.Describe(
-            statistics is null ? null : ColumnPooling.Fit(Schema, statistics, recipe.IsLinear, Learner is not null, MinimumGroups));
+            statistics is null ? null : ColumnPooling.Fit(Completed, statistics, recipe.IsLinear, Learner is not null, MinimumGroups));
         if (sites?.Architecture is { } architecture) agreed = agreed with { Architecture = architecture };
         if (sites?.Pixels is { } scaling) agreed = scaling.ApplyTo(agreed);
         agreed = FederatedFloor.Apply(agreed, Schema, FloorsAtZero ? statistics : null, MinimumGroups);
         Adopt(agreed, own: null);
         if (CountsGroups && statistics is not null && inherited is null) agreed = SharedPreprocessing.Mark(agreed, MinimumGroups);
+        if (findsEmptyCells && statistics is not null && inherited is null) agreed = EmptyCells.Mark(agreed, Completed, statistics);
         return Options.Threshold is null ? agreed : agreed.WithTarget(agreed.ReadTarget().DecidingAt(Options.Threshold));
     }
 
@@ -383,7 +398,7 @@ internal sealed class SchemaFederation : FederatedTask
     {
         if (inherited is not null || Plan is null) return inherited ?? recipe.Describe(null);
         PooledStatistics none = SimulatedStatistics.Compute(Plan, []);
-        return recipe.Describe(ColumnPooling.FitScales(Schema, none, mayBeSkewed: false, growsTrees: false, MinimumGroups));
+        return recipe.Describe(ColumnPooling.FitScales(Completed, none, mayBeSkewed: false, growsTrees: false, MinimumGroups));
     }
 
     /// <exception cref="UsageException">The job has a pretrained image model whose weights some party would lack.</exception>

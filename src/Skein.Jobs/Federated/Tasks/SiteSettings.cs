@@ -50,6 +50,10 @@ internal sealed record SiteSettings(
     [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
     public string? PixelRange { get; init; }
 
+    /// <summary>The inputs that the schema calls never empty; null for none.</summary>
+    [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
+    public IReadOnlyList<string>? NeverEmpty { get; init; }
+
     public static SiteSettings Of(FederatedJob job) =>
         new(job.Privacy.Scope, job.GroupColumn, job.TimeColumn, job.Threshold, job.Trees, job.TreeOptions, job.GrowsTrees ? job.Seed : 0)
         {
