@@ -1,6 +1,5 @@
 using Skein.Collectives;
 using Skein.Core;
-using Skein.Hosting.Observability;
 using Skein.Training;
 using Skein.Training.LibTorch;
 using static TorchSharp.torch;
@@ -69,7 +68,7 @@ internal sealed class DivergenceGuard(ProcessGroup? group, int rank, string rate
     }
 
     private string Remedy => RemedyFor(rateAdvice, allowsNonFinite: false)
-        + (AdviseOnLossyMethods?.Invoke() is { } lossy ? $"; {OutcomeChecks.Otherwise} {lossy}" : "");
+        + (AdviseOnLossyMethods?.Invoke() is { } lossy ? $"; if that does not help, {lossy}" : "");
 
     private DivergenceException Error(double value, long step) =>
         new($"the loss is {value} in step {step}{Where()}; {(step == 1 ? FirstStepRemedy : Remedy)}");

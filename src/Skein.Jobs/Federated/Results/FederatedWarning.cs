@@ -70,7 +70,7 @@ internal static class FederatedWarning
         string? defaults = AdviseDefaults(job.Spec, suspects);
         if (job.Privacy.Scope is not null)
         {
-            const string Noise = "rule out the noise of differential privacy: add clients or data, or allow a larger epsilon";
+            const string Noise = "rule out the noise of differential privacy: add data, or allow a larger epsilon";
             return defaults is null ? Noise : $"{defaults}, and {Noise}";
         }
 
