@@ -55,7 +55,9 @@ internal sealed class RemainingRun
     private int LaterRounds => Math.Max(0, plan.LastRound - Math.Max(0, EarlierRounds));
 
     // A device that has spent in this run has answered the first query.
-    private int LaterQueries => hasSpent ? 0 : Math.Max(0, plan.Queries - (IsInStatistics ? 1 : 0));
+    private int LaterQueries => hasSpent ? 0 : Math.Max(0, plan.Queries - CurrentQueries);
+
+    private int CurrentQueries => IsInStatistics ? 1 : 0;
 
     /// <summary>Returns the options with which a restarted coordinator would suit a device; null if the device knows none.</summary>
     public static string? DescribeRestart(PolicyRefusal refusal)

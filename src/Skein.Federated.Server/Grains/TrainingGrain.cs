@@ -62,9 +62,11 @@ internal sealed partial class TrainingGrain(
     // Devices hear of a change only through a new version, also of the queries that follow a spent budget.
     private long EndedSteps => state.Completed + (state.Scoring?.Queries ?? 0) + (state.Review?.Count ?? 0) + (state.IsSpent ? 1 : 0);
 
-    private TrainingView View => new(
-        (2 * EndedSteps) + (Open is null ? 0 : 1), IsFinished ? BestModel : state.Model, IsOpenRoundCancelled ? null : state.Open,
-        state.Completed, IsFinished)
+    private long ViewVersion => (2 * EndedSteps) + (Open is null ? 0 : 1);
+
+    private OpenRound? OfferedRound => IsOpenRoundCancelled ? null : state.Open;
+
+    private TrainingView View => new(ViewVersion, IsFinished ? BestModel : state.Model, OfferedRound, state.Completed, IsFinished)
     {
         LastRound = IsTrained ? state.Completed : lastRound,
         IsTrained = IsTrained && IsRefitting == options.Refits,

@@ -48,7 +48,7 @@ public static class Diagnosis
         if (found.Length == 0 && CompletionChecks.Interrupted(run, notes.Add) is { } interrupted) found = [interrupted];
         StepReplay? replay = StepReplay.Of(run);
         (Finding Finding, LossSpike Steps)? spike = LossChecks.Find(run);
-        // Without other ranks to compare, a rise that ends in NaN is no evidence of a bad batch.
+        // Without other ranks to compare, a rise that ends in NaN does not point to a bad batch.
         bool hasDiverged = spike?.Finding.Cause == LossChecks.DivergingLoss
             || (run.Steps.Count == 1 && Array.Exists(found, static end => end.Cause == "non-finite-loss"));
         Finding[] slow = replay is null

@@ -205,6 +205,7 @@ public sealed record CoordinatorJob : FederatedJob
         CoordinatorJob job = request.Adapt(this);
         (FederatedTask task, FederatedServerOptions options) = job.Resolve();
         await InstallLibTorch();
+        using IDisposable generator = HostGenerator.Preserve();
         var coordination = new ScoreCoordination(job, request);
         return await RunClaim.RunAsync(
             RunDirectory, task.Name, isPrivate: false, claim => coordination.RunAsync(options, claim, cancellationToken));
@@ -249,6 +250,7 @@ public sealed record CoordinatorJob : FederatedJob
         (FederatedTask task, FederatedServerOptions options) = Resolve();
         if (!FollowsState) options = options with { Resolved = Resolved.Format() };
         await InstallLibTorch();
+        using IDisposable generator = HostGenerator.Preserve();
         return await RunClaim.RunAsync(
             RunDirectory, task.Name, Privacy.Scope is not null, claim => ServeAsync(task, options, initial, claim, cancellationToken));
     }

@@ -220,6 +220,7 @@ public sealed record DeviceJob
         }
 
         await InstallLibTorch();
+        using IDisposable generator = HostGenerator.Preserve();
         task.Learner?.Load();
         // A site's run directory stays with its data.
         return await RunClaim.RunAsync(

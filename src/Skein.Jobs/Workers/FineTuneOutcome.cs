@@ -25,7 +25,7 @@ internal sealed record FineTuneOutcome(long Samples, TestLosses Before, TestLoss
     // Another number of workers rounds differently, which must not count as progress.
     private const double Rounding = 1e-5;
 
-    // A loss that has risen by less than this share is no evidence against the learning rate.
+    // A loss that has risen by less than this share does not count against the learning rate.
     private const double MinRise = 0.01;
 
     /// <summary>The examples that decide.</summary>
@@ -77,7 +77,7 @@ internal sealed record FineTuneOutcome(long Samples, TestLosses Before, TestLoss
         Baseline = NameBaseline(job),
         BaselineMetrics = LanguageUsage.ListMetrics(Before.All, Text?.Test),
         Comparison = CompareLosses(),
-        Doubts = BestStep == 0 ? [WarnOfUnchanged(job, HasRisen)] : IsImproved == false ? [WarnOfLoss(job)] : [],
+        Doubts = ListDoubts(job),
         Charts = new() { ["fine_tuning"] = ToChart(job) },
     };
 
@@ -95,6 +95,12 @@ internal sealed record FineTuneOutcome(long Samples, TestLosses Before, TestLoss
     private static string Advise(PreparedJob job, bool lowersRate) => lowersRate
         ? $"{PlanNotices.AdviseLowerRate(job)}, or add data"
         : OutcomeEvidence.AdviseDefaults(job.Spec) ?? "add data";
+
+    private Notice[] ListDoubts(PreparedJob job)
+    {
+        if (BestStep == 0) return [WarnOfUnchanged(job, HasRisen)];
+        return IsImproved == false ? [WarnOfLoss(job)] : [];
+    }
 
     private BaselineComparison CompareLosses()
     {
