@@ -128,9 +128,19 @@ public sealed record JobRunner
             NoticeLog.Begin();
             using MemoryKillReporter? reporter = UseConsole ? MemoryKillReporter.Start() : null;
             JobLog? log = JobHost.Enter(Host);
-            JobResult result = await ResolveAndRunAsync(spec, cancellationToken);
+            JobResult result;
+            try
+            {
+                result = await ResolveAndRunAsync(spec, cancellationToken);
+            }
+            catch (Exception error) when (error is not (UsageException or OperationCanceledException))
+            {
+                log?.Write("the job has failed");
+                throw;
+            }
+
             log?.WriteRemaining(result.Summary?.Notices);
-            if (result.Failure is null) log?.Write(result.DescribeEnd());
+            log?.Write(result.DescribeEnd());
             if (NoticeLog.All is [_, ..] notices) result = result with { Notices = notices };
             return result.Reword(reword);
         }
@@ -301,7 +311,8 @@ public sealed record JobRunner
         {
             options.Context.Status.Step = step;
             string when = step > 0 || error is not StateSavedException ? $"after step {step}" : "before the final fit";
-            Messages.Report($"training was stopped {when}, and a checkpoint was saved for --resume");
+            string purpose = RepeatedCall.IsOfProgram ? "" : " for --resume";
+            Messages.Report($"training was stopped {when}, and a checkpoint was saved{purpose}");
             return new JobResult(ExitCodes.Saved, directory);
         }
         catch (Exception error) when (interruption.Token.IsCancellationRequested && error is SkeinException or OperationCanceledException)

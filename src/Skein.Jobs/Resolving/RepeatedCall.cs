@@ -62,8 +62,13 @@ internal static class RepeatedCall
     private static bool MayRepeatWithoutIndex(ValidatedJob job, CheckpointFolder folder) =>
         HasProgramRows(job.Spec) || !folder.CompletedSteps().Any();
 
-    private static bool HasSameOptions(ValidatedJob job, CheckpointIndex index) =>
-        index.Options?.GetValueOrDefault(RunExtension.DigestName) == RunExtension.ComputeDigest(job.Spec);
+    private static bool HasSameOptions(ValidatedJob job, CheckpointIndex index)
+    {
+        if (index.Options?.GetValueOrDefault(RunExtension.DigestName) != RunExtension.ComputeDigest(job.Spec)) return false;
+        // Another model may have replaced the one at the path that the job starts from.
+        string? checksum = job.BaseChecksum ?? BaseModel.ComputeChecksum(job.Spec);
+        return BaseModel.DescribeChange(job.Spec with { Resolved = index.Resolved }, checksum) is null;
+    }
 
     // The checkpoints of earlier releases do not say it, but their run directory does.
     private static bool IsOfProgramRows(ValidatedJob job, CheckpointIndex index) => index.Options?.ContainsKey(RowsName) == true

@@ -43,7 +43,12 @@ internal sealed class ResumeRules(ValidatedJob job) : ICheckpointedJob
 
     public string? ExplainNewRun(CheckpointIndex latest, string? changedRows)
     {
-        if (RepeatedCall.YieldsToOptions(job, latest)) return changedRows ?? "the job's options changed";
+        // An option such as the seed also changes which rows are held out, so the options are named first.
+        if (RepeatedCall.YieldsToOptions(job, latest))
+        {
+            return job.BaseChecksum is null ? "the job's options changed" : "the job's options or its base model changed";
+        }
+
         return RepeatedCall.YieldsToRows(job, latest) ? changedRows : null;
     }
 
@@ -69,8 +74,10 @@ internal sealed class ResumeRules(ValidatedJob job) : ICheckpointedJob
         bool isSpent = exceeded.Length > 0 || (point.IsFinished && limits.Length == 0);
         if (mayRefuse && needsSteps && (IsLearner || isSpent))
         {
-            throw new UsageException(
-                $"{difference}: resume with the same options, or train anew in another --run-dir or after deleting the checkpoints");
+            string remedy = RepeatedCall.HasProgramRows(job.Spec)
+                ? "omit --resume to start again"
+                : "train anew in another --run-dir or after deleting the checkpoints";
+            throw new UsageException($"{difference}: resume with the same options, or {remedy}");
         }
 
         return $"{difference}: the change does not apply to the first {Plural.Count(index.Step, "step")}";

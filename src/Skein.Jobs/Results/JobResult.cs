@@ -22,10 +22,11 @@ public sealed record JobResult(int ExitCode, string? RunDirectory)
     /// <summary>A federated job's figures. Under differential privacy, only they are set, and <see cref="Summary"/> is null.</summary>
     public FederatedResult? Federated { get; init; }
 
-    /// <summary>Returns the last line of the log of a job that has not failed.</summary>
+    /// <summary>Returns the last line of the job's log.</summary>
     internal string DescribeEnd()
     {
         string job = RunDirectory is null ? "the job" : $"the job in {RunDirectory}";
+        if (Failure is not null) return $"{job} has failed";
         if (ExitCode != ExitCodes.Done) return $"{job} has stopped";
         if (Summary is null) return $"{job} has finished";
         var metrics = new OrderedDictionary<string, double>(Summary.TestMetrics ?? new Dictionary<string, double>());

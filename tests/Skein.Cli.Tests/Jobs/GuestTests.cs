@@ -95,6 +95,18 @@ public sealed class GuestTests : IDisposable
         MessageAssert.Names($"{model.Path}…finished…auc {MetricTable.Text(model.Summary!.TestMetrics!["auc"])}", log.Last());
     }
 
+    [Fact]
+    public async Task The_log_of_a_failed_job_ends_with_its_failure()
+    {
+        ConcurrentQueue<string> log = new();
+        var runner = new JobRunner { Logger = new LineWatch(log.Enqueue) };
+        JobSpec diverging = Job("mlp", "run") with { LearningRate = 1e30, Optimizer = "sgd", MaxSteps = 100, Epochs = 100 };
+
+        await Assert.ThrowsAsync<JobFailedException>(() => runner.TrainAsync(Claim.All, diverging, Token));
+
+        MessageAssert.Names("has failed", log.Last());
+    }
+
     private static float Draw()
     {
         using torch.Tensor number = torch.rand(1);

@@ -75,8 +75,39 @@ public sealed class RepeatedCallTests : IDisposable
 
         using TableModel again = await Runner.TrainAsync(Rows(300), deployed, Token);
 
-        Assert.Single(log, static line => line.Contains(NewRun, StringComparison.Ordinal));
+        MessageAssert.Names("options changed", Assert.Single(log, static line => line.Contains(NewRun, StringComparison.Ordinal)));
         Assert.Equal(await TrainUndisturbedAsync(Rows(300), deployed), again.Summary!.ParameterChecksum);
+    }
+
+    [Fact]
+    public async Task Other_options_with_Resume_are_refused_with_advice_that_works()
+    {
+        JobSpec job = Job("trees") with { Resume = true };
+        await StopAsync((runner, token) => runner.TrainAsync(Rows(300), job, token));
+        JobSpec fewer = job with { Trees = 5 };
+
+        var refusal = await Assert.ThrowsAsync<UsageException>(() => Runner.TrainAsync(Rows(300), fewer, Token));
+        using TableModel again = await Runner.TrainAsync(Rows(300), fewer with { Resume = false }, Token);
+
+        MessageAssert.Names("omit Resume to start again", refusal.Message);
+        Assert.Equal(await TrainUndisturbedAsync(Rows(300), fewer), again.Summary!.ParameterChecksum);
+    }
+
+    [Theory]
+    [InlineData(false)]
+    [InlineData(true)]
+    public async Task A_job_resumes_only_if_its_initial_model_is_still_the_same(bool isReplaced)
+    {
+        JobSpec initial = Job("mlp") with { RunDirectory = Path.Combine(folder, "initial") };
+        (await Runner.TrainAsync(Rows(300), initial, Token)).Dispose();
+        JobSpec job = Job("mlp") with { InitFrom = initial.RunDirectory };
+        await StopAsync((runner, token) => runner.TrainAsync(Rows(300), job, token));
+        if (isReplaced) (await Runner.TrainAsync(Rows(300), initial with { MaxSteps = 10 }, Token)).Dispose();
+
+        using TableModel again = await Runner.TrainAsync(Rows(300), job, Token);
+
+        Assert.Equal(isReplaced, again.Summary!.ResumedFromStep is null);
+        Assert.Equal(await TrainUndisturbedAsync(Rows(300), job), again.Summary.ParameterChecksum);
     }
 
     [Fact]
