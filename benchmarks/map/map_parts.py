@@ -49,10 +49,10 @@ def measure_slow_rows(program: list[str], folder: Path) -> None:
     write_documents(source, ids)
     one = run(program, source, "one", ids, wait=WAIT_MS).seconds
     four = run(program, source, "four", ids, workers=4, wait=WAIT_MS).seconds
-    print(f"one worker {one:.1f} s, four {four:.1f} s: {one / four:.2f}x (target 3.5)")
+    print(f"one worker {one:.1f} s, four {four:.1f} s: {one / four:.2f}x")
 
     calls = run(program, source, "failed", ids, workers=4, wait=1, fails=DOCUMENTS * 95 // 100).calls
-    print(f"a late failure repeats {calls / DOCUMENTS - 1:.1%} (target 5%)")
+    print(f"a late failure repeats {calls / DOCUMENTS - 1:.1%}")
 
     ids[2000:2001] = [-1, -2, -3]
     write_documents(source, ids)
@@ -67,7 +67,7 @@ def measure_small_files(program: list[str], folder: Path) -> None:
         write_documents(folder / f"days/{file}.csv", ids[file * FILE_ROWS : (file + 1) * FILE_ROWS])
     one = run(program, folder / "all.csv", "whole", ids).cpu
     many = run(program, folder / "days", "joined", ids).cpu
-    print(f"one file {one:.1f} CPU s, {FILES} files {many:.1f}: {many / one:.2f}x (target 2)", flush=True)
+    print(f"one file {one:.1f} CPU s, {FILES} files {many:.1f}: {many / one:.2f}x", flush=True)
 
 
 def main() -> None:

@@ -20,7 +20,7 @@ def main() -> None:
         for mode, source in (("write", ".csv"), ("read", "-write"), ("keep", "-write")):
             runs = [measure([*program, mode], f"{folder}/{rows}{source}", f"{folder}/{rows}-{mode}") for rows in SIZES]
             small, large = (run[-1] for run in runs)
-            print(f"{mode}: {small:.0f} MiB, then {large:.0f} MiB: {large / small:.2f}x (target 1.2)", flush=True)
+            print(f"{mode}: {small:.0f} MiB, then {large:.0f} MiB: {large / small:.2f}x", flush=True)
 
 
 if __name__ == "__main__":
