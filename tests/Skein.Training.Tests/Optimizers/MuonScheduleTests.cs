@@ -55,5 +55,23 @@ public sealed class MuonScheduleTests
         Assert.Equal(["1:0 2:1", "3:0 0:1"], rounds);
     }
 
+    [Theory]
+    [InlineData(16, 1, "35")]
+    [InlineData(16, 100, "16 19")]
+    [InlineData(4, 3, "8 12 15")]
+    public void Rounds_for_overlap_begin_with_cheap_matrices_and_keep_the_owners(int ranks, int maxRounds, string sizes)
+    {
+        MatrixShape attention = new(256, 256), mlp = new(672, 256);
+        MatrixShape[] shapes = [.. Enumerable.Repeat(attention, 20), .. Enumerable.Repeat(mlp, 15)];
+        OwnedStack[][] whole = [.. OwnedStack.Schedule(MatrixStack.Group(shapes, ranks, isBatched: false), ranks)];
+
+        OwnedStack[][] rounds = OwnedStack.ArrangeForOverlap(whole, maxRounds);
+
+        Assert.Equal(sizes, string.Join(' ', rounds.Select(static round => round.Length)));
+        Assert.Equal(whole.SelectMany(static round => round).ToHashSet(), [.. rounds.SelectMany(static round => round)]);
+        Assert.All(rounds, static round => Assert.Equal(round.OrderBy(static owned => owned.Owner), round));
+        if (maxRounds > 1) Assert.All(rounds[0], owned => Assert.Equal(attention, owned.Stack.Shape));
+    }
+
     private static IEnumerable<int> ListMatrices(IEnumerable<OwnedStack> stacks) => stacks.SelectMany(static owned => owned.Stack.Indices);
 }

@@ -52,6 +52,18 @@ internal readonly record struct OwnedStack(MatrixStack Stack, int Owner)
         }
     }
 
+    /// <summary>
+    /// Prepares a schedule for sending each round's results while the next round is computed. The cheapest stacks come first, so that the
+    /// link starts early, and rounds are split into shorter ones. Every stack keeps its owner, whose processor decides its rounding.
+    /// </summary>
+    /// <param name="rounds">The result of <see cref="Schedule"/>.</param>
+    /// <param name="maxRounds">The number of rounds up to which they may be split.</param>
+    public static OwnedStack[][] ArrangeForOverlap(OwnedStack[][] rounds, int maxRounds)
+    {
+        int maxParts = Math.Max(1, maxRounds / rounds.Length);
+        return [.. Enumerable.Reverse(rounds).SelectMany(round => SplitRound(round, maxParts))];
+    }
+
     /// <summary>Splits a round into exchanges: runs of consecutive stacks that are small enough for one collective.</summary>
     /// <param name="round">One round of <see cref="Schedule"/>.</param>
     /// <param name="largestPart">Returns the maximum number of a stack's elements that one rank updates.</param>
@@ -74,5 +86,19 @@ internal readonly record struct OwnedStack(MatrixStack Stack, int Owner)
         }
 
         yield return round[first..];
+    }
+
+    // Every owner has a stack in every part, because an all-gather takes about as long as if all ranks sent as much as the busiest.
+    private static IEnumerable<OwnedStack[]> SplitRound(OwnedStack[] round, int maxParts)
+    {
+        OwnedStack[][] byOwner = [.. round.GroupBy(static owned => owned.Owner, static (_, stacks) => stacks.Reverse().ToArray())];
+        int fewest = byOwner.Min(static stacks => stacks.Length);
+        int parts = Math.Min(maxParts, fewest);
+        for (int part = 0; part < parts; part++)
+        {
+            int start = part * fewest / parts;
+            Index end = part == parts - 1 ? Index.End : (part + 1) * fewest / parts;
+            yield return [.. byOwner.SelectMany(stacks => stacks[start..end])];
+        }
     }
 }

@@ -28,6 +28,8 @@ namespace Skein.Training;
 /// <item>If the bits are equal, CPUs on a network begin by repeating. Their trial only measures the link, and switches to partitioning if
 /// that is faster.</item>
 /// </list>
+/// On a network, each round's all-gather runs while the next round is computed. Compressed results are sent by blocking calls in whole
+/// rounds instead: their rounding depends on the payload's layout, and on their slow links the computation takes no time worth hiding.
 /// </remarks>
 /// <param name="group">The replicas.</param>
 /// <param name="addWait">Receives the time spent in collectives.</param>
@@ -35,6 +37,15 @@ internal sealed class ReplicaOrthogonalizer(ProcessGroup group, Action<TimeSpan>
 {
     // By this step the kernels are warm, and gradients have passed the layers that start at zero.
     private const int TrialStep = 4;
+
+    // The first step whose time is free of compilation. It precedes the trial, which must time the split rounds.
+    private const int LatencyStep = 2;
+
+    // Rounds are split only as far as the latency of all their all-gathers stays below this part of the time.
+    private const double MaxLatencyShare = 0.1;
+
+    // The all-gathers that have started and that no one has waited for, the oldest first.
+    private readonly Queue<ITransfer> runningGathers = [];
 
     // The repeated stacks: the parameter of each stack's first matrix, and its number of matrices. The proof holds only for that number,
     // because a GPU may choose other kernels for another.
@@ -49,6 +60,9 @@ internal sealed class ReplicaOrthogonalizer(ProcessGroup group, Action<TimeSpan>
 
     // Whether the choice is made in the third way.
     private bool beginsByRepeating;
+
+    // Whether all-gathers run beside the computation. Equal on all ranks.
+    private bool overlaps;
 
     /// <summary>Whether the replicas compress their gradients.</summary>
     public bool Compresses { get; init; }
@@ -71,6 +85,9 @@ internal sealed class ReplicaOrthogonalizer(ProcessGroup group, Action<TimeSpan>
     /// <summary>The maximum number of elements in one all-gather.</summary>
     internal long MaxInExchange { get; init; } = OwnedStack.MaxInExchange;
 
+    /// <summary>The number of all-gathers into which a step's rounds may be split; null until the latency is measured.</summary>
+    internal int? MaxGathers { get; set; }
+
     public Device? NcclDevice => NcclBackend.FindDevice(group);
 
     /// <summary>Orthogonalizes one step's updates, and leaves every result on every rank. Collective.</summary>
@@ -92,6 +109,9 @@ internal sealed class ReplicaOrthogonalizer(ProcessGroup group, Action<TimeSpan>
         if (steps >= TrialStep || CompressesResults is true) SteadyBytes = BytesSent - sentBefore;
 
         steps++;
+        // With NCCL, the host's time says nothing about the GPU's.
+        if (steps == LatencyStep && overlaps && NcclDevice is null) MaxGathers ??= CountAffordableGathers();
+
         // The trial runs once, and neither with NCCL nor with compressed results.
         if (steps != TrialStep || NcclDevice is not null || CompressesResults is true) return;
         if (beginsByRepeating)
@@ -115,15 +135,7 @@ internal sealed class ReplicaOrthogonalizer(ProcessGroup group, Action<TimeSpan>
             ILookup<bool, MatrixStack> byIsRepeated = kernels.Stack(ofKind, group.WorldSize)
                 .ToLookup(stack => mayRepeat && repeated.GetValueOrDefault(ofKind[stack.Indices[0]].Parameter) == stack.Indices.Length);
             IEnumerable<MatrixStack> toPartition = byIsRepeated[false], toRepeat = byIsRepeated[true];
-
-            // In a round, the ranks compute their stacks at the same time. By default, all threads work on one matrix, and the rounds run
-            // one by one. With one thread per matrix, a round has too few matrices to occupy the threads, so all rounds run together.
-            int roundsAtOnce = threads == default ? 1 : ofKind.Length;
-            foreach (OwnedStack[][] rounds in OwnedStack.Schedule(toPartition, group.WorldSize).Chunk(roundsAtOnce))
-            {
-                RunRounds(rounds, ofKind, kernels, threads);
-            }
-
+            OrthogonalizePartitioned([.. toPartition], ofKind, kernels, threads);
             partitioned.AddRange(toPartition.Select(stack => stack.Pick(ofKind)));
             OrthogonalizeLocally([.. toRepeat.Select(stack => AllocateResults(stack.Pick(ofKind)))], kernels, threads);
         }
@@ -131,12 +143,61 @@ internal sealed class ReplicaOrthogonalizer(ProcessGroup group, Action<TimeSpan>
         return partitioned;
     }
 
-    /// <summary>Decides in the first step whether compressing replicas compress the results, or begin by repeating. Collective.</summary>
+    /// <summary>Orthogonalizes this rank's share of some stacks, and all-gathers the results. Collective.</summary>
+    private void OrthogonalizePartitioned(MatrixStack[] stacks, MatrixUpdate[] updates, MuonKernels kernels, MatrixThreads threads)
+    {
+        if (stacks.Length == 0) return;
+        OwnedStack[][] rounds = [.. OwnedStack.Schedule(stacks, group.WorldSize)];
+        if (overlaps) rounds = OwnedStack.ArrangeForOverlap(rounds, MaxGathers ?? 1);
+        int roundsAtOnce = threads == default ? 1 : CountRoundsToOccupyThreads(rounds.Length, stacks.Length);
+        try
+        {
+            foreach (OwnedStack[][] some in rounds.Chunk(roundsAtOnce)) RunRounds(some, updates, kernels, threads);
+            if (!overlaps) return;
+            using var timer = new CommunicationTimer(addWait);
+            WaitForGathers();
+        }
+        finally
+        {
+            // After an error, the caller frees the tensors that these all-gathers still write to.
+            while (runningGathers.TryDequeue(out ITransfer? gather)) gather.Abandon();
+        }
+    }
+
+    /// <summary>With one thread per matrix, a round has too few matrices to occupy the threads, so several rounds run together.</summary>
+    private int CountRoundsToOccupyThreads(int rounds, int stacks)
+    {
+        if (!overlaps) return rounds;
+        // With fewer than two matrices each, the threads would idle for longer than the overlap saves.
+        int batches = Math.Max(1, stacks / (2 * get_num_threads() * group.WorldSize));
+        return (rounds + batches - 1) / batches;
+    }
+
+    /// <summary>Returns how many all-gathers a step can make before their latency matters. Collective.</summary>
+    private int CountAffordableGathers()
+    {
+        using var timer = new CommunicationTimer(addWait);
+        // The first barrier also waits for the slowest rank.
+        double latency = Enumerable.Range(0, 4).Min(_ => TimeBarrier());
+        Span<double> seconds = [latency, fastestStep.TotalSeconds];
+        group.AllReduce(seconds, ReduceOperation.Max);
+        return (int)Math.Clamp(MaxLatencyShare * seconds[1] / seconds[0], 1, int.MaxValue);
+
+        double TimeBarrier()
+        {
+            long start = Stopwatch.GetTimestamp();
+            group.Barrier();
+            return Stopwatch.GetElapsedTime(start).TotalSeconds;
+        }
+    }
+
+    /// <summary>Decides in the first step how results are sent, and whether to begin by repeating. Collective.</summary>
     private void ChooseStart(MatrixUpdate[] updates, MuonKernels kernels, MatrixThreads threads)
     {
         bool isProbed = Compresses && Array.TrueForAll(updates, static update => update.Parameter.dtype == float32);
         CompressesResults = isProbed && CompressedResults.AreNeeded(group, updates, kernels, threads);
-        if (!isProbed || CompressesResults is true || !LinkSpeed.HasNetwork(group)) return;
+        overlaps = CompressesResults is false && LinkSpeed.HasNetwork(group);
+        if (!isProbed || !overlaps) return;
         // The fixed matrices prove nothing for a GPU, which stacks several matrices.
         bool areOnCpu = Array.TrueForAll(updates, static update => update.Parameter.device_type == DeviceType.CPU);
         beginsByRepeating = ValueCollectives.AllTrue(group, areOnCpu);
@@ -174,8 +235,8 @@ internal sealed class ReplicaOrthogonalizer(ProcessGroup group, Action<TimeSpan>
         });
 
     /// <summary>
-    /// Orthogonalizes the stacks that this rank owns in some rounds, and all-gathers all owners' results. A round is split into
-    /// <em>exchanges</em>, runs of stacks that are small enough for one all-gather.
+    /// Orthogonalizes the stacks that this rank owns in some rounds, and all-gathers all owners' results, or with overlap starts to. A
+    /// round is split into <em>exchanges</em>, runs of stacks that are small enough for one all-gather.
     /// </summary>
     private void RunRounds(OwnedStack[][] rounds, MatrixUpdate[] updates, MuonKernels kernels, MatrixThreads threads)
     {
@@ -195,10 +256,27 @@ internal sealed class ReplicaOrthogonalizer(ProcessGroup group, Action<TimeSpan>
         long plainBytes = gather.Output.numel() * gather.Output.ElementSize;
         long bytes = plainBytes;
         if (CompressesResults is true) bytes = CompressedResults.AllGather(group, gather);
+        else if (overlaps) StartGather(gather, backend);
         else backend.Run(gather);
         if (group.SharesMemory) return;
         BytesSent += bytes * (group.WorldSize - 1) / group.WorldSize;
         UncompressedBytes += plainBytes * (group.WorldSize - 1) / group.WorldSize;
+    }
+
+    private void StartGather(in TensorCall gather, TensorBackend backend)
+    {
+        // A GPU has one all-gather at a time, which bounds the staging buffers.
+        if (!HostStaging.IsAddressable(gather.Output)) WaitForGathers();
+        runningGathers.Enqueue(backend.Start(gather));
+    }
+
+    private void WaitForGathers()
+    {
+        while (runningGathers.TryPeek(out ITransfer? gather))
+        {
+            gather.Wait();
+            runningGathers.Dequeue();
+        }
     }
 
     /// <summary>Adds this rank's stacks of an exchange to a list, and returns the all-gather that fills in the other results.</summary>
