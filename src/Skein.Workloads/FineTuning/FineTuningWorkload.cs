@@ -64,7 +64,7 @@ public static class FineTuningWorkload
         // Wider models need smaller steps: 1e-5 for 7B parameters, or 2e-4 with adapters. Muon leaves large weights.
         bool takesLargeSteps = options.ForLora || model.IsPretrainedBySkein;
         double rate = takesLargeSteps ? Math.Clamp(0.3 / width, 2e-4, 3e-3) : Math.Clamp(0.04 / width, 1e-5, 1e-3);
-        Workload outline = Outline(model, () => CreateLanguageModel(model, options), new(3, LanguageBatch, "adamw", rate)) with
+        Workload outline = Outline(model, options, () => CreateLanguageModel(model, options), new(3, LanguageBatch, "adamw", rate)) with
         {
             Loss = static (logits, labels) => nn.functional.cross_entropy(logits.flatten(0, 1).to(float32), labels.flatten()),
             Objective = ChunkedCrossEntropy.Objective,
@@ -159,7 +159,8 @@ public static class FineTuningWorkload
         // 5e-5 for BERT-base, 2e-4 for MiniLM.
         double full = Math.Clamp(5e-5 * Math.Pow(768.0 / model.Config.Shape.Width, 2), 2e-5, 1e-3);
         var defaults = new Hyperparameters(4, ClassifierBatch, "adamw", options.ForLora ? Math.Min(10 * full, 3e-3) : full);
-        Workload outline = Outline(model, static () => throw new InvalidOperationException("use the fitted workload"), defaults) with
+        Workload outline = Outline(
+            model, options, static () => throw new InvalidOperationException("use the fitted workload"), defaults) with
         {
             Loss = TableModels.Loss,
             ConfigureLora = lora =>
@@ -285,11 +286,12 @@ public static class FineTuningWorkload
         return module;
     }
 
-    private static Workload Outline(PretrainedModel model, Func<nn.Module<Tensor, Tensor>> create, Hyperparameters defaults) => new()
+    private static Workload Outline(
+        PretrainedModel model, FineTuningOptions options, Func<nn.Module<Tensor, Tensor>> create, Hyperparameters defaults) => new()
     {
         Name = Name,
         Description = $"fine-tunes {model.Folder}",
-        Models = [new(model.Folder, _ => create(), TensorPlan: _ => model.CreateTensorParallelPlan())],
+        Models = [new(model.Folder, _ => create(), TensorPlan: _ => PretrainedFamily.Plan(model.Config.Shape, options.HasMlpRegion))],
         Defaults = defaults with { MaxGradientNorm = 1 },
         LearningRateSchedule = Recipe.DecayLinearly,
     };

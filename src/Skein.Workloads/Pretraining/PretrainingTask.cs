@@ -93,7 +93,12 @@ internal sealed class PretrainingTask : FineTuningTask
     {
         // A fine-tune's default context is not stored, since this task has its own.
         FineTuningOptions settings = SettingsOf(options with { Resolved = ResolvedGroup.CreateEmpty() });
-        return settings with { Context = context, Corpus = settings.Corpus with { MaxScoredTokens = MaxScoredTokens } };
+        return settings with
+        {
+            Context = context,
+            Corpus = settings.Corpus with { MaxScoredTokens = MaxScoredTokens },
+            HasMlpRegion = ChooseMlpRegion(options),
+        };
     }
 
     private static (PretrainedModel Model, int Context) OpenInitial(TaskOptions options, List<Notice> notices)

@@ -71,6 +71,30 @@ public sealed class FastCpuStepTests : IDisposable
         }
     }
 
+    [Fact]
+    [Trait("Duration", "Long")]
+    public async Task A_run_stored_without_the_mlp_region_keeps_its_tensor_parallel_plan()
+    {
+        JobSpec pretraining = CreateLlamaJob(vocabulary: 300) with { BatchSize = 1, MaxSteps = 1 };
+        AssertRegionOnlyInNewRuns(pretraining);
+        await NewTaskTests.TrainAsync(pretraining);
+        AssertRegionOnlyInNewRuns(new JobSpec { Workload = pretraining.Workload, Model = Run });
+
+        static void AssertRegionOnlyInNewRuns(JobSpec job)
+        {
+            string stored = Planned.Resolve(job).Resolved.Format()!;
+            Assert.True(HasRegion(job with { Resolved = stored }));
+            Assert.False(HasRegion(job with { Resolved = stored.Replace("mlp-region=True,", "", StringComparison.Ordinal) }));
+        }
+
+        static bool HasRegion(JobSpec spec)
+        {
+            PreparedJob prepared = Planned.Resolve(spec);
+            using var model = prepared.Data.CreateModel(prepared.Model);
+            return prepared.Workload.Choice(prepared.Model).TensorPlan!(model).Rules.Any(static rule => rule.Pattern == "mlp");
+        }
+    }
+
     [Theory]
     [InlineData("ddp")]
     [InlineData("sharded", Traits = ["Duration", "Long"])]

@@ -2,6 +2,7 @@ using Skein.Collectives;
 using Skein.TestKit;
 using Skein.Training;
 using Skein.Training.Data;
+using Skein.Workloads.Language;
 using Skein.Workloads.Pretrained;
 using TorchSharp;
 using TorchSharp.Modules;
@@ -61,6 +62,34 @@ public sealed class PretrainedStrategyTests : IDisposable
         // Ten times the distance from float64 of one process in float32: 9e-5 for gemma3, whose steps amplify rounding, else up to 9e-6.
         Fixtures.AssertClose(expected, loaded.call(before["input_ids"]), name == "gemma3" ? 1e-3 : 1e-4);
         Assert.True((expected - before["logits"]).abs().max().ToDouble() > 0.01);
+    }
+
+    public static MatrixTheoryData<string, bool> LanguageModels => new(Fixtures.LanguageModels, [false, true]);
+
+    // On two ranks, an all-reduce sends as many bytes as its tensor has, and so do an all-gather and a reduce-scatter together.
+    [Theory]
+    [MemberData(nameof(LanguageModels))]
+    public void A_tensor_parallel_block_all_reduces_its_activations_four_times(string name, bool isSequenceParallel)
+    {
+        const int Rows = 16, Positions = 8;
+        PretrainedModel pretrained = Fixtures.Open(name);
+        GptConfiguration shape = pretrained.Config.Shape;
+        Ranks.Run(2, TransportKind.Tcp, group =>
+        {
+            using nn.Module<Tensor, Tensor> model = Fixtures.Create(pretrained);
+            using Strategy strategy = Create(isSequenceParallel ? "sequence" : "tensor", group, pretrained);
+            using var optimizer = optim.SGD(model.parameters(), 0);
+            strategy.Attach(model, optimizer);
+            using DisposeScope scope = NewDisposeScope();
+            long before = group.BytesSent;
+
+            model.call(zeros(Rows, Positions, int64)).sum().backward();
+
+            double allReduces = (double)(group.BytesSent - before) / (Rows * Positions * shape.Width * sizeof(float));
+            // The embedding and the output projection add one each.
+            Assert.Equal((4 * shape.Layers) + 2, allReduces, 0.4);
+            strategy.Step(optimizer);
+        });
     }
 
     [Theory]

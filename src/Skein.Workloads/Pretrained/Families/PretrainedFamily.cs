@@ -36,9 +36,11 @@ internal sealed record PretrainedFamily(
     public bool IsUnused(string weight) => Regex.IsMatch(weight, UnusedWeights, RegexOptions.CultureInvariant);
 
     /// <summary>Returns the plan for tensor parallelism.</summary>
-    public static TensorParallelPlan Plan(GptConfiguration shape)
+    /// <param name="shape">The model.</param>
+    /// <param name="hasMlpRegion">See <see cref="FineTuning.FineTuningOptions.HasMlpRegion"/>.</param>
+    public static TensorParallelPlan Plan(GptConfiguration shape, bool hasMlpRegion = true)
     {
-        TensorParallelRule[] own =
+        List<TensorParallelRule> own =
         [
             new("attention.key", TensorParallelKind.Column) { Heads = shape.KeyValueHeads },
             new("attention.value", TensorParallelKind.Column) { Heads = shape.KeyValueHeads },
@@ -46,6 +48,7 @@ internal sealed record PretrainedFamily(
             new("mlp.gate", TensorParallelKind.Column),
             new("starts", TensorParallelKind.Positions),
         ];
+        if (shape.IsGated && hasMlpRegion) own.Add(new("mlp", TensorParallelKind.Region));
         return new([.. own.Select(static rule => rule with { Optional = true }), .. TensorParallelPlan.Transformer(shape.Heads).Rules]);
     }
 }
