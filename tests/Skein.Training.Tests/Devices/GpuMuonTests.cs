@@ -90,6 +90,18 @@ public sealed class GpuMuonTests : IDisposable
     }
 
     [Theory]
+    [InlineData(CollectiveBackend.Nccl)]
+    [InlineData(CollectiveBackend.Host)]
+    public async Task Replicas_on_a_network_wait_for_the_results_that_they_send_in_the_background(CollectiveBackend backend)
+    {
+        NcclQueue.Delays = (default, Delay);
+        DeviceTraining training = Usual with { Group = RankThreads.Defaults with { Backend = backend, StandsForCluster = true } };
+        Outcome[] ranks = await training.RunAsync(2, static (group, _) => new DataParallel(group));
+        Models.AssertClose((await TrainOnCpuAsync(training)).State, ranks[0].State, 1e-4, 1e-5);
+        Assert.Equal(ranks[0].State, ranks[1].State);
+    }
+
+    [Theory]
     [InlineData("ddp")]
     [InlineData("zero 3")]
     public async Task Device_memory_does_not_grow(string name)
