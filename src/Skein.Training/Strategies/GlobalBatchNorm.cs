@@ -11,6 +11,10 @@ internal readonly record struct BatchNormValues(
     Tensor? Weight, Tensor? Bias, Tensor? RunningMean, Tensor? RunningVariance, Tensor? Batches, double Epsilon, double? Momentum);
 
 /// <summary>The computation of <see cref="SyncBatchNorm"/>: batch norm with statistics over all ranks. Not thread-safe.</summary>
+/// <remarks>
+/// Each pass makes one all-reduce, of the sums of x and x² in each channel. In float32, E[x²] − E[x]² would lose the variance of a
+/// channel whose mean is large. So a rank sums the deviations from its local mean in float32, and derives the sums of x and x² in float64.
+/// </remarks>
 internal sealed class GlobalBatchNorm(ProcessGroup group) : IBatchNormalizer, IDisposable
 {
     private readonly TensorCollectives collectives = new(group);
@@ -48,33 +52,58 @@ internal sealed class GlobalBatchNorm(ProcessGroup group) : IBatchNormalizer, ID
         long[] channelShape = [1, channels, .. Enumerable.Repeat(1L, (int)input.dim() - 2)];
         Tensor input32 = input.to(float32);
 
-        // The first all-reduce gives the mean: it sums each channel, and the number of values per channel.
-        Tensor localCount = full(1, (float)(input.numel() / channels), device: input.device);           // [1]
-        Tensor sums = SumUnlessAlone(ZeroIfDummy(cat([input32.sum(reducedDims), localCount])));         // [channels + 1]
-        Tensor count = sums[channels].detach().clamp_min(1);
-        Tensor mean = sums.narrow(0, 0, channels) / count;                                              // [channels]
-        // A single value has no variance, so the running statistics stand in. With where(), the host need not wait for the count.
-        Tensor hasVariance = count.gt(1);
-        if (layer.RunningMean is not null) mean = where(hasVariance, mean, layer.RunningMean.to(float32));
+        long localCount = input.numel() / channels;
+        // The output does not depend on the choice of this centre, so the centre needs no gradient.
+        Tensor localMean = input32.detach().sum(reducedDims) / Math.Max(1, localCount);                 // [channels]
+        Tensor deviations = ZeroIfDummy(input32 - localMean.view(channelShape));
+        Tensor centre = Widen(localMean);
+        Tensor localSums = SumPowers(deviations, reducedDims, centre, isDummy ? 0 : localCount);        // [2 * channels + 1]
+        Tensor sums = isAlone ? localSums : Sum(localSums);
 
-        // The second all-reduce gives the variance. It uses centred values, because E[x²] − E[x]² would lose digits.
-        Tensor centred = ZeroIfDummy(input32 - mean.view(channelShape));
-        Tensor variance = SumUnlessAlone(centred.square().sum(reducedDims)) / count;                    // [channels]
-        if (layer.RunningVariance is not null) variance = where(hasVariance, variance, layer.RunningVariance.to(float32));
-        if (isTraining && layer.RunningMean is not null) UpdateRunningStatistics(layer, mean, variance, count);
+        Tensor count = sums.detach()[2 * channels].clamp_min(1);
+        Tensor[] moments = (sums / count).split(channels);
+        Tensor mean = moments[0];                                                                       // [channels]
+        Tensor variance = (moments[1] - mean.square()).clamp_min(0);                                    // [channels]
+        if (layer.RunningMean is not null)
+        {
+            // A single value has no variance, so the running statistics stand in. With where(), the host need not wait for the count.
+            Tensor hasVariance = count.gt(1);
+            mean = where(hasVariance, mean, Widen(layer.RunningMean));
+            variance = where(hasVariance, variance, Widen(layer.RunningVariance!));
+        }
 
-        Tensor output = centred * (variance + layer.Epsilon).rsqrt().view(channelShape);
-        if (layer.Weight is not null) output = output * layer.Weight.to(float32).view(channelShape);
-        if (layer.Bias is not null) output = output + layer.Bias.to(float32).view(channelShape);
+        Tensor variance32 = Narrow(variance);
+        if (isTraining && layer.RunningMean is not null) UpdateRunningStatistics(layer, Narrow(mean), variance32, Narrow(count));
+
+        // All steps that are per channel are folded into one factor and one term, so that few operators touch the activations.
+        Tensor scale = (variance32 + layer.Epsilon).rsqrt();
+        if (layer.Weight is not null) scale *= layer.Weight.to(float32);
+        Tensor shift = ZeroIfDummy(Narrow(centre - mean)) * scale;
+        if (layer.Bias is not null) shift += layer.Bias.to(float32);
+        Tensor output = (deviations * scale.view(channelShape)).add_(shift.view(channelShape));
         return output.to(input.dtype).MoveToOuterDisposeScope();
 
         // The values are multiplied by 0, not replaced, so that a dummy pass still reaches the collectives of the backward pass.
         Tensor ZeroIfDummy(Tensor values) => isDummy ? values * 0 : values;
 
-        Tensor SumUnlessAlone(Tensor part) => isAlone ? part : Sum(part);
+        Tensor Narrow(Tensor values) => values.to(float32).to(input.device);
     }
 
     public void Dispose() => collectives.Dispose();
+
+    /// <summary>Returns Σx and Σx² of each channel and then the count, in float64, where x = centre + deviation.</summary>
+    private static Tensor SumPowers(Tensor deviations, long[] reducedDims, Tensor centre, long count)
+    {
+        Tensor deviationSum = Widen(deviations.sum(reducedDims));
+        Tensor squaredDeviationSum = Widen(deviations.square().sum(reducedDims));
+        Tensor sum = deviationSum.add(centre, alpha: count);
+        // Σ(c + d)² = Σd² + c · (2 Σd + n · c)
+        Tensor squareSum = squaredDeviationSum + (centre * (deviationSum + sum));
+        return cat([sum, squareSum, full(1, count, float64, centre.device)]);
+    }
+
+    // Apple's GPUs have no float64.
+    private static Tensor Widen(Tensor vector) => (vector.device_type == DeviceType.MPS ? vector.cpu() : vector).to(float64);
 
     // For a single value, the given statistics are the running ones, which therefore do not change.
     private static void UpdateRunningStatistics(BatchNormValues layer, Tensor mean, Tensor variance, Tensor count)

@@ -6,8 +6,8 @@ namespace Skein.Training;
 
 /// <summary>
 /// Batch normalization with statistics computed over all ranks, like PyTorch's <c>SyncBatchNorm</c>. With data-parallel strategies, its
-/// forward and backward passes match a single process on the global batch. Each pass exchanges two sums per channel. Parameter and buffer
-/// names are those of <c>BatchNorm</c>.
+/// forward and backward passes match a single process on the global batch. Each pass makes one all-reduce of two sums per channel.
+/// Parameter and buffer names are those of <c>BatchNorm</c>.
 /// </summary>
 /// <remarks>
 /// Every rank must call it the same number of times per step. A <see cref="Trainer"/> sees to that; in a custom training loop, a rank
