@@ -1,5 +1,4 @@
 using Skein.Collectives;
-using Skein.Core;
 using Skein.TestKit;
 using Skein.Training.LibTorch;
 using Skein.Training.Optimizers;
