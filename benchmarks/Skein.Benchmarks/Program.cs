@@ -31,6 +31,7 @@ return await new RootCommand("Benchmarks of whole processes")
     SlowLoopBenchmark.Command(),
     DistributedLoopBenchmark.WorkerCommand(),
     SlowLoopBenchmark.WorkerCommand(),
+    CustomLoopWorker.Command(),
     StartupBenchmark.Command(),
     LossCurve.Command(),
     QualityBenchmark.Command(),

@@ -1,14 +1,16 @@
-"""Takes steps with one of Skein's default networks and recipes in PyTorch, as the peer of scaling/default_steps.py.
+"""Takes steps with one of Skein's default networks and recipes in PyTorch, as the peer of default_steps.py and curve.py.
 
 It repeats one batch from memory, so it pays nothing for loading or augmentation. With several HOST_ADDRESSES it is one host of DDP.
 Rank 0 writes metrics.jsonl, with the fields of Skein's that the benchmark reads.
 """
 
 import argparse
+import contextlib
 import itertools
 import json
 import os
 import time
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -122,36 +124,79 @@ class UNet(nn.Module):
         return 1 - (logarithms * truth).sum() / masks.numel() - dice[:, 1:].mean()
 
 
-def take_steps(model: nn.Module, batch_size: int, steps: int) -> list[dict[str, float]]:
+class TableNetwork(nn.Module):
+    """Skein's default network for 14 numeric columns, each with a piecewise-linear encoding of 16 pieces."""
+
+    COLUMNS, PIECES, WIDTH = 14, 16, 128
+
+    def __init__(self) -> None:
+        super().__init__()
+        pieces = self.COLUMNS * self.PIECES
+        self.source = torch.arange(pieces) // self.PIECES
+        self.slope, self.intercept, self.at_median = torch.rand(3, pieces)
+        self.scale = nn.Parameter(torch.zeros(self.COLUMNS + pieces))
+        self.first = nn.Sequential(nn.Linear(self.COLUMNS + pieces, self.WIDTH), nn.SiLU())
+        self.block = nn.Sequential(nn.Linear(self.WIDTH, 2 * self.WIDTH), nn.SiLU(), nn.Linear(2 * self.WIDTH, self.WIDTH))
+        self.head = nn.Linear(self.WIDTH, 2)
+        self.matrices: list[Tensor] = []
+
+    def draw_batch(self, size: int) -> tuple[Tensor, Tensor]:
+        return torch.randn(size, self.COLUMNS), torch.randint(2, (size,))
+
+    def forward(self, rows: Tensor, labels: Tensor) -> Tensor:
+        pieces = (rows.index_select(1, self.source) * self.slope + self.intercept).clamp(0, 1) - self.at_median
+        hidden = self.first(torch.cat([rows, pieces], 1) * (6 * self.scale + 0.4))
+        return functional.cross_entropy(self.head(hidden + self.block(hidden)), labels)
+
+
+class Mlp(nn.Module):
+    """The model of the benchmark program's custom-loop-worker."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.network = nn.Sequential(nn.Linear(784, 1024), nn.ReLU(), nn.Linear(1024, 1024), nn.ReLU(), nn.Linear(1024, 10))
+        self.matrices: list[Tensor] = []
+
+    def draw_batch(self, size: int) -> tuple[Tensor, Tensor]:
+        return torch.randn(size, 784), torch.randint(10, (size,))
+
+    def forward(self, rows: Tensor, labels: Tensor) -> Tensor:
+        return functional.cross_entropy(self.network(rows), labels)
+
+
+MODELS = {"resnet18": ResNet, "unet": UNet, "table": TableNetwork, "mlp": Mlp}
+
+
+def take_steps(model: nn.Module, batch_size: int, micro_batches: int, steps: int) -> Iterator[dict[str, float]]:
     momenta = {matrix: torch.zeros_like(matrix) for matrix in model.matrices}
     adam = torch.optim.AdamW([weight for weight in model.parameters() if weight not in momenta], RATE, fused=True)
     replica = nn.parallel.DistributedDataParallel(model, gradient_as_bucket_view=True) if distributed.is_initialized() else model
-    batch = model.draw_batch(batch_size)
-    metrics = []
+    batch = model.draw_batch(batch_size // micro_batches)
     for _ in range(steps):
         start = time.process_time()
         model.zero_grad()
+        with contextlib.nullcontext() if replica is model else replica.no_sync():
+            for _ in range(micro_batches - 1):
+                replica(*batch).backward()
         replica(*batch).backward()
         nn.utils.clip_grad_norm_(model.parameters(), 1)
         adam.step()
         for matrix, momentum in momenta.items():
             step_matrix("", matrix, momentum, RATE, decay=0.05)
-        metrics.append({"cpu_seconds": time.process_time() - start, "elapsed_seconds": time.perf_counter()})
-    return metrics
+        yield {"cpu_seconds": time.process_time() - start, "elapsed_seconds": time.perf_counter()}
 
 
 def create_model(name: str) -> nn.Module:
-    if name == "resnet18":
-        return ResNet()
-    return UNet() if name == "unet" else Llama(json.loads(Path(name).read_text()))
+    return MODELS[name]() if name in MODELS else Llama(json.loads(Path(name).read_text()))
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("model", help="resnet18, unet or a Llama's config.json")
+    parser.add_argument("model", help=f"{', '.join(MODELS)} or a Llama's config.json")
     parser.add_argument("run", type=Path)
     parser.add_argument("--batch-size", type=int, required=True)
     parser.add_argument("--max-steps", type=int, required=True)
+    parser.add_argument("--micro-batches", type=int, default=1)
     parser.add_argument("--compile", action="store_true")
     options = parser.parse_args()
     addresses = os.environ["HOST_ADDRESSES"].split(",")
@@ -163,10 +208,11 @@ def main() -> None:
     model = create_model(options.model).to(memory_format=torch.channels_last)
     if options.compile:
         model.compile()
-    metrics = take_steps(model, options.batch_size // len(addresses), options.max_steps)
-    if rank == 0:
-        options.run.mkdir()
-        (options.run / "metrics.jsonl").write_text("\n".join(map(json.dumps, metrics)))
+    for metrics in take_steps(model, options.batch_size // len(addresses), options.micro_batches, options.max_steps):
+        if rank == 0:
+            options.run.mkdir(exist_ok=True)
+            with (options.run / "metrics.jsonl").open("a") as file:
+                print(json.dumps(metrics), file=file)
 
 
 if __name__ == "__main__":

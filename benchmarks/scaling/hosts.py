@@ -28,6 +28,12 @@ class Host:
         rename = ["unshare", "--uts", "sh", "-c", 'hostname "$0" && exec "$@"', self.address]
         return [*join_cgroup, *enter, *rename, *command]
 
+    def limit_cpu(self, share: float) -> None:
+        """Gives this host a share of its core. A share of 1 is no limit."""
+        quota = max(int(share * PERIOD_MICROSECONDS), LEAST_QUOTA_MICROSECONDS)
+        (self.cgroup / "cpu.cfs_period_us").write_text(str(round(quota / share)))
+        (self.cgroup / "cpu.cfs_quota_us").write_text(str(quota if share < 1 else -1))
+
     def count_sent_bytes(self) -> int:
         link = json.loads(run(f"ip -n {self.namespace} -s -j link show eth0"))[0]
         return int(link["stats64"]["tx"]["bytes"])
@@ -43,16 +49,13 @@ def add_namespace(name: str, cleanup: contextlib.ExitStack) -> None:
     run(f"ip -n {name} link set lo up")
 
 
-def add_cgroup(name: str, share: float, cleanup: contextlib.ExitStack) -> Path:
+def add_cgroup(name: str, cleanup: contextlib.ExitStack) -> Path:
     """Creates a version 1 cgroup below this process's own."""
     entries = (line.split(":") for line in Path("/proc/self/cgroup").read_text().splitlines())
     own = next(path for _, controllers, path in entries if "cpu" in controllers.split(","))
     folder = Path(f"/sys/fs/cgroup/cpu{own}", name)
     folder.mkdir()
     cleanup.callback(folder.rmdir)
-    quota = max(int(share * PERIOD_MICROSECONDS), LEAST_QUOTA_MICROSECONDS)
-    (folder / "cpu.cfs_period_us").write_text(str(round(quota / share)))
-    (folder / "cpu.cfs_quota_us").write_text(str(quota if share < 1 else -1))
     return folder
 
 
@@ -80,6 +83,7 @@ def create_hosts(count: int, share: float, megabits: float, last_speed: float = 
             run(f"ip -n {name} link set eth0 up")
             run(f"tc -n {name} qdisc add dev eth0 {limit}")
             run(f"tc -n {switch} qdisc add dev port{index} {limit}")
-            cgroup = add_cgroup(name, share * last_speed if index == count - 1 else share, cleanup)
-            hosts.append(Host(name, address, cgroup, cores[index % len(cores)]))
+            host = Host(name, address, add_cgroup(name, cleanup), cores[index % len(cores)])
+            host.limit_cpu(share * last_speed if index == count - 1 else share)
+            hosts.append(host)
         yield hosts
