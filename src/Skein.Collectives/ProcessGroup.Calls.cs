@@ -9,8 +9,8 @@ namespace Skein.Collectives;
 // Turns the arguments of the public methods into calls, checks them, and executes them when their turn has come.
 public sealed unsafe partial class ProcessGroup
 {
-    /// <summary>Makes all groups of this job round as releases up to 0.3.0 did. All ranks call it between the same collectives.</summary>
-    internal void KeepRings() => communicator.KeepsRings = true;
+    /// <summary>Makes all groups of this job round as an earlier release did. All ranks call it between the same collectives.</summary>
+    internal void KeepAlgorithms(AlgorithmRules rules) => communicator.Rules = rules;
 
     private void Run(CollectiveCall call, string file, int line)
     {
@@ -68,7 +68,7 @@ public sealed unsafe partial class ProcessGroup
     private CollectiveCall AllReduceCall<T>(void* buffer, long length, ReduceOperation operation) where T : unmanaged
     {
         CollectiveCall call = NewCall(CollectiveCode.AllReduce, ElementTypes.Of<T>(), null, buffer, length, operation);
-        call.Algorithm = AlgorithmFor(call.Count * call.ElementSize);
+        if (connections is not null) ChooseAllReduce(call);
         return call;
     }
 
@@ -79,8 +79,7 @@ public sealed unsafe partial class ProcessGroup
             outputLength, EvenParts.Length(inputLength, WorldSize, Rank), "the output of a reduce-scatter",
             "this rank's part of the input");
         CollectiveCall call = NewCall(CollectiveCode.ReduceScatter, ElementTypes.Of<T>(), input, output, inputLength, operation);
-        bool usesBruck = connections is { Direct: null } && algorithms.UsesBruckReduceScatter(call, communicator.KeepsRings);
-        if (usesBruck) call.Algorithm = AllReduceAlgorithm.Bruck;
+        if (connections is { Direct: null }) algorithms.ChooseReduceScatter(call, communicator.Rules);
         return call;
     }
 
@@ -241,7 +240,7 @@ public sealed unsafe partial class ProcessGroup
             case CollectiveCode.ReduceScatter when direct is not null:
                 direct.ReduceScatter(signature, call);
                 break;
-            case CollectiveCode.ReduceScatter when call.Algorithm == AllReduceAlgorithm.Bruck:
+            case CollectiveCode.ReduceScatter when call.Algorithm == AllReduceAlgorithm.Bruck || call.UsesHostRing:
                 Bruck.ReduceScatter(links, call, layout);
                 break;
             case CollectiveCode.ReduceScatter:
@@ -274,6 +273,10 @@ public sealed unsafe partial class ProcessGroup
             case CollectiveCode.Barrier when direct is not null:
                 direct.Barrier(signature);
                 break;
+            // A group's first call is a barrier.
+            case CollectiveCode.Barrier when layout.Ring.NeedsLatency:
+                layout.Ring.MeasureLatency(links);
+                break;
             default:
                 BasicCollectives.Barrier(links);
                 break;
@@ -288,14 +291,12 @@ public sealed unsafe partial class ProcessGroup
         BasicCollectives.Copy(call.Output, call.Input, (nint)(count * call.ElementSize));
     }
 
-    private AllReduceAlgorithm AlgorithmFor(long bytes)
+    private void ChooseAllReduce(CollectiveCall call)
     {
-        if (connections is null) return AllReduceAlgorithm.Auto;
-        AllReduceAlgorithm chosen = algorithms.ChooseAllReduce(bytes, communicator.KeepsRings);
-        return chosen == AllReduceAlgorithm.Direct && connections.Direct is null
-            ? throw new InvalidOperationException(
-                $"the direct algorithm needs shared memory between all ranks, but this group uses {TransportName}; choose ring, "
-                + "halving-doubling, tree, hierarchical or bruck")
-            : chosen;
+        algorithms.ChooseAllReduce(call, communicator.Rules);
+        if (call.Algorithm != AllReduceAlgorithm.Direct || connections!.Direct is not null) return;
+        throw new InvalidOperationException(
+            $"the direct algorithm needs shared memory between all ranks, but this group uses {TransportName}; choose ring, "
+            + "halving-doubling, tree, hierarchical or bruck");
     }
 }

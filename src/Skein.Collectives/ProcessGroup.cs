@@ -146,8 +146,12 @@ public sealed partial class ProcessGroup : IAsyncDisposable
     public string AlgorithmName => OptionNames.Of(communicator.Options.Algorithm);
 
     /// <summary>Returns the name of the all-reduce algorithm used for a buffer of this many elements, for example <c>ring</c>.</summary>
-    public string AlgorithmOf<T>(int length) where T : unmanaged =>
-        OptionNames.Of(AlgorithmFor((long)length * ElementTypes.Of<T>().Size()));
+    public string AlgorithmOf<T>(int length) where T : unmanaged
+    {
+        var call = new CollectiveCall { Type = ElementTypes.Of<T>(), Count = length };
+        if (connections is not null) ChooseAllReduce(call);
+        return OptionNames.Of(call.Algorithm);
+    }
 
     /// <summary>
     /// The shared-memory variant used by the last <c>direct</c> all-reduce, or null if there was none: <c>one-shot</c> (every rank reads

@@ -1,48 +1,72 @@
 namespace Skein.Collectives.Algorithms;
 
+/// <summary>The rules of <c>auto</c>. A stored run must resume and replay with its original rounding, so it keeps its release's.</summary>
+internal enum AlgorithmRules
+{
+    /// <summary>More than four ranks use <c>bruck</c>, except for the large parts of a <see cref="HostRing"/>.</summary>
+    Current,
+
+    /// <summary>More than four ranks always use <c>bruck</c>. The resolved value is <c>host-rings=False</c>.</summary>
+    Bruck,
+
+    /// <summary>
+    /// The rules for up to four ranks apply to any number, without <c>bruck</c>, as in releases up to 0.3.0. The resolved value is
+    /// <c>ring-collectives=True</c>.
+    /// </summary>
+    Rings,
+}
+
 /// <summary>
 /// Chooses the algorithm of each all-reduce and reduce-scatter in a process group. The algorithm fixes the order of additions, and so the
 /// rounding. The choice uses only facts that all ranks know, so they choose alike without communicating.
 /// </summary>
-/// <remarks>
-/// Runs of release 0.3.0 or earlier must resume and replay with their original rounding. They pass <c>keepsRings</c> (the resolved value
-/// <c>ring-collectives=True</c>), under which <c>auto</c> never chooses <c>bruck</c>, and applies the rules for up to four ranks to any
-/// number of ranks.
-/// </remarks>
 internal sealed class AlgorithmChoice
 {
     private readonly AllReduceAlgorithm requested;
     private readonly AlgorithmTable table;
     private readonly AlgorithmTable ringTable;
-    private readonly bool isFlat;
+    private readonly HostLayout layout;
+    private readonly bool isCalibrated;
     private readonly int ranks;
 
     public AlgorithmChoice(ProcessGroupOptions options, HostLayout layout, bool sharesMemory, AlgorithmTable? calibrated)
     {
         requested = options.Algorithm;
-        isFlat = layout.IsFlat;
+        this.layout = layout;
+        isCalibrated = calibrated is not null;
         ranks = layout.Sizes.Sum();
         // This follows from the options, not from the transport in use, which differs on a rank that is alone on its host.
-        bool hasSharedHostsAndNetwork = options.Transport == TransportKind.Auto && !isFlat;
+        bool hasSharedHostsAndNetwork = options.Transport == TransportKind.Auto && !layout.IsFlat;
         table = calibrated ?? AlgorithmTable.Default(sharesMemory, hasSharedHostsAndNetwork, layout);
         ringTable = calibrated ?? AlgorithmTable.CreateRingTable(sharesMemory, hasSharedHostsAndNetwork);
     }
 
-    /// <summary>Returns the algorithm that the user requested, or under <c>auto</c> the table's algorithm for this buffer size.</summary>
-    public AllReduceAlgorithm ChooseAllReduce(long bytes, bool keepsRings)
+    /// <summary>Sets the algorithm that the user requested, or under <c>auto</c> the algorithm for the buffer's size.</summary>
+    public void ChooseAllReduce(CollectiveCall call, AlgorithmRules rules)
     {
-        if (requested != AllReduceAlgorithm.Auto) return requested;
-        return keepsRings ? ringTable.Choose(bytes) : table.Choose(bytes);
+        call.Algorithm = requested;
+        if (requested != AllReduceAlgorithm.Auto) return;
+        AlgorithmTable chosen = rules == AlgorithmRules.Rings ? ringTable : table;
+        call.Algorithm = chosen.Choose(call.Count * call.ElementSize);
+        if (call.Algorithm == AllReduceAlgorithm.Bruck && !isCalibrated) PreferHostRing(call, rules);
     }
 
-    /// <summary>Returns whether a reduce-scatter uses Bruck's algorithm instead of a ring.</summary>
-    public bool UsesBruckReduceScatter(CollectiveCall call, bool keepsRings)
+    /// <summary>Sets the algorithm of a reduce-scatter over a network. It stays <c>auto</c> for a plain ring of all ranks.</summary>
+    public void ChooseReduceScatter(CollectiveCall call, AlgorithmRules rules)
     {
-        bool isDefault = requested == AllReduceAlgorithm.Auto && !keepsRings && ranks > AlgorithmTable.LargestRing;
-        if (!isDefault && requested != AllReduceAlgorithm.Bruck) return false;
+        bool isDefault = requested == AllReduceAlgorithm.Auto && rules != AlgorithmRules.Rings && ranks > AlgorithmTable.LargestRing;
+        if (!isDefault && requested != AllReduceAlgorithm.Bruck) return;
         // If ranks share hosts, the ring sends half as many bytes. But it rounds the sum at every rank, which is too lossy for 16-bit
         // types.
         bool isSmall = call.Count * call.ElementSize <= ranks * Bruck.MaxSmallPartBytes;
-        return isFlat || isSmall || call.Type is ElementType.Float16 or ElementType.BFloat16;
+        bool usesBruck = layout.IsFlat || isSmall || call.Type is ElementType.Float16 or ElementType.BFloat16;
+        if (usesBruck) call.Algorithm = AllReduceAlgorithm.Bruck;
+        if (isDefault && layout.IsFlat) PreferHostRing(call, rules);
+    }
+
+    private void PreferHostRing(CollectiveCall call, AlgorithmRules rules)
+    {
+        call.UsesHostRing = rules == AlgorithmRules.Current && layout.Ring.Reduces(call);
+        if (call.UsesHostRing) call.Algorithm = layout.IsFlat ? AllReduceAlgorithm.Ring : AllReduceAlgorithm.Hierarchical;
     }
 }

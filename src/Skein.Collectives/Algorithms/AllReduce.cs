@@ -21,6 +21,7 @@ internal static unsafe class AllReduce
                 HalvingDoublingAllReduce.Run(links, call, ranks);
                 break;
             case AllReduceAlgorithm.Bruck:
+            case var _ when call.UsesHostRing:
                 Bruck.AllReduce(links, call, call.Output, layout);
                 break;
             case AllReduceAlgorithm.Tree:
@@ -30,7 +31,7 @@ internal static unsafe class AllReduce
                 Hierarchical.AllReduce(links, call, hosts);
                 break;
             default:
-                new RingAllReduce(links, call, ranks).Run();
+                RingAllReduce.Run(links, call, ranks);
                 break;
         }
     }

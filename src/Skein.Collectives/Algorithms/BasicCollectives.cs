@@ -15,8 +15,8 @@ internal static unsafe class BasicCollectives
 
     /// <summary>
     /// All-gather of parts that may differ in length. A few ranks send small parts to all others at once. Large parts go around a ring if
-    /// the ranks are few or share hosts, because only one rank of each host then sends over the network. All other cases use Bruck's
-    /// algorithm.
+    /// the hosts are near, or if the ranks are few or share hosts, because only one rank of each host then sends over the network. All
+    /// other cases use Bruck's algorithm.
     /// </summary>
     public static void AllGather(Links links, CollectiveCall call, int[] ranks, HostLayout layout)
     {
@@ -24,7 +24,9 @@ internal static unsafe class BasicCollectives
         long[] counts = call.SendCounts;
         byte* localPart = Address(rank);
         if (localPart != call.Input) Copy(localPart, call.Input, Length(rank));
-        if (n <= MaxAtOnce && counts.Max() * size <= MaxDirectPartBytes)
+        long longestBytes = counts.Max() * size;
+        call.UsesHostRing = layout.Ring.Gathers(longestBytes);
+        if (!call.UsesHostRing && n <= MaxAtOnce && longestBytes <= MaxDirectPartBytes)
         {
             ExchangeWithAll(links, call, counts, localPart);
             return;
@@ -32,7 +34,7 @@ internal static unsafe class BasicCollectives
 
         if (call.Count * size <= n * Bruck.MaxSmallPartBytes || (layout.IsFlat && n > AlgorithmTable.LargestRing))
         {
-            Bruck.AllGather(links, call, ranks);
+            Bruck.AllGather(links, call, ranks, layout);
             return;
         }
 

@@ -4,7 +4,8 @@ namespace Skein.Collectives.Algorithms;
 
 /// <summary>
 /// All-reduce, reduce-scatter and all-gather in O(log N) steps for N ranks, where a ring needs O(N). Each is built from the two phases of
-/// <see cref="BruckExchange"/>. A "part" is the range of the buffer that one rank reduces or contributes.
+/// <see cref="BruckExchange"/>. A "part" is the range of the buffer that one rank reduces or contributes. Large parts cross the network
+/// in a <see cref="HostRing"/> instead, if the call says so.
 /// </summary>
 internal static unsafe class Bruck
 {
@@ -46,18 +47,20 @@ internal static unsafe class Bruck
 
         // With several ranks on a host, one exchange among all ranks would send each rank's whole input over the host's link. The
         // all-reduce sends less, because it first reduces within the host.
-        if (layout.IsFlat) new BruckExchange(links, layout.Counterparts, copy, starts).ReduceScatter(call);
-        else AllReduce(links, call, copy, layout);
+        if (!layout.IsFlat) AllReduce(links, call, copy, layout);
+        else if (call.UsesHostRing) layout.Ring.ReduceScatter(links, call, copy, starts);
+        else new BruckExchange(links, layout.Counterparts, copy, starts).ReduceScatter(call);
         BasicCollectives.Copy(call.Output, copy + starts[links.Rank], starts[links.Rank + 1] - starts[links.Rank]);
     }
 
     /// <summary>Fills the output, which already holds this rank's part, with the parts of the other ranks.</summary>
-    public static void AllGather(Links links, CollectiveCall call, int[] ranks)
+    public static void AllGather(Links links, CollectiveCall call, int[] ranks, HostLayout layout)
     {
         Span<nint> starts = stackalloc nint[ranks.Length + 1];
         starts[0] = 0;
         foreach (int rank in ranks) starts[rank + 1] = starts[rank] + (nint)(call.SendCounts[rank] * call.ElementSize);
-        new BruckExchange(links, ranks, call.Output, starts).AllGather();
+        if (call.UsesHostRing) layout.Ring.AllGather(links, call, call.Output, starts);
+        else new BruckExchange(links, ranks, call.Output, starts).AllGather();
     }
 
     /// <summary>All-reduces this rank's slice across the hosts, as a reduce-scatter and an all-gather.</summary>
@@ -66,6 +69,12 @@ internal static unsafe class Bruck
         long count = EvenParts.Length(call.Count, layout.SmallestSize, layout.LocalRank);
         Span<nint> starts = stackalloc nint[layout.Sizes.Length + 1];
         ComputePartOffsets(count, call.ElementSize, layout.Sizes.Length, starts);
+        if (call.UsesHostRing)
+        {
+            layout.Ring.AllReduce(links, call, slice, starts);
+            return;
+        }
+
         var acrossHosts = new BruckExchange(links, layout.Counterparts, slice, starts);
         acrossHosts.ReduceScatter(call, layout.Sizes);
         acrossHosts.AllGather();
@@ -75,7 +84,7 @@ internal static unsafe class Bruck
     /// Splits <paramref name="count"/> elements evenly into <paramref name="parts"/> parts, and writes the byte offset of each part. If
     /// <paramref name="starts"/> has room for more parts, those are empty.
     /// </summary>
-    private static void ComputePartOffsets(long count, int elementSize, int parts, Span<nint> starts)
+    public static void ComputePartOffsets(long count, int elementSize, int parts, Span<nint> starts)
     {
         for (int i = 0; i < starts.Length; i++) starts[i] = (nint)(EvenParts.Start(count, parts, Math.Min(i, parts)) * elementSize);
     }

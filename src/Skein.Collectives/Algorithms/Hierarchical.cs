@@ -20,7 +20,7 @@ internal static class Hierarchical
         {
             int[] leaders = Array.ConvertAll(hosts, static host => host[0]);
             int[] rankCounts = Array.ConvertAll(hosts, static host => host.Length);
-            new RingAllReduce(links, call, leaders, rankCounts).Run();
+            RingAllReduce.Run(links, call, leaders, rankCounts);
         }
 
         Tree.Broadcast(links, call, localRanks, 0);

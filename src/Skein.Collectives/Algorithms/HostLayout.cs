@@ -17,6 +17,7 @@ internal sealed class HostLayout
         SmallestSize = Sizes.Min();
         IsFlat = Sizes.Max() == 1;
         Counterparts = LocalRank < SmallestSize ? Array.ConvertAll(hosts, host => host[LocalRank]) : [];
+        Ring = new HostRing(this);
     }
 
     /// <summary>The ranks on this host.</summary>
@@ -36,4 +37,7 @@ internal sealed class HostLayout
 
     /// <summary>For each host, the rank that has the same <see cref="LocalRank"/> as this one; empty if a host has too few ranks.</summary>
     public int[] Counterparts { get; }
+
+    /// <summary>The ring of the <see cref="Counterparts"/>, for large parts.</summary>
+    public HostRing Ring { get; }
 }

@@ -25,20 +25,23 @@ namespace Skein.Collectives.Algorithms;
 /// <para>A chunk arrives in "pieces", each of which fits the scratch memory. A piece is reduced and forwarded in smaller "blocks".</para>
 /// </remarks>
 /// <param name="links">This rank's nonblocking connections to its peers.</param>
-/// <param name="call">The collective, whose output buffer is reduced in place.</param>
+/// <param name="call">The collective, which gives the element type and the reduction.</param>
 /// <param name="ring">The participating ranks, in ring order.</param>
+/// <param name="buffer">The chunks, one after another, which are reduced in place.</param>
+/// <param name="starts">The byte offset of each chunk, followed by the buffer's length. Chunks may be empty.</param>
 /// <param name="rankCounts">
 /// The number of ranks already reduced into each participant's buffer, as in a hierarchical all-reduce; null for one each.
 /// </param>
-internal unsafe ref struct RingAllReduce(Links links, CollectiveCall call, int[] ring, int[]? rankCounts = null)
+internal unsafe ref struct RingAllReduce(
+    Links links, CollectiveCall call, int[] ring, byte* buffer, ReadOnlySpan<nint> starts, int[]? rankCounts = null)
 {
     // Received bytes are reduced and forwarded in multiples of this size, which is worth a system call. It is a multiple of every SIMD
     // width, so it cannot change the result.
     private const int BlockBytes = 32 << 10;
 
     private readonly int position = Array.IndexOf(ring, links.Rank);
-    private readonly int steps = 2 * (ring.Length - 1);
-    private int sendStep, receiveStep;
+    private readonly ReadOnlySpan<nint> starts = starts;
+    private int sendStep, receiveStep, endStep;
     private Links.Stream outgoing, arriving;
 
     // The bytes at the start of the arriving chunk that are already in the buffer, and so can be forwarded.
@@ -47,15 +50,34 @@ internal unsafe ref struct RingAllReduce(Links links, CollectiveCall call, int[]
     // The number of ranks summed into the arriving chunk. An average is divided once a sum covers all ranks.
     private int arrivingRanks;
 
-    private readonly bool IsSending => sendStep < steps;
+    private readonly bool IsSending => sendStep < endStep;
 
-    private readonly bool IsReceiving => receiveStep < steps;
+    private readonly bool IsReceiving => receiveStep < endStep;
 
     private readonly bool IsReduceScatterStep => receiveStep < ring.Length - 1;
 
-    /// <summary>Runs all steps, alternating between sending and receiving whatever the connections allow without blocking.</summary>
-    public void Run()
+    /// <summary>All-reduces a call's output buffer in even chunks.</summary>
+    public static void Run(Links links, CollectiveCall call, int[] ring, int[]? rankCounts = null)
     {
+        Span<nint> starts = stackalloc nint[ring.Length + 1];
+        Bruck.ComputePartOffsets(call.Count, call.ElementSize, ring.Length, starts);
+        new RingAllReduce(links, call, ring, call.Output, starts, rankCounts).Run();
+    }
+
+    /// <summary>Runs all steps.</summary>
+    public void Run() => RunSteps(0, 2 * (ring.Length - 1));
+
+    /// <summary>Runs the first half, after which the rank at position p has the sum of chunk p + 1.</summary>
+    public void ReduceScatter() => RunSteps(0, ring.Length - 1);
+
+    /// <summary>Runs the second half, to which the rank at position p contributes chunk p + 1.</summary>
+    public void AllGather() => RunSteps(ring.Length - 1, 2 * (ring.Length - 1));
+
+    /// <summary>Alternates between sending and receiving whatever the connections allow without blocking.</summary>
+    private void RunSteps(int first, int end)
+    {
+        sendStep = receiveStep = first;
+        endStep = end;
         int right = ring[Wrap(position + 1)], left = ring[Wrap(position - 1)];
         links.Prepare(right);
         BeginSendStep(right);
@@ -142,8 +164,7 @@ internal unsafe ref struct RingAllReduce(Links links, CollectiveCall call, int[]
 
     private readonly int RankCountAt(int ringPosition) => rankCounts?[Wrap(ringPosition)] ?? 1;
 
-    private readonly byte* ChunkAddress(int chunk) =>
-        call.Output + (EvenParts.Start(call.Count, ring.Length, Wrap(chunk)) * call.ElementSize);
+    private readonly byte* ChunkAddress(int chunk) => buffer + starts[Wrap(chunk)];
 
-    private readonly nint ChunkBytes(int chunk) => (nint)(EvenParts.Length(call.Count, ring.Length, Wrap(chunk)) * call.ElementSize);
+    private readonly nint ChunkBytes(int chunk) => starts[Wrap(chunk) + 1] - starts[Wrap(chunk)];
 }

@@ -26,6 +26,8 @@ public sealed class EmulatedLink(NetworkEmulation network)
     private readonly Lock gate = new();
     private double free;
 
+    internal double RoundTripSeconds => 2 * network.Latency.TotalSeconds;
+
     /// <summary>
     /// Wraps a connection so that its outgoing data passes through this link. Incoming data is shaped by the sender's link.
     /// </summary>

@@ -50,10 +50,8 @@ internal sealed partial class Communicator : IAsyncDisposable
 
     public ProcessGroupOptions Options => membership.Options;
 
-    /// <summary>
-    /// Whether <see cref="ProcessGroup.KeepRings"/> has been called, which selects the algorithms of releases up to 0.3.0.
-    /// </summary>
-    public bool KeepsRings { get; set; }
+    /// <summary>The rules by which all groups choose their algorithms.</summary>
+    public Algorithms.AlgorithmRules Rules { get; set; }
 
     /// <summary>The backend of the <see cref="Options"/>, unless all ranks have switched to NCCL after a trial.</summary>
     public CollectiveBackend Backend { get => chosenBackend ?? Options.Backend; set => chosenBackend = value; }

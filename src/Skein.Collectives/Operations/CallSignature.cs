@@ -55,7 +55,8 @@ internal struct CallSignature : IEquatable<CallSignature>
         Type = call.Type,
         Operation = call.Operation,
         Algorithm = call.Algorithm,
-        Root = call.Root,
+        // Such a call has no root. It must not match one whose ring was requested by name, which cuts the buffer differently.
+        Root = call.UsesHostRing ? -1 : call.Root,
         Count = call.Count,
         Layout = call.Layout,
     };

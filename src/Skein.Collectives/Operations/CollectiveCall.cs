@@ -14,6 +14,9 @@ internal sealed unsafe class CollectiveCall
     public AllReduceAlgorithm Algorithm;
     public int Root;
 
+    /// <summary>Whether the parts cross the network in a <see cref="Algorithms.HostRing"/>.</summary>
+    public bool UsesHostRing;
+
     /// <summary>Elements, as the signature shows them: the whole buffer that the ranks agree on.</summary>
     public long Count;
 
@@ -52,6 +55,7 @@ internal sealed unsafe class CollectiveCall
         Operation = default;
         Algorithm = default;
         Root = 0;
+        UsesHostRing = false;
         Count = 0;
         Input = Output = null;
         Layout = 0;

@@ -128,7 +128,6 @@ public sealed class SimulatedCluster
                 "the direct algorithm uses shared memory, so it cannot run on a simulated network: choose another algorithm");
         }
 
-        AlgorithmTable table = AlgorithmTable.Default(sharedMemory: false, Hosts > 1 && Hosts < Ranks, new(places, rank: 0));
         var time = new VirtualTime(Ranks);
         var network = new SimulatedNetwork(this, time);
         long sent = 0;
@@ -151,6 +150,8 @@ public sealed class SimulatedCluster
             using var transport = new SimulatedTransport(network, rank, Ranks);
             using var links = new Links(transport, new SimulatedTransport.Patiently(), all, Timeout.InfiniteTimeSpan);
             var layout = new Algorithms.HostLayout(places, rank);
+            layout.Ring.RoundTripSeconds = 2 * (Hosts > 1 ? Latency : LocalLatency).TotalSeconds;
+            var choice = new Algorithms.AlgorithmChoice(new() { Algorithm = algorithm }, layout, sharesMemory: false, calibrated: null);
             foreach ((int number, (double usual, long bytes)) in calls.Index())
             {
                 double ready = usual * SlownessOf(rank);
@@ -159,7 +160,7 @@ public sealed class SimulatedCluster
                 call.Reset(CollectiveCode.AllReduce, ElementType.Float32);
                 call.Output = buffer;
                 call.Count = bytes / sizeof(float);
-                call.Algorithm = algorithm == AllReduceAlgorithm.Auto ? table.Choose(bytes) : algorithm;
+                choice.ChooseAllReduce(call, Algorithms.AlgorithmRules.Current);
                 links.Begin(CallSignature.Of(0, number, call));
                 Algorithms.AllReduce.Run(links, call, all, places, layout);
             }

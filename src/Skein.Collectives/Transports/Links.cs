@@ -173,6 +173,13 @@ internal sealed unsafe class Links(Transport transport, Waiting waiting, int[] m
         ReductionKernels.Accumulate(call.Type, call.Operation, accumulator, operand, count, divisor);
     }
 
+    /// <inheritdoc cref="Transport.ReadRoundTripSeconds"/>
+    public double ReadRoundTripSeconds(int peer)
+    {
+        Prepare(peer);
+        return transport.ReadRoundTripSeconds(peer);
+    }
+
     public void Prepare(int peer)
     {
         if (peer >= 0) transport.Connect(peer, timeout);

@@ -17,6 +17,8 @@ internal sealed class RoutedTransport(Transport local, Transport remote, bool[] 
 
     public override bool HasThisCore(int peer) => To(peer).HasThisCore(peer);
 
+    public override double ReadRoundTripSeconds(int peer) => To(peer).ReadRoundTripSeconds(peer);
+
     public override void BeginConnect(int peer, TimeSpan timeout) => To(peer).BeginConnect(peer, timeout);
 
     public override void Connect(int peer, TimeSpan timeout) => To(peer).Connect(peer, timeout);

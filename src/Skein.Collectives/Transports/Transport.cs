@@ -38,6 +38,9 @@ internal abstract class Transport(int rank, int worldSize) : IDisposable
     /// </summary>
     public virtual bool HasThisCore(int peer) => false;
 
+    /// <summary>Returns the shortest round trip to a connected peer, without queues; infinity if it is unknown.</summary>
+    public virtual double ReadRoundTripSeconds(int peer) => 0;
+
     /// <summary>Starts <see cref="Connect"/> without waiting. That call must still follow, and throws any error.</summary>
     public virtual void BeginConnect(int peer, TimeSpan timeout) { }
 

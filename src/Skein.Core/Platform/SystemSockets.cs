@@ -53,6 +53,9 @@ internal abstract class SystemSockets
     /// <summary>Returns whether a socket's last bytes arrived on this thread's core, as those of a local sender on it do.</summary>
     public virtual bool ArrivesOnThisCore(nint socket) => false;
 
+    /// <summary>Returns the shortest round trip that the system has seen on a connection; null if it is unknown.</summary>
+    public virtual double? ReadRoundTripSeconds(Socket socket) => null;
+
     /// <summary>Returns the bytes that a connection has delivered and the time that this took; null if they are unknown.</summary>
     public virtual (long Bytes, long BusyNanoseconds)? ReadSendStatistics(Socket socket) => null;
 }

@@ -144,6 +144,7 @@ internal static class JobResolver
         if (job.Data.Options.Fold is null) ResolvedJob.Follow(job, job.Data);
         ResolvedGroup ofModel = job.Data.Options.Resolved;
         job = job with { KeepsRings = ofModel.Choose("ring-collectives", false, earlier: true) };
+        job = job with { KeepsBruck = !ofModel.Choose("host-rings", true, earlier: false) };
         if (job.Data.Network is not { } network) return job;
         job = WithNetwork(job, network) with
         {

@@ -51,6 +51,9 @@ internal sealed record PreparedJob : ValidatedJob
     /// <summary>Whether <c>--algorithm auto</c> has the algorithms of an earlier release.</summary>
     public bool KeepsRings { get; init; }
 
+    /// <summary>Whether <c>--algorithm auto</c> sums large parts with Bruck's algorithm too, as an earlier release did.</summary>
+    public bool KeepsBruck { get; init; }
+
     /// <summary>
     /// Whether Muon stacks its matrices on GPUs and follows the precision; the resolved value <c>stacked-muon</c>. A run of 0.3.0 resumes
     /// and replays without it: one matrix at a time, and in bfloat16 if both sides exceed 256. It has no effect on CPUs.

@@ -1,5 +1,6 @@
 using System.Diagnostics.CodeAnalysis;
 using Skein.Collectives;
+using Skein.Collectives.Algorithms;
 using Skein.Training.Checkpointing;
 
 namespace Skein.Training.Elastic;
@@ -69,8 +70,11 @@ internal sealed partial class Supervisor : IAsyncDisposable
     [MemberNotNullWhen(true, nameof(Log))]
     private bool IsElastic => Log is not null;
 
-    /// <inheritdoc cref="ProcessGroup.KeepRings"/>
-    public void KeepRings() => Group?.KeepRings();
+    /// <inheritdoc cref="AlgorithmRules.Rings"/>
+    public void KeepRings() => Group?.KeepAlgorithms(AlgorithmRules.Rings);
+
+    /// <inheritdoc cref="AlgorithmRules.Bruck"/>
+    public void KeepBruck() => Group?.KeepAlgorithms(AlgorithmRules.Bruck);
 
     /// <summary>Runs generations until one completes the job.</summary>
     /// <param name="runGeneration">Calls <see cref="FitAsync"/> and does the final work. Returns false if the ranks have paused.</param>

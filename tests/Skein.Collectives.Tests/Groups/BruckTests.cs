@@ -69,7 +69,7 @@ public sealed class BruckTests
         const int Length = 60_000;
         float[] buffer = [.. Enumerable.Range(0, Length).Select(i => Value(group.Rank, i))];
         var part = new float[Length / ranks];
-        group.KeepRings();
+        group.KeepAlgorithms(Algorithms.AlgorithmRules.Rings);
 
         group.ReduceScatter<float>(buffer, part);
         group.AllReduce(buffer.AsSpan());
@@ -87,18 +87,17 @@ public sealed class BruckTests
         Assert.Throws<CollectiveMismatchException>(() => group.AllReduce(new float[group.Rank == 3 ? 10 : 10_000].AsSpan())));
 
     [Theory]
-    [InlineData(7, 7, 3)]
-    [InlineData(100, 100, 7)]
-    [InlineData(96, 12, 4)]
-    public void An_all_reduce_has_the_steps_of_a_tree_and_the_bytes_of_a_ring(int ranks, int hosts, int depth)
+    [InlineData(7, 7, 3, 400 << 10)]
+    [InlineData(100, 100, 7, 4 << 20)]
+    [InlineData(96, 12, 4, 4 << 20)]
+    public void An_all_reduce_has_the_steps_of_a_tree_and_the_bytes_of_a_ring(int ranks, int hosts, int depth, int bytes)
     {
-        const long Bytes = 4 << 20;
         var cluster = new SimulatedCluster(ranks, hosts) { Latency = TimeSpan.FromSeconds(1) };
 
-        (double seconds, _, long crossed) = cluster.AllReduce(Bytes);
+        (double seconds, _, long crossed) = cluster.AllReduce(bytes);
 
         Assert.Equal(2 * depth, seconds, 0.01);
-        Assert.Equal(2 * (hosts - 1), (double)crossed / Bytes, 0.02);
+        Assert.Equal(2 * (hosts - 1), (double)crossed / bytes, 0.02);
     }
 
     [Theory]

@@ -131,11 +131,10 @@ public sealed class TrainFailureTests(TrainingRuns runs) : IDisposable
         await using var second = Rank(1, "cnn");
         foreach (var rank in new[] { first, second })
         {
-            Assert.Equal(1, await rank.ExitAsync());
-            Assert.Equal(
-                "skein: the ranks hold different models: tensor 0 is '1.weight' Float32[512, 784] on rank 0, " +
-                "but '0.weight' Float32[16, 1, 3, 3] on rank 1; build the same model on every rank",
-                Assert.Single(rank.Errors));
+            Assert.Equal(2, await rank.ExitAsync());
+            string error = Assert.Single(rank.Errors);
+            Assert.Contains("--model mlp", error, StringComparison.Ordinal);
+            Assert.Contains("--model cnn", error, StringComparison.Ordinal);
             Assert.Empty(rank.Descendants);
         }
 

@@ -40,6 +40,8 @@ internal sealed class EmulatedTransport : Transport
 
     public override int PieceBytes => inner.PieceBytes;
 
+    public override double ReadRoundTripSeconds(int peer) => link.RoundTripSeconds + inner.ReadRoundTripSeconds(peer);
+
     public override void BeginConnect(int peer, TimeSpan timeout) => inner.BeginConnect(peer, timeout);
 
     public override void Connect(int peer, TimeSpan timeout) => inner.Connect(peer, timeout);

@@ -17,10 +17,10 @@ namespace Skein.Collectives.Transports.Tcp;
 /// <para>The sockets' buffer sizes are left to the kernel, because a fixed size turns off its tuning.</para>
 /// <para>
 /// For choosing a limit of open files: data parallel training uses up to four groups, each with its own connections. Among N ranks, a rank
-/// needs up to about 4 log₂N sockets for a group's barriers, all-reduces and broadcasts. All-to-all and small all-gathers need 2(N − 1) on
-/// up to 64 ranks, and all-to-all needs about 4√N on more. The root of a gather or scatter needs N − 1. Failure detection and the store
-/// need one each, but N on rank 0 and in the store's process. Each socket uses a file descriptor, and the .NET runtime needs about 150
-/// more.
+/// needs up to about 4 log₂N sockets for a group's barriers, all-reduces and broadcasts. All-to-all, small all-gathers, and large
+/// reductions between distant hosts need 2(N − 1) on up to 64 ranks, and all-to-all needs about 4√N on more. The root of a gather or
+/// scatter needs N − 1. Failure detection and the store need one each, but N on rank 0 and in the store's process. Each socket uses a file
+/// descriptor, and the .NET runtime needs about 150 more.
 /// </para>
 /// </remarks>
 /// <param name="rank">This process's rank in the group.</param>
@@ -50,6 +50,9 @@ internal sealed class TcpTransport(int rank, bool[] isLocal, Func<int, TimeSpan,
     /// </summary>
     public override bool HasThisCore(int peer) =>
         isLocal[peer] && Volatile.Read(ref incoming[peer]) is { } connection && SystemSockets.Current.ArrivesOnThisCore(connection.Handle);
+
+    public override double ReadRoundTripSeconds(int peer) =>
+        SystemSockets.Current.ReadRoundTripSeconds(outgoing[peer]!.Stream.Socket) ?? double.PositiveInfinity;
 
     public override void BeginConnect(int peer, TimeSpan timeout)
     {

@@ -8,7 +8,7 @@ namespace Skein.Core.Platform;
 [SupportedOSPlatform("linux")]
 internal sealed unsafe partial class LinuxSockets : PosixSockets
 {
-    private const int SocketLevel = 1, TcpLevel = 6;
+    private const int SocketLevel = 1, TcpLevel = 6, TcpInfo = 11;
     private const int CloseOnExec = 0x80000;
 
     // The runtime makes all of its epoll sets at once and keeps them, before the first socket is awaited.
@@ -37,10 +37,20 @@ internal sealed unsafe partial class LinuxSockets : PosixSockets
         return getsockopt((int)socket, SocketLevel, IncomingCore, &core, &length) == 0 && core + 1 == SystemMemory.Current.CurrentCore;
     }
 
+    public override double? ReadRoundTripSeconds(Socket socket)
+    {
+        // The offset of tcpi_min_rtt, which is in microseconds.
+        const int Shortest = 148, Length = 152;
+        byte* information = stackalloc byte[Length];
+        int length = Length;
+        if (getsockopt((int)socket.Handle, TcpLevel, TcpInfo, information, &length) != 0 || length < Length) return null;
+        return *(uint*)(information + Shortest) / 1e6;
+    }
+
     public override (long Bytes, long BusyNanoseconds)? ReadSendStatistics(Socket socket)
     {
         // The offsets in the kernel's tcp_info, whose times are microseconds.
-        const int TcpInfo = 11, Acknowledged = 120, Busy = 168, LimitedByReceiver = 176, Length = 184;
+        const int Acknowledged = 120, Busy = 168, LimitedByReceiver = 176, Length = 184;
         Span<byte> information = stackalloc byte[Length];
         if (socket.GetRawSocketOption(TcpLevel, TcpInfo, information) < Length) return null;
         // The time in which the receiver was not ready says nothing about the network.
