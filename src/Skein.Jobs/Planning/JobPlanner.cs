@@ -178,9 +178,11 @@ public sealed class JobPlanner
         if (ExceedsMachine) link ??= UsualLink;
         ModelProfile profile = await Measurements.ProfileAsync(
             runner, Planned with { Device = null }, link is null ? workers : 1, Measurements.EstimateProfiler(Recipes.DataParallel));
+        // An Ethernet frame with 1,448 bytes of a TCP stream occupies the link for 1,538.
+        const double PayloadShare = 1448.0 / 1538;
         CollectiveCosts collectives = link is null
             ? await Measurements.CollectivesAsync(runner, workers, sizeof(float) * profile.ParameterCount)
-            : CollectiveCosts.OfLink(link.BytesPerSecond, link.Latency.TotalSeconds);
+            : CollectiveCosts.OfLink(PayloadShare * link.BytesPerSecond, link.Latency.TotalSeconds);
         JobPlans plans = Rank(profile, collectives, memoryBytes);
         return plans with { Auto = link is null ? null : PredictAuto(profile, plans, link, memoryBytes) };
     }

@@ -35,6 +35,7 @@ public static class CollectiveVolume
 {
     /// <summary>
     /// Returns the number of sequential communication rounds in a collective: a ring's for up to four ranks, and Bruck's for more.
+    /// Large parts on more ranks take a pipelined ring, but only where that hides its further rounds.
     /// </summary>
     public static int Steps(CollectiveKind kind, int ranks) => ranks == 1 ? 0 : kind switch
     {

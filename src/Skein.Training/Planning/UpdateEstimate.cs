@@ -46,8 +46,8 @@ internal sealed class UpdateEstimate(
         if (plan.Data == 1) return default;
         if (plan.Zero is not { } zero) return Copy + HideInBackward(Call(CollectiveKind.AllReduce, plan.Data, Bytes));
 
-        UpdateCost reduction = Copy + Call(CollectiveKind.ReduceScatter, plan.Data, Bytes);
-        UpdateCost gathering = Copy + Call(CollectiveKind.AllGather, plan.Data, Bytes);
+        UpdateCost reduction = Copy + CallForEachLayer(CollectiveKind.ReduceScatter, Bytes);
+        UpdateCost gathering = Copy + CallForEachLayer(CollectiveKind.AllGather, Bytes);
         UpdateCost loss = Call(CollectiveKind.AllReduce, plan.Data, ScalarBytes);
         int reductions = plan.ReducesInEveryPass ? plan.MicroBatches : 1;
         if (zero != ZeroStage.Parameters) return loss + (reductions * HideInBackward(reduction)) + gathering;
@@ -56,7 +56,7 @@ internal sealed class UpdateEstimate(
 
         // Parameters are gathered for the forward pass and, but for the last layer's, again for the backward pass.
         LayerShare last = layers.Last(static layer => layer.Layer.Parameters.Count > 0);
-        UpdateCost again = Call(CollectiveKind.AllGather, plan.Data, Bytes - last.GradientBytes);
+        UpdateCost again = CallForEachLayer(CollectiveKind.AllGather, Bytes - last.GradientBytes);
         UpdateCost forward = Hide(gathering, static layer => layer.Forward);
         return plan.ReducesInEveryPass
             ? loss + (plan.MicroBatches * (forward + HideInBackward(again + reduction)))
@@ -116,6 +116,13 @@ internal sealed class UpdateEstimate(
         }
 
         return cost with { Waiting = backlog };
+    }
+
+    // ZeRO's collectives run one after another, so each waits for the network's latency. The buckets of data parallelism wait together.
+    private UpdateCost CallForEachLayer(CollectiveKind kind, double bytes)
+    {
+        int calls = Math.Max(1, layers.Count(static share => share.Layer.Parameters.Count > 0));
+        return calls * Call(kind, plan.Data, bytes / calls);
     }
 
     private UpdateCost Call(CollectiveKind kind, int ranks, double bytes) =>
