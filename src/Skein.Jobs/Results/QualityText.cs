@@ -45,10 +45,10 @@ internal static class QualityText
     }
 
     /// <summary>Returns the table with only the scores that a private federation's epsilon covers.</summary>
-    public static string[] DescribePrivately(TrainSummary run)
+    public static string?[] DescribePrivately(TrainSummary run)
     {
         OrderedDictionary<string, double> metrics = ListScores(run);
-        return Frame(metrics, MetricTable.Format("held-out data", metrics, baseline: null, run.TestIntervals));
+        return [.. Frame(metrics, MetricTable.Format("held-out data", metrics, run.BaselineMetrics, run.TestIntervals)), run.Verdict?.Text];
     }
 
     /// <summary>Leaves out the loss, which is in the model's internal units, unless it is the only metric or a language model's.</summary>

@@ -87,8 +87,8 @@ internal abstract class RowTask : LearningTask
         {
             PoolsStatistics = true,
             IsLinear = model == TableModels.Linear,
-            DefaultsAlone = (agreed, rows, _) =>
-                TableWorkload.DefaultsOf(model, TableWorkload.DefaultsFor(TablePreprocessor.FromJson(agreed.Preprocessing!), rows)),
+            DefaultsAlone = static (agreed, rows, _) => TableWorkload.DefaultsOf(
+                agreed.Architecture.Model, TableWorkload.DefaultsFor(TablePreprocessor.FromJson(agreed.Preprocessing!), rows)),
             LossFor = TableModels.LossFor,
             Defaults = new(Epochs: 2, BatchSize: 32, "adam", 3e-3),
             // The gradient of the squared error is unbounded.

@@ -64,7 +64,15 @@ internal sealed class TableNetworkTask : RowTask
         string model = options.Model ?? TableModels.Names[0];
         if (!TableModels.Names.Contains(model)) throw TableModels.Unknown(model);
         Func<TablePreprocessor, ModelDescription> describe = TableModels.PlanDescription(model, options.Resolved);
-        return RecipeOf(schema, model) with { Describe = pooled => describe(pooled!), SmallModel = TableModels.Linear };
+        return RecipeOf(schema, model) with
+        {
+            Describe = pooled => describe(pooled!),
+            SmallModel = TableModels.Linear,
+            DescribeAlone = static agreed => agreed with
+            {
+                Architecture = TableModels.Describe(TablePreprocessor.FromJson(agreed.Preprocessing!)).Architecture,
+            },
+        };
     }
 
     public override nn.Module<Tensor, Tensor> CreateModel(ModelDescription description) => TableModels.Create(description);

@@ -36,6 +36,9 @@ internal sealed record FederatedRecipe(
     /// <summary>The linear model that suits much noise; null if the recipe follows neither the clients' sizes nor the noise.</summary>
     public string? SmallModel { get; init; }
 
+    /// <summary>Returns the model that <c>skein train</c> would give the features of the <see cref="SmallModel"/>.</summary>
+    public Func<ModelDescription, ModelDescription>? DescribeAlone { get; init; }
+
     /// <summary>The default of <c>--trees</c>, if the sites must be told; otherwise null.</summary>
     public int? DefaultTrees { get; init; }
 

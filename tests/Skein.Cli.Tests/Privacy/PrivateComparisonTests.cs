@@ -1,4 +1,6 @@
 using System.Text.Json.Nodes;
+using Skein.Data;
+using Skein.Data.Schemas;
 
 namespace Skein.Cli.Tests;
 
@@ -31,6 +33,48 @@ public sealed class PrivateComparisonTests : IDisposable
         // Without a threshold of its own, it would find almost no positive row.
         Assert.InRange(sites[0].OwnMetrics!["f1"], 0.25, 0.6);
         Assert.NotNull(sites[0].SharedMetrics);
+        if (declaredSamples == 1) return;
+
+        JsonNode published = JsonNode.Parse(File.ReadAllText(Path.Combine(summary.RunDirectory, "summary.json")))!;
+        Assert.Equal("auc", (string?)published["verdict"]!["metric"]);
+        Assert.Equal(0.5, (double)published["baseline_metrics"]!["auc"]!);
+    }
+
+    [Fact]
+    [Trait("Duration", "Long")]
+    public async Task A_clients_own_model_is_a_network_even_if_the_noise_makes_the_shared_one_linear()
+    {
+        // No linear model beats chance on the sign of a product.
+        var random = new Random(1);
+        IEnumerable<string> rows =
+            from row in Enumerable.Range(0, 1000)
+            let x = random.Next(-99, 100)
+            let y = random.Next(-99, 100)
+            select $"{x},{y},{(x * y > 0 ? "yes" : "no")}";
+        var job = new SimulationJob
+        {
+            Data = federation.PathOf("signs.csv"),
+            Schema = new()
+            {
+                Target = new("same", ColumnType.Category) { Values = ["no", "yes"] },
+                Columns =
+                [
+                    new("x", ColumnType.Number) { Minimum = -99, Maximum = 99 },
+                    new("y", ColumnType.Number) { Minimum = -99, Maximum = 99 },
+                ],
+            },
+            Privacy = PatientTable.Privacy with { NoiseMultiplier = 2 },
+            Clients = 2,
+            Rounds = 1,
+            Compare = true,
+            RunDirectory = federation.PathOf("run"),
+        };
+        File.WriteAllLines(job.Data, rows.Prepend("x,y,same"));
+
+        TrainSummary summary = (await job.RunAsync()).Summary;
+
+        Assert.Equal("linear", summary.Model);
+        Assert.All(summary.OwnMetrics!, static metrics => Assert.InRange(metrics["auc"], 0.9, 1));
     }
 
     [Fact]

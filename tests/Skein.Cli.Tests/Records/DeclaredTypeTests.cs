@@ -127,15 +127,18 @@ public sealed class DeclaredTypeTests : IDisposable
     [Theory]
     [InlineData("trees")]
     [InlineData("mlp")]
-    public async Task Resuming_with_other_rows_is_refused(string name)
+    public async Task Resuming_with_other_rows_starts_again(string name)
     {
         JobSpec job = Job with { Model = name, Trees = null, MaxSteps = 4, CheckpointEvery = 2, Resume = true };
         (await new JobRunner().TrainAsync(Orders(Route.Air), job, Token)).Dispose();
-        JobSpec longer = job with { MaxSteps = 6 };
-        Exception error = await Assert.ThrowsAnyAsync<Exception>(() => new JobRunner().TrainAsync(Orders(Route.Sea), longer, Token));
-        MessageAssert.Names("resume with the same data…InitFrom", error.Message);
-        using TableModel same = await new JobRunner().TrainAsync(Orders(Route.Air), job, Token);
-        Assert.Equal(4, same.Summary!.ResumedFromStep);
+        using (TableModel same = await new JobRunner().TrainAsync(Orders(Route.Air), job, Token))
+        {
+            Assert.Equal(4, same.Summary!.ResumedFromStep);
+        }
+
+        using TableModel other = await new JobRunner().TrainAsync(Orders(Route.Sea), job with { MaxSteps = 6 }, Token);
+
+        Assert.Null(other.Summary!.ResumedFromStep);
     }
 
     [Fact]

@@ -66,6 +66,19 @@ public sealed partial class AdviceTests : IDisposable
         Assert.InRange(after.TestRecall!.Value, 0.3, 1);
     }
 
+    [Theory]
+    [InlineData(0.57, "without --learning-rate")]
+    [InlineData(0.9, "--threshold")]
+    public async Task Only_a_model_that_ranks_well_is_told_to_lower_its_threshold(double auc, string advice)
+    {
+        TrainSummary run = await TrainAsync(["train", WriteTable(static (a, _, _) => a > 0), "--target", "y", "--max-steps", "1"]);
+        run = run with { TestMetrics = new Dictionary<string, double> { ["auc"] = auc, ["f1"] = 0 } };
+
+        Notice? warning = new OutcomeEvidence(run, guessing: null).WarnOfNothingFound("compare with a run without --learning-rate");
+
+        Assert.Contains(advice, warning!.Text, StringComparison.Ordinal);
+    }
+
     [Fact]
     public async Task The_rate_that_an_error_suggests_keeps_the_loss_finite()
     {

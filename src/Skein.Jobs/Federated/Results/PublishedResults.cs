@@ -32,6 +32,9 @@ internal sealed class PublishedResults(RunDirectory directory, JsonObject? confi
         "communication_seconds", "bytes_sent_per_worker", "peak_rss_bytes", "test_data", "model_directory", "task", "test_metrics",
         "test_rows", "test_charts", "trainable_parameters", "test_intervals", "test_residuals", "column_importance", "decision_threshold",
         "privacy_unit", "test_unit", "training_plan", "privacy_statement", "weights_file",
+
+        // A coordinator derives them from the noisy sums. A simulation's baseline knows the training rows, so its summary has neither.
+        "baseline_metrics", "verdict",
     ];
 
     // Public unless the noise is to hide who participated.

@@ -93,6 +93,8 @@ internal sealed record CompactTotal(CompactQuery Query, double[] Sums, double De
             Target = target.Name,
             Baseline = MetricTable.BaselineOf(metrics),
             BaselineMetrics = baseline,
+            // Accuracy would reward ignoring a rare class.
+            Comparison = BaselineComparison.Of(new PairedMetrics(metrics, baseline), Query.Classes == 2 ? "auc" : null),
             Intervals = Resample(target),
         };
     }

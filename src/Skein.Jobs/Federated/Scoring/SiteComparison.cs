@@ -45,7 +45,7 @@ internal sealed record SiteComparison(TaskScore Own, TaskScore Shared)
         using InMemoryDataset? validation = canValidate ? ClientComparisons.Subset(rows.Train, [.. isValidated[true]]) : null;
         if (fitted is not null) rows = new(fitted, validation, rows.Test);
 
-        description = task.Uncalibrated(description);
+        description = task.Uncalibrated(task.DescribeAlone(description));
         nn.Module<Tensor, Tensor> model = task.CreateModel(description, options.Seed);
         try
         {

@@ -334,6 +334,10 @@ internal sealed class SchemaFederation : FederatedTask
         ? description.WithTarget(description.ReadTarget() with { Threshold = Options.Threshold, Calibration = null })
         : description;
 
+    /// <summary>Returns the model that a site would train alone, where no noise calls for a small one.</summary>
+    public ModelDescription DescribeAlone(ModelDescription agreed) =>
+        Privacy is not null && agreed.Architecture.Model == SmallModel ? recipe.DescribeAlone!(agreed) : agreed;
+
     /// <inheritdoc cref="FederatedRecipe.DefaultsAlone"/>
     public Hyperparameters DefaultsAlone(ModelDescription agreed, int rows) =>
         recipe.DefaultsAlone?.Invoke(agreed, rows, Lora is not null) ?? recipe.Defaults;

@@ -27,6 +27,9 @@ internal sealed class OutcomeEvidence(TrainSummary run, Guessing? guessing)
     private const double MinAccuracyGain = 0.15, MinLossGain = 0.15, MinTokenLossGain = 0.03, MinR2 = 0.002;
     private const double MinAuc = 0.55;
 
+    // Below this AUC, a model that finds nothing may have a worse problem than its threshold.
+    private const double GoodAuc = 0.7;
+
     // A model finds nothing if its F1, Dice or mean average precision is below this.
     private const double MinFound = 0.01;
 
@@ -89,7 +92,8 @@ internal sealed class OutcomeEvidence(TrainSummary run, Guessing? guessing)
         string[] names = judgesClasses ? ["f1"] : [MaskOverlap.DiceName, AveragePrecision.Map50];
         if (Array.Find(names, name => metrics.GetValueOrDefault(name, double.NaN) < MinFound) is not { } metric) return null;
         bool hasThreshold = run.TestCharts is not { Labels.Count: > 2 };
-        if (auc >= MinAuc && hasThreshold) advice = $"its auc is {auc:0.000}, so pass a lower --threshold{SuggestThreshold()}";
+        double enoughAuc = advice == CheckInputs ? MinAuc : GoodAuc;
+        if (auc >= enoughAuc && hasThreshold) advice = $"its auc is {auc:0.000}, so pass a lower --threshold{SuggestThreshold()}";
         string figure = $"{metric} {metrics[metric]:0.000}";
         return Warn(NoticeCode.FindsNothing, $"the model finds next to nothing in the held-out data ({figure})", advice);
     }
