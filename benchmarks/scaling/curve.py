@@ -1,7 +1,7 @@
 """Times warm training steps on 1, 4 and 16 time-dilated hosts, beside PyTorch's DDP, and appends each run to a file of JSON lines.
 
 plot_curve.py reports that file. The job `allreduce` times one large all-reduce instead of a step.
-Needs root, iproute2, cgroup v1, 16 GiB, an idle machine, and PyTorch 2.10 with torchvision and pyarrow.
+Needs a Release build of the solution, root, iproute2, cgroup v1, 16 GiB, an idle machine, and PyTorch 2.10 with torchvision and pyarrow.
 """
 
 import argparse
@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import default_steps
-from dilation import MEGABITS, Step, time_all_reduce, time_steps
+from dilation import MEGABITS, Step, find_built, time_all_reduce, time_steps
 from generated import dataset
 from jobs import PEER_ALLOCATOR
 from time_to_quality import ROOT
@@ -24,7 +24,6 @@ ALL_REDUCE_BYTES = 16 << 20
 ENDLESS = 100_000
 # Skein's fourth step tries two ways to divide Muon's work, and DDP's second step rebuilds its buckets.
 WARM_UP = {"skein": 4, "pytorch": 2}
-WORKER = ROOT / "artifacts" / "bin" / "Skein.Benchmarks" / "release" / "Skein.Benchmarks.dll"
 
 
 @dataclass(frozen=True)
@@ -63,9 +62,9 @@ def build_command(options: argparse.Namespace, job: Job, data: default_steps.Job
     if not data.train:
         return [*options.worker, "custom-loop-worker", str(job.batch)]
     # The hosts are not yet throttled when a job estimates how many of them pay.
-    placement = ["--fit-workers", str(hosts)] if hosts > 1 and not options.train else []
+    placement = ["--fit-workers", str(hosts)] if hosts > 1 else []
     length = ["--epochs", "1000", "--gradient-accumulation", micro_batches]
-    return [*options.skein, "train", *data.train, *sizes, *length, *placement, *options.train, "--run-dir", str(run)]
+    return [*options.skein, "train", *data.train, *sizes, *length, *placement, "--run-dir", str(run)]
 
 
 def measure(options: argparse.Namespace, job: Job, data: default_steps.Job, program: str, hosts: int) -> Step:
@@ -89,9 +88,8 @@ def main() -> None:
     parser.add_argument("--programs", nargs="+", choices=PROGRAMS, default=PROGRAMS)
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--share", type=float, default=0.1, help="each host's share of a core; 1 measures a single host without throttling")
-    parser.add_argument("--skein", type=shlex.split, default=["skein"], help="default: the installed tool")
-    parser.add_argument("--worker", type=shlex.split, default=["dotnet", str(WORKER)], help="default: the built benchmark program")
-    parser.add_argument("--train", type=shlex.split, default=[], help="further options of skein train, such as a strategy")
+    parser.add_argument("--skein", type=shlex.split, default=find_built("Skein.Cli"), help="default: this checkout's build")
+    parser.add_argument("--worker", type=shlex.split, default=find_built("Skein.Benchmarks"), help="default: this checkout's build")
     options = parser.parse_args()
     data = {name: write_data(options.folder.resolve(), JOBS[name].model) for name in options.jobs if name in JOBS}
     # The programs take turns, so that a drift of the machine affects both alike.

@@ -37,6 +37,11 @@ class Step:
     cpu_seconds: float
 
 
+def find_built(project: str) -> list[str]:
+    """Returns the command of a built program. Without tiered compilation, the installed tool would keep its slower precompiled code."""
+    return ["dotnet", str(Path(__file__).resolve().parents[2] / "artifacts" / "bin" / project / "release" / f"{project}.dll")]
+
+
 @contextlib.contextmanager
 def create_dilated_hosts(count: int, share: float) -> Iterator[list[Host]]:
     """Yields hosts with their slow links, but without a limit on their CPUs yet, so that a job starts quickly."""

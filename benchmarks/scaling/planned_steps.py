@@ -1,6 +1,6 @@
 """Compares the step times that `skein plan` predicts on one core with those of its printed commands on time-dilated hosts.
 
-Needs root, iproute2, cgroup v1, pyarrow and Pillow.
+Needs a Release build, root, iproute2, cgroup v1, pyarrow and Pillow.
 """
 
 import argparse
@@ -12,7 +12,7 @@ import tempfile
 from pathlib import Path
 from typing import Any
 
-from dilation import CPU_WEIGHT, MEGABITS, create_dilated_hosts, time_steps
+from dilation import CPU_WEIGHT, MEGABITS, create_dilated_hosts, find_built, time_steps
 from growth_data import prose
 from jobs import TIMEOUT_SECONDS
 
@@ -55,7 +55,7 @@ def main() -> None:
     parser.add_argument("--latency", default="0.8ms", help="what the planner is told; a message waits for its receiver's CPU quota")
     parser.add_argument("--data", type=Path, help="default: a generated text")
     parser.add_argument("--job", type=shlex.split, default=JOB, help="the options of skein plan")
-    parser.add_argument("--skein", type=shlex.split, default=["skein"], help="default: the installed tool")
+    parser.add_argument("--skein", type=shlex.split, default=find_built("Skein.Cli"), help="default: this checkout's build")
     options = parser.parse_args()
 
     with tempfile.TemporaryDirectory() as folder:
