@@ -7,9 +7,10 @@ public sealed class NoticeCodeTests
     {
         string[] expected =
         [
-            "assumed-sample-count", "assumed-threshold", "at-chance", "budget-spent", "counted-rows", "exact-sample-count", "failed-rounds",
-            "finds-nothing", "finished-federation", "large-delta", "large-noise", "outside-guarantee", "personal-models", "seeded-noise",
-            "slow-secure-sum", "understated-epsilon", "unfinished-run", "unused-option", "withheld-model", "withheld-score",
+            "assumed-sample-count", "assumed-threshold", "at-chance", "batch-loss", "budget-spent", "counted-rows", "exact-sample-count",
+            "failed-rounds", "finds-nothing", "finished-federation", "large-delta", "large-noise", "outside-guarantee", "personal-models",
+            "seeded-noise", "slow-secure-sum", "uncalibrated-scores", "understated-epsilon", "unfinished-run", "unused-option",
+            "withheld-model", "withheld-score",
         ];
         IEnumerable<Notice> known = Enum.GetValues<NoticeCode>().Select(static code => new Notice(code, ""));
         Notice[] all = [.. known, new("later-code", NoticeLevel.Warning, ""), new("1000", NoticeLevel.Warning, "")];

@@ -160,12 +160,15 @@ public sealed class PackageTests(PackageFeed feed) : IClassFixture<InstalledFeed
         string torchSharp = Path.Combine(PackageFeed.LibTorchCache, "torchsharp", "0.107.0", "torchsharp.0.107.0.nupkg");
         // Skein's own gRPC code needs a newer Protobuf, which is compatible and has no native part.
         (string Id, string Version)[] owned = [.. Dependencies(torchSharp).Where(static other => other.Id != "Google.Protobuf")];
-        Assert.Contains(("SkiaSharp", "2.88.6"), owned);
-        Assert.Empty(
+        IEnumerable<string> raised =
             from path in Directory.GetFiles(feed.Folder, "Skein.*.nupkg")
             from own in Dependencies(path)
             where owned.Any(other => own.Id.StartsWith(other.Id, StringComparison.Ordinal) && own.Version != other.Version)
-            select $"{Path.GetFileName(path)}: {own}");
+            select $"{Path.GetFileName(path).Split('.')[1]}: {own.Id} {own.Version}";
+
+        // TorchSharp's SkiaSharp crashes when it scales a JPEG. Skein.Data takes a later patch, together with its native library.
+        Assert.Contains(("SkiaSharp", "2.88.6"), owned);
+        Assert.Equal(["Data: SkiaSharp 2.88.9", "Data: SkiaSharp.NativeAssets.Linux.NoDependencies 2.88.9"], raised.Distinct().Order());
     }
 
     private static IEnumerable<(string Id, string Version)> Dependencies(string path) => PackageFeed.Metadata(path).Descendants()

@@ -173,7 +173,7 @@ public sealed class EdgeClientTests : IDisposable
         RoundRecord[] rounds = await server.RoundsAsync().ToArrayAsync().AsTask().WaitAsync(EdgeFederation.Timeout);
 
         Assert.Equal(rounds[^1].Round.Privacy!.Epsilon, device.Epsilon!.Value, 1e-9);
-        Assert.Contains("line 11, column 'age'", Assert.Single(warnings));
+        Assert.Contains("line 11, column 'age'", Assert.Single(warnings, static warning => warning.Contains("is skipped")));
     }
 
     [Fact]
