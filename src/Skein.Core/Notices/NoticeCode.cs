@@ -186,7 +186,7 @@ internal enum NoticeCode
     [Note] UnusedTensorCores,
 
     /// <summary>
-    /// The workers spend much of their time waiting for the network, or Skein trains on fewer workers to avoid that. Use the number of
+    /// The workers spend much of their time waiting for the network, or fewer machines would train about as fast. Use the number of
     /// machines that the message suggests. You can also pass <c>--strategy auto</c>, which may compress the gradients or synchronize less
     /// often. See the <see href="../scale/slow-networks.md">guide to slow networks</see>.
     /// </summary>

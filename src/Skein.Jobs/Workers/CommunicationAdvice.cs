@@ -13,16 +13,37 @@ internal static class CommunicationAdvice
     // A fit that waits for this share of its time would be a third faster without the network.
     private const double NotableShare = 0.25;
 
-    /// <summary>Explains a measured choice that leaves machines out of the fit.</summary>
-    public static void NoteChoice(PreparedJob job, int teamSize, FitCost cost, Cluster cluster)
+    // Even with perfect scaling, one machine of many makes less difference than the error of a prediction.
+    private const double MaxShareOfMachines = 0.75;
+
+    /// <summary>Returns a note if the trial before a fit predicts that fewer machines would be as fast; otherwise null.</summary>
+    /// <param name="job">The job.</param>
+    /// <param name="teamSize">The number of ranks that will fit one model.</param>
+    /// <param name="cost">The trial's result, whose <see cref="FitCost.FewestRanks"/> also have the memory for the rows.</param>
+    /// <param name="cluster">The job's ranks.</param>
+    /// <param name="rowBytes">The size of the divided rows.</param>
+    public static Notice? JudgeTrial(PreparedJob job, int teamSize, FitCost cost, Cluster cluster, long rowBytes)
     {
-        int machines = CountMachines(teamSize * cost.MaxTeams, cluster.WorkersPerHost);
-        if (machines >= CountMachines(cluster.Workers, cluster.WorkersPerHost)) return;
+        FitCost judged = cost.DivideMuon();
+        double seconds = judged.PredictSeconds(teamSize, cluster, rowBytes);
+        (int enough, double secondsOnFewer) = judged.FindFewestHosts(seconds, cluster, rowBytes, cost.FewestRanks);
+        string link = $"{8 * cluster.BytesPerSecond / 1e6:N0} Mbit/s, {1000 * cluster.Latency:0.0#} ms";
+        int used = cluster.CountHosts(teamSize * cost.MaxTeams);
+        string text;
+        if (used < cluster.Hosts)
+        {
+            text = $"fitting each model on {teamSize} of {cluster.Workers} workers, because more would wait for communication ({link}): "
+                + $"{Plural.Count(Math.Min(used, enough), "machine")} would fit as fast";
+        }
+        else
+        {
+            if (enough > MaxShareOfMachines * cluster.Hosts || seconds < ShortestFitSeconds) return null;
+            text = $"{Plural.Count(enough, "machine")} would fit about as fast as these {cluster.Hosts}: trial steps and the network "
+                + $"({link}) predict {secondsOnFewer:N1} s on {enough}, and {seconds:N1} s on {cluster.Hosts}";
+        }
+
         AutoForecast? forecast = job.Network is null ? null : PredictAuto(job, teamSize, cost, cluster);
-        NoticeLog.Raise(NoticeCode.CommunicationBound,
-            $"fitting each model on {teamSize} of {cluster.Workers} workers, because more would wait for communication "
-            + $"({8 * cluster.BytesPerSecond / 1e6:N0} Mbit/s, {1000 * cluster.Latency:0.0#} ms): {Plural.Count(machines, "machine")} "
-            + $"would fit as fast{Append(forecast)}");
+        return new(NoticeCode.CommunicationBound, text + Append(forecast));
     }
 
     /// <summary>Raises a note on rank 0 if a finished fit has waited for the network for a notable time. Collective.</summary>
@@ -34,7 +55,9 @@ internal static class CommunicationAdvice
         if (JudgeWaiting(usage, workersPerHost) is not { } notice) return;
         bool hasForecast = worker.Options is { Network: not null, Compression: null } && group.Backend == CollectiveBackend.Host;
         AutoForecast? forecast = hasForecast ? PredictAuto(worker, group, usage) : null;
-        if (group.Rank == 0) NoticeLog.Raise(NoticeCode.CommunicationBound, notice.Text + Append(forecast));
+        // A second note would name another number of machines than the trial's.
+        bool isAdvised = NoticeLog.All.Any(static earlier => earlier.Kind == NoticeCode.CommunicationBound);
+        if (group.Rank == 0 && !isAdvised) NoticeLog.Raise(NoticeCode.CommunicationBound, notice.Text + Append(forecast));
     }
 
     /// <summary>Returns a note if the ranks of a finished fit have waited for the network for a notable time; otherwise null.</summary>

@@ -17,6 +17,10 @@ namespace Skein.Jobs;
 /// rows per worker, they use teams of a third of the workers. With a lossy strategy or <c>--elastic-batch</c>, each fold uses all workers.
 /// </para>
 /// <para>
+/// The same times show whether fewer hosts would fit as fast, which a note says. For that note alone, a new network of at least 100 steps
+/// is also timed with <c>--strategy ddp</c>.
+/// </para>
+/// <para>
 /// Trees, forecasts and recommendations are the same for any team, but a network depends on its size through rounding, dropout and batch
 /// norm. <c>job.json</c> therefore records the choice, and <c>--resume</c>, <c>--config</c> and <c>skein replay</c> repeat it. To time
 /// another cluster, remove <c>fit_workers</c> and <c>strategy</c> from a copy of that file.
@@ -36,6 +40,9 @@ internal static class FitPlacement
 {
     private const string Option = FitWorkerSettings.Option;
 
+    // A trial that only advises must be short beside the fit.
+    private const int FewestAdvisedSteps = 100;
+
     /// <summary>Returns the worker with its <see cref="Worker.FitWorkers"/>. A choice by timing is also in its specification.</summary>
     /// <exception cref="UsageException">The requested number of workers cannot have all rows.</exception>
     public static Worker Place(Worker worker)
@@ -53,7 +60,8 @@ internal static class FitPlacement
         if (asked is { } given) return worker with { FitWorkers = CheckMemory(worker, Math.Min(given, group.WorldSize)) };
         // An elastic network stays on all ranks, each of which then has a copy that survives the others.
         if (options is { Elastic: not null, Network: not null }) return worker;
-        if (ChooseByTiming(worker, group) is { } timed)
+        if (options.Spec.Strategy is not null) NoteSpareHosts(worker, group);
+        else if (ChooseByTiming(worker, group) is { } timed)
         {
             JobSpec recorded = options.Spec with { FitWorkers = timed.ToString(CultureInfo.InvariantCulture) };
             return worker with { Options = options with { Spec = recorded }, FitWorkers = timed };
@@ -114,6 +122,12 @@ internal static class FitPlacement
         return RowMemory.CountWorkers(rowBytes, budget, worker.Options.WorldSize);
     }
 
+    private static int WidenToHoldFit(PreparedJob options, ReadingGroup peers, int workers)
+    {
+        int fewestForFit = peers.Concat(WorkerMemory.CountFewestWorkers(options)).Max();
+        return Math.Max(workers, fewestForFit);
+    }
+
     private static int CheckMemory(Worker worker, int workers)
     {
         // A team decodes any images that it cannot keep whenever it needs them.
@@ -131,7 +145,7 @@ internal static class FitPlacement
     private static int? ChooseByTiming(Worker worker, ProcessGroup group)
     {
         PreparedJob options = worker.Options;
-        if (options.Spec.Strategy is not null || !options.Data.Options.Rules.TimesFitWorkers) return null;
+        if (!options.Data.Options.Rules.TimesFitWorkers) return null;
         ReadingGroup peers = SharedReading.Of(group);
         // Some of the options that rule trial steps out may differ between hosts.
         if (options.Network is not null && peers.Concat(NetworkCost.MayChoose(options)).Contains(false)) return null;
@@ -144,17 +158,37 @@ internal static class FitPlacement
         int resumed = peers.Concat(recorded ?? 0)[0];
         if (resumed >= fewest) return resumed;
         if (options.Elastic is not null && worker.Timed.Find(peers) is { } earlier) return Math.Max(earlier, fewest);
-        int fewestForFit = peers.Concat(WorkerMemory.CountFewestWorkers(options)).Max();
-        fewest = Math.Max(fewest, fewestForFit);
+        fewest = WidenToHoldFit(options, peers, fewest);
         if (options.Network is not null && fewest == group.WorldSize) return fewest;
 
         if (MeasureMedianCost(options, peers) is not { } cost) return null;
         var cluster = Cluster.Measure(group, workersPerHost);
-        fewest = Math.Clamp(cost.FewestRanks, fewest, group.WorldSize);
-        int chosen = cost.ChooseTeamSize(cluster, rowBytes, fewest);
-        if (group.Rank == 0) CommunicationAdvice.NoteChoice(options, chosen, cost, cluster);
+        cost = cost with { FewestRanks = Math.Clamp(cost.FewestRanks, fewest, group.WorldSize) };
+        int chosen = cost.ChooseTeamSize(cluster, rowBytes, cost.FewestRanks);
+        if (group.Rank == 0 && CommunicationAdvice.JudgeTrial(options, chosen, cost, cluster, rowBytes) is { } note) NoticeLog.Raise(note);
         worker.Timed.Record(chosen, group.WorldSize);
         return chosen;
+    }
+
+    // A network with a given strategy keeps all ranks, so its trial only advises.
+    private static void NoteSpareHosts(Worker worker, ProcessGroup group)
+    {
+        PreparedJob options = worker.Options;
+        if (options.Network is null) return;
+        int workersPerHost = CountWorkersPerHost(worker, group);
+        if (workersPerHost >= group.WorldSize) return;
+        ReadingGroup peers = SharedReading.Of(group);
+        bool isWorthTrial = options is { Continued: null, Plan.Steps: >= FewestAdvisedSteps } && NetworkCost.MayChoose(options);
+        if (peers.Concat(isWorthTrial).Contains(false)) return;
+
+        long rowBytes = CountDividedBytes(worker);
+        int fewestForRows = CountFewestWorkers(worker, rowBytes);
+        int fewest = WidenToHoldFit(options, peers, fewestForRows);
+        if (fewest == group.WorldSize || MeasureMedianCost(options, peers) is not { } cost) return;
+        var cluster = Cluster.Measure(group, workersPerHost);
+        cost = cost with { FewestRanks = Math.Clamp(cost.FewestRanks, fewest, group.WorldSize) };
+        if (group.Rank > 0) return;
+        if (CommunicationAdvice.JudgeTrial(options, group.WorldSize, cost, cluster, rowBytes) is { } note) NoticeLog.Raise(note);
     }
 
     private static int? ReadResumedChoice(PreparedJob options)

@@ -47,9 +47,11 @@ internal static class NetworkCost
 
         double perSample = EstimateSampleSeconds(small, large, isPartOfBatch: large.Samples < microBatch);
         long steps = Math.Min((long)FoldFit.UnitOfLength(options), options.Spec.MaxSteps ?? long.MaxValue);
+        double repeated = large.Seconds - (perSample * large.Samples);
         return new(steps, trial.WorkFactor * perSample * batch)
         {
-            RepeatedSeconds = large.Seconds - (perSample * large.Samples),
+            RepeatedSeconds = repeated,
+            MuonSeconds = options.Plan.Optimizer == OptimizerChoice.MuonName ? Math.Min(repeated, trial.UpdateSeconds) : 0,
             Passes = RingPasses * BucketLanes.CountTurns(trial.CountBuckets(options.WorldSize)),
             Bytes = RingPasses * trial.EstimateSentBytes((double)batch / large.Samples),
             OverlappingShare = OverlappingShare,

@@ -1,3 +1,4 @@
+using System.Diagnostics;
 using Skein.Training;
 using Skein.Training.Data;
 using Skein.Workloads;
@@ -20,6 +21,7 @@ internal sealed class NetworkTrial : IDisposable
     private const long MaxUpdatedBytes = 16 << 20;
 
     private readonly SingleProcess strategy = new();
+    private readonly Stopwatch update = new();
     private readonly Dataset<(Tensor Features, Tensor Labels)> rows;
     private readonly nn.Module<Tensor, Tensor> model;
     private readonly Parameter[] trained;
@@ -65,6 +67,9 @@ internal sealed class NetworkTrial : IDisposable
     /// <summary>The whole model's computation, in multiples of the timed one.</summary>
     public double WorkFactor { get; } = 1;
 
+    /// <summary>The optimizer's part of the last step that was timed.</summary>
+    public double UpdateSeconds => update.Elapsed.TotalSeconds;
+
     /// <summary>Returns the number of all-reduces in a step. That of an excerpt is close to the whole model's.</summary>
     public int CountBuckets(int ranks) => BucketPlan.CountRefined(model, ranks);
 
@@ -87,7 +92,9 @@ internal sealed class NetworkTrial : IDisposable
             Tensor loss = objective.Run(rows.Gather(indices, CPU)).Loss;
             grown ??= Environment.WorkingSet - bytesBefore;
             loss.backward();
+            update.Restart();
             optimizer?.step();
+            update.Stop();
         });
         return new(samples, seconds, grown!.Value);
     }

@@ -10,6 +10,11 @@ namespace Skein.Workloads.Scheduling;
 /// <param name="BytesPerSecond">The rate at which one rank sends while all do.</param>
 internal sealed record Cluster(int Workers, int WorkersPerHost, double Latency, double BytesPerSecond)
 {
+    public int Hosts => CountHosts(Workers);
+
+    /// <summary>Returns the number of hosts that so many ranks need.</summary>
+    public int CountHosts(int ranks) => (ranks + WorkersPerHost - 1) / WorkersPerHost;
+
     /// <inheritdoc cref="LinkSpeed.Measure"/>
     public static Cluster Measure(ProcessGroup group, int workersPerHost)
     {

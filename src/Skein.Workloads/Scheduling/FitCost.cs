@@ -7,7 +7,7 @@ namespace Skein.Workloads.Scheduling;
 /// <param name="DividedSeconds">The time that one rank computes for a whole step, and that several ranks divide.</param>
 internal sealed record FitCost(long Steps, double DividedSeconds)
 {
-    // The measurements are rough, so any team but the smallest must promise to be this much faster than that one.
+    // The measurements are rough, so times within this factor count as equal.
     private const double MinGain = 1.1;
 
     // The predictions for larger teams have similar errors, so a smaller difference between them counts.
@@ -18,6 +18,9 @@ internal sealed record FitCost(long Steps, double DividedSeconds)
 
     /// <summary>The time of a step that every rank repeats, such as the optimizer's update.</summary>
     public double RepeatedSeconds { get; init; }
+
+    /// <summary>The part of <see cref="RepeatedSeconds"/> that is Muon's update, which ranks divide if it has enough matrices.</summary>
+    public double MuonSeconds { get; init; }
 
     /// <summary>The number of messages in a step of which each must wait for the one before it.</summary>
     public double Hops { get; init; }
@@ -43,6 +46,10 @@ internal sealed record FitCost(long Steps, double DividedSeconds)
     /// <summary>The most teams that those fits can keep busy.</summary>
     public int MaxTeams { get; init; } = 1;
 
+    /// <summary>Returns the cost if the ranks divide Muon's update evenly, which is the best case for many ranks.</summary>
+    public FitCost DivideMuon() =>
+        this with { DividedSeconds = DividedSeconds + MuonSeconds, RepeatedSeconds = RepeatedSeconds - MuonSeconds, MuonSeconds = 0 };
+
     /// <summary>Returns the seconds of all fits on teams of a size.</summary>
     /// <param name="teamSize">From 1 to the number of ranks.</param>
     /// <param name="cluster">The ranks.</param>
@@ -64,13 +71,30 @@ internal sealed record FitCost(long Steps, double DividedSeconds)
         return (waves * Steps * step) + (movedBytes / cluster.BytesPerSecond);
     }
 
-    /// <summary>Returns a team size of at least <paramref name="fewest"/> that is nearly as fast as any, usually the smallest.</summary>
+    /// <summary>Returns a team size of at least <paramref name="fewest"/> that is nearly as fast as any.</summary>
     public int ChooseTeamSize(Cluster cluster, long rowBytes, int fewest = 1)
     {
         int[] sizes = [.. Enumerable.Range(fewest, cluster.Workers - fewest + 1)];
         double fastest = sizes.Min(size => PredictSeconds(size, cluster, rowBytes));
-        if (PrefersAllRanks && PredictSeconds(cluster.Workers, cluster, rowBytes) <= MinGainOverAll * fastest) return cluster.Workers;
-        if (PredictSeconds(fewest, cluster, rowBytes) <= MinGain * fastest) return fewest;
-        return sizes.First(size => PredictSeconds(size, cluster, rowBytes) <= MinFurtherGain * fastest);
+        double onAll = PredictSeconds(cluster.Workers, cluster, rowBytes);
+        if (PrefersAllRanks && onAll <= MinGainOverAll * fastest) return cluster.Workers;
+        bool isFewestFast = PredictSeconds(fewest, cluster, rowBytes) <= MinGain * fastest;
+        if (isFewestFast && fewest <= cluster.WorkersPerHost) return fewest;
+        // A smaller team on several hosts still depends on the network, and must first copy the rows.
+        if (onAll <= MinGain * fastest) return cluster.Workers;
+        return isFewestFast ? fewest : sizes.First(size => PredictSeconds(size, cluster, rowBytes) <= MinFurtherGain * fastest);
+    }
+
+    /// <summary>Returns the fewest of a cluster's hosts on which a job would fit in about so many seconds, and its time there.</summary>
+    public (int Hosts, double Seconds) FindFewestHosts(double seconds, Cluster cluster, long rowBytes, int fewestRanks)
+    {
+        for (int hosts = cluster.CountHosts(fewestRanks); hosts < cluster.Hosts; hosts++)
+        {
+            Cluster smaller = cluster with { Workers = hosts * cluster.WorkersPerHost };
+            double predicted = PredictSeconds(ChooseTeamSize(smaller, rowBytes, fewestRanks), smaller, rowBytes);
+            if (predicted <= MinGain * seconds) return (hosts, predicted);
+        }
+
+        return (cluster.Hosts, seconds);
     }
 }

@@ -1,3 +1,4 @@
+using Skein.TestKit;
 using Skein.Workloads.Scheduling;
 
 namespace Skein.Cli.Tests.Tasks;
@@ -5,6 +6,32 @@ namespace Skein.Cli.Tests.Tasks;
 /// <summary>The advice on how many machines a job needs, before it and after it.</summary>
 public sealed class MachineCountTests
 {
+    // On n ranks, the fit takes 20 + 80 / n seconds.
+    private static readonly FitCost Serial = new(Steps: 1000, DividedSeconds: 0.08) { RepeatedSeconds = 0.02 };
+
+    [Theory]
+    [InlineData(16, 1, 1, "11 machines would fit about as fast as these 16…8,000 Mbit/s, 0.1 ms…27.3 s on 11, and 25.0 s on 16")]
+    [InlineData(16, 1, 12, "12 machines…26.7 s on 12")]
+    [InlineData(64, 8, 1, "3 machines…these 8…23.3 s on 3")]
+    [InlineData(16, 1, 13, null)]
+    [InlineData(16, 16, 1, null)]
+    [InlineData(4, 1, 1, null)]
+    public void A_job_that_keeps_all_ranks_is_told_how_many_machines_would_be_as_fast(int workers, int perHost, int fewest, string? note)
+    {
+        Notice? notice = JudgeTrial(Serial with { FewestRanks = fewest }, workers, perHost);
+
+        if (note is null) Assert.Null(notice);
+        else MessageAssert.Names(note, notice!.Text);
+    }
+
+    [Fact]
+    public void No_machine_is_called_spare_if_the_work_divides_or_the_fit_is_short()
+    {
+        Assert.Null(JudgeTrial(Serial with { RepeatedSeconds = 0 }, workers: 64));
+        Assert.Null(JudgeTrial(Serial with { MuonSeconds = 0.02 }, workers: 16));
+        Assert.Null(JudgeTrial(Serial with { Steps = 10 }, workers: 16));
+    }
+
     [Theory]
     [InlineData(2, 6, 1, "75 % of the fit: about 1 machine would")]
     [InlineData(3, 5, 1, "about 2 machines would")]
@@ -43,5 +70,11 @@ public sealed class MachineCountTests
         // 4.2 s to start and place, 1.5 s repeated, a quarter of the other 40 s, 200 s times 1.2 (0.25 + 0.075), and 0.5 s to save.
         Assert.Equal([243, 94.2], plans.Select(static plan => Math.Round(plan.Seconds, 6)));
         Assert.Equal([1, 4], plans.Select(static plan => plan.FitWorkers));
+    }
+
+    private static Notice? JudgeTrial(FitCost cost, int workers, int perHost = 1)
+    {
+        PreparedJob job = Planned.Resolve(new() { Workload = "digits" }, workers);
+        return CommunicationAdvice.JudgeTrial(job, workers, cost, new(workers, perHost, Latency: 1e-4, BytesPerSecond: 1e9), rowBytes: 0);
     }
 }

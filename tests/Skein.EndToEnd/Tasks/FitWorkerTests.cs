@@ -94,6 +94,20 @@ public sealed class FitWorkerTests(TrainingRuns runs) : IDisposable
 
     [Fact]
     [Trait("Duration", "Long")]
+    public async Task Hosts_with_a_given_strategy_all_fit_and_say_once_that_one_would_do()
+    {
+        string[] job = ["digits", "--strategy", "ddp", "--max-steps", "100"];
+
+        TrainSummary summary = await TrainOnSlowLinkAsync(job);
+
+        Assert.Equal(2, summary.FitWorkers);
+        Notice note = Assert.Single(summary.Notices, static notice => notice.Code == "communication-bound");
+        Assert.StartsWith("1 machine would fit about as fast as these 2", note.Text);
+        Assert.Equal(ReadChecksum(await runs.AgainAsync([.. job, "--workers", "2"])), summary.ParameterChecksum);
+    }
+
+    [Fact]
+    [Trait("Duration", "Long")]
     public async Task Trials_side_by_side_choose_the_recommender_of_one_worker()
     {
         var random = new Random(1);

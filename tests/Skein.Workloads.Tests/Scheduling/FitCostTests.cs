@@ -61,5 +61,16 @@ public sealed class FitCostTests
 
     [Fact]
     public void A_team_has_at_least_the_ranks_that_its_rows_need() =>
-        Assert.Equal(3, Cost.ChooseTeamSize(new(4, 1, Latency: 0.1, BytesPerSecond: 1e7), rowBytes: 0, fewest: 3));
+        Assert.Equal(3, (Cost with { Passes = 2 }).ChooseTeamSize(new(4, 1, Latency: 0.1, BytesPerSecond: 1e7), rowBytes: 0, fewest: 3));
+
+    [Theory]
+    // A step takes 25 ms on 16 ranks, 25.3 ms on 15, and 100 ms on one.
+    [InlineData(1)]
+    [InlineData(15)]
+    public void Rows_do_not_move_to_a_team_that_is_no_faster_than_all_ranks(int fewest)
+    {
+        var cost = new FitCost(Steps: 1000, DividedSeconds: 0.08) { RepeatedSeconds = 0.02 };
+
+        Assert.Equal(16, cost.ChooseTeamSize(new(16, 1, Latency: 1e-4, BytesPerSecond: 1e9), rowBytes: 1_000_000, fewest));
+    }
 }
