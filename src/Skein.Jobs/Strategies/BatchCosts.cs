@@ -26,14 +26,38 @@ internal sealed record BatchCosts(FitCost Step, LinkSpeed Link, int Ranks)
     // No larger one was measured.
     private const int LargestFactor = 8;
 
-    /// <summary>Returns the factor, a power of two, for a fit of so many steps. It is 1 unless the link is the reason for more.</summary>
+    // Where the link is fast enough, only these ranks, factors and gains have been judged, by benchmarks/scaling/batch_growth.py.
+    private const int FewestRanksOnFastLink = 16, LargestFactorOnFastLink = 4;
+    private const double MinGainOnFastLink = 1.3;
+
+    /// <summary>Returns the multiple of its samples with which a fit of so many steps keeps its loss at a multiple of its batch.</summary>
+    public static double EstimateSampleFactor(double factor, long steps)
+    {
+        double neededShare = Math.Max(MinShareOfSteps, FewestSteps / steps);
+        return 1 + ((factor - 1) * neededShare);
+    }
+
+    /// <summary>Returns the factor, a power of two, for a fit of so many steps. It exceeds 1 for a slow link or small shares.</summary>
     public int ChooseFactor(long steps)
     {
         SyncCosts usual = DescribeStep(factor: 1);
-        if (usual.PredictSlowdown(usual.Choose(maxLocalSteps: 1)) <= SyncCosts.AcceptableSlowdown) return 1;
+        bool waits = usual.PredictSlowdown(usual.Choose(maxLocalSteps: 1)) > SyncCosts.AcceptableSlowdown;
+        if (waits) return FindFastestFactor(LargestFactor, steps);
+        if (Ranks < FewestRanksOnFastLink) return 1;
 
+        // The gain must come from the fixed costs of the passes, since so many ranks divide Muon's.
+        BatchCosts divided = this with { Step = Step.DivideMuon() };
+        int factor = divided.FindFastestFactor(LargestFactorOnFastLink, steps);
+        return MinGainOnFastLink * divided.PredictTime(factor, steps) <= divided.PredictTime(1, steps) ? factor : 1;
+    }
+
+    /// <summary>Returns the time of a step with a multiple of the batch, without any communication.</summary>
+    public double ComputeSeconds(int factor) => Step.RepeatedSeconds + (factor * Step.DividedSeconds / Ranks);
+
+    private int FindFastestFactor(int max, long steps)
+    {
         // Up to this, a rank's share is at most a batch that its memory is known to hold.
-        int largest = Math.Min(LargestFactor, Ranks / Step.FewestRanks);
+        int largest = Math.Min(max, Ranks / Step.FewestRanks);
         int factor = 1;
         while (2 * factor <= largest && SyncCosts.WorthwhileGain * PredictTime(2 * factor, steps) <= PredictTime(factor, steps))
         {
@@ -43,14 +67,10 @@ internal sealed record BatchCosts(FitCost Step, LinkSpeed Link, int Ranks)
         return factor;
     }
 
-    /// <summary>Returns the time of a step with a multiple of the batch, without any communication.</summary>
-    public double ComputeSeconds(int factor) => Step.RepeatedSeconds + (factor * Step.DividedSeconds / Ranks);
-
     // For each step of the recipe. A trial is too rough to tell how much of an exchange the backward pass would hide.
     private double PredictTime(int factor, long steps)
     {
-        double neededShare = Math.Max(MinShareOfSteps, FewestSteps / steps);
-        double shareOfSteps = neededShare + ((1 - neededShare) / factor);
+        double shareOfSteps = EstimateSampleFactor(factor, steps) / factor;
         SyncCosts costs = DescribeStep(factor);
         double exchange = costs.ListMethods(maxLocalSteps: 1).Min(costs.PredictSyncSeconds);
         return shareOfSteps * (costs.ComputeSeconds + exchange);

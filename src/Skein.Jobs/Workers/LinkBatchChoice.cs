@@ -6,7 +6,7 @@ namespace Skein.Jobs;
 
 /// <summary>
 /// Chooses the <see cref="PreparedJob.BatchFactor"/> of <c>--strategy auto</c>. Where even compressed gradients keep the workers waiting,
-/// a larger batch trains the same samples with fewer exchanges. The enlarged recipe is stored like any other.
+/// or where each of many has a small share, a larger batch trains the same samples sooner. The enlarged recipe is stored like any other.
 /// </summary>
 internal static class LinkBatchChoice
 {
@@ -38,7 +38,7 @@ internal static class LinkBatchChoice
     public static bool MayChoose(PreparedJob job)
     {
         bool repeatsRun = job.Continued is not null || job.Resolved.FollowsRun;
-        // Only with Muon's recipes has the loss of a larger batch been measured.
+        // With AdamW, a ResNet and a table's network did not reach the usual batch's loss, even with more epochs.
         bool suitsRecipe = job.Plan.Choice!.IsMuon && job.Plan.ScheduledSteps is not null;
         bool canBeTimed = job.Device == "cpu" && NetworkCost.MayChoose(job);
         return suitsRecipe && canBeTimed && !repeatsRun && !FixingOptions.Any(job.Spec.Has);

@@ -1,10 +1,12 @@
+using System.Text.RegularExpressions;
+using Skein.TestKit;
 using Skein.Training;
 using Skein.Workloads.Scheduling;
 
 namespace Skein.Cli.Tests;
 
 /// <summary>The batch of <c>--strategy auto</c>. Fashion-MNIST's CNN has 157 steps of 384 images at a rate of 0.018.</summary>
-public sealed class LinkBatchTests
+public sealed class LinkBatchTests : IDisposable
 {
     private const int Ranks = 4;
     private const double GradientBytes = 4e6;
@@ -14,6 +16,10 @@ public sealed class LinkBatchTests
     // Each rank computes for a second.
     private static readonly FitCost Step = new(Steps: 1, DividedSeconds: Ranks) { Bytes = 2 * GradientBytes };
 
+    private readonly string folder = Directory.CreateTempSubdirectory("skein-link-batch-").FullName;
+
+    public void Dispose() => Directory.Delete(folder, recursive: true);
+
     [Theory]
     [InlineData(0.1, 1000, 1)]
     [InlineData(1, 1000, 1)]
@@ -22,6 +28,20 @@ public sealed class LinkBatchTests
     [InlineData(60, 40, 1)]
     public void A_long_fit_gets_a_larger_batch_once_compression_cannot_hide_the_link(double exchangeSeconds, long steps, int factor) =>
         Assert.Equal(factor, new BatchCosts(Step, CreateLink(exchangeSeconds), Ranks).ChooseFactor(steps));
+
+    [Theory]
+    // Each rank computes its share for a second. With 2 s more for each step, 0.36 × 6 s replace 3 s; with 1 s, 0.57 × 3 s replace 2 s.
+    [InlineData(16, 2, 0, 4)]
+    [InlineData(16, 1, 0, 1)]
+    [InlineData(16, 50, 0, 4)]
+    [InlineData(16, 2, 2, 1)]
+    [InlineData(8, 2, 0, 1)]
+    public void Many_small_shares_get_a_larger_batch_on_a_fast_link_for_a_clear_gain(int ranks, double repeated, double muon, int factor)
+    {
+        FitCost step = Step with { DividedSeconds = ranks, RepeatedSeconds = repeated, MuonSeconds = muon };
+
+        Assert.Equal(factor, new BatchCosts(step, CreateLink(0.01), ranks).ChooseFactor(1000));
+    }
 
     [Fact]
     public void A_slow_optimizer_is_no_reason_for_a_larger_batch() =>
@@ -38,7 +58,43 @@ public sealed class LinkBatchTests
 
         Assert.Equal((1536, 1, 40L), (plan.BatchSize, plan.Epochs, plan.Steps));
         Assert.Equal(0.018 * Math.Sqrt(2), plan.LearningRate, 12);
-        Assert.Equal("raised for the slow link", plan.Sources["batch_size"]);
+        Assert.Equal("raised by --strategy auto", plan.Sources["batch_size"]);
+    }
+
+    [Fact]
+    public void A_larger_batch_says_that_it_costs_loss_and_names_a_longer_run_with_that_batch()
+    {
+        PreparedJob job = Enlarge(Job);
+
+        // 60 steps are needed in any case, and a quarter of the other 97.
+        string note = Assert.Single(PlanNotices.List(job)).Text;
+        PreparedJob followed = Follow(job);
+
+        MessageAssert.Names("384 to 1,536…40 steps instead of 157…higher loss…2.15 times…--epochs 3…--batch-size 384", note);
+        Assert.Equal(("muon", 1536, 0.0255, 120L), (followed.Plan.Optimizer, followed.Plan.BatchSize, followed.Plan.LearningRate,
+            followed.Plan.Steps));
+        Assert.False(LinkBatchChoice.MayChoose(followed));
+        Assert.Empty(PlanNotices.List(followed));
+        Assert.Empty(PlanNotices.List(Planned.Resolve(Job, Ranks)));
+    }
+
+    [Theory]
+    [InlineData("--tokens 700K")]
+    [InlineData("--epochs 4")]
+    [InlineData("")]
+    public void The_longer_run_of_a_language_model_has_the_steps_that_its_loss_needs(string length)
+    {
+        string text = Path.Combine(folder, "text.txt");
+        File.WriteAllLines(text, Enumerable.Range(0, 3000).Select(static line => $"line {line} of {line * line}"));
+        JobSpec spec = (Job with { Workload = text }).WithOptions($"--task language-model --model-size 100K --context 8 {length}");
+        long usualSteps = Planned.Resolve(spec, Ranks).Plan.Steps!.Value;
+        double needed = Math.Max(60, usualSteps / 7.0);
+        double expected = needed + ((usualSteps - needed) / 4);
+
+        TrainingPlan plan = Follow(Enlarge(spec)).Plan;
+
+        Assert.Equal(("muon", 96), (plan.Optimizer, plan.BatchSize));
+        Assert.InRange(plan.Steps!.Value, expected - 1, 1.1 * expected);
     }
 
     [Theory]
@@ -94,6 +150,12 @@ public sealed class LinkBatchTests
     }
 
     private static PreparedJob Enlarge(JobSpec spec) => LinkBatchChoice.Apply(Planned.Resolve(spec, Ranks), factor: 4);
+
+    private static PreparedJob Follow(PreparedJob job)
+    {
+        string options = Regex.Match(PlanNotices.List(job).First().Text, "a new run with (.*), or").Groups[1].Value;
+        return Planned.Resolve(job.Spec.WithOptions(options), Ranks);
+    }
 
     private static object Describe(TrainingPlan plan) => (plan.Optimizer, plan.BatchSize, plan.LearningRate, plan.WeightDecay, plan.Steps);
 

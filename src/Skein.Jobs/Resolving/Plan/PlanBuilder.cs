@@ -213,7 +213,7 @@ internal sealed class PlanBuilder
     {
         T ofRecipe = read(Recipe.Settings);
         sources[name] = NameSource(given is not null, Equals(ofRecipe, read(choice.Usual.Settings)));
-        if (sources[name] == Stored && choice.IsChosenForLink) sources[name] = "raised for the slow link";
+        if (sources[name] == Stored && choice.IsChosenForLink) sources[name] = "raised by --strategy auto";
         return given ?? ofRecipe;
     }
 

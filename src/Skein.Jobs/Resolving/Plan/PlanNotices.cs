@@ -1,4 +1,6 @@
+using System.Globalization;
 using Skein.Training;
+using Skein.Workloads.Pretraining;
 
 namespace Skein.Jobs;
 
@@ -17,7 +19,7 @@ internal static class PlanNotices
         Notice?[] notices =
         [
             NoteClassic(job), NoteServerOptimizer(job), NoteEarlyEnd(job), NoteSmallShares(job), NoteMicroBatches(job),
-            NoteReplacedAccumulation(job), NoteUnfinishedPruning(job), WarnOfZeroRate(job), WarnOfMisfit(job),
+            NoteReplacedAccumulation(job), NoteUnfinishedPruning(job), NoteLargerBatch(job), WarnOfZeroRate(job), WarnOfMisfit(job),
         ];
         return notices.OfType<Notice>();
     }
@@ -66,6 +68,37 @@ internal static class PlanNotices
         if (limit >= end || job.Continued is not null) return null;
         return new(NoticeCode.OptionEffect,
             $"--max-steps is {limit}, but --sparsity {sparsity} is reached at step {end} of {steps}: for a shorter run, lower --epochs");
+    }
+
+    private static Notice? NoteLargerBatch(PreparedJob job)
+    {
+        TrainingPlan plan = job.Plan;
+        if (job is not { Strategy: AutoTraining, Spec.BatchSize: null, Plan.Choice: { IsMuon: true, IsEnlarged: true } }) return null;
+        if (plan.ScheduledSteps is not { } steps) return null;
+        int usualBatch = plan.Choice!.Usual.Settings.BatchSize;
+        long samples = Math.Min(plan.EpochLimit * job.Size.Samples, plan.SampleBudget ?? long.MaxValue);
+        long usualSteps = (samples + usualBatch - 1) / usualBatch;
+        double sampleFactor = BatchCosts.EstimateSampleFactor((double)plan.BatchSize / usualBatch, usualSteps);
+        return new(NoticeCode.OptionEffect,
+            $"--strategy auto has raised the batch from {usualBatch:N0} to {plan.BatchSize:N0}, so this run takes {steps:N0} steps instead "
+            + $"of {usualSteps:N0}, and will probably end with a higher loss: about {sampleFactor:0.0#} times the samples make up for "
+            + $"that, so start a new run with {FormatLongerRun(job, sampleFactor * samples)}, or keep the usual batch with --batch-size "
+            + $"{usualBatch}");
+    }
+
+    // A longer run could get a still larger batch, so these options also fix the batch and the values that belong to it.
+    private static string FormatLongerRun(PreparedJob job, double samples)
+    {
+        TrainingPlan plan = job.Plan;
+        bool takesTokens = job.Spec.Epochs is null && job.Task.Traits.Options.Contains(PretrainingRequest.Budget);
+        string length = takesTokens
+            ? $"{PretrainingRequest.Budget} {Math.Ceiling(samples * job.Size.TokensPerSample!.Value / 1000)}K"
+            : $"--epochs {Math.Ceiling(samples / job.Size.Samples)}";
+        string options = $"{length} --batch-size {plan.BatchSize}";
+        if (job.Spec.Optimizer is null) options += $" --optimizer {plan.Optimizer}";
+        options += string.Create(CultureInfo.InvariantCulture, $" --learning-rate {plan.LearningRate:g3}");
+        bool needsDecay = job.Spec.WeightDecay is null && plan.WeightDecay is not null;
+        return needsDecay ? string.Create(CultureInfo.InvariantCulture, $"{options} --weight-decay {plan.WeightDecay:g3}") : options;
     }
 
     private static Notice? NoteSmallShares(PreparedJob job)

@@ -13,7 +13,7 @@ internal sealed record RecipeChoice(ModelRecipes Offered, Recipe Usual, Recipe R
     /// <summary>Whether the recipe is <see cref="ModelRecipes.Muon"/>.</summary>
     public bool IsMuon { get; private init; }
 
-    /// <summary>Whether the recipe differs from the usual one because this job has measured a slow link.</summary>
+    /// <summary>Whether the recipe differs from the usual one because this job has measured a slow link or small shares.</summary>
     public bool IsChosenForLink { get; private init; }
 
     /// <summary>Whether the recipe has a larger batch than the usual one, with a learning rate that no option would derive.</summary>
