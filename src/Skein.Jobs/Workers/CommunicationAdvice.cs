@@ -39,7 +39,7 @@ internal static class CommunicationAdvice
         {
             if (enough > MaxShareOfMachines * cluster.Hosts || seconds < ShortestFitSeconds) return null;
             text = $"{Plural.Count(enough, "machine")} would fit about as fast as these {cluster.Hosts}: trial steps and the network "
-                + $"({link}) predict {secondsOnFewer:N1} s on {enough}, and {seconds:N1} s on {cluster.Hosts}";
+                + $"({link}) predict {secondsOnFewer:0.0#} s on {enough}, and {seconds:0.0#} s on {cluster.Hosts}";
         }
 
         AutoForecast? forecast = job.Network is null ? null : PredictAuto(job, teamSize, cost, cluster);

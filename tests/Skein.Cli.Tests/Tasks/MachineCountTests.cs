@@ -10,9 +10,9 @@ public sealed class MachineCountTests
     private static readonly FitCost Serial = new(Steps: 1000, DividedSeconds: 0.08) { RepeatedSeconds = 0.02 };
 
     [Theory]
-    [InlineData(16, 1, 1, "11 machines would fit about as fast as these 16…8,000 Mbit/s, 0.1 ms…27.3 s on 11, and 25.0 s on 16")]
-    [InlineData(16, 1, 12, "12 machines…26.7 s on 12")]
-    [InlineData(64, 8, 1, "3 machines…these 8…23.3 s on 3")]
+    [InlineData(16, 1, 1, "11 machines would fit about as fast as these 16…8,000 Mbit/s, 0.1 ms…27.27 s on 11, and 25.0 s on 16")]
+    [InlineData(16, 1, 12, "12 machines…26.67 s on 12")]
+    [InlineData(64, 8, 1, "3 machines…these 8…23.33 s on 3")]
     [InlineData(16, 1, 13, null)]
     [InlineData(16, 16, 1, null)]
     [InlineData(4, 1, 1, null)]
