@@ -40,17 +40,18 @@ JOBS = {
     "llama": Job("llama-5M", 128, 3, 32),
     "llama-32": Job("llama-5M", 32, 4, 32),
     "resnet18": Job("resnet18", 48, 3, 48),
-    "table": Job("table", 6144, 80, 6144),
+    "table": Job("table", 6144, 60, 6144),
     "loop": Job("mlp", 2048, 12, 2048),
 }
 
 
 def write_data(folder: Path, model: str) -> default_steps.Job:
+    """Writes so much data that no run reaches the end of an epoch, with its short batch and its validation."""
     if model == "mlp":
         return default_steps.Job([], model)
     if model == "table":
         return default_steps.Job([str(dataset(folder, "numeric", 1_200_000, "parquet")), "--target", "y"], model)
-    return default_steps.write_job(folder / model, model)
+    return default_steps.write_job(folder / model, model, scale=4 if model == "resnet18" else 16)
 
 
 def build_command(options: argparse.Namespace, job: Job, data: default_steps.Job, program: str, hosts: int, run: Path) -> list[str]:
@@ -63,7 +64,7 @@ def build_command(options: argparse.Namespace, job: Job, data: default_steps.Job
         return [*options.worker, "custom-loop-worker", str(job.batch)]
     # The hosts are not yet throttled when a job estimates how many of them pay.
     placement = ["--fit-workers", str(hosts)] if hosts > 1 else []
-    length = ["--epochs", "1000", "--gradient-accumulation", micro_batches]
+    length = ["--epochs", "10", "--gradient-accumulation", micro_batches]
     return [*options.skein, "train", *data.train, *sizes, *length, *placement, "--run-dir", str(run)]
 
 

@@ -38,19 +38,19 @@ class Job:
     peer_model: str
 
 
-def write_language_job(folder: Path, shape: list[int]) -> Job:
+def write_language_job(folder: Path, shape: list[int], scale: int) -> Job:
     words = ["".join(random.choices("etaoinshrdlu", k=4)) for _ in range(500)]
-    (folder / "text.txt").write_text("\n".join(" ".join(random.choices(words, k=12)) for _ in range(2400)))
+    (folder / "text.txt").write_text("\n".join(" ".join(random.choices(words, k=12)) for _ in range(2400 * scale)))
     config = folder / "config.json"
     fields = dict(zip(LLAMA_FIELDS, shape, strict=True))
     config.write_text(json.dumps({"model_type": "llama", "max_position_embeddings": CONTEXT, **fields}))
     return Job([str(folder / "text.txt"), "--task", "language-model", "--model", str(config), "--context", str(CONTEXT)], str(config))
 
 
-def write_image_job(folder: Path, model: str) -> Job:
+def write_image_job(folder: Path, model: str, scale: int) -> Job:
     side = 256 if model == "unet" else 224
     # The U-Net's images are decoded in its first epoch, which must be a small part of the steps.
-    for index in range(50 if model == "unet" else 200):
+    for index in range(scale * (50 if model == "unet" else 200)):
         mask = Image.new("L", (side, side))
         ImageDraw.Draw(mask).circle((random.randrange(side), random.randrange(side)), side // 3, fill=255)
         image = Image.merge("RGB", [mask, Image.effect_noise(mask.size, 40), Image.effect_noise(mask.size, 40)])
@@ -62,10 +62,11 @@ def write_image_job(folder: Path, model: str) -> Job:
     return Job([str(folder), *choice, "--image-size", str(side)], model)
 
 
-def write_job(folder: Path, model: str) -> Job:
+def write_job(folder: Path, model: str, scale: int = 1) -> Job:
+    """Writes a model's data, or a multiple of it."""
     folder.mkdir(parents=True, exist_ok=True)
     random.seed(0)
-    return write_language_job(folder, LLAMAS[model]) if model in LLAMAS else write_image_job(folder, model)
+    return write_language_job(folder, LLAMAS[model], scale) if model in LLAMAS else write_image_job(folder, model, scale)
 
 
 def measure(skein: list[str], job: Job, case: str, batch: int, steps: int) -> Measurement:

@@ -59,7 +59,7 @@ def main() -> None:
     options = parser.parse_args()
 
     with tempfile.TemporaryDirectory() as folder:
-        plans = predict(options, options.data or prose(Path(folder), kilobytes=100))
+        plans = predict(options, options.data or prose(Path(folder), kilobytes=400))
         print("| Layout | Predicted, ms | Measured, ms | Error |")
         print("| --- " * 4 + "|")
         for layout in options.layouts:

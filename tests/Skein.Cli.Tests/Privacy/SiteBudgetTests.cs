@@ -4,7 +4,6 @@ using Skein.Data;
 using Skein.Data.Schemas;
 using Skein.Federated;
 using Skein.Federated.Privacy;
-using Skein.Workloads;
 
 namespace Skein.Cli.Tests;
 
