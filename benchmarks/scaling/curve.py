@@ -64,7 +64,7 @@ def build_command(options: argparse.Namespace, job: Job, data: default_steps.Job
         return [*options.worker, "custom-loop-worker", str(job.batch)]
     # The hosts are not yet throttled when a job estimates how many of them pay.
     placement = ["--fit-workers", str(hosts)] if hosts > 1 else []
-    length = ["--epochs", "10", "--gradient-accumulation", micro_batches]
+    length = ["--epochs", "10", "--evaluate-every", str(ENDLESS), "--gradient-accumulation", micro_batches]
     return [*options.skein, "train", *data.train, *sizes, *length, *placement, "--run-dir", str(run)]
 
 
