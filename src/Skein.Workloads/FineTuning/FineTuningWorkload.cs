@@ -287,14 +287,17 @@ public static class FineTuningWorkload
     }
 
     private static Workload Outline(
-        PretrainedModel model, FineTuningOptions options, Func<nn.Module<Tensor, Tensor>> create, Hyperparameters defaults) => new()
+        PretrainedModel model, FineTuningOptions options, Func<nn.Module<Tensor, Tensor>> create, Hyperparameters defaults)
     {
-        Name = Name,
-        Description = $"fine-tunes {model.Folder}",
-        Models = [new(model.Folder, _ => create(), TensorPlan: _ => PretrainedFamily.Plan(model.Config.Shape, options.HasMlpRegion))],
-        Defaults = defaults with { MaxGradientNorm = 1 },
-        LearningRateSchedule = Recipe.DecayLinearly,
-    };
+        return new()
+        {
+            Name = Name,
+            Description = $"fine-tunes {model.Folder}",
+            Models = [new(model.Folder, _ => create(), TensorPlan: _ => PretrainedFamily.Plan(model.Config.Shape, options.HasMlpRegion))],
+            Defaults = defaults with { MaxGradientNorm = 1 },
+            LearningRateSchedule = Recipe.DecayLinearly,
+        };
+    }
 
     private static Workload WithRecipes(Workload workload, TrainingData data, int fewestSteps, int largestBatch, bool splitsExactly)
     {
