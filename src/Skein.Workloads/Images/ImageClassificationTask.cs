@@ -51,7 +51,7 @@ internal sealed class ImageClassificationTask : LearningTask
         Streamed = options.Rules.StreamsLargeImageSets ? Streamed : null,
         Workers = options.Workers,
         DividesModel = options.DefersWeights,
-        NormalizesBatches = options.Pretrained is not null || options.Model is not (null or ImageModels.Cnn),
+        NormalizesBatches = TrainsResNet(options),
     };
 
     // A target implies a table, so that validating a job needs no request to its storage.
@@ -71,7 +71,10 @@ internal sealed class ImageClassificationTask : LearningTask
         string usual = options.Resolved.Choose("augment", "shift");
         var augmentation = Enum.Parse<ImageAugmentation>(options.Augment ?? usual, ignoreCase: true);
         ResNetWeights? start = options is { Initial: null, Pretrained: { } weights } ? ResNetWeights.Open(weights) : null;
-        return ImageWorkload.Deferred(() => ImageData.Open(options.Data, SettingsOf(options), augmentation), start, options.Initial);
+        // A ResNet computes most of its convolutions as large matrix products: see Conv3x3.
+        bool prefersOneDnn = TrainsResNet(options) && options.Resolved.Choose("resnet-onednn", true, earlier: false);
+        return ImageWorkload.Deferred(
+            () => ImageData.Open(options.Data, SettingsOf(options), augmentation), start, options.Initial, prefersOneDnn);
     }
 
     public override KeptData CreateKeptData() => new KeptImages();
@@ -122,6 +125,9 @@ internal sealed class ImageClassificationTask : LearningTask
             return ModelScoring.Predict(module, ImageDataset.Standardize(images, preprocessing), target);
         }
     }
+
+    private static bool TrainsResNet(TaskOptions options) =>
+        options.Pretrained is not null || options.Model is not (null or ImageModels.Cnn);
 
     private static ImageTable? TableOf(TaskOptions options)
     {

@@ -1,5 +1,6 @@
 using Skein.Data.Images;
 using Skein.Data.Prediction;
+using Skein.Training;
 using Skein.Workloads.Tasks;
 using static TorchSharp.torch;
 
@@ -74,8 +75,8 @@ public static class ImageWorkload
     public static Tensor Standardize(Tensor pixels, ImagePreprocessing preprocessing) => ImageDataset.Standardize(pixels, preprocessing);
 
     /// <summary>Returns a workload that may start from weights, or from a model whose preprocessing the images must keep.</summary>
-    internal static Workload Deferred(Func<ImageData> open, ResNetWeights? start, InitialModel? initial) =>
-        Outline(DeferredWorkload.Unfitted, start, initial).FittedBy(() => Fit(open(), start, initial));
+    internal static Workload Deferred(Func<ImageData> open, ResNetWeights? start, InitialModel? initial, bool prefersOneDnn = false) =>
+        Outline(DeferredWorkload.Unfitted, start, initial).FittedBy(() => Fit(open(), start, initial, prefersOneDnn));
 
     internal static Hyperparameters DefaultsFor(int images, bool isPretrained)
     {
@@ -85,7 +86,7 @@ public static class ImageWorkload
             : Unfitted with { Epochs = epochs };
     }
 
-    internal static Workload Fit(ImageData images, ResNetWeights? start = null, InitialModel? initial = null)
+    internal static Workload Fit(ImageData images, ResNetWeights? start = null, InitialModel? initial = null, bool prefersOneDnn = false)
     {
         (ImagePreprocessing preprocessing, Target target) = (images.Preprocessing, images.Target);
         ImageShape shape = preprocessing.Shape;
@@ -96,7 +97,7 @@ public static class ImageWorkload
         }
 
         int classes = target.Labels.Count;
-        Workload workload = Outline(model => start?.CreateModel(classes) ?? ImageModels.Create(model, shape, classes), start, initial);
+        Workload workload = Outline(CreateNetwork, start, initial);
         Hyperparameters defaults = workload.Defaults;
         int heldOut = images.Validation.Count + (images.Test?.Count ?? 0);
         var footprint = new ImageFootprint(shape, images.Training.Count, heldOut)
@@ -124,6 +125,12 @@ public static class ImageWorkload
             Audit = images.Audit,
             Target = target,
         });
+
+        nn.Module<Tensor, Tensor> CreateNetwork(string model)
+        {
+            nn.Module<Tensor, Tensor> network = start?.CreateModel(classes) ?? ImageModels.Create(model, shape, classes);
+            return prefersOneDnn ? OneDnnMatmul.Prefer(network) : network;
+        }
 
         ModelRecipes ListRecipes(string model, JobSize size)
         {

@@ -1,6 +1,5 @@
 using System.Text.Json.Nodes;
 using Skein.Data;
-using Skein.Data.Schemas;
 
 namespace Skein.Cli.Tests;
 

@@ -62,13 +62,17 @@ public sealed class FastCpuStepTests : IDisposable
         Assert.False(Prefers(job with { Context = 512 }));
         Assert.False(Prefers(job with { Context = 16 }));
         Assert.False(Prefers(job with { Resolved = stored }));
+    }
 
-        static bool Prefers(JobSpec spec)
-        {
-            PreparedJob prepared = Planned.Resolve(spec);
-            using var model = prepared.Data.CreateModel(prepared.Model);
-            return Training.OneDnnMatmul.IsPreferredBy(model);
-        }
+    [Fact]
+    public void A_new_ResNet_prefers_oneDNN_and_a_stored_one_keeps_MKL()
+    {
+        var job = new JobSpec { Workload = TaskSamples.Images(directory.FullPath, 30, "dark", "red"), Model = "resnet18" };
+        string stored = Planned.Resolve(job).Resolved.Format()!.Replace("resnet-onednn=True,", "", StringComparison.Ordinal);
+
+        Assert.True(Prefers(job));
+        Assert.False(Prefers(job with { Resolved = stored }));
+        Assert.False(Prefers(job with { Model = "cnn" }));
     }
 
     [Fact]
@@ -118,6 +122,13 @@ public sealed class FastCpuStepTests : IDisposable
         Assert.True(result.ExitCode == 0, result.Failure);
         long? fewest = File.ReadLines(Path.Combine(Run, "metrics.jsonl")).Min(static line => (long?)JsonNode.Parse(line)!["page_faults"]);
         Assert.InRange(fewest!.Value, 0, 5000);
+    }
+
+    private static bool Prefers(JobSpec spec)
+    {
+        PreparedJob prepared = Planned.Resolve(spec);
+        using var model = prepared.Data.CreateModel(prepared.Model);
+        return Training.OneDnnMatmul.IsPreferredBy(model);
     }
 
     private async Task AssertEqualLossesAsync(JobSpec job, string strategy)
