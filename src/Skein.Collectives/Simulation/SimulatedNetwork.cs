@@ -14,7 +14,8 @@ internal sealed class SimulatedNetwork(SimulatedCluster cluster, VirtualTime tim
     private const double PacketBytes = 1448;
 
     private readonly Dictionary<(int From, int To), double> connections = [];
-    private readonly double[] sending = new double[cluster.Hosts], receiving = new double[cluster.Hosts];
+    private readonly double[] sending = new double[cluster.Hosts];
+    private readonly ReceivingLine[] receiving = [.. Enumerable.Range(0, cluster.Hosts).Select(static _ => new ReceivingLine())];
     private readonly double[] copying = new double[cluster.Ranks];
     private readonly Dictionary<int, Queue<Message>>[] inboxes =
         [.. Enumerable.Range(0, cluster.Ranks).Select(static _ => new Dictionary<int, Queue<Message>>())];
@@ -39,9 +40,8 @@ internal sealed class SimulatedNetwork(SimulatedCluster cluster, VirtualTime tim
         {
             double start = Math.Max(time[from], sending[source]), onLine = bytes / (1 - cluster.Loss) / cluster.BytesPerSecond;
             sending[source] = start + onLine;
-            double first = Math.Max(start + cluster.Latency.TotalSeconds, receiving[target]);
-            arrival = receiving[target] = first + onLine;
-            if (cluster.Loss > 0) arrival = WithLosses((from, to), bytes, first, arrival);
+            arrival = receiving[target].Book(start + cluster.Latency.TotalSeconds, onLine);
+            if (cluster.Loss > 0) arrival = WithLosses((from, to), bytes, arrival - onLine, arrival);
             Bytes += bytes;
         }
 

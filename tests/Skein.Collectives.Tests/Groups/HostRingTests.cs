@@ -105,11 +105,17 @@ public sealed class HostRingTests
         Assert.Equal(2 * (hosts - 1), (double)crossed / Bytes, 0.02);
     }
 
-    [Fact]
-    public void Near_hosts_keep_their_links_full()
+    [Theory]
+    [InlineData(10e9, 0.1)]
+    [InlineData(100e6, 20)]
+    public void Near_and_distant_hosts_keep_their_links_full(double bitsPerSecond, double milliseconds)
     {
         const long Bytes = 16 << 20;
-        var cluster = new SimulatedCluster(16, 16) { BytesPerSecond = 10e9 / 8, Latency = TimeSpan.FromMicroseconds(100) };
+        var cluster = new SimulatedCluster(16, 16)
+        {
+            BytesPerSecond = bitsPerSecond / 8,
+            Latency = TimeSpan.FromMilliseconds(milliseconds),
+        };
 
         double ofLink = 2 * Bytes * 15 / 16 / cluster.BytesPerSecond;
 
