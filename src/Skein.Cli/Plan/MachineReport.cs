@@ -24,6 +24,6 @@ internal sealed record MachineReport(double BytesPerSecond, double LatencySecond
 
         writer.WriteLine(EnoughMachines == Plans[^1].Machines
             ? $"more than {EnoughMachines} machines may be faster still: raise --workers"
-            : $"{Plural.Count(EnoughMachines, "machine")} would be about as fast as any larger number");
+            : $"{Plural.Count(EnoughMachines, "machine")} would be about as fast as any larger number: lower --workers");
     }
 }

@@ -27,5 +27,6 @@ internal sealed record AutoForecast(string Options, double StepSeconds, double G
         return gain >= MinGain && !method.IsExact ? new(AutoTraining.FormatOptions(method), seconds, gain) : null;
     }
 
-    public override string ToString() => $"--strategy auto would fit about {Gain:0.0} times as fast, with a lossy method ({Options})";
+    public override string ToString() =>
+        $"--strategy auto would train about {Gain:0.0} times as fast as ddp, with a lossy method ({Options})";
 }

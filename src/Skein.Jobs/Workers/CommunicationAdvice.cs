@@ -29,21 +29,21 @@ internal static class CommunicationAdvice
         (int enough, double secondsOnFewer) = judged.FindFewestHosts(seconds, cluster, rowBytes, cost.FewestRanks);
         string link = $"{8 * cluster.BytesPerSecond / 1e6:N0} Mbit/s, {1000 * cluster.Latency:0.0#} ms";
         int used = cluster.CountHosts(teamSize * cost.MaxTeams);
-        string text;
+        AutoForecast? forecast = job.Network is null ? null : PredictAuto(job, teamSize, cost, cluster);
         if (used < cluster.Hosts)
         {
-            text = $"fitting each model on {teamSize} of {cluster.Workers} workers, because more would wait for communication ({link}): "
-                + $"{Plural.Count(Math.Min(used, enough), "machine")} would fit as fast";
-        }
-        else
-        {
-            if (enough > MaxShareOfMachines * cluster.Hosts || seconds < ShortestFitSeconds) return null;
-            text = $"{Plural.Count(enough, "machine")} would fit about as fast as these {cluster.Hosts}: trial steps and the network "
-                + $"({link}) predict {secondsOnFewer:0.0#} s on {enough}, and {seconds:0.0#} s on {cluster.Hosts}";
+            return new(NoticeCode.CommunicationBound,
+                $"fitting each model on {teamSize} of {cluster.Workers} workers, because more would wait for communication ({link}): "
+                + $"{Plural.Count(Math.Min(used, enough), "machine")} would train as fast{Append(forecast)}");
         }
 
-        AutoForecast? forecast = job.Network is null ? null : PredictAuto(job, teamSize, cost, cluster);
-        return new(NoticeCode.CommunicationBound, text + Append(forecast));
+        if (enough > MaxShareOfMachines * cluster.Hosts || seconds < ShortestFitSeconds) return null;
+        // A lossy method is no advice if fewer machines are faster still.
+        if (forecast?.StepSeconds * cost.Steps >= secondsOnFewer) forecast = null;
+        string comparison = secondsOnFewer < (1 - NotableShare) * seconds ? "faster than" : "about as fast as";
+        return new(NoticeCode.CommunicationBound,
+            $"{Plural.Count(enough, "machine")} would train {comparison} these {cluster.Hosts}: trial steps and the network ({link}) "
+            + $"predict {secondsOnFewer:0.00} s on {enough}, and {seconds:0.00} s on {cluster.Hosts}{Append(forecast)}");
     }
 
     /// <summary>Raises a note on rank 0 if a finished fit has waited for the network for a notable time. Collective.</summary>

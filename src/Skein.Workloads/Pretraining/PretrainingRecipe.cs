@@ -12,7 +12,7 @@ internal static class PretrainingRecipe
     public const int TokensPerParameter = 20;
 
     // So many repetitions are nearly as good as new text (Muennighoff et al. 2023, "Scaling data-constrained language models").
-    private const int MaxEpochs = 4;
+    public const int MaxEpochs = 4;
 
     // A larger model gets lower rates.
     private const double TunedParameters = 400_000;

@@ -79,14 +79,11 @@ public sealed class LinkBatchTests : IDisposable
     }
 
     [Theory]
-    [InlineData("--tokens 700K")]
+    [InlineData("--tokens 60K")]
     [InlineData("--epochs 4")]
-    [InlineData("")]
     public void The_longer_run_of_a_language_model_has_the_steps_that_its_loss_needs(string length)
     {
-        string text = Path.Combine(folder, "text.txt");
-        File.WriteAllLines(text, Enumerable.Range(0, 3000).Select(static line => $"line {line} of {line * line}"));
-        JobSpec spec = (Job with { Workload = text }).WithOptions($"--task language-model --model-size 100K --context 8 {length}");
+        JobSpec spec = CreateLanguageJob(length);
         long usualSteps = Planned.Resolve(spec, Ranks).Plan.Steps!.Value;
         double needed = Math.Max(60, usualSteps / 7.0);
         double expected = needed + ((usualSteps - needed) / 4);
@@ -150,6 +147,22 @@ public sealed class LinkBatchTests : IDisposable
     }
 
     private static PreparedJob Enlarge(JobSpec spec) => LinkBatchChoice.Apply(Planned.Resolve(spec, Ranks), factor: 4);
+
+    [Fact]
+    public void A_text_that_already_takes_four_epochs_is_not_advised_to_take_more()
+    {
+        string note = PlanNotices.List(Enlarge(CreateLanguageJob(""))).First().Text;
+
+        MessageAssert.Names("higher loss…more than 4 epochs teach little, so add text…--batch-size 24", note);
+        Assert.DoesNotContain("--tokens", note, StringComparison.Ordinal);
+    }
+
+    private JobSpec CreateLanguageJob(string length)
+    {
+        string text = Path.Combine(folder, "text.txt");
+        File.WriteAllLines(text, Enumerable.Range(0, 3000).Select(static line => $"line {line} of {line * line}"));
+        return (Job with { Workload = text }).WithOptions($"--task language-model --model-size 100K --context 8 {length}");
+    }
 
     private static PreparedJob Follow(PreparedJob job)
     {

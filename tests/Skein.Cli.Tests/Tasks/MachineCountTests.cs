@@ -10,7 +10,7 @@ public sealed class MachineCountTests
     private static readonly FitCost Serial = new(Steps: 1000, DividedSeconds: 0.08) { RepeatedSeconds = 0.02 };
 
     [Theory]
-    [InlineData(16, 1, 1, "11 machines would fit about as fast as these 16…8,000 Mbit/s, 0.1 ms…27.27 s on 11, and 25.0 s on 16")]
+    [InlineData(16, 1, 1, "11 machines would train about as fast as these 16…8,000 Mbit/s, 0.1 ms…27.27 s on 11, and 25.00 s on 16")]
     [InlineData(16, 1, 12, "12 machines…26.67 s on 12")]
     [InlineData(64, 8, 1, "3 machines…these 8…23.33 s on 3")]
     [InlineData(16, 1, 13, null)]
@@ -22,6 +22,15 @@ public sealed class MachineCountTests
 
         if (note is null) Assert.Null(notice);
         else MessageAssert.Names(note, notice!.Text);
+    }
+
+    [Fact]
+    public void One_machine_is_called_faster_if_the_others_only_add_waiting()
+    {
+        // Each step sends for about a second.
+        Notice? notice = JudgeTrial(Serial with { Bytes = 1e9 }, workers: 4);
+
+        MessageAssert.Names("1 machine would train faster than these 4…100.00 s on 1", notice!.Text);
     }
 
     [Fact]

@@ -102,7 +102,7 @@ public sealed class FitWorkerTests(TrainingRuns runs) : IDisposable
 
         Assert.Equal(2, summary.FitWorkers);
         Notice note = Assert.Single(summary.Notices, static notice => notice.Code == "communication-bound");
-        Assert.StartsWith("1 machine would fit about as fast as these 2", note.Text);
+        Assert.StartsWith("1 machine would train faster than these 2", note.Text);
         Assert.Equal(ReadChecksum(await runs.AgainAsync([.. job, "--workers", "2"])), summary.ParameterChecksum);
     }
 

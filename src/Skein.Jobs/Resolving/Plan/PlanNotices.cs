@@ -82,16 +82,25 @@ internal static class PlanNotices
         return new(NoticeCode.OptionEffect,
             $"--strategy auto has raised the batch from {usualBatch:N0} to {plan.BatchSize:N0}, so this run takes {steps:N0} steps instead "
             + $"of {usualSteps:N0}, and will probably end with a higher loss: about {sampleFactor:0.0#} times the samples make up for "
-            + $"that, so start a new run with {FormatLongerRun(job, sampleFactor * samples)}, or keep the usual batch with --batch-size "
-            + $"{usualBatch}");
+            + $"that, {AdviseLongerRun(job, sampleFactor * samples)}, or keep the usual batch with --batch-size {usualBatch}");
     }
+
+    private static string AdviseLongerRun(PreparedJob job, double samples)
+    {
+        bool lacksText = TakesTokens(job) && samples > PretrainingRecipe.MaxEpochs * job.Size.Samples;
+        return lacksText
+            ? $"but more than {PretrainingRecipe.MaxEpochs} epochs teach little, so add text"
+            : $"so start a new run with {FormatLongerRun(job, samples)}";
+    }
+
+    private static bool TakesTokens(PreparedJob job) =>
+        job.Spec.Epochs is null && job.Task.Traits.Options.Contains(PretrainingRequest.Budget);
 
     // A longer run could get a still larger batch, so these options also fix the batch and the values that belong to it.
     private static string FormatLongerRun(PreparedJob job, double samples)
     {
         TrainingPlan plan = job.Plan;
-        bool takesTokens = job.Spec.Epochs is null && job.Task.Traits.Options.Contains(PretrainingRequest.Budget);
-        string length = takesTokens
+        string length = TakesTokens(job)
             ? $"{PretrainingRequest.Budget} {Math.Ceiling(samples * job.Size.TokensPerSample!.Value / 1000)}K"
             : $"--epochs {Math.Ceiling(samples / job.Size.Samples)}";
         string options = $"{length} --batch-size {plan.BatchSize}";
