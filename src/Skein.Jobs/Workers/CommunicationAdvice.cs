@@ -38,7 +38,7 @@ internal static class CommunicationAdvice
         }
 
         if (enough > MaxShareOfMachines * cluster.Hosts || seconds < ShortestFitSeconds) return null;
-        // A lossy method is no advice if fewer machines are faster still.
+        // A lossy method is not worth advising if fewer machines are faster still.
         if (forecast?.StepSeconds * cost.Steps >= secondsOnFewer) forecast = null;
         string comparison = secondsOnFewer < (1 - NotableShare) * seconds ? "faster than" : "about as fast as";
         return new(NoticeCode.CommunicationBound,
