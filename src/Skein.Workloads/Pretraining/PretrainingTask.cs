@@ -37,6 +37,7 @@ internal sealed class PretrainingTask : FineTuningTask
         PreprocessingKind = FineTuningWorkload.Name,
         ExportedInput = ExportedInput.Tokens,
         PredictsFiles = false,
+        MaxBudgetEpochs = PretrainingRecipe.MaxEpochs,
     };
 
     /// <summary>Returns the workload whose splits are those of a saved model's run.</summary>

@@ -63,6 +63,9 @@ internal sealed record TaskTraits(string Name, string Summary)
     /// <summary>Whether the forward pass of a single sample is expensive, as for a classifier of images or texts.</summary>
     public bool HasCostlySamples { get; init; }
 
+    /// <summary>The most epochs that <c>--tokens</c> should take; null for a task without that option.</summary>
+    public int? MaxBudgetEpochs { get; init; }
+
     /// <summary>Whether new runs train in mixed bfloat16 on GPUs that have it, as language and image models do.</summary>
     public bool PrefersBFloat16 { get; init; }
 

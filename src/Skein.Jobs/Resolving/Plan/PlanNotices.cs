@@ -1,6 +1,5 @@
 using System.Globalization;
 using Skein.Training;
-using Skein.Workloads.Pretraining;
 
 namespace Skein.Jobs;
 
@@ -87,21 +86,21 @@ internal static class PlanNotices
 
     private static string AdviseLongerRun(PreparedJob job, double samples)
     {
-        bool lacksText = TakesTokens(job) && samples > PretrainingRecipe.MaxEpochs * job.Size.Samples;
+        int? maxEpochs = job.Task.Traits.MaxBudgetEpochs;
+        bool lacksText = TakesTokens(job) && samples > maxEpochs * job.Size.Samples;
         return lacksText
-            ? $"but more than {PretrainingRecipe.MaxEpochs} epochs teach little, so add text"
+            ? $"but more than {maxEpochs} epochs teach little, so add text"
             : $"so start a new run with {FormatLongerRun(job, samples)}";
     }
 
-    private static bool TakesTokens(PreparedJob job) =>
-        job.Spec.Epochs is null && job.Task.Traits.Options.Contains(PretrainingRequest.Budget);
+    private static bool TakesTokens(PreparedJob job) => job.Spec.Epochs is null && job.Task.Traits.MaxBudgetEpochs is not null;
 
     // A longer run could get a still larger batch, so these options also fix the batch and the values that belong to it.
     private static string FormatLongerRun(PreparedJob job, double samples)
     {
         TrainingPlan plan = job.Plan;
         string length = TakesTokens(job)
-            ? $"{PretrainingRequest.Budget} {Math.Ceiling(samples * job.Size.TokensPerSample!.Value / 1000)}K"
+            ? $"--tokens {Math.Ceiling(samples * job.Size.TokensPerSample!.Value / 1000)}K"
             : $"--epochs {Math.Ceiling(samples / job.Size.Samples)}";
         string options = $"{length} --batch-size {plan.BatchSize}";
         if (job.Spec.Optimizer is null) options += $" --optimizer {plan.Optimizer}";
