@@ -1,4 +1,5 @@
 using System.Net.Sockets;
+using Skein.Core;
 using Skein.Core.Platform;
 
 namespace Skein.Collectives.Tests.Platform;
@@ -36,6 +37,19 @@ public sealed class TransportTests
         SetAndWake(opened);
 
         await sleeper.WaitAsync(TimeSpan.FromSeconds(60));
+    }
+
+    [Fact]
+    [Trait("Platform", "Linux")]
+    public void A_descriptor_that_now_stands_for_another_file_is_not_mapped()
+    {
+        using var directory = new TemporaryDirectory("skein-segment-");
+        using FileStream other = File.Open(directory.PathOf("other"), FileMode.Create, FileAccess.ReadWrite, FileShare.ReadWrite);
+        string location = $"/proc/self/fd/{other.SafeFileHandle.DangerousGetHandle()}";
+
+        Assert.Throws<IOException>(() => SystemMemory.Current.Open(location, 4096));
+
+        Assert.Equal(0, other.Length);
     }
 
     [Fact]

@@ -16,8 +16,15 @@ internal unsafe class PosixMemory : SystemMemory
         return segment;
     }
 
-    public override SharedSegment Open(string location, long length) =>
-        Map(new FileStream(location, FileMode.Open, FileAccess.ReadWrite, ShareAll, 0), length, location);
+    public override SharedSegment Open(string location, long length)
+    {
+        var file = new FileStream(location, FileMode.Open, FileAccess.ReadWrite, ShareAll, 0);
+        if (file.CanSeek && file.Length == length) return Map(file, length, location);
+
+        // On Linux, the location is a descriptor of the owner, whose number may now stand for a pipe or another file.
+        file.Dispose();
+        throw new IOException($"{location} is no longer a shared segment of {length:N0} bytes");
+    }
 
     public override void Sleep(int* word, int seen, int milliseconds)
     {
