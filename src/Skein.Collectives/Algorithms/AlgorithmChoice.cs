@@ -1,21 +1,5 @@
 namespace Skein.Collectives.Algorithms;
 
-/// <summary>The rules of <c>auto</c>. A stored run must resume and replay with its original rounding, so it keeps its release's.</summary>
-internal enum AlgorithmRules
-{
-    /// <summary>More than four ranks use <c>bruck</c>, except for the large parts of a <see cref="HostRing"/>.</summary>
-    Current,
-
-    /// <summary>More than four ranks always use <c>bruck</c>. The resolved value is <c>host-rings=False</c>.</summary>
-    Bruck,
-
-    /// <summary>
-    /// The rules for up to four ranks apply to any number, without <c>bruck</c>, as in releases up to 0.3.0. The resolved value is
-    /// <c>ring-collectives=True</c>.
-    /// </summary>
-    Rings,
-}
-
 /// <summary>
 /// Chooses the algorithm of each all-reduce and reduce-scatter in a process group. The algorithm fixes the order of additions, and so the
 /// rounding. The choice uses only facts that all ranks know, so they choose alike without communicating.

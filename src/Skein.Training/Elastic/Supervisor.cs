@@ -1,6 +1,5 @@
 using System.Diagnostics.CodeAnalysis;
 using Skein.Collectives;
-using Skein.Collectives.Algorithms;
 using Skein.Training.Checkpointing;
 
 namespace Skein.Training.Elastic;

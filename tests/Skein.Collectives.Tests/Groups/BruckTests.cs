@@ -69,7 +69,7 @@ public sealed class BruckTests
         const int Length = 60_000;
         float[] buffer = [.. Enumerable.Range(0, Length).Select(i => Value(group.Rank, i))];
         var part = new float[Length / ranks];
-        group.KeepAlgorithms(Algorithms.AlgorithmRules.Rings);
+        group.KeepAlgorithms(AlgorithmRules.Rings);
 
         group.ReduceScatter<float>(buffer, part);
         group.AllReduce(buffer.AsSpan());

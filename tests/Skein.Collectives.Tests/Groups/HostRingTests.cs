@@ -1,4 +1,3 @@
-using Skein.Collectives.Algorithms;
 using Skein.Collectives.Simulation;
 using Skein.TestKit;
 
