@@ -11,6 +11,10 @@ internal readonly record struct StepEstimate(double Seconds, double BubbleFracti
     // A byte that a host sends, and the one that it receives meanwhile, occupy its processor like so many copies.
     private const double NetworkCopies = 6;
 
+    // The two parts of a split backward pass take about equally long (Qi et al. 2023, section 2). Together they take 14% longer than the
+    // whole pass, as measured by the benchmark `model-parallel bubble`.
+    private const double SplitBackwardShare = 0.57;
+
     // Beyond so many micro-batches for each stage, a pipeline's time grows linearly.
     private const int MaxSimulatedRounds = 8;
 
@@ -69,9 +73,10 @@ internal readonly record struct StepEstimate(double Seconds, double BubbleFracti
             ? collectives.Seconds(CollectiveKind.AllGather, plan.Data, Element * Elements(plan, chunk))
             : 0;
         double message = isLast ? 0 : collectives.Seconds(CollectiveKind.SendReceive, plan.Stages, Output(chunk));
-        // The two parts of a backward pass take about equally long (Qi et al. 2023, section 2).
         bool splits = plan.Schedule is { SplitsBackward: true };
-        return new PipelineCosts(forward + gathered, (splits ? backward / 2 : backward) + gathered, splits ? backward / 2 : 0, message);
+        double ofInputs = splits ? SplitBackwardShare * backward : backward;
+        double ofWeights = splits ? SplitBackwardShare * backward : 0;
+        return new PipelineCosts(forward + gathered, ofInputs + gathered, ofWeights, message);
 
         double Exchanged(bool inBackward) => chunk.SelectMany(static layer => layer.Collectives)
             .Where(collective => collective.InBackward == inBackward)

@@ -70,6 +70,20 @@ public class PlannerTests
     }
 
     [Fact]
+    public void A_zero_bubble_schedule_pays_only_where_the_bubble_is_large()
+    {
+        PipelineSchedule split = PipelineSchedule.ZeroBubble, whole = PipelineSchedule.OneForwardOneBackward;
+
+        // As `model-parallel bubble` measures on two stages, it has the smaller bubble, but the longer step.
+        Assert.True(Predict(2, split).BubbleFraction < Predict(2, whole).BubbleFraction);
+        Assert.True(Predict(2, split).StepSeconds > Predict(2, whole).StepSeconds);
+        Assert.True(Predict(4, split).StepSeconds < Predict(4, whole).StepSeconds);
+
+        static PlanPrediction Predict(int stages, PipelineSchedule schedule) =>
+            Planner.Predict(Profiles.Of(4), Free, new(new(pipeline: stages), Schedule: schedule, MicroBatches: 8), batchSize: 16);
+    }
+
+    [Fact]
     public void A_slow_link_costs_what_its_bytes_take()
     {
         PlanPrediction free = Planner.Predict(Profiles.Of(4), Free, new ParallelPlan(new MeshShape(pipeline: 1, data: 2)), 2);
