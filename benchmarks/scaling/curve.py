@@ -68,10 +68,10 @@ def build_command(options: argparse.Namespace, job: Job, data: default_steps.Job
     return [*options.skein, "train", *data.train, *sizes, *length, *placement, "--run-dir", str(run)]
 
 
-def measure(options: argparse.Namespace, job: Job, data: default_steps.Job, program: str, hosts: int) -> Step:
+def measure(options: argparse.Namespace, job: Job, data: default_steps.Job, program: str, hosts: int, share: float) -> Step:
     timed = max(2, round(job.steps * (hosts / 16) ** 0.5))
     warm_up = WARM_UP[program] if hosts > 1 else 2
-    return time_steps(hosts, options.share, lambda run: build_command(options, job, data, program, hosts, run), warm_up, timed)
+    return time_steps(hosts, share, lambda run: build_command(options, job, data, program, hosts, run), warm_up, timed)
 
 
 def record(path: Path, run: dict[str, object]) -> None:
@@ -88,19 +88,20 @@ def main() -> None:
     parser.add_argument("--hosts", nargs="+", type=int, default=[1, 4, 16])
     parser.add_argument("--programs", nargs="+", choices=PROGRAMS, default=PROGRAMS)
     parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument("--share", type=float, default=0.1, help="each host's share of a core; 1 measures a single host without throttling")
+    parser.add_argument("--shares", nargs="+", type=float, default=[0.1], help="each host's share of a core; 1 is no throttling")
     parser.add_argument("--skein", type=shlex.split, default=find_built("Skein.Cli"), help="default: this checkout's build")
     parser.add_argument("--worker", type=shlex.split, default=find_built("Skein.Benchmarks"), help="default: this checkout's build")
     options = parser.parse_args()
     data = {name: write_data(options.folder.resolve(), JOBS[name].model) for name in options.jobs if name in JOBS}
-    # The programs take turns, so that a drift of the machine affects both alike.
-    for _, name, hosts, program in itertools.product(range(options.rounds), options.jobs, options.hosts, options.programs):
-        run = {"job": name, "program": program, "hosts": hosts, "share": options.share}
+    # The programs and the shares take turns, so that a drift of the machine affects them alike.
+    cases = itertools.product(range(options.rounds), options.jobs, options.hosts, options.programs, options.shares)
+    for _, name, hosts, program, share in cases:
+        run = {"job": name, "program": program, "hosts": hosts, "share": share}
         if name in JOBS:
-            step = measure(options, JOBS[name], data[name], program, hosts)
+            step = measure(options, JOBS[name], data[name], program, hosts, share)
             record(options.runs, run | {"seconds": step.seconds, "cpu_seconds": step.cpu_seconds})
         elif program == "skein" and hosts > 1:
-            seconds = time_all_reduce(hosts, options.share, options.worker, ALL_REDUCE_BYTES)
+            seconds = time_all_reduce(hosts, share, options.worker, ALL_REDUCE_BYTES)
             sent_bits = 8 * 2 * ALL_REDUCE_BYTES * (hosts - 1) / hosts
             record(options.runs, run | {"seconds": seconds, "link_share": sent_bits / seconds / (MEGABITS * 1e6)})
 

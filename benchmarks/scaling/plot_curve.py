@@ -12,7 +12,7 @@ from dilation import MEGABITS
 from matplotlib import pyplot
 
 MEASURED = [1, 4, 16]
-EXTENDED = [16, 24, 32, 48, 64]
+EXTENDED = [16, 32, 64]
 LINES = {"pytorch": ("PyTorch DDP", "#80868b"), "skein": ("Skein", "#1a73e8")}
 # The emulated link carries 1,448 bytes of a TCP stream in a frame of 1,514.
 MEGABYTES_PER_SECOND = MEGABITS / 8 * 1448 / 1514
@@ -38,7 +38,7 @@ WORKLOADS = {
     "llama-32": Workload("Llama 5M, batch 32", 32, 19.97, 7, 12.6),
     "resnet18": Workload("ResNet-18, batch 48", 48, 44.7, 8),
     "table": Workload("A table's network, batch 6,144", 6144, 0.39, 1),
-    "loop": Workload("A custom loop's MLP, batch 2,048", 2048, 7.45, 2),
+    "loop": Workload("Your own loop, batch 2,048", 2048, 7.45, 2),
 }
 Runs = dict[tuple[str, str, int], list[dict[str, Any]]]
 
@@ -87,11 +87,21 @@ def report(runs: Runs) -> None:
             print(f"| {workload.title} | {hosts} | {' | '.join(cells)} |")
 
 
+def report_throttling(pairs: Runs) -> None:
+    print("\n| Job | CPU time with throttling over that without: median (worst) |")
+    print("| --- | --- |")
+    for (job, _, _), runs in pairs.items():
+        throttled = [run["cpu_seconds"] for run in runs if run["share"] < 1]
+        free = [run["cpu_seconds"] for run in runs if run["share"] == 1]
+        costs = [first / second for first, second in zip(throttled, free, strict=True)]
+        print(f"| {WORKLOADS[job].title} | {statistics.median(costs):.2f} ({max(costs):.2f}) |")
+
+
 def draw(runs: Runs, jobs: list[str], image: Path) -> None:
-    figure, panels = pyplot.subplots(1, len(jobs), figsize=(2.6 * len(jobs), 3.2), layout="constrained", squeeze=False)
+    figure, panels = pyplot.subplots(1, len(jobs), figsize=(2.6 * len(jobs), 3.4), layout="constrained", squeeze=False)
     for job, axes in zip(jobs, panels[0], strict=True):
         unit = find_median(runs, job, "pytorch", 1)
-        extended = [hosts for hosts in EXTENDED if hosts <= WORKLOADS[job].batch]
+        extended = [min(hosts, WORKLOADS[job].batch) for hosts in EXTENDED]
         for program, (label, colour) in LINES.items():
             speeds = [unit / find_median(runs, job, program, hosts) for hosts in MEASURED]
             axes.plot(MEASURED, speeds, "o-", color=colour, label=label)
@@ -103,7 +113,7 @@ def draw(runs: Runs, jobs: list[str], image: Path) -> None:
         axes.set_xticks([*MEASURED, 64], map(str, [*MEASURED, 64]))
         axes.minorticks_off()
         axes.spines[["top", "right"]].set_visible(False)
-    panels[0][0].set_ylabel("Speed, relative to PyTorch on one host")
+    panels[0][0].set_ylabel("Speed (one PyTorch host = 1)")
     handles, labels = panels[0][0].get_legend_handles_labels()
     formula = pyplot.Line2D([], [], linestyle="--", color="black")
     figure.legend([*handles, formula], [*labels, "Formula, not measured"], loc="outside upper center", ncols=3, frameon=False)
@@ -114,9 +124,12 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("runs", type=Path)
     parser.add_argument("image", type=Path)
+    parser.add_argument("--pairs", type=Path, help="runs of one program on one host, with and without throttling")
     options = parser.parse_args()
     runs = read_runs(options.runs)
     report(runs)
+    if options.pairs:
+        report_throttling(read_runs(options.pairs))
     draw(runs, ["llama", "resnet18", "table", "loop"], options.image)
 
 
