@@ -75,6 +75,24 @@ public sealed class FastCpuStepTests : IDisposable
         Assert.False(Prefers(job with { Model = "cnn" }));
     }
 
+    [Theory]
+    [InlineData("ddp")]
+    [InlineData("sharded")]
+    [Trait("Duration", "Long")]
+    public async Task A_ResNet_has_the_same_losses_with_oneDNN_and_MKL(string strategy)
+    {
+        string images = TaskSamples.Images(directory.FullPath, 30, "dark", "red");
+        // The second loss reflects the gradients. By the third, AdamW has amplified any change in rounding to as much as 0.3%.
+        JobSpec job = new() { Workload = images, Model = "resnet18", ImageSize = 96, BatchSize = 8, MaxSteps = 2, Strategy = strategy };
+        string stored = Planned.Resolve(job).Resolved.Format()!.Replace("resnet-onednn=True,", "", StringComparison.Ordinal);
+        TrainSummary mkl = await TrainInTwoProcessesAsync(job with { Resolved = stored }, "mkl");
+
+        TrainSummary oneDnn = await TrainInTwoProcessesAsync(job, "onednn");
+
+        Assert.Equal(mkl.LossHistory, oneDnn.LossHistory, static (a, b) => Math.Abs(a - b) < 1e-3 * a);
+        Assert.Equal(Training.OneDnnMatmul.IsNeeded, mkl.ParameterChecksum != oneDnn.ParameterChecksum);
+    }
+
     [Fact]
     [Trait("Duration", "Long")]
     public async Task A_run_stored_without_the_mlp_region_keeps_its_tensor_parallel_plan()
@@ -146,6 +164,15 @@ public sealed class FastCpuStepTests : IDisposable
         await using var cluster = new ThreadCluster(job, 2);
         Assert.All(await cluster.RunAsync(), Assert.Null);
         return TrainSummary.Read(Run)!;
+    }
+
+    // Only a worker process switches to oneDNN.
+    private async Task<TrainSummary> TrainInTwoProcessesAsync(JobSpec job, string name)
+    {
+        JobSpec placed = job with { Workers = 2, RunDirectory = directory.PathOf(name) };
+        JobResult result = await NewTaskTests.Runner.RunIsolatedAsync(placed, null, TestContext.Current.CancellationToken);
+        Assert.True(result.ExitCode == 0, result.Failure);
+        return TrainSummary.Read(placed.RunDirectory)!;
     }
 
     private JobSpec CreateLlamaJob(int vocabulary)
