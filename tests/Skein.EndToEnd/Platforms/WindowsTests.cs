@@ -21,8 +21,11 @@ public sealed class WindowsTests(Wine wine) : IClassFixture<Wine>, IDisposable
 
     [Theory]
     [MemberData(nameof(PortableTests))]
-    public Task Portable_unit_tests_pass(string project) =>
-        SucceedAsync(wine.StartAsync(folder, project, "--filter-trait", "Kind=System", "--no-ansi", "--progress", "off"));
+    public Task Portable_unit_tests_pass(string project)
+    {
+        string[] filters = ["--filter-trait", "Kind=System", "--filter-not-trait", "Platform=Linux", "Platform=Unix"];
+        return SucceedAsync(wine.StartAsync(folder, project, [.. filters, "--no-ansi", "--progress", "off"]));
+    }
 
     [Theory]
     [InlineData("linux-x64", "libSkiaSharp.so", "libLibTorchSharp.so libonnxruntime.so ParquetSharpNative.so lib_lightgbm.so")]
