@@ -77,8 +77,7 @@ public sealed class FastCpuStepTests : IDisposable
 
     [Theory]
     [InlineData("ddp")]
-    [InlineData("sharded")]
-    [Trait("Duration", "Long")]
+    [InlineData("sharded", Traits = ["Duration", "Long"])]
     public async Task A_ResNet_has_the_same_losses_with_oneDNN_and_MKL(string strategy)
     {
         string images = TaskSamples.Images(directory.FullPath, 30, "dark", "red");
