@@ -1,6 +1,6 @@
 """Compares the step times that `skein plan` predicts on one core with those of its printed commands on time-dilated hosts.
 
-Needs a Release build, root, iproute2, cgroup v1, pyarrow and Pillow.
+Needs a Release build, root, iproute2, cgroup v1, NumPy, pyarrow and Pillow.
 """
 
 import argparse
