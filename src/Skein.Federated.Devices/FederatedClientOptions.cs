@@ -1,11 +1,12 @@
 using Microsoft.Extensions.Logging;
 using Microsoft.Extensions.Logging.Abstractions;
+using Skein.Core;
 using Skein.Federated.Privacy;
 
 namespace Skein.Federated;
 
 /// <summary>A device's settings.</summary>
-public sealed record FederatedClientOptions
+public sealed record FederatedClientOptions : IFederationOptions
 {
     /// <summary>The coordinator, as <c>https://host:7443</c>.</summary>
     public required Uri Server { get; init; }

@@ -44,5 +44,5 @@ internal sealed class FrozenBuffers(nn.Module model, IReadOnlySet<string> shared
     }
 
     private static bool HasStatistics(nn.Module module) =>
-        module.named_buffers(recurse: false).Any(static entry => entry.name == FederatedTensors.Mean);
+        module.named_buffers(recurse: false).Any(static entry => entry.name == NormStatistics.Mean);
 }

@@ -29,13 +29,13 @@ internal sealed class RunningStatistics
 
     public RunningStatistics(nn.Module model)
     {
-        (string Name, Tensor Buffer)[] buffers = [.. FederatedTensors.ListStatistics(model, isFrozen: static layer => !layer.training)];
+        (string Name, Tensor Buffer)[] buffers = [.. NormStatistics.List(model, isFrozen: static layer => !layer.training)];
         statistics =
         [
-            .. buffers.Where(static one => !FederatedTensors.IsCounter(one.Name)).OrderBy(static one => one.Name, StringComparer.Ordinal)
-                .Select(static one => (one.Name, one.Buffer, FederatedTensors.IsVariance(one.Name))),
+            .. buffers.Where(static one => !NormStatistics.IsCounter(one.Name)).OrderBy(static one => one.Name, StringComparer.Ordinal)
+                .Select(static one => (one.Name, one.Buffer, NormStatistics.IsVariance(one.Name))),
         ];
-        counters = [.. buffers.Where(static one => FederatedTensors.IsCounter(one.Name)).Select(static one => one.Buffer)];
+        counters = [.. buffers.Where(static one => NormStatistics.IsCounter(one.Name)).Select(static one => one.Buffer)];
         Buffers = buffers.Select(static one => one.Name).ToHashSet();
         Length = checked((int)statistics.Sum(static one => one.Values.numel()));
     }

@@ -20,7 +20,7 @@ public static class ModuleSignature
     {
         // Non-persistent buffers are computed, and may differ in the last bit between processors.
         HashSet<string> persistent = [.. model.state_dict().Keys];
-        persistent.ExceptWith(statistics.Buffers.Where(FederatedTensors.IsCounter));
+        persistent.ExceptWith(statistics.Buffers.Where(NormStatistics.IsCounter));
         return new ModelSignature(model.named_parameters()
             .Select(static one => FederatedTensors.Describe(one.name, one.parameter, RoleOfParameter(one.parameter)))
             .Concat(model.named_buffers().Where(one => persistent.Contains(one.name))

@@ -3,7 +3,6 @@ using Skein.Data;
 using Skein.Data.Schemas;
 using Skein.Federated;
 using Skein.Federated.Devices;
-using Skein.Training;
 using Skein.Workloads;
 
 namespace Skein.Jobs;

@@ -1,5 +1,5 @@
 using Skein.Collectives;
-using Skein.Federated;
+using Skein.Core;
 using Skein.Training.Checkpointing;
 
 namespace Skein.Training;
@@ -33,7 +33,8 @@ public sealed record DistributedLoopOptions
 
     /// <summary>
     /// Makes the program a site of a federation whose coordinator has <c>--weights</c>. Its epochs are then the federation's rounds, and
-    /// a refusal throws a <see cref="FederatedException"/>. Null (the default) joins one only under <c>skein federated client</c>.
+    /// a refusal throws a <c>FederatedException</c>. Pass a <c>FederatedClientOptions</c>, from the package <c>Skein.Federated</c>. Null
+    /// (the default) joins a federation only under <c>skein federated client</c>.
     /// </summary>
-    public FederatedClientOptions? Federation { get; init; }
+    public IFederationOptions? Federation { get; init; }
 }

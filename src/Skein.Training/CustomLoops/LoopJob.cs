@@ -67,7 +67,7 @@ internal sealed class LoopJob(DistributedLoopOptions options) : IDisposable
     public LoopProbe? Probe { get; private set; }
 
     /// <summary>The loop's part in a federation; null unless the program is a site.</summary>
-    public LoopSite? Site { get; private set; }
+    public ILoopSite? Site { get; private set; }
 
     /// <summary>The current generation.</summary>
     public LoopGeneration Generation => current!;
@@ -98,7 +98,7 @@ internal sealed class LoopJob(DistributedLoopOptions options) : IDisposable
     {
         RefuseServers();
         Probe = LoopProbe.Create(this);
-        Site = Probe is null ? LoopSite.Find(this, options, options.Federation) : null;
+        Site = Probe is null ? SiteLoader.Find(this, options) : null;
         if (Site is not null) options = options with { Strategy = null, Checkpoints = null };
         var launched = LaunchedStrategy.Read();
         Func<ProcessGroup, Strategy> createStrategy = options.Strategy ?? (launched ?? new LaunchedStrategy()).Create;

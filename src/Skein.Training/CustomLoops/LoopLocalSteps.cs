@@ -100,7 +100,7 @@ internal sealed class LoopLocalSteps(LoopJob job)
     private void AverageStatistics(nn.Module model)
     {
         using DisposeScope scope = NewDisposeScope();
-        AllReduceMean(FederatedTensors.ListStatistics(model, static _ => false).Select(static entry => entry.Buffer));
+        AllReduceMean(NormStatistics.List(model, static _ => false).Select(static entry => entry.Buffer));
     }
 
     // An EMA model has followed its rank's weights, and the mean of such averages is the average of the mean weights. A frozen teacher is

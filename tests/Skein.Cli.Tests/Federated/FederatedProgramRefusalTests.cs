@@ -97,7 +97,7 @@ public sealed class FederatedProgramRefusalTests : IDisposable
 
         await AssertRefusedAsync("the remaining 20 rounds would raise this device's epsilon from 0 to", static options =>
         {
-            FederatedClientOptions site = options.Federation! with { Policy = new() { MaximumEpsilon = 2 } };
+            var site = (FederatedClientOptions)options.Federation! with { Policy = new() { MaximumEpsilon = 2 } };
             return TrainSite(new() { Federation = site }, CreateModel(), site: 0);
         });
     }

@@ -133,7 +133,7 @@ public sealed class FederatedProgramTests : IDisposable
 
         List<int> epochs = await federation.RunSiteAsync(0, options =>
         {
-            FederatedClientOptions site = options.Federation!;
+            var site = (FederatedClientOptions)options.Federation!;
             site = site with { Sent = new SentRecord(site) { Observer = sent.Enqueue } };
             Sequential model = CreateModel();
             using var loop = new DistributedLoop(model, optim.SGD(model.parameters(), 0.05), options: new() { Federation = site });

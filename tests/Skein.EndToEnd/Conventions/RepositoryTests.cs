@@ -18,7 +18,7 @@ public sealed class RepositoryTests
         ["Skein.Federated.Devices"] = ["Skein.Core"],
         ["Skein.Edge"] = ["Skein.Federated.Devices"],
         ["Skein.ParameterServer"] = ["Skein.Collectives"],
-        ["Skein.Training"] = ["Skein.Collectives", "Skein.Federated.Devices", "Skein.ParameterServer"],
+        ["Skein.Training"] = ["Skein.Collectives", "Skein.ParameterServer"],
         ["Skein.Training.Azure"] = ["Skein.Training"],
         ["Skein.Training.S3"] = ["Skein.Training"],
         ["Skein.Federated"] = ["Skein.Federated.Devices", "Skein.Training"],
@@ -62,6 +62,16 @@ public sealed class RepositoryTests
 
         static string[] Words(string file, string list) => Regex.Match(File.ReadAllText(Repository.PathOf(file)), list).Groups[1].Value
             .ToLowerInvariant().Split([',', ' '], StringSplitOptions.RemoveEmptyEntries);
+    }
+
+    [Fact]
+    public void Training_restores_without_the_federated_client()
+    {
+        string packages = File.ReadAllText(Repository.PathOf("src/Skein.Training/packages.lock.json"));
+        Assert.Contains("TorchSharp", packages);
+        Assert.All(
+            (string[])["federated", "bouncycastle", "mathnet"],
+            name => Assert.DoesNotContain(name, packages, StringComparison.OrdinalIgnoreCase));
     }
 
     [Fact]

@@ -36,7 +36,7 @@ internal static class ProgramSite
                 Output = LaunchOutput.RankZero,
                 RunDirectory = runDirectory,
                 Resumes = true,
-                Environment = new Dictionary<string, string> { [SiteLaunch.Variable] = site.Format() },
+                Environment = new Dictionary<string, string> { [SiteLoader.Variable] = site.Format() },
             };
             LaunchOutcome outcome = await Launcher.RunAsync(launch, cancellationToken);
             if (outcome.IsInterrupted) throw new OperationCanceledException(cancellationToken);

@@ -1,10 +1,11 @@
 using System.Text;
 using Skein.Collectives.Files;
+using Skein.Training;
 using Skein.Training.Checkpointing;
 using TorchSharp;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Federated;
 
 /// <summary>The tensors of a file that <see cref="DistributedLoop.Save"/> wrote, in either format and without a model class.</summary>
 internal sealed class WeightsFile : IDisposable

@@ -1,9 +1,8 @@
 using System.Threading.Channels;
 using Skein.Collectives;
-using Skein.Federated;
 using Skein.Federated.Devices;
 
-namespace Skein.Training;
+namespace Skein.Federated;
 
 /// <summary>
 /// Hands a federation's rounds to the program's thread. A <see cref="DeviceClient"/> expects to call the training code, but here the user's

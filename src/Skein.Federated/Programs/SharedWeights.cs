@@ -1,13 +1,13 @@
 using System.Numerics.Tensors;
 using System.Runtime.InteropServices;
-using Skein.Federated;
 using Skein.Federated.Devices;
+using Skein.Training;
 using Skein.Training.Checkpointing;
 using TorchSharp;
 using static TorchSharp.torch;
 using Tensor = TorchSharp.torch.Tensor;
 
-namespace Skein.Training;
+namespace Skein.Federated;
 
 /// <summary>
 /// Converts between the tensors of a federation's initial weights and the float32 vector that its rounds exchange. A site applies it to its
@@ -123,7 +123,7 @@ internal sealed class SharedWeights
             bool isStatistic = offset >= TrainableLength;
             TensorPrimitives.Multiply(vector.Slice(offset, values.Length), isStatistic ? FederatedTensors.StatisticsUnit : 1, values);
             // Only a faulty site sends a negative variance, and it would make every output NaN.
-            if (isStatistic && FederatedTensors.IsVariance(name)) TensorPrimitives.Max(values, 0, values);
+            if (isStatistic && NormStatistics.IsVariance(name)) TensorPrimitives.Max(values, 0, values);
             value.copy_(shared);
             offset += values.Length;
         }

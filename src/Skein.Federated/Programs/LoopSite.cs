@@ -1,9 +1,9 @@
 using System.Diagnostics.CodeAnalysis;
 using Skein.Core;
-using Skein.Federated;
+using Skein.Training;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Federated;
 
 /// <summary>
 /// Makes a <see cref="DistributedLoop"/> a site of a federation. The program's first loop over <c>Epochs</c> becomes the federation's
@@ -11,7 +11,7 @@ namespace Skein.Training;
 /// one.
 /// </summary>
 [SuppressMessage("Design", "CA1001", Justification = "The loop that enumerates the rounds disposes them.")]
-internal sealed class LoopSite
+internal sealed class LoopSite : ILoopSite
 {
     private readonly LoopJob job;
     private readonly FederatedClientOptions options;
@@ -21,40 +21,27 @@ internal sealed class LoopSite
     private readonly DistributedLoopOptions loopOptions;
     private SiteRounds? rounds;
 
-    private LoopSite(LoopJob job, DistributedLoopOptions loopOptions, FederatedClientOptions options, SiteLaunch? launch)
+    /// <summary>Called by <see cref="SiteLoader"/>, if the command or the program asks for a site.</summary>
+    public LoopSite(LoopJob job, DistributedLoopOptions loopOptions)
     {
         this.job = job;
         this.loopOptions = loopOptions;
-        this.options = options;
-        this.launch = launch;
+        launch = SiteLaunch.Read();
+        options = launch?.Options ?? loopOptions.Federation as FederatedClientOptions
+            ?? throw new ArgumentException($"the loop's Federation must be a {nameof(FederatedClientOptions)}", nameof(loopOptions));
+        if (launch is not null && loopOptions.Federation is not null)
+        {
+            HostProcess.WriteLine("warning: the program's Federation has no effect: the options of skein federated client apply");
+        }
     }
 
     /// <summary>Whether the coordinator has accepted the model, after which an error is not reported as a refused command.</summary>
     public bool IsAccepted { get; set; }
 
-    /// <summary>Returns the site that the command or the program asks for; null if the loop is no site.</summary>
-    /// <param name="job">The loop's job.</param>
-    /// <param name="loopOptions">The program's settings.</param>
-    /// <param name="given">The federation among them, or null.</param>
-    public static LoopSite? Find(LoopJob job, DistributedLoopOptions loopOptions, FederatedClientOptions? given)
-    {
-        SiteLaunch? launch = SiteLaunch.Read();
-        FederatedClientOptions? options = launch?.Options ?? given;
-        if (options is null) return null;
-        if (launch is not null && given is not null)
-        {
-            HostProcess.WriteLine("warning: the program's Federation has no effect: the options of skein federated client apply");
-        }
-
-        return new LoopSite(job, loopOptions, options, launch);
-    }
-
     /// <summary>Returns the refusal of a coordinator that trains a model of its own.</summary>
     public static string NeedsWeights(Uri server) =>
         $"the coordinator at {server} trains one of Skein's models, which a program cannot join: start it with --weights";
 
-    /// <summary>Returns the epochs of the federation's rounds; null for any later loop over epochs, which just counts.</summary>
-    /// <param name="count">The number of epochs that the program asks for.</param>
     public LoopSource<int>? CreateRounds(int count)
     {
         if (rounds is not null) return null;
@@ -68,7 +55,6 @@ internal sealed class LoopSite
         return rounds = new SiteRounds(job, this, options, count);
     }
 
-    /// <summary>Counts the samples of a call of <c>Step</c> or <c>Backward</c>, or refuses the call if no round is open.</summary>
     public void RecordStep(Tensor? loss, double? weight)
     {
         if (rounds is null)
@@ -88,7 +74,6 @@ internal sealed class LoopSite
         if (loss is not null) rounds.CountBatch(weight);
     }
 
-    /// <summary>Says that a model which is saved inside a round, such as the best one so far, is not the shared one.</summary>
     public void RecordSave()
     {
         if (rounds is not { IsInRound: true }) return;
@@ -121,15 +106,7 @@ internal sealed class LoopSite
     [DoesNotReturn]
     public void Fail(FederatedException error)
     {
-        if (launch is not null)
-        {
-            launch.WriteReport(new SiteReport { Error = error.Message, IsRefusal = !IsAccepted });
-            AppDomain.CurrentDomain.UnhandledException += (_, unhandled) =>
-            {
-                if (unhandled.ExceptionObject == error) Environment.Exit(1);
-            };
-        }
-
+        if (launch is not null) SiteLoader.ReportFailure(launch.ReportFile, error, isRefusal: !IsAccepted);
         job.Fail(error);
     }
 

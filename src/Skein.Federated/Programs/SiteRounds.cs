@@ -2,10 +2,10 @@ using System.Numerics.Tensors;
 using System.Runtime.InteropServices;
 using Skein.Collectives;
 using Skein.Core;
-using Skein.Federated;
 using Skein.Federated.Devices;
+using Skein.Training;
 
-namespace Skein.Training;
+namespace Skein.Federated;
 
 /// <summary>
 /// Supplies the epochs of a program that is a site of a federation. Before a round's first epoch it loads the shared weights into the

@@ -1,8 +1,8 @@
-using Skein.Federated;
+using Skein.Training;
 using Skein.Training.Optimizers;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Federated;
 
 /// <summary>Matches a site's model against the coordinator's initial weights, and finds the role of each tensor.</summary>
 /// <remarks>
@@ -94,9 +94,9 @@ internal sealed class SiteModel
         }
 
         nn.Module model = models.First;
-        foreach ((string name, Tensor buffer) in FederatedTensors.ListStatistics(model, layer => model.training && !layer.training))
+        foreach ((string name, Tensor buffer) in NormStatistics.List(model, layer => model.training && !layer.training))
         {
-            roles[buffer] = FederatedTensors.IsCounter(name) ? SharedWeights.Counter : SharedWeights.Statistic;
+            roles[buffer] = NormStatistics.IsCounter(name) ? SharedWeights.Counter : SharedWeights.Statistic;
         }
 
         return roles;

@@ -2,10 +2,10 @@ using System.Text.Json;
 using System.Text.Json.Serialization.Metadata;
 using Skein.Collectives.Files;
 using Skein.Collectives.Rendezvous;
-using Skein.Federated;
 using Skein.Federated.Devices;
+using Skein.Training;
 
-namespace Skein.Training;
+namespace Skein.Federated;
 
 /// <summary>
 /// The settings that <c>skein federated client</c> passes to its program, as JSON in an environment variable. They name the token's file,
@@ -15,22 +15,23 @@ namespace Skein.Training;
 /// <param name="ReportFile">The file for the program's <see cref="SiteReport"/>. Without one, the program has not taken part.</param>
 internal sealed record SiteLaunch(FederatedClientOptions Options, string ReportFile)
 {
-    public const string Variable = "SKEIN_LOOP_SITE";
-
     private static readonly JsonSerializerOptions Json = new()
     {
         TypeInfoResolver = new DefaultJsonTypeInfoResolver().WithAddedModifier(OmitServices),
     };
 
+    /// <summary>The command's copy of this assembly, for a program that does not reference it.</summary>
+    public string AssemblyFile { get; } = typeof(SiteLaunch).Assembly.Location;
+
     /// <summary>Returns the command's settings; null if the command has not started this program.</summary>
     public static SiteLaunch? Read()
     {
-        if (Environment.GetEnvironmentVariable(Variable) is not { Length: > 0 } text) return null;
+        if (Environment.GetEnvironmentVariable(SiteLoader.Variable) is not { Length: > 0 } text) return null;
         SiteLaunch launch = JsonSerializer.Deserialize<SiteLaunch>(text, Json)!;
         return launch with { Options = launch.Options with { Logger = LauncherEnvironment.CreateLogger() } };
     }
 
-    /// <summary>Returns the value of <see cref="Variable"/>.</summary>
+    /// <summary>Returns the value of <see cref="SiteLoader.Variable"/>.</summary>
     public string Format() => JsonSerializer.Serialize(this, Json);
 
     public SiteReport? ReadReport() =>
@@ -49,7 +50,7 @@ internal sealed record SiteLaunch(FederatedClientOptions Options, string ReportF
     }
 }
 
-/// <summary>How a program's part in a federation has ended.</summary>
+/// <summary>How a program's part in a federation has ended. <see cref="SiteLoader.ReportFailure"/> writes a failure.</summary>
 internal sealed record SiteReport
 {
     /// <summary>The reason that it has failed; null if the model holds the final shared weights.</summary>

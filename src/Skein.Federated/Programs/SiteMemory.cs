@@ -1,10 +1,11 @@
 using Skein.Federated.Devices;
+using Skein.Training;
 using Skein.Training.Checkpointing;
 using TorchSharp;
 using static TorchSharp.torch;
 using OptimizerState = Skein.Training.Optimizers.OptimizerState;
 
-namespace Skein.Training;
+namespace Skein.Federated;
 
 /// <summary>
 /// Stores the state that a site carries from round to round besides the shared weights: its optimizers, schedules and
