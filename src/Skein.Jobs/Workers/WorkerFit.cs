@@ -83,6 +83,7 @@ internal abstract class WorkerFit : IWorkerFit
     public static async Task<IWorkerFit> CreateAsync(Worker worker, CancellationToken cancellationToken)
     {
         if (worker.Team is { IsMember: false }) return new WaitingFit(worker);
+        FitObserver.OfWorkers.Value?.Invoke(worker);
         if (worker.Options.Network is null) return await LearnerFit.JoinAsync(worker, cancellationToken);
         return await NetworkFit.JoinAsync(worker, cancellationToken);
     }

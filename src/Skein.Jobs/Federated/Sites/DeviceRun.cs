@@ -14,6 +14,7 @@ internal sealed class DeviceRun(DeviceJob job, FederatedTask task, DeviceData da
 
     public async Task<DeviceResult> RunAsync(CancellationToken cancellationToken)
     {
+        FitObserver.OfSites.Value?.Invoke(data);
         if (task.Learner is null) return await TrainNetworkAsync(cancellationToken);
         using IDisposable model = data.Model;
         SiteOutcome outcome = await new TreeDevice(job.Options, task, data).RunAsync(cancellationToken);
