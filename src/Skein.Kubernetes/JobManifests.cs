@@ -40,7 +40,7 @@ internal sealed partial class JobManifests
     public JobManifests(ClusterJob job, KubernetesOptions options)
     {
         ArgumentNullException.ThrowIfNull(job);
-        job = job.Checked();
+        job.Validate();
         options.Validate();
         ClusterJob.Require(
             job.Nodes == 1 || !job.Environment.ContainsKey("SKEIN_REDIS_STORE"),

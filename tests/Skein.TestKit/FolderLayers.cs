@@ -55,7 +55,7 @@ public static partial class FolderLayers
         foreach (string file in Directory.GetFiles(project, "*.cs", SearchOption.AllDirectories).Order(StringComparer.Ordinal))
         {
             string folder = Path.GetRelativePath(project, file).Split(Path.DirectorySeparatorChar) is [var first, _, ..] ? first : ".";
-            if (folder is "Compatibility" or "buildTransitive" or "obj" or "bin") continue;
+            if (folder is "Compatibility" or "Migrations" or "buildTransitive" or "obj" or "bin") continue;
             string source = File.ReadAllText(file), space = Namespace().Match(source).Groups[1].Value;
             foreach (Match type in Declaration().Matches(source))
             {

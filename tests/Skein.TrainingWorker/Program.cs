@@ -9,12 +9,6 @@ if (args is ["plain", string program, string mode])
     return 0;
 }
 
-if (args is ["elastic-group"])
-{
-    await ElasticGroupProgram.RunAsync();
-    return 0;
-}
-
 if (args is ["loop-on", string device])
 {
     await LoopProgram.RunOnAsync(TorchSharp.torch.device(device));

@@ -19,7 +19,7 @@ namespace Skein.Collectives;
 /// pairs and rounds at most once in each step, so the typical rounding error of its 16-bit averages does not grow with the number of ranks.
 /// </para>
 /// </remarks>
-public sealed partial class AlgorithmTable
+public sealed class AlgorithmTable
 {
     /// <summary>Up to this many ranks, a ring's pipelining makes up for its extra steps.</summary>
     internal const int LargestRing = 4;

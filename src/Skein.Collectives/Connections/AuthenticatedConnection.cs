@@ -9,7 +9,7 @@ namespace Skein.Collectives.Rendezvous;
 
 /// <summary>Connects to an <see cref="AuthenticatedListener"/> of the same job. Thread-safe.</summary>
 [EditorBrowsable(EditorBrowsableState.Never)]
-public static partial class AuthenticatedConnection
+public static class AuthenticatedConnection
 {
     /// <summary>The time that a listener allows a connection to authenticate.</summary>
     public static TimeSpan HandshakeTimeout => Handshake.DefaultTimeout;

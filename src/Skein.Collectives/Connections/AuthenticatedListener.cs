@@ -14,7 +14,7 @@ namespace Skein.Collectives.Rendezvous;
 /// never delay the job's own processes. Thread-safe.
 /// </summary>
 [EditorBrowsable(EditorBrowsableState.Never)]
-public sealed partial class AuthenticatedListener : IAsyncDisposable
+public sealed class AuthenticatedListener : IAsyncDisposable
 {
     /// <summary>
     /// The number of concurrent handshakes that get the whole timeout. Older ones are dropped 5 seconds after they began, or at once if the

@@ -51,7 +51,9 @@ internal static class Handshake
     /// <summary>Its last word instead, if it cannot afford to keep the connection.</summary>
     public static ReadOnlyMemory<byte> OutOfDescriptors { get; } = new byte[] { 2 };
 
-    private static ReadOnlySpan<byte> Magic => "SKN1"u8;
+    // The last character is the revision of all protocols between a job's ranks, launchers, stores and parameter servers. Raise it
+    // whenever one of them changes: this is their only check of versions.
+    private static ReadOnlySpan<byte> Magic => "SKN2"u8;
     private static ReadOnlySpan<byte> ClientRole => "skein-1 client"u8;
     private static ReadOnlySpan<byte> ListenerRole => "skein-1 listener"u8;
     private static ReadOnlySpan<byte> TrafficRole => "skein-1 traffic"u8;
@@ -84,10 +86,7 @@ internal static class Handshake
 
         var proof = new byte[ProofLength];
         await stream.ReadExactlyAsync(proof, cancellationToken).ConfigureAwait(false);
-        if (!proof.AsSpan(0, MagicLength).SequenceEqual(Magic))
-        {
-            throw new InvalidDataException("the client does not speak Skein's handshake");
-        }
+        CheckMagic(proof, "the client");
 
         byte[] expected = ComputeMac(secret, ClientRole, challenge, proof.AsSpan(0, ClaimLength), default);
         if (!CryptographicOperations.FixedTimeEquals(expected, proof.AsSpan(ClaimLength)))
@@ -137,10 +136,7 @@ internal static class Handshake
     {
         var challenge = new byte[ChallengeLength];
         await stream.ReadExactlyAsync(challenge, cancellationToken).ConfigureAwait(false);
-        if (!challenge.AsSpan(0, MagicLength).SequenceEqual(Magic))
-        {
-            throw new InvalidDataException("it does not speak Skein's handshake");
-        }
+        CheckMagic(challenge, $"the process at {address}");
 
         byte[] proof = NewProof(secret, challenge, purpose, hello.Span);
         await stream.WriteAsync(proof, cancellationToken).ConfigureAwait(false);
@@ -207,6 +203,17 @@ internal static class Handshake
         SHA256.HashData(hello, proof.AsSpan(HashOffset));
         ComputeMac(secret, ClientRole, challenge, proof.AsSpan(0, ClaimLength), default).CopyTo(proof, ClaimLength);
         return proof;
+    }
+
+    private static void CheckMagic(ReadOnlySpan<byte> frame, string peer)
+    {
+        if (frame.StartsWith(Magic)) return;
+        char revision = (char)frame[MagicLength - 1];
+        bool isSkein = frame.StartsWith(Magic[..^1]) && char.IsAsciiLetterOrDigit(revision);
+        if (!isSkein) throw new InvalidDataException("it does not speak Skein's handshake");
+        throw new JobAuthenticationException(
+            $"{peer} speaks revision {revision} of Skein's protocol, and this process revision {(char)Magic[^1]}: use the same version of "
+            + "Skein for the skein command and for every program of the job");
     }
 
     // Different on every connection, since both nonces are.

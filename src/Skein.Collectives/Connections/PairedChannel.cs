@@ -66,7 +66,6 @@ internal abstract class PairedChannel : IDisposable
         Inner.Dispose();
         Network.Dispose();
         Open.TryRemove(this, out _);
-        if (Volatile.Read(ref ended) == 2) Release();
     }
 
     /// <returns>What to use in the connection's place; disposing it closes the connection.</returns>
@@ -85,11 +84,6 @@ internal abstract class PairedChannel : IDisposable
 
     /// <summary>Carries what comes from the network to the owner, until the other side has closed.</summary>
     protected abstract void Receive();
-
-    /// <summary>Frees what only the two threads use; both have ended.</summary>
-    protected virtual void Release()
-    {
-    }
 
     protected static void SendAll(Socket socket, ReadOnlySpan<byte> bytes)
     {

@@ -8,7 +8,7 @@ namespace Skein.Collectives.Rendezvous;
 /// reads decrypts. One caller at a time may read and one may write; disposing the stream ends the waits of both.
 /// </summary>
 [EditorBrowsable(EditorBrowsableState.Never)]
-public partial class PeerStream : Stream
+public class PeerStream : Stream
 {
     private NetworkStream network;
 

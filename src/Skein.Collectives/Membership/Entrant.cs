@@ -12,8 +12,7 @@ namespace Skein.Collectives.Rendezvous;
 /// <param name="Address">The address of the process's listener.</param>
 internal readonly record struct Entrant(int Process, int Restarts, RankAddress Address)
 {
-    // An empty host id and host stand for the previous line's host. Launchers of earlier releases, which need only the two numbers, still
-    // parse such a line.
+    // An empty host id and host stand for the previous line's host.
     private const string SameHost = "||";
 
     /// <summary>Identifies the process, regardless of its address.</summary>

@@ -17,8 +17,7 @@ internal sealed record HeartbeatRecord(long Timestamp, TimeSpan OverdueAfter, Ti
     {
         if (text is null) return null;
         long[] fields = Array.ConvertAll(text.Split(' '), static field => long.Parse(field, CultureInfo.InvariantCulture));
-        // A launcher also reads the heartbeats of earlier releases, which lack the last field.
-        return new HeartbeatRecord(fields[0], new TimeSpan(fields[1]), new TimeSpan(fields.ElementAtOrDefault(2)));
+        return new HeartbeatRecord(fields[0], new TimeSpan(fields[1]), new TimeSpan(fields[2]));
     }
 
     public string Format() => string.Create(CultureInfo.InvariantCulture, $"{Timestamp} {OverdueAfter.Ticks} {KnownSilence.Ticks}");

@@ -20,7 +20,7 @@ namespace Skein.Collectives.Rendezvous;
 /// (<c>PeerExchangeServer</c>). Parameter servers use <c>JobRoster</c>.
 /// </remarks>
 [EditorBrowsable(EditorBrowsableState.Never)]
-public sealed partial class RankMembership : IAsyncDisposable
+public sealed class RankMembership : IAsyncDisposable
 {
     // A restarted rank listens at a new address, so each connection attempt is short, and reads the address from the store again.
     private static readonly TimeSpan ConnectAttemptTimeout = TimeSpan.FromSeconds(10);

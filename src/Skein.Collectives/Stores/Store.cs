@@ -9,10 +9,9 @@ namespace Skein.Collectives.Rendezvous;
 /// </summary>
 /// <remarks>
 /// <para>
-/// To use another service, implement the abstract methods, and set <c>ProcessGroupOptions.Store</c> on every rank. <c>ElasticTrainer</c>,
-/// <c>ElasticGroup</c> and <c>GossipPush</c> take those options too. <c>GetAsync</c> must throw <c>CollectiveTimeoutException</c> if its
-/// key is not set in time. Skein neither clears nor disposes the store, so concurrent jobs need different job IDs, and each elastic job
-/// needs a new one.
+/// To use another service, implement the abstract methods, and set <c>ProcessGroupOptions.Store</c> on every rank. <c>ElasticTrainer</c>
+/// and <c>GossipPush</c> take those options too. <c>GetAsync</c> must throw <c>CollectiveTimeoutException</c> if its key is not set in
+/// time. Skein neither clears nor disposes the store, so concurrent jobs need different job IDs, and each elastic job needs a new one.
 /// </para>
 /// <para>
 /// The ranks still connect to each other. They need the same secret, and listen on the interface that leads to <c>MasterAddress</c>, which

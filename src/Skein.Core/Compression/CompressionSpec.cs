@@ -6,7 +6,7 @@ namespace Skein.Training.Compression;
 /// <summary>
 /// A compression method and its parameter, as written in <c>--compression</c>, or a custom <see cref="Codec"/>. Immutable.
 /// </summary>
-public sealed partial record CompressionSpec
+public sealed record CompressionSpec
 {
     private static readonly string Choices = string.Join(", ", CompressionMethod.All.Select(static method => method.Syntax));
 

@@ -72,10 +72,10 @@ public sealed partial record ClusterJob
     /// <summary>Whether the job is meant to outlive the submitting process.</summary>
     public bool Detach { get; init; }
 
-    /// <summary>Null until the job has been resolved.</summary>
+    /// <summary>What the options of the job's program imply; null if they have not been parsed.</summary>
     internal ProgramResolution? Resolution { get; init; }
 
-    internal bool CanResume => Resolution is { CanResume: true };
+    internal bool CanResume => Resolution?.CanResume ?? RunDirectory is not null;
 
     /// <summary>The ports from which a back end picks that of the rendezvous; by default below those that Linux assigns itself.</summary>
     internal PortRange RendezvousPorts => Ports ?? new(20_000, 31_999);
@@ -122,19 +122,12 @@ public sealed partial record ClusterJob
             Elastic is not { } size || (workers >= size.Least && workers <= size.Most),
             $"--elastic is {Elastic}, but --nodes {Nodes} times -n {WorkersPerNode} is {workers} workers: the job must start within "
             + "that range");
-        Require(!Preemptible || this.Resolved().Elastic is not null, NodeDeparture.NeedsElastic);
+        Require(!Preemptible || Elastic is not null, NodeDeparture.NeedsElastic);
         Require(RunDirectory is not "", "--run-dir is empty");
         // Without a run directory, skein train creates one of its own.
         Require(
-            this.Resolved().CanResume || (!Resume && (CheckpointEvery is null || Resolution is { IsTraining: true })),
+            CanResume || (!Resume && (CheckpointEvery is null || Resolution is { IsTraining: true })),
             $"{(Resume ? "--resume" : "--checkpoint-every")} needs --run-dir DIR, where the checkpoints are kept");
-    }
-
-    /// <summary>Returns the valid job whose properties a back end can rely on.</summary>
-    internal ClusterJob Checked()
-    {
-        Validate();
-        return this.Resolved();
     }
 
     internal static void Require(bool condition, string message)

@@ -56,7 +56,7 @@ internal sealed class GpuFit(ClusterJob job, int? gpus, Func<string, string?> va
     /// <summary>Returns an option's value or its default; null if a config file on the nodes may set it.</summary>
     private string? ReadSetting(string option, string? otherwise)
     {
-        string[] words = UnresolvedJob.SplitOptions(job.Arguments);
+        string[] words = [.. job.Arguments.SelectMany(static word => word is ['-', '-', ..] ? word.Split(['=', ':'], 2) : [word])];
         string? written = words.SkipWhile(word => word != option).ElementAtOrDefault(1);
         return written ?? (words.Contains("--config") ? null : otherwise);
     }

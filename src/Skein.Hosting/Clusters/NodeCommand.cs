@@ -35,7 +35,6 @@ public static class NodeCommand
         ArgumentNullException.ThrowIfNull(job);
         ArgumentNullException.ThrowIfNull(place);
         escape ??= static word => word;
-        job = job.Resolved();
         bool resumes = (isRestart || job.Resume) && job.CanResume;
 
         List<string> options = ["-n", Text(job.WorkersPerNode), "--grace", Text(job.Grace.TotalSeconds)];
@@ -47,7 +46,7 @@ public static class NodeCommand
         options.AddRange(job.LaunchOptions);
 
         List<string> program = [.. job.Program == "skein" ? job.Launcher : [job.Program], .. job.Arguments];
-        if (job.Resolution!.IsTraining)
+        if (job.Resolution is { IsTraining: true })
         {
             // The other checkpoint options are among its arguments already.
             if (resumes && !job.Arguments.Contains("--resume")) program.Add("--resume");
@@ -73,13 +72,6 @@ public static class NodeCommand
         var variables = new SortedDictionary<string, string>(StringComparer.Ordinal) { ["SKEIN_ENCRYPTION"] = "on" };
         foreach (var (name, value) in job.Environment) variables[name] = value;
         return variables;
-    }
-
-    /// <summary>Returns the job's run directory, or else the <c>--run-dir</c> of its <c>skein train</c>; null if it has none.</summary>
-    public static string? RunDirectoryOf(ClusterJob job)
-    {
-        ArgumentNullException.ThrowIfNull(job);
-        return job.Resolved().RunDirectory;
     }
 
     /// <summary>Returns the arguments after <c>skein</c>, <c>dotnet skein</c> or its assembly; null for another program.</summary>

@@ -22,16 +22,8 @@ internal static class FailureRecord
         string message = hasCause ? rest[1] : fields[2];
         return new(int.Parse(fields[0], CultureInfo.InvariantCulture), null, message)
         {
-            Cause = hasCause ? cause : InferCause(message),
+            Cause = hasCause ? cause : null,
             IsPeerTerminated = bool.Parse(fields[1]),
         };
     }
-
-    // Releases up to 347dc2e8 write no cause.
-    private static FailureCause? InferCause(string message) => message.Split(": ")[^1] switch
-    {
-        "preempted" => FailureCause.Preemption,
-        "interrupted" => FailureCause.Interruption,
-        _ => null,
-    };
 }

@@ -1,3 +1,4 @@
+using System.ComponentModel;
 using System.Globalization;
 using System.Net;
 using Skein.Collectives.Chaos;
@@ -8,7 +9,8 @@ using Skein.Core.Platform;
 namespace Skein.Hosting;
 
 /// <summary>Builds the environment variables, such as <c>RANK</c> and <c>WORLD_SIZE</c>, that the launcher sets for each worker.</summary>
-public static partial class WorkerEnvironment
+[EditorBrowsable(EditorBrowsableState.Never)]
+public static class WorkerEnvironment
 {
     internal static Dictionary<string, string> Create(
         LaunchOptions options, int localRank, int restarts, DnsEndPoint store, JobSecret secret, string jobId)

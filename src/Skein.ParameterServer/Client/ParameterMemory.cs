@@ -98,4 +98,4 @@ public sealed record StepPush
 /// <param name="Weight">The sum of the workers' <see cref="StepPush.Weight"/> values in that step; NaN if they sent none.</param>
 /// <param name="Stop">Whether some worker asked to stop; synchronous jobs only.</param>
 /// <param name="BytesReceived">The bytes of parameters and rows; of parameters 0 when the worker had the newest values.</param>
-public readonly partial record struct PullAnswer(double Loss, double Weight, bool Stop, long BytesReceived);
+public readonly record struct PullAnswer(double Loss, double Weight, bool Stop, long BytesReceived);

@@ -12,7 +12,7 @@ namespace Skein.ParameterServer.Control;
 /// bounded resources and do not delay others. Thread-safe.
 /// </summary>
 [EditorBrowsable(EditorBrowsableState.Never)]
-public sealed partial class ControlListener : IAsyncDisposable
+public sealed class ControlListener : IAsyncDisposable
 {
     private readonly AuthenticatedListener listener;
     private readonly Channel<PeerStream> accepted = Channel.CreateUnbounded<PeerStream>();

@@ -61,19 +61,6 @@ internal sealed class CoordinationService(CoordinatorState state) : Protocol.Coo
         return new Protocol.SumReply { Sums = { result.Sums }, Workers = { result.Workers } };
     });
 
-    public override Task<Protocol.TakeWorkReply> TakeWork(Protocol.TakeWorkRequest request, ServerCallContext context) =>
-        GuardAsync(async () =>
-        {
-            Identify(request.Worker, context);
-            if (request.Chunks < 0) throw new ParameterServerException($"cannot split an epoch into {request.Chunks} chunks of work");
-            WorkItem item = await state.TakeWorkAsync(
-                request.Worker, request.Epoch, request.Chunks, request.Completed, request.Last,
-                context.CancellationToken).ConfigureAwait(false);
-            var reply = new Protocol.TakeWorkReply { Left = item.Left };
-            if (item.Chunk is { } chunk) reply.Chunk = chunk;
-            return reply;
-        });
-
     public override Task<Protocol.TakeChunkReply> TakeChunk(Protocol.TakeChunkRequest request, ServerCallContext context) =>
         GuardAsync(() =>
         {

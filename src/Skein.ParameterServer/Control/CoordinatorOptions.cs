@@ -4,7 +4,7 @@ using Skein.Collectives.Rendezvous;
 namespace Skein.ParameterServer.Control;
 
 /// <summary>The size, timeouts and settings of a parameter-server job. Immutable.</summary>
-public sealed partial record CoordinatorOptions
+public sealed record CoordinatorOptions
 {
     /// <summary>The number of shards, at least 1.</summary>
     public int Servers { get; init; } = 1;

@@ -3,11 +3,10 @@ using Skein.Core;
 
 namespace Skein.ParameterServer.Control;
 
-/// <content>Sums, work and what is kept, which workers wait for.</content>
+/// <content>Sums and what is kept, which workers wait for.</content>
 internal sealed partial class CoordinatorState
 {
     private readonly Dictionary<string, SumRound> sums = [];
-    private readonly Dictionary<int, WorkQueue> work = [];
     private readonly Dictionary<string, ByteString> kept = [];
     private readonly Signal changed = new();
     private long endedSums;
@@ -49,64 +48,6 @@ internal sealed partial class CoordinatorState
                     + $"the sum '{name}'");
                 changed.Set();
                 return round.Failure!;
-            },
-            cancellationToken);
-    }
-
-    /// <summary>
-    /// Takes note of the chunk that a worker has completed (-1 for none), and hands it the next one unless that was its last.
-    /// </summary>
-    /// <returns>
-    /// The chunk; none when the epoch is complete, or the worker wants no more. Who wants none and has completed none only asks: an epoch
-    /// of another number of chunks then has nothing left for it.
-    /// </returns>
-    /// <exception cref="ParameterServerException">
-    /// The job failed, the workers disagree, or a held chunk was not completed in time.
-    /// </exception>
-    public Task<WorkItem> TakeWorkAsync(int worker, int epoch, int chunks, int completed, bool last, CancellationToken cancellationToken)
-    {
-        WorkQueue? queue;
-        lock (gate)
-        {
-            ThrowUnlessAlive(worker);
-            bool isKnown = work.TryGetValue(epoch, out queue);
-            if (last && completed < 0)
-            {
-                int left = !isKnown ? chunks : queue!.Chunks == chunks ? queue.Left : 0;
-                return Task.FromResult(new WorkItem(null, left));
-            }
-
-            if (!isKnown) work.Add(epoch, queue = new WorkQueue(chunks));
-            if (queue!.Chunks != chunks)
-            {
-                throw new ParameterServerException(
-                    $"worker {worker} splits epoch {epoch} into {chunks} chunks, but another worker splits it into {queue.Chunks}; start "
-                    + "all workers with the same data");
-            }
-
-            if (completed >= 0)
-            {
-                queue.Complete(worker, completed);
-                if (queue.IsComplete) changed.Set();
-            }
-
-            if (last) return Task.FromResult(new WorkItem(null, queue.Left));
-        }
-
-        return WaitAsync(
-            () =>
-            {
-                if (queue.IsComplete) return new WorkItem(null, 0);
-                ThrowUnlessAlive(worker);
-                if (queue.Take(worker) is not { } chunk) return null;
-                return new WorkItem(chunk, queue.Left);
-            },
-            () =>
-            {
-                string held = RankList.Abridge(queue.Held.Select(pair => $"chunk {pair.Value} (worker {pair.Key})"));
-                return
-                    $"worker {worker} waited {options.Timeout.TotalSeconds:0.###} s for other workers to complete their data chunks of "
-                    + $"epoch {epoch}: {held}";
             },
             cancellationToken);
     }
@@ -187,14 +128,4 @@ internal sealed partial class CoordinatorState
             else membership.Close();
         }
     }
-
-    private void ReleaseWork(int worker)
-    {
-        foreach (WorkQueue queue in work.Values) queue.Release(worker);
-    }
 }
-
-/// <summary>The work that a worker gets: a chunk, or none because its epoch is complete or it asked for none.</summary>
-/// <param name="Chunk">The chunk.</param>
-/// <param name="Left">How many chunks of the epoch are not complete.</param>
-internal sealed record WorkItem(int? Chunk, int Left);

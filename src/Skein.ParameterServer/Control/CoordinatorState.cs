@@ -130,8 +130,6 @@ internal sealed partial class CoordinatorState(CoordinatorOptions options)
                 // Any other loss is the job's failure, or follows from its end.
                 options.Logger?.LogWarning("{Member} was lost: {Reason}", member, member.LossReason);
             }
-
-            if (member.Registration is WorkerRegistration) ReleaseWork(member.Id);
         }
 
         if (view.HasEnded) ended.TrySetResult(view.Failure);

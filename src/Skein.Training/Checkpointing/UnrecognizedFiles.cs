@@ -1,5 +1,5 @@
 using System.Text.RegularExpressions;
-using Skein.Training.Compatibility;
+using Skein.Training.Migrations;
 
 namespace Skein.Training.Checkpointing;
 

@@ -9,7 +9,7 @@ namespace Skein.Training.Data;
 /// with the same batch size: each rank cycles through its partition, reshuffling every time, so samples of a small partition are seen more
 /// often.
 /// </remarks>
-public partial class DataPartition
+public abstract class DataPartition
 {
     private protected DataPartition() { }
 
@@ -98,6 +98,12 @@ public partial class DataPartition
     /// their sizes only on average, and may be empty. By default, all ranks are equally likely.
     /// </summary>
     internal virtual Func<int, double, int> CreateLottery(int classes, int ranks, long seed) => (_, draw) => (int)(draw * ranks);
+
+    /// <summary>Formats this value in the syntax that <see cref="Parse"/> accepts.</summary>
+    public abstract override string ToString();
+
+    /// <summary>Adds each sample's index to one of the ranks' lists.</summary>
+    private protected abstract void Deal(IReadOnlyList<long> labels, IReadOnlyList<List<int>> shares, long seed);
 
     private protected static double CheckConcentration(double alpha) => alpha > 0 && double.IsFinite(alpha)
         ? alpha

@@ -1,4 +1,3 @@
-using System.ComponentModel;
 using System.Diagnostics.CodeAnalysis;
 using Skein.Training.Data;
 using TorchSharp.Modules;
@@ -8,13 +7,12 @@ namespace Skein.Training;
 
 /// <summary>
 /// One optimization step: forward pass, backward pass, gradient clipping and update. <see cref="Trainer{TBatch}"/> runs it for every
-/// batch. Use it directly for many short local fits, as on a federated client: it runs on the calling thread and does not communicate,
-/// save checkpoints or record telemetry. Not thread-safe.
+/// batch. A federated client runs it directly, for its many short local fits: it then runs on the calling thread, and does not
+/// communicate, save checkpoints or record telemetry. Not thread-safe.
 /// </summary>
 /// <typeparam name="TBatch">The batch type, which is passed to the loss function.</typeparam>
 [SuppressMessage("Design", "CA1001", Justification = "The given batch and a strategy without master weights hold no resources.")]
-[EditorBrowsable(EditorBrowsableState.Never)]
-public sealed class OptimizerStep<TBatch>
+internal sealed class OptimizerStep<TBatch>
 {
     private readonly Strategy strategy;
     private readonly IReadOnlyList<Parameter> optimized;
@@ -27,20 +25,17 @@ public sealed class OptimizerStep<TBatch>
     /// <param name="loss">Runs the model on a batch, and returns the mean loss over its samples.</param>
     public OptimizerStep(nn.Module model, optim.Optimizer optimizer, Func<TBatch, Tensor> loss)
     {
-        ArgumentNullException.ThrowIfNull(model);
-        ArgumentNullException.ThrowIfNull(optimizer);
-        ArgumentNullException.ThrowIfNull(loss);
         strategy = new SingleProcess();
         strategy.Attach(model);
         (Optimizer, optimized) = (optimizer, strategy.Trained);
         Batch = new StepBatch<TBatch>(new OneTermObjective<TBatch>(loss, null)) { Trained = optimized };
     }
 
-    internal OptimizerStep(Strategy strategy, optim.Optimizer optimizer, IReadOnlyList<Parameter> optimized, StepBatch<TBatch> batch) =>
+    public OptimizerStep(Strategy strategy, optim.Optimizer optimizer, IReadOnlyList<Parameter> optimized, StepBatch<TBatch> batch) =>
         (this.strategy, Optimizer, this.optimized, Batch) = (strategy, optimizer, optimized, batch);
 
     /// <summary>The optimizer. Replace it with a new one over the same parameters to reset its state.</summary>
-    public optim.Optimizer Optimizer { get; set => field = value ?? throw new ArgumentNullException(nameof(value)); }
+    public optim.Optimizer Optimizer { get; set; }
 
     /// <summary>
     /// Called after the backward pass, before clipping and the update. It may change the parameters' gradients, for example to add a
@@ -54,22 +49,22 @@ public sealed class OptimizerStep<TBatch>
     /// <inheritdoc cref="Trainer{TBatch}.MaxGradientValue"/>
     public double? MaxGradientValue { get; set; }
 
-    internal StepBatch<TBatch> Batch { get; }
+    public StepBatch<TBatch> Batch { get; }
 
     /// <summary>The errors that hooks record during a backward pass, where they must not throw.</summary>
-    internal BackwardFailure[] Failures { get; init; } = [];
+    public BackwardFailure[] Failures { get; init; } = [];
 
     /// <summary>Called after the ranks have reduced the step's gradients and loss, just before the parameters change.</summary>
-    internal Action? BeforeUpdate { get; init; }
+    public Action? BeforeUpdate { get; init; }
 
     /// <summary>Routes matrix products to oneDNN during each step; null to leave them to MKL.</summary>
-    internal OneDnnMatmul.Switch? OneDnn { get; init; }
+    public OneDnnMatmul.Switch? OneDnn { get; init; }
 
     /// <summary>The passes in which each step enables <see cref="FusedOperator"/>.</summary>
-    internal Fusion Fusion { get; init; }
+    public Fusion Fusion { get; init; }
 
     /// <summary>The last step's gradient norm before clipping, if it was measured.</summary>
-    internal double? GradientNorm { get; private set; }
+    public double? GradientNorm { get; private set; }
 
     /// <summary>Trains on one batch. Tensors that the loss function creates are disposed; the batch is not.</summary>
     /// <returns>The mean loss before the update.</returns>
@@ -82,7 +77,7 @@ public sealed class OptimizerStep<TBatch>
     }
 
     /// <summary>Trains on the current samples of <see cref="Batch"/>. Collective.</summary>
-    internal StepOutcome Run(TrainingPosition position)
+    public StepOutcome Run(TrainingPosition position)
     {
         Batch.Anomalies?.Begin(position.TotalSteps + 1);
         // Like zero_grad(set_to_none=True): the backward pass then assigns its gradients instead of adding them to zeros.

@@ -7,7 +7,7 @@ namespace Skein.Training;
 /// Base class for strategies in which every rank of a process group holds the whole model and a slice of each global batch. A custom
 /// strategy only needs to implement the training step.
 /// </summary>
-public abstract partial class GroupStrategy : IDeclaresTraits
+public abstract class GroupStrategy : Strategy, IDeclaresTraits
 {
     private nn.Module? model;
     private SkeinException? deferredFailure;

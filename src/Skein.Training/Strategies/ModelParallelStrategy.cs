@@ -11,7 +11,7 @@ namespace Skein.Training;
 /// count model replicas, not processes.
 /// </summary>
 [EditorBrowsable(EditorBrowsableState.Never)]
-public abstract partial class ModelParallelStrategy : IDeclaresTraits
+public abstract class ModelParallelStrategy : Strategy, IDeclaresTraits
 {
     private protected ModelParallelStrategy(ProcessGroup group, Strategy? inner)
     {

@@ -3,7 +3,7 @@ using static TorchSharp.torch;
 namespace Skein.Training;
 
 /// <summary>Trains in a single process, without communication.</summary>
-public sealed partial class SingleProcess : IDeclaresTraits
+public sealed class SingleProcess : Strategy, IDeclaresTraits
 {
     /// <inheritdoc/>
     public override int Rank => 0;

@@ -48,7 +48,7 @@ public sealed class GpuSubmissionTests
     [Fact]
     public void Backend_refuses_a_job_from_a_program()
     {
-        var job = new ClusterJob { Program = "skein", Arguments = ["train", "--device=cuda"], WorkersPerNode = 4 };
+        var job = new ClusterJob { Program = "skein", Arguments = ["train"], WorkersPerNode = 4 }.WithTraining(new() { Device = "cuda" });
         var backend = new SlurmBackend(new SlurmOptions { Gpus = "a100:2" });
         Assert.Contains("-n is 4 and --gpus is 2", Assert.Throws<ClusterException>(() => backend.Describe(job)).Message);
     }

@@ -8,8 +8,6 @@ using Skein.Training.Compression;
 using Skein.Training.Data;
 using static TorchSharp.torch;
 
-#pragma warning disable CS0618 // The members of that release are what is tested.
-
 namespace Skein.Cli.Tests.Compatibility;
 
 /// <summary>The three formats of release 3c5282c open, and no other file in a checkpoint folder goes unmentioned.</summary>
@@ -171,13 +169,12 @@ public sealed class FirstReleaseFileTests : IDisposable
         {
             var options = new DataParallelOptions { Compression = new CompressionOptions { Rules = CompressionRules.Parse(method) } };
             using var model = Model();
+            using var frozen = optim.SGD(model.parameters(), 0);
             using DataParallel first = new(group, options), second = new(group, options);
             first.Attach(model);
             second.Attach(model);
             Gradients(first, 1);
-            using var state = new MemoryStream();
-            first.SaveCompression(state);
-            state.Position = 0;
+            using MemoryStream state = WriteVersion2(method, first.State(model));
             second.LoadCompression(state);
             Assert.Equal(Gradients(first, 2), Gradients(second, 2));
 
@@ -185,7 +182,7 @@ public sealed class FirstReleaseFileTests : IDisposable
             {
                 model.zero_grad();
                 Loss(model.call(arange(256, float32).reshape(4, 64).mul(step + group.Rank).sin()), arange(4)).backward();
-                strategy.SynchronizeGradients();
+                strategy.Step(frozen);
                 return [.. model.parameters().SelectMany(static parameter => parameter.grad!.data<float>().ToArray())];
             }
         });
@@ -197,6 +194,23 @@ public sealed class FirstReleaseFileTests : IDisposable
     [InlineData("--checkpoint-dir", "saved", "--checkpoint-every", "0")]
     public Task A_coordinator_refuses_checkpoint_flags_that_do_not_fit(params string[] flags) =>
         InProcess.RefusesAsync("…--checkpoint-…", ["parameter-server", "coordinate", .. flags]);
+
+    // The stream that SaveCompression wrote for a single bucket, from release a12f0976 to 0.6.0.
+    private static MemoryStream WriteVersion2(string method, IEnumerable<StateTensor> state)
+    {
+        using var stream = new MemoryStream();
+        using var writer = new BinaryWriter(stream);
+        writer.Write("");
+        writer.Write(2);
+        writer.Write(method);
+        foreach (StateTensor part in state.Where(static part => part.Kind.StartsWith("compression.", StringComparison.Ordinal)))
+        {
+            writer.Write($"{part.Name} with {part.Value.numel()} values");
+            writer.Write(part.Value.bytes);
+        }
+
+        return new MemoryStream(stream.ToArray());
+    }
 
     private static TorchSharp.Modules.Sequential Model() => nn.Sequential(nn.Linear(64, 16), nn.ReLU(), nn.Linear(16, 10));
 

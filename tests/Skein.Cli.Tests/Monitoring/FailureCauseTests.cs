@@ -38,8 +38,8 @@ public sealed class FailureCauseTests
 
     [Theory]
     [InlineData("1 False ", "node 2: rank 3 exited with code 1", "")]
-    [InlineData("75 False ", "node 2: preempted", "Preemption")]
-    [InlineData("130 False ", "node 2: interrupted", "Interruption")]
+    [InlineData("75 False Preemption ", "node 2: preempted", "Preemption")]
+    [InlineData("130 False Interruption ", "node 2: interrupted", "Interruption")]
     [InlineData("137 False Limit ", "node 2: rank 3 was killed", "Limit")]
     public void A_launchers_record_is_read_with_or_without_a_cause(string fields, string message, string cause)
     {

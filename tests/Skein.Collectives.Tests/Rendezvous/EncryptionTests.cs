@@ -74,20 +74,6 @@ public sealed class EncryptionTests : IAsyncLifetime
         Assert.Contains($"from {accepted.Socket.RemoteEndPoint}: {error.Message}", (await log.WarningsAsync(1))[0]);
     }
 
-    [Fact]
-    public async Task The_released_socket_API_still_encrypts()
-    {
-        await using var relay = new Relay(listener.Endpoint.Port);
-        var accepted = new TaskCompletionSource<Socket>(TaskCreationOptions.RunContinuationsAsynchronously);
-#pragma warning disable CS0618 // The obsolete members are the subject.
-        listener.Register(Purpose + 1, (socket, _) => Task.FromResult(accepted.TrySetResult(socket)));
-        using Socket client = await AuthenticatedConnection.ConnectAsync("127.0.0.1", relay.Port, secret, Purpose + 1, default, Patience);
-#pragma warning restore CS0618
-        using Socket server = await accepted.Task.WaitAsync(Patience);
-        await ExchangeAsync(new NetworkStream(client), new NetworkStream(server));
-        Assert.Equal(-1, relay.FromClient.Concat(relay.FromListener).ToArray().AsSpan().IndexOf("may read"u8));
-    }
-
     [Theory]
     [InlineData(true)]
     [InlineData(false)]

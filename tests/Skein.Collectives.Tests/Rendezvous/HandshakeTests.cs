@@ -32,6 +32,17 @@ public sealed class HandshakeTests : IAsyncLifetime
     public ValueTask DisposeAsync() => listener.DisposeAsync();
 
     [Fact]
+    public async Task A_listener_of_another_revision_is_refused_with_both_revisions()
+    {
+        byte[] challenge = [.. "SKN1"u8, .. new byte[ChallengeLength - 4]];
+
+        var error = await Assert.ThrowsAsync<JobAuthenticationException>(
+            () => Handshake.ConnectAsync(new MemoryStream(challenge), secret, Purpose, default, "node:7", CancellationToken.None));
+
+        Assert.Matches("node:7 speaks revision 1 .* this process revision 2: use the same version", error.Message);
+    }
+
+    [Fact]
     public async Task A_member_gets_through_with_its_hello_and_both_ends_have_no_delay()
     {
         var hello = new byte[1024];

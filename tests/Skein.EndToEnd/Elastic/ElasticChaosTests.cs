@@ -91,14 +91,12 @@ public sealed class ElasticChaosTests(TrainingRuns runs) : IDisposable
         }
     }
 
-    [Theory]
-    [InlineData("Elastic", "loop")]
-    [InlineData("Skein.TrainingWorker", "elastic-group")]
-    public async Task A_custom_loop_continues_without_its_first_rank(string program, string mode)
+    [Fact]
+    public async Task A_custom_loop_continues_without_its_first_rank()
     {
         await using SkeinProcess job = SkeinProcess.Start(
             "launch", "-n", "2", "--elastic", "1:2", "--run-dir", directory, "--chaos", "kill:rank=0,step=310",
-            "--", "dotnet", SampleTests.PathOf(program), mode);
+            "--", "dotnet", SampleTests.PathOf("Elastic"), "loop");
         Assert.True(await job.ExitAsync() == 0, string.Join('\n', job.Errors));
         Assert.Contains(job.Errors, static line => line.Contains("rank 0 was ended by signal 9", StringComparison.Ordinal));
         Assert.InRange(SampleTests.Numbers(job.Output[0])[^1], 0.95, 1);

@@ -90,7 +90,7 @@ public sealed class StrangerTests : IDisposable
         {
             using Socket silent = await ConnectAsync(port);
             Assert.InRange(await SendNoiseAsync(port, start: ""), 0, 64 * Mebibyte);
-            Assert.InRange(await SendNoiseAsync(port, start: "SKN1"), 0, 64 * Mebibyte);
+            Assert.InRange(await SendNoiseAsync(port, start: "SKN2"), 0, 64 * Mebibyte);
             await ReadToEndAsync(silent);
         }
 

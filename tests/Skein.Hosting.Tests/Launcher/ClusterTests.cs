@@ -23,10 +23,7 @@ public sealed class ClusterTests : IDisposable
     [InlineData("dotnet My.dll", "run", false, "--run-dir run --checkpoint-on-exit -- dotnet My.dll")]
     [InlineData("dotnet My.dll", "s3://b/run", true, "--run-dir s3://b/run --resume -- dotnet My.dll")]
     [InlineData("dotnet My.dll train", null, true, "-- dotnet My.dll train")]
-    [InlineData("skein train x", "run", true, "--run-dir run --show rank-0 -- /opt/skein train x --run-dir run --resume")]
-    [InlineData("skein train --run-dir=r --resume", null, true, "--run-dir r --show rank-0 -- /opt/skein train --run-dir=r --resume")]
-    [InlineData("./skein train --elastic 1:2", null, true, "--elastic 1:2 --show rank-0 -- ./skein train --elastic 1:2")]
-    [InlineData("skein train --trace", "r", false, "--run-dir r --show rank-0 --trace -- /opt/skein train --trace --run-dir r")]
+    [InlineData("skein train x", "run", true, "--run-dir run --resume -- /opt/skein train x")]
     [InlineData("skein evaluate m train", "r", true, "--run-dir r --resume -- /opt/skein evaluate m train")]
     public void A_node_runs_the_program_under_a_launcher(string program, string? run, bool isRestart, string expected)
     {

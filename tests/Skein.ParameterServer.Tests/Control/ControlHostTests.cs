@@ -54,7 +54,7 @@ public class ControlHostTests
         await using var stream = new NetworkStream(socket);
         var challenge = new byte[ChallengeLength];
         await stream.ReadExactlyAsync(challenge, limit.Token);
-        Assert.Equal("SKN1"u8.ToArray(), challenge[..4]);
+        Assert.Equal("SKN2"u8.ToArray(), challenge[..4]);
 
         byte[] preface = [.. "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"u8, .. new byte[200]];
         await socket.SendAsync(preface);

@@ -40,13 +40,11 @@ public class CoordinatorFailureTests
         });
         await job.ServerAsync(10);
         CoordinatorClient worker0 = await job.WorkerAsync(0);
-        CoordinatorClient worker1 = await job.WorkerAsync(1);
-        Assert.Equal(0, await worker1.TakeWorkAsync(0, 1, null));
+        await job.WorkerAsync(1);
 
         Assert.Equal(
             "worker 0 waited 3 s for worker 1 to contribute to the sum 'loss'",
             await TimeOutAsync(worker0.SumAsync("loss", new double[] { 1 })));
-        MessageAssert.Names("worker 0…3 s…epoch 0…chunk 0 (worker 1)", await TimeOutAsync(worker0.TakeWorkAsync(0, 1, null)));
         Assert.StartsWith(
             "waited 0.2 s for a third worker;",
             await MessageOf(worker0.WaitForAsync(view => view.Workers.Count == 3, "a third worker", TimeSpan.FromSeconds(0.2))));

@@ -99,7 +99,7 @@ public class CoordinatorTests
     }
 
     [Fact]
-    public async Task In_an_elastic_job_the_chunk_of_a_lost_worker_is_handed_out_again()
+    public async Task In_an_elastic_job_a_sum_includes_a_new_worker_and_omits_a_lost_one()
     {
         await using Members job = await Members.StartAsync(options => options with { Workers = 2, Elastic = true });
         CoordinatorClient worker0 = await job.WorkerAsync(0);
@@ -107,23 +107,9 @@ public class CoordinatorTests
         CoordinatorClient joined = await job.WorkerAsync(WorkerRegistration.Extra);
         Assert.Equal(2, joined.Id);
 
-        Assert.Equal(0, await worker1.TakeWorkAsync(0, 2, null));
-        Assert.Equal(1, await worker0.TakeWorkAsync(0, 2, null));
-        MessageAssert.Names(
-            "worker 2…epoch 0…3 chunks…2",
-            (await Assert.ThrowsAsync<ParameterServerException>(() => joined.TakeWorkAsync(0, 3, null))).Message);
-        Task<int?> next = worker0.TakeWorkAsync(0, 2, 1);
         Task<SumResult> sum = joined.SumAsync("loss", new double[] { 1, 2 });
 
         await worker1.DisposeAsync();
-
-        Assert.Equal(0, await next.WaitAsync(Members.Limit));
-        Assert.Null(await worker0.TakeWorkAsync(0, 2, 0));
-        Assert.Null(await joined.TakeWorkAsync(0, 2, null));
-        Assert.Equal(0, await joined.TakeWorkAsync(1, 2, null));
-        await joined.CompleteWorkAsync(1, 2, 0);
-        Assert.Equal(1, await worker0.TakeWorkAsync(1, 2, null));
-        Assert.Null(await worker0.TakeWorkAsync(1, 2, 1));
 
         await worker0.SumAsync("loss", new double[] { 10, 20 });
         SumResult result = await sum.WaitAsync(Members.Limit);

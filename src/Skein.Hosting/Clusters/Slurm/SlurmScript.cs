@@ -23,7 +23,7 @@ internal static class SlurmScript
     /// <summary>Returns the options of sbatch, which the script has as its directives too.</summary>
     public static string[] Arguments(ClusterJob job, SlurmOptions options)
     {
-        job = job.Checked();
+        job.Validate();
         return
         [
             $"--job-name={job.Name}", $"--comment={Comment}",
@@ -37,7 +37,7 @@ internal static class SlurmScript
 
     public static string Write(ClusterJob job, SlurmOptions options)
     {
-        job = job.Checked();
+        job.Validate();
         new GpuFit(job, options.CountGpus(), NodeCommand.Environment(job).GetValueOrDefault).Check();
         int grace = GraceOf(job);
         // The launchers end a failed job themselves, after the ranks have saved. --wait is for one that never saw the others.

@@ -242,7 +242,7 @@ public sealed class SshBackend(params IReadOnlyList<SshHost> hosts) : IClusterBa
     private Deployment Plan(ClusterJob job)
     {
         ArgumentNullException.ThrowIfNull(job);
-        job = job.Checked();
+        job.Validate();
         new GpuFit(job, gpus: null, NodeCommand.Environment(job).GetValueOrDefault).Check();
         ClusterJob.Require(job.Nodes <= hosts.Count, $"--nodes is {job.Nodes}, but only {hosts.Count} hosts are listed");
         ClusterJob.Require(ConnectionTimeout.TotalSeconds >= 2, $"{nameof(ConnectionTimeout)} must be at least 2 seconds");

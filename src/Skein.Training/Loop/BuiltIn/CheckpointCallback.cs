@@ -3,7 +3,6 @@ using Skein.Collectives;
 using Skein.Core;
 using Skein.ParameterServer;
 using Skein.Training.Checkpointing;
-using Skein.Training.Compatibility;
 using Skein.Training.Telemetry;
 
 namespace Skein.Training;
@@ -21,11 +20,10 @@ namespace Skein.Training;
 /// </remarks>
 internal sealed class CheckpointCallback(TrainerState state) : ITrainerCallback
 {
-    // Older programs configure checkpoints on their parameter-server job. Those options apply only if the trainer has none.
-    private CheckpointOptions? legacyJobOptions;
+    private CheckpointOptions? coordinatorOptions;
 
     /// <summary>The effective settings; null for no checkpoints.</summary>
-    public CheckpointOptions? Options { get => (legacyJobOptions ??= ReleasedCheckpoints.OfJob(state.Strategy, field)) ?? field; set; }
+    public CheckpointOptions? Options { get => (coordinatorOptions ??= CoordinatorCheckpoints.Find(state.Strategy, field)) ?? field; set; }
 
     /// <summary>The checkpoint storage of the running fit, or of the last fit; null without checkpoints.</summary>
     public TrainingCheckpoints? Current { get; private set; }

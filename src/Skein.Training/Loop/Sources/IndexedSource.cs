@@ -1,6 +1,6 @@
 using Skein.Collectives;
 using Skein.Training.Checkpointing;
-using Skein.Training.Compatibility;
+using Skein.Training.Migrations;
 using Skein.Training.Data;
 
 namespace Skein.Training;
@@ -92,7 +92,7 @@ internal sealed class IndexedSource<TBatch>(Trainer<TBatch> trainer, Dataset<TBa
         bool comparesData = data.PreprocessingDigest is not null || State.Checkpoints.Options is { Job: not null, Resume: true };
         State.Checkpoints.ExpectedOrder = comparesData ? () => SampleOrder.Of(data, data.Count, trainer.Seed, trainer.Shuffle) : null;
         if (!State.IsNew) return;
-        ReleasedCheckpoints.Migrate(State.Checkpoints.Options, strategy, State.Model, () => CreateSampler(data.Count, 0, 1));
+        CheckpointMigration.Migrate(State.Checkpoints.Options, strategy, State.Model, () => CreateSampler(data.Count, 0, 1));
     }
 
     public override void CheckSettingsMatch(params (string What, object? Value)[] settings)

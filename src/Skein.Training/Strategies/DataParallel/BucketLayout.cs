@@ -32,8 +32,7 @@ internal static class BucketLayouts
     /// <param name="choices">The run's log.</param>
     public static BucketLayout Choose(ProcessGroup group, DataParallelOptions options, bool overlaps, TimedChoices choices)
     {
-        // Compression keeps the unrefined buckets. Others would change what top-k selects, and would not match the state that
-        // DataParallel.SaveCompression has written.
+        // Compression keeps the unrefined buckets. Others would change what top-k selects.
         bool mayRefine = options is { RefinesBuckets: true, Compression: null, Overlap: not false };
         BucketLayout unrefined = overlaps ? BucketLayout.SmallFirst : BucketLayout.Plain;
         // The sums in shared memory do not depend on the layout, so nothing is recorded.

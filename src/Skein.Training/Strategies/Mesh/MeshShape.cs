@@ -6,7 +6,7 @@ namespace Skein.Training;
 /// The sizes of the data, pipeline and tensor axes of a device mesh, outermost first. Ranks are laid out in row-major order, as in
 /// PyTorch's <c>DeviceMesh</c>. Immutable.
 /// </summary>
-public sealed partial record MeshShape
+public sealed record MeshShape
 {
     /// <summary>The name of the data-parallel axis, along which ranks see different samples.</summary>
     public const string Data = "dp";

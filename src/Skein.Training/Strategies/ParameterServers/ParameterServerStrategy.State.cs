@@ -28,11 +28,7 @@ public sealed partial class ParameterServerStrategy
 
     IEnumerable<StateTensor> IServedModel.PullState() => served.PullState();
 
-    void IServedModel.PushState(TrainingState saved) => member.FailOnError(() =>
-    {
-        served.PushState(saved);
-        NoteResumed(saved);
-    });
+    void IServedModel.PushState(TrainingState saved) => member.FailOnError(() => served.PushState(saved));
 
     void IServedModel.Salvage(Exception cause, Action<string> warn)
     {

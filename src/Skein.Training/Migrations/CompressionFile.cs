@@ -3,9 +3,9 @@ using System.Text;
 using Skein.Collectives.Files;
 using Skein.Training.Checkpointing;
 
-namespace Skein.Training.Compatibility;
+namespace Skein.Training.Migrations;
 
-/// <summary>The stream of <c>DataParallel.SaveCompression</c>: one rank's compression state, bucket by bucket.</summary>
+/// <summary>Reads one rank's compression state, which <c>DataParallel.SaveCompression</c> wrote up to release 0.6.0.</summary>
 /// <remarks>
 /// Each bucket begins with its method as a string. Version 1 (release 3c5282c) has no header, and holds vectors in which every parameter
 /// is padded to a cache line. Version 2 begins with an empty string and the version, and holds the bucket's state tensors by name.
@@ -15,24 +15,6 @@ internal static class CompressionFile
     private const int PaddedTo = 16;
 
     private static readonly StoredFormat Format = new("skein-compression", 2);
-
-    public static void Write(Stream stream, IReadOnlyList<CompressedBucket> buckets)
-    {
-        using var writer = new BinaryWriter(stream, Encoding.UTF8, leaveOpen: true);
-        if (buckets.Count == 0) return;
-        writer.Write("");
-        writer.Write(Format.Version);
-        foreach (CompressedBucket bucket in buckets)
-        {
-            writer.Write(bucket.Average.Spec.ToString());
-            foreach (StateTensor part in bucket.State())
-            {
-                writer.Write(Describe(part));
-                writer.Write(part.Value.bytes);
-                part.Value.Dispose();
-            }
-        }
-    }
 
     /// <exception cref="InvalidDataException">The stream is truncated, or is of another model or compression.</exception>
     public static void Read(Stream stream, IReadOnlyList<CompressedBucket> buckets, int rank, int worldSize)

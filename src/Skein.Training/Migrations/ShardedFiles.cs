@@ -1,4 +1,3 @@
-using System.Text;
 using System.Text.Json;
 using Skein.Collectives;
 using Skein.Collectives.Files;
@@ -8,9 +7,9 @@ using TorchSharp.Modules;
 using static TorchSharp.torch;
 using OptimizerState = Skein.Training.Optimizers.OptimizerState;
 
-namespace Skein.Training.Compatibility;
+namespace Skein.Training.Migrations;
 
-/// <summary>The folder of <c>ShardedDataParallel.Save</c>.</summary>
+/// <summary>Reads the folder that <c>ShardedDataParallel.Save</c> wrote up to release 0.6.0.</summary>
 /// <remarks>
 /// <c>part-R-of-N.bin</c> holds a magic number, rank R's shard of every unit in float32, and TorchSharp's serialization of the optimizer.
 /// <c>checkpoint.json</c> is written last and names each unit's parameters, but not their shapes: only the model knows those.
@@ -56,27 +55,6 @@ internal sealed class ShardedFiles
 
     /// <summary>Tells whether a file is a rank's part.</summary>
     public static bool IsPart(string file) => file.Split('-') is ["part", _, "of", var end] && Path.GetExtension(end) == ".bin";
-
-    /// <summary>Writes this rank's part, and on rank 0 the index. Collective.</summary>
-    public static void Write(FolderStorage storage, ProcessGroup group, IReadOnlyList<ShardedUnit> units, optim.Optimizer optimizer)
-    {
-        OptimizerHelper helper = WithState(optimizer);
-        string path = Path.Combine(storage.Name, IndexName);
-        // Parts that are being replaced must not pass for a complete checkpoint.
-        if (group.Rank == 0 && File.Exists(path)) File.Delete(path);
-        group.Barrier();
-        DurableFile.Write(Path.Combine(storage.Name, PartName(group.Rank, group.WorldSize)), file =>
-        {
-            using var writer = new BinaryWriter(file, Encoding.UTF8, leaveOpen: true);
-            using var scope = NewDisposeScope();
-            writer.Write(Magic);
-            foreach (ShardedUnit unit in units) writer.Write(unit.Shard.Flat.detach().cpu().bytes);
-            helper.save_state_dict(writer);
-        });
-        group.Barrier();
-        if (group.Rank == 0) DurableFile.Write(path, file => JsonSerializer.Serialize(file, Describe(group, units)));
-        group.Barrier();
-    }
 
     /// <summary>Reads this rank's part, with the optimizer's settings, if the shards were saved as they are laid out now.</summary>
     public bool TryReadShards(ProcessGroup group, IReadOnlyList<ShardedUnit> units, optim.Optimizer optimizer)

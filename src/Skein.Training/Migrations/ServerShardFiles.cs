@@ -4,7 +4,7 @@ using Skein.ParameterServer;
 using Skein.Training.Checkpointing;
 using static TorchSharp.torch;
 
-namespace Skein.Training.Compatibility;
+namespace Skein.Training.Migrations;
 
 /// <summary>Reads the files <c>shard-N.ckpt</c> that the parameter servers of release 3c5282c wrote.</summary>
 /// <remarks>

@@ -1,7 +1,9 @@
+using Skein.ParameterServer;
 using Skein.Training.Checkpointing;
+using Skein.Training.Data;
 using static TorchSharp.torch;
 
-namespace Skein.Training.Compatibility;
+namespace Skein.Training.Migrations;
 
 /// <summary>
 /// Writes a current checkpoint beside the files of release 3c5282c, which stay as they are. Those files have neither shapes nor a
@@ -17,6 +19,17 @@ internal static class CheckpointMigration
     /// <summary>Tells whether a file belongs to a checkpoint of release 3c5282c.</summary>
     public static bool Reads(string file) => ServerShardFiles.IsShard(file) || ShardedFiles.IsPart(file) || file == ShardedFiles.IndexName;
 
+    /// <summary>Migrates the folder to resume from, before a strategy shards the model. The other ranks wait in its attachment.</summary>
+    public static void Migrate(CheckpointOptions? options, Strategy strategy, nn.Module model, Func<DistributedSampler> sampler)
+    {
+        if (options is not { Resume: true } || !strategy.IsMain) return;
+        JobSettings? job = CoordinatorCheckpoints.FindJob(strategy);
+        int updatesPerStep = job is not null && !Consistency.Parse(job.Consistency).Synchronous ? job.Workers : 1;
+        Checkpoint? migrated = Run(options.Storage, model, updatesPerStep, steps => default(TrainingPosition).After(steps, sampler()));
+        if (migrated is null) return;
+        options.Warn($"migrated the checkpoint of an earlier release in {options.Storage.Name} to {migrated.Name}");
+    }
+
     /// <summary>Migrates the folder, unless it has a current checkpoint or none of those files.</summary>
     /// <param name="storage">The folder.</param>
     /// <param name="model">The whole model.</param>
@@ -24,7 +37,7 @@ internal static class CheckpointMigration
     /// <param name="positionAfter">Returns the position after a number of steps.</param>
     /// <returns>The new checkpoint, or null.</returns>
     /// <exception cref="InvalidDataException">The files are damaged, incomplete or of another model. Nothing is written.</exception>
-    public static Checkpoint? Run(
+    private static Checkpoint? Run(
         CheckpointStorage storage, nn.Module model, int updatesPerStep, Func<long, TrainingPosition> positionAfter)
     {
         string[] files = [.. storage.Files("").Keys];

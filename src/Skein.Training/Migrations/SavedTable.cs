@@ -2,7 +2,7 @@ using System.Runtime.InteropServices;
 using Skein.Training.Checkpointing;
 using static TorchSharp.torch;
 
-namespace Skein.Training.Compatibility;
+namespace Skein.Training.Migrations;
 
 /// <summary>Collects one embedding table's updated rows from the server checkpoints of release 3c5282c.</summary>
 /// <param name="spec">The table in today's model.</param>
