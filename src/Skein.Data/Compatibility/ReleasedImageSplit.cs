@@ -11,7 +11,7 @@ internal static class ReleasedImageSplit
         (ScannedImage[] all, ScannedImage[] given, ScannedImage[] test) = images;
         request.Groups?.CheckMissing(keys.Groups, keys.Name);
         (ScannedImage[] training, ScannedImage[] validation) = given is [] ? Draw() : (all, given);
-        if (!request.Rules.SeparatesImageCopies) return (training, validation);
+        if (!request.Rules.ChecksImageSplits) return (training, validation);
 
         // A copy that followed the first one would leave its group.
         bool movesCopies = given is [] && request.GroupColumn is null;

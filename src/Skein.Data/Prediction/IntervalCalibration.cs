@@ -25,12 +25,12 @@ internal sealed record IntervalCalibration(int Rows, float[] Knots, float[] Scal
     /// <summary>The output columns.</summary>
     public static ColumnSpec[] Specs { get; } = [new("lower", ColumnKind.Number), new("upper", ColumnKind.Number)];
 
-    /// <summary>Whether <see cref="IsNonNegative"/> also bounds the interval of a negative prediction, as from data rules 4 on.</summary>
+    /// <summary>Whether <see cref="IsNonNegative"/> also bounds the interval of a negative prediction.</summary>
     [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingDefault)]
     public bool ClipsAtZero { get; init; }
 
     /// <summary>Calibrates on held-out rows, in any order; returns null if there are none.</summary>
-    public static IntervalCalibration? Of(IEnumerable<(float Predicted, double Residual)> heldOut, DataRuleSet? rules = null)
+    public static IntervalCalibration? Of(IEnumerable<(float Predicted, double Residual)> heldOut)
     {
         (float Predicted, double Residual)[] rows = [.. heldOut.Where(static row => float.IsFinite((float)row.Residual))];
         if (rows.Length == 0) return null;
@@ -56,8 +56,7 @@ internal sealed record IntervalCalibration(int Rows, float[] Knots, float[] Scal
             rows.Length, [.. knots], [.. scales], [], Array.TrueForAll(rows, row => row.Predicted + row.Residual >= zero));
         for (int row = 0; row < errors.Length; row++) errors[row] /= fitted.ScaleAt(predictions[row]);
         Array.Sort(errors);
-        bool clips = (rules ?? DataRuleSet.Latest).ClipsIntervalsAtZero;
-        return fitted with { Quantiles = QuantilesOf(rows.Length, place => errors[place]), ClipsAtZero = clips };
+        return fitted with { Quantiles = QuantilesOf(rows.Length, place => errors[place]), ClipsAtZero = true };
     }
 
     /// <summary>Returns the <see cref="Quantiles"/> of some rows, given the error at each place in their ascending order.</summary>

@@ -45,7 +45,6 @@ internal sealed record DataRuleSet(int Version)
     public bool KeepsOpeningQuotes => Since(3);
     public bool KeepsStringsApart => Since(4);
     public bool TypesPartitionValues => Since(5);
-    public bool AllowsLocalData => Since(3);
     public bool DetectsCsvDialect => Since(4);
     public bool ReadsFormatsAlike => Since(5);
     public bool ReadsUnsignedVectors => Since(7);
@@ -87,58 +86,27 @@ internal sealed record DataRuleSet(int Version)
     public bool TestsTailsForOutliers => Since(6);
 
     // Fitting and scoring
-    public bool BlendsLeastSquares => Since(3);
     public bool WeightsClassesWhenStopping => Since(3);
-    public bool CrossFitsEpoch => Since(3);
-    public bool CrossFitsThreshold => Since(3);
-    public bool SamplesOutOfFoldScores => Since(3);
-    public bool ScalesBatchWithRows => Since(4);
-    public bool CoarsensDeepTrees => Since(4);
-    public bool SplitsCategoriesOfSmallTables => Since(5);
-    public bool RunsFitsSideBySide => Since(4);
-    public bool TimesFitWorkers => Since(4);
-    public bool ClipsIntervalsAtZero => Since(4);
     public bool SpreadsBatchesOverManyRanks => Since(5);
-    public bool StoresDefaults => Since(6);
-    public bool RemovesUnusedValues => Since(6);
-    public bool ValidatesLongEpochs => Since(7);
 
     // Anomalies
     public bool LearnsUsualLevels => Since(3);
     public bool FindsCountersBySeries => Since(3);
     public bool ScoresOnlyFullWindows => Since(3);
-    public bool GrowsDetectorBatch => Since(3);
     public bool StoresNeighborRows => Since(3);
-    public bool FlagsTrainingOutliers => Since(4);
-    public bool SamplesDriftAtRandom => Since(7);
     public bool LeavesOutRowNames => Since(4);
 
     // Forecasts
     public bool AdjustsSeries => Since(3);
-    public bool BlendsClassicalForecasts => Since(3);
     public bool InfersNumberedPeriods => Since(3);
-    public bool ReadsSparseColumnsAsEvents => Since(3);
-    public bool KeepsLateKnownEvents => Since(3);
-    public bool TracksForecastCoverage => Since(4);
-    public bool ShortensBacktestBlocks => Since(4);
-    public bool ComparesNaiveBaselines => Since(4);
+    public bool ReadsEvents => Since(3);
     public bool SkipsClosedTimes => Since(5);
-    public bool FollowsLevelShifts => Since(5);
     public bool ScreensForecastColumns => Since(6);
-    public bool PoolsForecastWidths => Since(6);
-
-    // Recommendations
-    public bool AllowsRecommenders => Since(2);
-    public bool SearchesAlsSettings => Since(3);
-    public bool WidensAlsVectors => Since(3);
-    public bool KeepsInitialItems => Since(3);
 
     // Images
     public bool ChecksImageSplits => Since(2);
-    public bool SeparatesImageCopies => Since(2);
     public bool FitsRangeOfDeepImages => Since(2);
     public bool DividesLargeImageSets => Since(3);
-    public bool MirrorsBoxesOnlyOnRequest => Since(3);
     public bool ChecksumsBoxLabels => Since(3);
     public bool WeighsBoxOrientation => Since(3);
     public bool PadsDetectorImages => Since(7);
@@ -161,9 +129,7 @@ internal sealed record DataRuleSet(int Version)
     // Federations
     public bool SplitsSitesLikeTraining => Since(3);
     public bool PoolsHistograms => Since(3);
-    public bool PoolsCompactScores => Since(7);
     public bool TrainsFederatedImagesLikePooled => Since(5);
-    public bool GrowsSmallFederatedTrees => Since(5);
     public bool CountsGroupsOfCategories => Since(4);
     public bool CountsGroupsEverywhere => Since(5);
     public bool CountsCopiesWithinGroups => Since(7);

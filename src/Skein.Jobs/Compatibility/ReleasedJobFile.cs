@@ -22,7 +22,7 @@ internal static class ReleasedJobFile
 
         // A job on the user's data has its data rules to select the released defaults, also in a copy of the file.
         if (spec.DataRules is not { } version) return spec with { Resolved = ResolvedValues.OfEarlierRelease };
-        bool mayHaveProbed = spec.InitFrom is null && new DataRuleSet(version) is { ProbesText: true, StoresDefaults: false };
+        bool mayHaveProbed = spec.InitFrom is null && version == 5;
         return mayHaveProbed ? spec with { Resolved = ReleasedTextChoice.Recover(run, ResolvedJob.ModelName, model) } : spec;
     }
 

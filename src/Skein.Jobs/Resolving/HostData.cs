@@ -20,8 +20,6 @@ internal static class HostData
             { Spec.LocalData: false } => null,
             { Elastic: not null } =>
                 "--local-data cannot be elastic, because a lost host would take its rows with it: remove --elastic, and use checkpoints",
-            { Spec.DataRules: { } version } when !new DataRuleSet(version).AllowsLocalData =>
-                $"--local-data is newer than this run's --data-rules {version}: start a new run",
             { Spec.Functions: not null } or { WorldSize: > 1, Strategy.Traits.HasGroup: false } =>
                 $"--local-data needs workers that prepare the data together, unlike these of --strategy {job.Strategy.Name}: use ddp",
             _ => null,

@@ -44,8 +44,7 @@ internal static class ResolvedJob
     }
 
     /// <summary>Returns the values that data rules imply; null for none.</summary>
-    public static string? FindValuesOfRules(int? rules) =>
-        rules is { } version && !new DataRuleSet(version).StoresDefaults ? ResolvedValues.OfEarlierRelease : null;
+    public static string? FindValuesOfRules(int? rules) => ValuesOfRules.Find(rules);
 
     /// <summary>Returns the name of a job's network: the given one, the one that its run chose, or the workload's first.</summary>
     public static string ChooseModel(ValidatedJob job)

@@ -154,7 +154,7 @@ internal sealed class CrossValidation(FitControl control, CancellationToken canc
         int workers = worker.Options.WorldSize;
         if (task.Group.HasLocalData || FoldFit.NeedsAllWorkers(worker.Options)) return workers;
         if (worker.Data.RowPartition is null) return 1;
-        if (!task.Rules.RunsFitsSideBySide || !FitWorkerSettings.AllowsFewer(worker.Options)) return workers;
+        if (!FitWorkerSettings.AllowsFewer(worker.Options)) return workers;
         int evenShare = Math.Clamp(workers / count, 1, worker.FitWorkers ?? workers);
         return FitPlacement.WidenToHoldRows(worker, evenShare);
     }

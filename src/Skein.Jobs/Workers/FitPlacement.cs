@@ -145,7 +145,6 @@ internal static class FitPlacement
     private static int? ChooseByTiming(Worker worker, ProcessGroup group)
     {
         PreparedJob options = worker.Options;
-        if (!options.Data.Options.Rules.TimesFitWorkers) return null;
         ReadingGroup peers = SharedReading.Of(group);
         // Some of the options that rule trial steps out may differ between hosts.
         if (options.Network is not null && peers.Concat(NetworkCost.MayChoose(options)).Contains(false)) return null;

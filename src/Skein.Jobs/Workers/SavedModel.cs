@@ -82,7 +82,7 @@ internal sealed record SavedModel(string? Folder, ModelDescription Description)
         if (context.Description.PreprocessingKind == TablePreprocessor.Kind
             && test.Evaluation is { Target.IsClassification: false, Intervals.Residuals: var residuals })
         {
-            var calibration = IntervalCalibration.Of(residuals, data.Options.Rules);
+            var calibration = IntervalCalibration.Of(residuals);
             // The interval of a model that may predict a negative value must be able to contain it.
             if (calibration is not null && test.Evaluation.Target.IsNeverNegative == false)
             {

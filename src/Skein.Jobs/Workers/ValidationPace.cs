@@ -34,8 +34,6 @@ internal static class ValidationPace
         trainingSamples = (int)Math.Min(trainingSamples, budget ?? long.MaxValue);
         int epochSteps = ((trainingSamples - 1) / job.Plan.BatchSize) + 1;
         int max = Math.Clamp(epochSteps / LongInterval, MaxPerEpoch, MaxPerLongEpoch);
-        // The validations choose the saved step, so an earlier run keeps its own.
-        if (!job.Data.Options.Rules.ValidatesLongEpochs) max = MaxPerEpoch;
         int perEpoch = Math.Clamp(trainingSamples / TrainedPerValidated / validation.Data.Count, fewest, max);
         int? interval = job.Spec.EvaluateEvery ?? (perEpoch > 1 ? ((epochSteps - 1) / perEpoch) + 1 : null);
         long patientEpochs = (job.Plan.Choice!.Recipe.Settings with { Epochs = job.Plan.EpochLimit }).Patience();

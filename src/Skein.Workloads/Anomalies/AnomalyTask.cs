@@ -68,7 +68,7 @@ internal sealed class AnomalyTask : DetectorTask
         Workload network = Outline(TableWorkload.Unfitted) with
         {
             Size = new(table.TrainingRows),
-            Recipes = (_, size) => new(ChooseRecipe(preprocessor, features, size.Samples, options.Rules)),
+            Recipes = (_, size) => new(ChooseRecipe(preprocessor, features, size.Samples)),
             Models = [new(Model, _ => Start()), new(Gaussians, _ => Start())],
             DescribeModel = model => settings.Describe(preprocessor, model),
             EstimateHostMemory = use => table.EstimateMemory(use, EstimateFit(features, table.TrainingRows, use)),
@@ -89,7 +89,7 @@ internal sealed class AnomalyTask : DetectorTask
             stored = [.. RowSample.Of(data.Train, count, options.Group).Chunk(preprocessor.Width)];
             settings = settings with
             {
-                Drift = initial?.Drift ?? Drift.Of(preprocessor, data.Train, times, levels, options.Group, options.Rules),
+                Drift = initial?.Drift ?? Drift.Of(preprocessor, data.Train, times, levels, options.Group),
                 Levels = levels?.Counts,
                 StoredRows = count,
             };
@@ -177,11 +177,11 @@ internal sealed class AnomalyTask : DetectorTask
             + "comparing each value with those before it");
     }
 
-    private Recipe ChooseRecipe(TablePreprocessor preprocessor, int features, long rows, DataRuleSet rules)
+    private Recipe ChooseRecipe(TablePreprocessor preprocessor, int features, long rows)
     {
         Hyperparameters ofTable = TableWorkload.DefaultsFor(preprocessor, rows);
-        int batch = rules.GrowsDetectorBatch ? GrowBatch(ofTable.BatchSize, rows, features) : ofTable.BatchSize;
-        batch = TableBatchSize.Grow(batch, preprocessor, rows, rules, MaxValuesInBatch / features);
+        int batch = GrowBatch(ofTable.BatchSize, rows, features);
+        batch = TableBatchSize.Grow(batch, preprocessor, rows, MaxValuesInBatch / features);
         Workload outline = Outline(ofTable with { BatchSize = batch });
         return new(outline.Defaults, outline.LearningRateSchedule);
     }

@@ -42,7 +42,6 @@ internal static class Calibration
         ((DetectorModel)context.Model).CalibratedOn = own;
         var heldOut = new ScoreHistogram(context.Peers.AllGather(own.Count()));
         ModelDescription description = Apply(context.Description, heldOut);
-        if (!context.Options.Rules.FlagsTrainingOutliers) return description;
         return LowerToOutliers(AnomalySettings.Of(description), context, heldOut, own).ApplyTo(description);
     }
 

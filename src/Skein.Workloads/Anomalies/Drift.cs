@@ -24,15 +24,14 @@ internal static class Drift
     /// <param name="times">The times of those that this rank owns; null if they have none.</param>
     /// <param name="levels">The levels from which drift is measured, or null.</param>
     /// <param name="peers">The ranks.</param>
-    /// <param name="rules">The rules of the run.</param>
     public static OrderedDictionary<string, float> Of(
         TablePreprocessor preprocessor, Dataset<(Tensor Features, Tensor Labels)> rows, double[]? times, LevelFit? levels,
-        ReadingGroup peers, DataRuleSet rules)
+        ReadingGroup peers)
     {
         if (times is null || rows.Count < FewestRows) return [];
         using var scope = NewDisposeScope();
         int count = Math.Min(rows.Count, MaxRows);
-        long[] sample = SampleByTime(times, rows.Owned.First, count, rows.OwnersAmong(peers), rules);
+        long[] sample = SampleByTime(times, rows.Owned.First, count, rows.OwnersAmong(peers));
         AnomalyFeature[] features = AnomalyFeatures.Of(preprocessor);
         Tensor raw = rows.Collect(sample, peers).Features;
         float[] values = [.. raw.data<float>().ToArray().Chunk(preprocessor.Width)
@@ -73,15 +72,12 @@ internal static class Drift
     }
 
     /// <summary>Returns rows of all periods in the order of their times. Each rank sorts one period.</summary>
-    private static long[] SampleByTime(double[] times, long firstRow, int count, ReadingGroup owners, DataRuleSet rules)
+    private static long[] SampleByTime(double[] times, long firstRow, int count, ReadingGroup owners)
     {
         (double Time, long Row)[] keys = [.. times.Select((time, row) => (time, firstRow + row))];
         Array.Sort(keys = Route.ByRange(owners, keys).Send(keys));
         long[] starts = owners.Starts(keys.Length);
-        IEnumerable<long> chosen = rules.SamplesDriftAtRandom
-            ? SpreadRows.Choose(starts[^1], count)
-            : Enumerable.Range(0, count).Select(at => at * starts[^1] / count);
-        IEnumerable<long> places = chosen.Select(place => place - starts[owners.Rank]);
+        IEnumerable<long> places = SpreadRows.Choose(starts[^1], count).Select(place => place - starts[owners.Rank]);
         return owners.Concat(places.Where(place => place >= 0 && place < keys.Length).Select(place => keys[place].Row).ToArray());
     }
 }

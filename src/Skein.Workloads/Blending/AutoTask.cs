@@ -54,12 +54,12 @@ internal sealed class AutoTask : TableLearnerTask
         EncodedTable table = OpenTable(PlanTable(options), options);
         var recipe = BlendRecipe.Choose(table, options);
         Candidate[] fitted = recipe.Candidates;
-        Notice[] notes = [.. ExplainChoice(table.Preprocessor, options.Rules), .. CheckExport(fitted, table, options.Rules)];
+        Notice[] notes = [.. ExplainChoice(table.Preprocessor), .. CheckExport(fitted, table)];
         return DataOf(options, table, notes, () => new BlendModel(table.Preprocessor) { Budget = budget, Recipe = recipe }, EstimateFits);
 
         MemoryNeed EstimateFits(MemoryUse use)
         {
-            var largest = MemoryNeed.Largest([.. fitted.Select(candidate => candidate.EstimateMemory(table, options.Rules, use))]);
+            var largest = MemoryNeed.Largest([.. fitted.Select(candidate => candidate.EstimateMemory(table, use))]);
             // A time limit may leave out any candidate but the first.
             return options.TimeLimit is null ? largest : MemoryNeed.Perhaps(largest.Total);
         }
@@ -74,15 +74,15 @@ internal sealed class AutoTask : TableLearnerTask
         var preprocessor = TablePreprocessor.FromJson(data.Describe(Model).Preprocessing!);
         TreeCandidate? longest = Candidate.All.OfType<TreeCandidate>().LastOrDefault(trees => trees.WhyNot(preprocessor) is null);
         if (longest is null || !LightGbm.IsAvailable) return null;
-        int candidates = Candidate.All.Count(candidate => candidate.Joins(preprocessor, data.Options.Rules));
+        int candidates = Candidate.All.Count(candidate => candidate.Joins(preprocessor));
         int fits = candidates * BlendSplits.CountMaxSplits(data.Rows);
-        FitCost cost = longest.MeasureCost(preprocessor, data.Splits!.Train, data.Options.Rules);
+        FitCost cost = longest.MeasureCost(preprocessor, data.Splits!.Train);
         return cost with { Fits = FitsOfLargeTable, MaxTeams = fits };
     }
 
     public override int ChooseFitWorkers(TaskData data, int workers)
     {
-        bool isOneTeam = !data.Options.Rules.RunsFitsSideBySide || data.Rows >= (long)RowsPerWorkerOfOneTeam * workers;
+        bool isOneTeam = data.Rows >= (long)RowsPerWorkerOfOneTeam * workers;
         return isOneTeam ? workers : Math.Max(1, workers / (int)Math.Ceiling(FitsOfLargeTable));
     }
 
@@ -92,7 +92,7 @@ internal sealed class AutoTask : TableLearnerTask
         // The blend may have trained on the job's validation rows.
         ModelDescription description = TargetScore.Calibrate(context, blend.Validation);
         bool usesAllColumns = blend.Members.Any(static member => member.Model is not TreeModel);
-        if (usesAllColumns || !context.Options.Rules.RemovesUnusedValues) return description;
+        if (usesAllColumns) return description;
         return TreeColumns.RemoveUnusedValues(description, blend.Members.Select(static member => (TreeModel)member.Model));
     }
 
@@ -115,17 +115,17 @@ internal sealed class AutoTask : TableLearnerTask
 
     public override void Write(ModelToSave saved) => base.Write(BlendFiles.WithMembers(saved));
 
-    private static IEnumerable<Notice> ExplainChoice(TablePreprocessor preprocessor, DataRuleSet rules) =>
+    private static IEnumerable<Notice> ExplainChoice(TablePreprocessor preprocessor) =>
         from candidate in Candidate.All
-        where candidate.Joins(preprocessor, rules)
+        where candidate.Joins(preprocessor)
         let reason = candidate.WhyNot(preprocessor)
         where reason is not null
         select new Notice(NoticeCode.ModelChoice, $"the blend leaves out {candidate.Name}, because {reason}");
 
-    private static IEnumerable<Notice> CheckExport(Candidate[] candidates, EncodedTable table, DataRuleSet rules)
+    private static IEnumerable<Notice> CheckExport(Candidate[] candidates, EncodedTable table)
     {
         int splits = BlendSplits.CountMaxSplits(table.TrainingRows);
-        double bytes = splits * candidates.Sum(candidate => candidate.EstimateOnnxBytes(table, rules));
+        double bytes = splits * candidates.Sum(candidate => candidate.EstimateOnnxBytes(table));
         if (ExportLimit.CheckBound(bytes, "its members", "choose one --model") is { } note) yield return note;
     }
 

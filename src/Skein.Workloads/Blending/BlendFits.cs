@@ -79,12 +79,11 @@ internal sealed class BlendFits(LearnerContext context, TablePreprocessor prepro
         }
 
         (TreeRows? training, TreeRows? validation) = ChooseRows(split, slot);
-        Candidate configured = recipe.Configure(candidate, preprocessor, new(training!.Count, AreFolds), context.Options.Rules);
+        Candidate configured = recipe.Configure(candidate, preprocessor, new(training!.Count, AreFolds));
         configured.Fit(model, new(preprocessor, training, validation!, seed, slot.Team, slot.Budget, slot.Stopping)
         {
             IsContinued = earlier is not null,
             IsLarge = splits.IsLarge,
-            Rules = context.Options.Rules,
         });
         return BlendFiles.Pack(model);
     }

@@ -17,7 +17,7 @@ internal sealed record BlendRecipe(Candidate[] Candidates, FitSize Size)
         TablePreprocessor preprocessor = table.Preprocessor;
         FitSize size = BlendSplits.PredictSize(table, options);
         ResolvedGroup resolved = options.Resolved.Open("blend", ListConditions(preprocessor, size));
-        string[] names = resolved.ChooseList("members", Candidate.Choose(preprocessor, options.Rules).Select(static one => one.Name));
+        string[] names = resolved.ChooseList("members", Candidate.Choose(preprocessor).Select(static one => one.Name));
         // New data may rule out a stored member.
         Candidate[] members = [.. names.Distinct().Select(Find).Where(candidate => candidate.WhyNot(preprocessor) is null)];
         if (members is []) throw new ArgumentException("--resolved has no 'members' that suit this table: remove that value");
@@ -28,16 +28,16 @@ internal sealed record BlendRecipe(Candidate[] Candidates, FitSize Size)
             // A member that continues an earlier one has its sizes.
             Candidate? earlier = options.Initial is { } initial ? BlendFiles.FindCandidate(initial.Description, candidate.Name) : null;
             Candidate sized = earlier ?? candidate.WithSizes(candidate.ChooseSizes(resolved, preprocessor));
-            return options.Rules.StoresDefaults ? sized.Resolve(resolved, preprocessor, size, options.Rules) : sized;
+            return sized.Resolve(resolved, preprocessor, size);
         }
     }
 
     /// <summary>Returns one of the <see cref="Candidates"/> with the settings for a fit.</summary>
-    /// <remarks>The releases that stored no settings derived them from each split, as does a table with too few groups to fold.</remarks>
-    public Candidate Configure(Candidate candidate, TablePreprocessor preprocessor, FitSize actual, DataRuleSet rules)
+    /// <remarks>A table with too few groups to fold derives them from its split.</remarks>
+    public Candidate Configure(Candidate candidate, TablePreprocessor preprocessor, FitSize actual)
     {
-        bool hasSettings = rules.StoresDefaults && actual.IsFold == Size.IsFold;
-        return hasSettings ? candidate : candidate.Resolve(ResolvedGroup.CreateReleased(), preprocessor, actual, rules);
+        bool hasSettings = actual.IsFold == Size.IsFold;
+        return hasSettings ? candidate : candidate.Resolve(ResolvedGroup.CreateReleased(), preprocessor, actual);
     }
 
     // With other values of these, a stored recipe is that of another problem.

@@ -35,11 +35,11 @@ internal abstract class Candidate(string name, int cost)
         ?? throw new ArgumentException($"its candidate '{name}' is unknown to this version of Skein");
 
     /// <summary>Returns the default candidates of a table's blend, in the order of fitting.</summary>
-    public static Candidate[] Choose(TablePreprocessor preprocessor, DataRuleSet rules) =>
-        [.. All.Where(candidate => candidate.Joins(preprocessor, rules) && candidate.WhyNot(preprocessor) is null)];
+    public static Candidate[] Choose(TablePreprocessor preprocessor) =>
+        [.. All.Where(candidate => candidate.Joins(preprocessor) && candidate.WhyNot(preprocessor) is null)];
 
     /// <summary>Returns whether it is a candidate for such tables at all. Unlike <see cref="WhyNot"/>, that needs no note.</summary>
-    public virtual bool Joins(TablePreprocessor preprocessor, DataRuleSet rules) => true;
+    public virtual bool Joins(TablePreprocessor preprocessor) => true;
 
     /// <summary>Returns the reason for leaving it out of a table's blend; null if there is none.</summary>
     public virtual string? WhyNot(TablePreprocessor preprocessor) => null;
@@ -51,16 +51,16 @@ internal abstract class Candidate(string name, int cost)
 
     /// <summary>Returns it with the stored or default settings that <see cref="Fit"/> needs, and records them.</summary>
     /// <exception cref="ArgumentException">A stored value is invalid.</exception>
-    public virtual Candidate Resolve(ResolvedGroup resolved, TablePreprocessor preprocessor, FitSize size, DataRuleSet rules) => this;
+    public virtual Candidate Resolve(ResolvedGroup resolved, TablePreprocessor preprocessor, FitSize size) => this;
 
     /// <summary>Returns the most rows that it reads, if one rank fits it to a sample; null if the ranks fit one model together.</summary>
     public virtual int? SampleRows(TablePreprocessor preprocessor) => null;
 
     /// <summary>Estimates the memory of one of its fits, without the table's rows.</summary>
-    public abstract MemoryNeed EstimateMemory(EncodedTable table, DataRuleSet rules, MemoryUse use);
+    public abstract MemoryNeed EstimateMemory(EncodedTable table, MemoryUse use);
 
     /// <summary>Estimates the most bytes that one of its members takes in an ONNX file.</summary>
-    public abstract double EstimateOnnxBytes(EncodedTable table, DataRuleSet rules);
+    public abstract double EstimateOnnxBytes(EncodedTable table);
 
     /// <summary>Builds an unfitted model, with any parameters drawn from LibTorch's generator.</summary>
     public abstract nn.Module<Tensor, Tensor> Create(TablePreprocessor preprocessor);
@@ -95,9 +95,6 @@ internal sealed record MemberFit(
 
     /// <inheritdoc cref="BlendSplits.IsLarge"/>
     public bool IsLarge { get; init; }
-
-    /// <summary>The job's data rules.</summary>
-    public required DataRuleSet Rules { get; init; }
 
     /// <summary>Returns the share of the time that has passed on any rank; 1 or more if the fit must end. Collective.</summary>
     public double TimeUsed()

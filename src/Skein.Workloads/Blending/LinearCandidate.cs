@@ -27,14 +27,14 @@ internal sealed class LinearCandidate(bool isPlain) : Candidate(isPlain ? "least
     // New values count up to so many times as far from the mean as any in training, so a typo cannot ruin a prediction.
     private const int Reach = 2, PlainReach = 10;
 
-    public override bool Joins(TablePreprocessor preprocessor, DataRuleSet rules) => !isPlain
-        || (rules.BlendsLeastSquares && !preprocessor.Target.IsClassification && preprocessor.Columns.Any(IsSquashed));
+    public override bool Joins(TablePreprocessor preprocessor) => !isPlain
+        || (!preprocessor.Target.IsClassification && preprocessor.Columns.Any(IsSquashed));
 
     public override string? WhyNot(TablePreprocessor preprocessor) => CheckWeights(CountWeightBytes(preprocessor));
 
     public override int? SampleRows(TablePreprocessor preprocessor) => Math.Clamp(MaxValues / preprocessor.Width, FewestRows, MaxRows);
 
-    public override MemoryNeed EstimateMemory(EncodedTable table, DataRuleSet rules, MemoryUse use)
+    public override MemoryNeed EstimateMemory(EncodedTable table, MemoryUse use)
     {
         // One scope holds every float64 tensor of a design. It is built for the scales, the axes, and the offsets and values of both
         // problems. The solver keeps the logits and their gradients.
@@ -46,7 +46,7 @@ internal sealed class LinearCandidate(bool isPlain) : Candidate(isPlain ? "least
         return MemoryNeed.Perhaps((rows * perRow) + (Lbfgs.Vectors * CountWeightBytes(preprocessor)));
     }
 
-    public override double EstimateOnnxBytes(EncodedTable table, DataRuleSet rules) => CountWeightBytes(table.Preprocessor);
+    public override double EstimateOnnxBytes(EncodedTable table) => CountWeightBytes(table.Preprocessor);
 
     public override nn.Module<Tensor, Tensor> Create(TablePreprocessor preprocessor) => new RidgeModel(preprocessor);
 

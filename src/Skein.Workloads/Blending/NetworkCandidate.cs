@@ -35,7 +35,7 @@ internal sealed class NetworkCandidate(bool isLinear, JsonObject? sizes = null)
 
     private int Patience { get; init; }
 
-    public override bool Joins(TablePreprocessor preprocessor, DataRuleSet rules) => !isLinear || preprocessor.HasNgrams;
+    public override bool Joins(TablePreprocessor preprocessor) => !isLinear || preprocessor.HasNgrams;
 
     // Only a linear model has a weight for every class and n-gram.
     public override string? WhyNot(TablePreprocessor preprocessor) => isLinear ? CheckWeights(CountWeightBytes(preprocessor)) : null;
@@ -45,9 +45,9 @@ internal sealed class NetworkCandidate(bool isLinear, JsonObject? sizes = null)
 
     public override Candidate WithSizes(JsonObject? sizes) => new NetworkCandidate(isLinear, sizes);
 
-    public override Candidate Resolve(ResolvedGroup resolved, TablePreprocessor preprocessor, FitSize size, DataRuleSet rules)
+    public override Candidate Resolve(ResolvedGroup resolved, TablePreprocessor preprocessor, FitSize size)
     {
-        Hyperparameters usual = ChooseDefaults(preprocessor, size, rules);
+        Hyperparameters usual = ChooseDefaults(preprocessor, size);
         Hyperparameters settings = usual with
         {
             Epochs = resolved.Choose($"{Name}-epochs", usual.Epochs),
@@ -73,9 +73,9 @@ internal sealed class NetworkCandidate(bool isLinear, JsonObject? sizes = null)
         };
     }
 
-    public override double EstimateOnnxBytes(EncodedTable table, DataRuleSet rules) => CountWeightBytes(table.Preprocessor);
+    public override double EstimateOnnxBytes(EncodedTable table) => CountWeightBytes(table.Preprocessor);
 
-    public override MemoryNeed EstimateMemory(EncodedTable table, DataRuleSet rules, MemoryUse use)
+    public override MemoryNeed EstimateMemory(EncodedTable table, MemoryUse use)
     {
         const int AdamStates = 2;
         int batch = TableWorkload.DefaultsFor(table.Preprocessor, table.TrainingRows).BatchSize;
@@ -110,7 +110,7 @@ internal sealed class NetworkCandidate(bool isLinear, JsonObject? sizes = null)
         // Of divided rows, each rank draws the whole batch and takes those that it owns.
         ProcessGroup? slicing = fit.Training.Data.RowPartition is null ? fit.Group : null;
         var sampler = new DistributedSampler(fit.Training.Count, defaults.BatchSize, slicing?.Rank ?? 0, slicing?.WorldSize ?? 1, fit.Seed);
-        var order = new RowOrder(fit.Training.Count, RowFile.RowBytes(fit.Preprocessor.Width), fit.IsLarge, fit.Rules);
+        var order = new RowOrder(fit.Training.Count, RowFile.RowBytes(fit.Preprocessor.Width), fit.IsLarge, DataRuleSet.Latest);
         (int first, int owned) = fit.Training.Owned;
         long step = 0, steps = (long)defaults.Epochs * sampler.BatchesPerEpoch;
         double min = fit.IsContinued ? Validate(model, fit, loss) : double.PositiveInfinity, progress = 0;
@@ -163,14 +163,14 @@ internal sealed class NetworkCandidate(bool isLinear, JsonObject? sizes = null)
         }
     }
 
-    private Hyperparameters ChooseDefaults(TablePreprocessor preprocessor, FitSize size, DataRuleSet rules)
+    private Hyperparameters ChooseDefaults(TablePreprocessor preprocessor, FitSize size)
     {
         if (isLinear && TfIdf.Leads(preprocessor)) return TfIdf.ChooseDefaults(preprocessor.Target, size.Rows);
         Hyperparameters defaults = TableWorkload.DefaultsFor(preprocessor, size.Rows);
         if (isLinear) return TableWorkload.DefaultsOf(TableModels.Linear, defaults);
         return size.IsFold
             ? defaults with { Epochs = (int)Math.Ceiling(defaults.Epochs * FoldEpochs) }
-            : TableBatchSize.Scale(defaults, preprocessor, size.Rows, rules);
+            : TableBatchSize.Scale(defaults, preprocessor, size.Rows);
     }
 
     private static double Validate(nn.Module<Tensor, Tensor> model, MemberFit fit, Func<Tensor, Tensor, Tensor> loss)

@@ -29,9 +29,9 @@ internal sealed class TreeCandidate(bool isDeep) : Candidate(isDeep ? "deep-tree
         : isDeep && TableModels.HasOnlyTokens(preprocessor) ? "all columns are text or sequences"
         : null;
 
-    public override Candidate Resolve(ResolvedGroup resolved, TablePreprocessor preprocessor, FitSize size, DataRuleSet rules)
+    public override Candidate Resolve(ResolvedGroup resolved, TablePreprocessor preprocessor, FitSize size)
     {
-        Boosting usual = ChooseDefaults(preprocessor.Target, size, rules);
+        Boosting usual = ChooseDefaults(preprocessor.Target, size);
         var settings = new Boosting(
             resolved.Choose($"{Name}-rounds", usual.Rounds), resolved.ChooseList($"{Name}-options", usual.Options),
             resolved.Choose($"{Name}-patience", usual.Patience));
@@ -64,25 +64,25 @@ internal sealed class TreeCandidate(bool isDeep) : Candidate(isDeep ? "deep-tree
         if (overshoots) learner.KeepAll();
     }
 
-    public override MemoryNeed EstimateMemory(EncodedTable table, DataRuleSet rules, MemoryUse use)
+    public override MemoryNeed EstimateMemory(EncodedTable table, MemoryUse use)
     {
-        var footprint = new TreeFootprint(table.Preprocessor, table.DistinctValues, table.TrainingRows, ChooseSettings(table, rules))
+        var footprint = new TreeFootprint(table.Preprocessor, table.DistinctValues, table.TrainingRows, ChooseSettings(table))
         {
             IsSerial = MayFold(table),
         };
         return footprint.Estimate(use);
     }
 
-    public override double EstimateOnnxBytes(EncodedTable table, DataRuleSet rules)
+    public override double EstimateOnnxBytes(EncodedTable table)
     {
-        TreeSettings settings = ChooseSettings(table, rules);
+        TreeSettings settings = ChooseSettings(table);
         double trees = settings.MaxRounds(stopsEarly: true) * TreeModel.CountScores(table.Preprocessor.Target);
         return TreeSizes.EstimateMax(trees, new(table.Preprocessor), settings, table.TrainingRows).OnnxBytes;
     }
 
     /// <summary>Estimates the cost of its one fit to a large table.</summary>
-    public FitCost MeasureCost(TablePreprocessor preprocessor, Dataset<(Tensor Features, Tensor Labels)> rows, DataRuleSet rules) =>
-        TreeCost.Measure(preprocessor, rows, TreeSettings.Parse(MaxRounds, LargeOptions(rows.Count, rules), seed: 0));
+    public FitCost MeasureCost(TablePreprocessor preprocessor, Dataset<(Tensor Features, Tensor Labels)> rows) =>
+        TreeCost.Measure(preprocessor, rows, TreeSettings.Parse(MaxRounds, LargeOptions(rows.Count), seed: 0));
 
     // On few rows, searching the bins takes most of a tree's time. The loss of well separated classes would creep down to the last round.
     private static string[] ManyClassOptions(int rounds) =>
@@ -93,15 +93,15 @@ internal sealed class TreeCandidate(bool isDeep) : Candidate(isDeep ? "deep-tree
 
     private static bool MayFold(EncodedTable table) => BlendSplits.MayFold(table.TrainingRows, table.Preprocessor.Width);
 
-    private TreeSettings ChooseSettings(EncodedTable table, DataRuleSet rules) =>
-        ChooseDefaults(table.Preprocessor.Target, new(table.TrainingRows, MayFold(table)), rules).Parse(seed: 0);
+    private TreeSettings ChooseSettings(EncodedTable table) =>
+        ChooseDefaults(table.Preprocessor.Target, new(table.TrainingRows, MayFold(table))).Parse(seed: 0);
 
-    private Boosting ChooseDefaults(Target target, FitSize size, DataRuleSet rules)
+    private Boosting ChooseDefaults(Target target, FitSize size)
     {
         (int rows, bool isFold) = size;
         int scores = TreeModel.CountScores(target);
         int rounds = isFold ? Math.Clamp(MaxFoldTrees / scores, FewestRounds, MaxRounds) : MaxRounds;
-        IEnumerable<string> options = isFold ? FoldOptions(rows, target.IsClassification) : LargeOptions(rows, rules);
+        IEnumerable<string> options = isFold ? FoldOptions(rows, target.IsClassification) : LargeOptions(rows);
         if (isFold && scores > 1) options = options.Concat(ManyClassOptions(rounds));
 
         // Only a parameter's last value counts, so a user who edited an earlier one in the stored list would change nothing.
@@ -129,7 +129,7 @@ internal sealed class TreeCandidate(bool isDeep) : Candidate(isDeep ? "deep-tree
     }
 
     // Only options that give the same trees on any number of ranks. Without other folds to average with, the steps must be smaller.
-    private List<string> LargeOptions(int rows, DataRuleSet rules)
+    private List<string> LargeOptions(int rows)
     {
         List<string> options =
         [
@@ -137,7 +137,7 @@ internal sealed class TreeCandidate(bool isDeep) : Candidate(isDeep ? "deep-tree
             $"num_leaves={(isDeep ? Math.Clamp(rows / 100, 31, 255) : Math.Clamp(rows / 250, 8, 31))}",
         ];
         // The small leaves of deep trees cost more for their bins than for their rows, in time and in traffic.
-        if (isDeep && rules.CoarsensDeepTrees) options.Add("max_bin=63");
+        if (isDeep) options.Add("max_bin=63");
         return options;
     }
 

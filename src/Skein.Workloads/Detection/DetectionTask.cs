@@ -107,8 +107,7 @@ internal sealed class DetectionTask : LearningTask
             DescribeModel = _ => Describe(spec, model),
             EstimateHostMemory = use => footprint.Estimate(Detector.SizeOf(model, spec.Labels.Count, shape.Height * shape.Width), use),
         };
-        string usual = options.Rules.MirrorsBoxesOnlyOnRequest ? "shift" : "flip";
-        usual = options.Resolved.Choose("augment", usual);
+        string usual = options.Resolved.Choose("augment", "shift");
         var augmentation = Enum.Parse<ImageAugmentation>(options.Augment ?? usual, ignoreCase: true);
         bool ignoresCutObjects = options.Resolved.Choose("ignores-cut-objects", true, earlier: false);
         DetectionAugmentation changes = ignoresCutObjects ? DetectionAugmentation.Usual : DetectionAugmentation.Released;

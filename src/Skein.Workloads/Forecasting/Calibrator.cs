@@ -32,9 +32,7 @@ internal static class Calibrator
     /// <param name="stopping">The forecasts between the training span and the test span.</param>
     /// <param name="forecaster">Runs the trees.</param>
     /// <param name="peers">The ranks that divide the series.</param>
-    /// <param name="rules">The run's data rules.</param>
-    public static ForecastCalibration Run(
-        ForecastData data, Backtest stopping, Forecaster forecaster, ReadingGroup peers, DataRuleSet rules)
+    public static ForecastCalibration Run(ForecastData data, Backtest stopping, Forecaster forecaster, ReadingGroup peers)
     {
         ForecastPlan plan = data.Plan;
         double testFrom = data.Outline.TestFrom;
@@ -68,7 +66,7 @@ internal static class Calibrator
                 blend = hasTrees ? WithShares(blend, rows, stopping.Horizons, peers) : WithShares(blend, all, whole.Horizons, peers);
             }
 
-            double[] widths = [.. WidthsOf(plan, blend, all, peers, rules).Select((width, at) => width * (1 + MarginAt(at + 1)))];
+            double[] widths = [.. WidthsOf(plan, blend, all, peers).Select((width, at) => width * (1 + MarginAt(at + 1)))];
             if (!hasTrees) return (blend, widths);
             // The more the trees explain, the less the other errors say about theirs, and the more their own quantile counts.
             double before = WidthOf(blend with { Weight = 0 }), ratio = before > 0 ? WidthOf(blend) / before : 1;
@@ -121,7 +119,7 @@ internal static class Calibrator
         static double Limit(double error) => Math.Clamp(error, -ForecastRows.LargestError, ForecastRows.LargestError);
     }
 
-    private static double[] WidthsOf(ForecastPlan plan, ForecastBlend blend, Row[] rows, ReadingGroup peers, DataRuleSet rules)
+    private static double[] WidthsOf(ForecastPlan plan, ForecastBlend blend, Row[] rows, ReadingGroup peers)
     {
         ILookup<int, double> own = rows.ToLookup(static row => row.Step - 1, row => row.ErrorOf(blend) / row.Spread);
         var widths = new double[plan.Horizon];
@@ -132,7 +130,7 @@ internal static class Calibrator
             widths[at] = at == 0 || errors.Count >= FewestErrors ? Quantile(errors) : widths[at - 1] * Math.Sqrt((at + 1.0) / at);
         }
 
-        return rules.PoolsForecastWidths ? PooledWidths.Smooth(widths, own, peers) : widths;
+        return PooledWidths.Smooth(widths, own, peers);
     }
 
     // The conformal quantile, which allows for the size of the sample.

@@ -72,15 +72,12 @@ internal sealed class ForecastPreparation
             Calendar = [.. Plan.Frequency.Calendar(usual)],
             WarmUp = Math.Clamp(usual / 2, 1, Math.Max(2 * smoothing.Season, FewestWarmUp)),
             IsNeverNegative = !Any(fitted, static series => series.Targets.Any(static value => value < 0)),
-            TracksCoverage = options.Rules.TracksForecastCoverage,
-            AllowsShortBlocks = options.Rules.ShortensBacktestBlocks,
-            FollowsLevelShifts = options.Rules.FollowsLevelShifts,
+            TracksCoverage = true,
+            AllowsShortBlocks = true,
+            FollowsLevelShifts = true,
             OmittedColumns = unhelpful is [] ? null : unhelpful,
         };
-        if (options.Rules.ComparesNaiveBaselines)
-        {
-            Plan = Plan with { BaselineSeason = OwnSeasons.ChooseBaseline(Plan, Series, TestFrom, Group) };
-        }
+        Plan = Plan with { BaselineSeason = OwnSeasons.ChooseBaseline(Plan, Series, TestFrom, Group) };
     }
 
     private ForecastPlan Plan { get; set; }
@@ -194,7 +191,7 @@ internal sealed class ForecastPreparation
         // A series may have a season that most others lack. Plain numbers are tried as months, which covers quarters too.
         int[] cycles = plan.Time.AreDates ? [.. plan.Frequency.Cycles(), 1] : [plan.Time.Periods?.Count ?? Months, smoothing.Season];
         int season = smoothing.Season > 1 && cycles.Contains(smoothing.Season) ? smoothing.Season : cycles[0];
-        return plan with { Smoothing = smoothing, ClassicalSeason = options.Rules.BlendsClassicalForecasts ? season : null };
+        return plan with { Smoothing = smoothing, ClassicalSeason = options.Rules.AdjustsSeries ? season : null };
     }
 
     // Events and outliers distort the first choice of the smoothing, so it is chosen again without them.
@@ -326,7 +323,7 @@ internal sealed class ForecastPreparation
                where column.Name != target && column.Type is ColumnType.Number or ColumnType.Boolean or ColumnType.Category
                orderby column.Name.ToUpperInvariant()
                // A column that is empty except on its events: only a category has a value for the empty cell.
-               let marksEvents = options.Rules.ReadsSparseColumnsAsEvents && column.Min > 0
+               let marksEvents = options.Rules.ReadsEvents && column.Min > 0
                    && column.Distinct <= ColumnScreening.MaxMarks && 2 * column.Missing > profile.Rows
                select new ForecastColumn(column.Name, ColumnUse.Past, column.Type == ColumnType.Number && !marksEvents ? null : []),
         ];
@@ -383,7 +380,7 @@ internal sealed class ForecastPreparation
         {
             bool isKnown = declared.Contains(column.Name) || (hasPlan && Any(later, row => !cells.IsMissing(row)));
             // The first event of a known column may fall into the test span.
-            double until = isKnown && options.Rules.KeepsLateKnownEvents ? double.PositiveInfinity : TestFrom;
+            double until = isKnown && options.Rules.ReadsEvents ? double.PositiveInfinity : TestFrom;
             int[] earlier =
                 [.. known.Where(row => rows.Times[row].Instant < until && (column.Categories is not null || !cells.IsMissing(row)))];
             if (Group.Concat(Differing(earlier)).Distinct().Count() < 2) continue;

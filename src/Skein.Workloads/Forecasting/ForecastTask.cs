@@ -150,8 +150,7 @@ internal sealed class ForecastTask : LearningTask
         var stopping = (ForecastRows)context.Splits.Validation!.Data;
         var plain = new ForecastCalibration(0, [], new(1, 1), new(1, 1));
         var forecaster = new Forecaster(stopping.Data.Plan, plain, Running(context.Model));
-        ForecastCalibration calibration =
-            Calibrator.Run(stopping.Data, stopping.Backtest, forecaster, context.Peers, context.Options.Rules);
+        ForecastCalibration calibration = Calibrator.Run(stopping.Data, stopping.Backtest, forecaster, context.Peers);
         return context.Description with { Architecture = context.Description.Architecture with { Options = calibration.ToJson() } };
     }
 

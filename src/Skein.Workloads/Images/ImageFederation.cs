@@ -38,13 +38,6 @@ internal static class ImageFederation
     public static bool IsPretrained(string model) =>
         Array.Exists(ResNetWeights.Layouts, layout => ResNetWeights.Prefix + layout.Name == model);
 
-    /// <exception cref="ArgumentException">The data rules are older than federations of annotated images.</exception>
-    public static void CheckRules(TaskOptions options, string task)
-    {
-        if (options.Rules is { CountsGroupsEverywhere: true, SharesHoldOut: true }) return;
-        throw new ArgumentException($"--data-rules {options.Rules.Version} predates federated {task}: remove the option");
-    }
-
     /// <summary>Returns whether a finding about annotated images bears on a schema that is drafted from them.</summary>
     public static bool ConcernsSchema(Notice notice) =>
         notice.Kind is NoticeCode.AdjustedAnnotations or NoticeCode.AdjustedImages or NoticeCode.SmallObjects or NoticeCode.SuspectLabels;

@@ -72,10 +72,7 @@ internal sealed class AlsLearner : ILearner
 
     private bool[] Splits => log.TestName is null ? [false] : context.Options.ValidationMetrics ? [true, false] : [true];
 
-    // Under earlier rules, only the items without any user keep their vectors.
-    private InitialItems? Kept => context.Options.Rules.KeepsInitialItems ? initial : null;
-
-    private long Users => Math.Max(Counts.ActiveUsers, Kept?.Users ?? 0);
+    private long Users => Math.Max(Counts.ActiveUsers, initial?.Users ?? 0);
 
     public static int CountSteps(TaskOptions options)
     {
@@ -136,13 +133,13 @@ internal sealed class AlsLearner : ILearner
         items.CopyTo(spare, 0);
         double loss = placed.Step(spare, constants);
         if (!double.IsFinite(loss)) throw new Core.DivergenceException("raise --regularization, or lower --confidence");
-        if (Kept is { } kept) kept.Restore(spare, item => kept.MissingShare(item, Counts.Popularity[item]));
+        initial?.Restore(spare, item => initial.MissingShare(item, Counts.Popularity[item]));
         (items, spare) = (spare, items);
         return loss;
     }
 
     private float[] PopularShares() =>
-        [.. Counts.Popularity.Select((count, item) => (float)Math.Max(count, Kept?.Popularity[item] ?? 0) / Users)];
+        [.. Counts.Popularity.Select((count, item) => (float)Math.Max(count, initial?.Popularity[item] ?? 0) / Users)];
 
     private Dictionary<ScorePurpose, TaskScore> Score()
     {
@@ -150,7 +147,7 @@ internal sealed class AlsLearner : ILearner
         string?[] notes =
         [
             log.LearnsHeldOut ? "after it was scored, the model was trained on the held-out interactions too" : null,
-            Kept?.Describe(Counts.Popularity),
+            initial?.Describe(Counts.Popularity),
         ];
         Dictionary<ScorePurpose, TaskScore> scores = [];
         foreach (bool isTest in Splits)

@@ -36,15 +36,13 @@ internal sealed class AlsSearch(LearnerContext context, LogSummary log, TeamPair
     private readonly InteractionShard split = Split(pairs, log.Catalog, context.Options.Seed);
 
     /// <summary>Returns the default of <c>--factors</c>. Longer vectors rank better, but cost four times as much.</summary>
-    public static int FactorsOf(TaskOptions options, LogSummary log) =>
-        options.Rules.WidensAlsVectors && log.Catalog.Length >= FewestItemsForWideVectors && CountWork(log) <= MaxWorkForWideVectors
-            ? 2 * UsualFactors
-            : UsualFactors;
+    public static int FactorsOf(LogSummary log) =>
+        log.Catalog.Length >= FewestItemsForWideVectors && CountWork(log) <= MaxWorkForWideVectors ? 2 * UsualFactors : UsualFactors;
 
     public static long CountWork(LogSummary log) => log.Rows + (WorkPerVector * (log.Users + log.Catalog.Length));
 
     /// <summary>Returns whether a new job leaves a setting open, and its log is small enough to search on.</summary>
-    public static bool IsWanted(TaskOptions given, LogSummary log) => given is { Rules.SearchesAlsSettings: true, Initial: null }
+    public static bool IsWanted(TaskOptions given, LogSummary log) => given.Initial is null
         && (given.Confidence is null || given.Regularization is null) && CountWork(log) <= MaxWork;
 
     /// <summary>Returns the best setting near <paramref name="best"/>, which a log keeps if it is too small.</summary>

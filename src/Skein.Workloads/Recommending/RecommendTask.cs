@@ -69,11 +69,6 @@ internal sealed class RecommendTask : LearningTask
     {
         ColumnsOf(options);
         if (options.Threshold is not null) throw DecisionThresholds.Unusable(null);
-        if (!options.Rules.AllowsRecommenders)
-        {
-            throw new ArgumentException($"--data-rules {options.DataRules} is older than --task recommend: remove the option");
-        }
-
         return null;
     }
 
@@ -193,7 +188,7 @@ internal sealed class RecommendTask : LearningTask
 
     private static InteractionOutline CreateOutline(TaskOptions options, InteractionLog log, IReadOnlyList<Notice> fileNotices)
     {
-        int usualWidth = options.Resolved.Choose("factors", AlsSearch.FactorsOf(options, log.Summary));
+        int usualWidth = options.Resolved.Choose("factors", AlsSearch.FactorsOf(log.Summary));
         int width = options.Factors ?? usualWidth;
         if (log.Rows == 0) throw new InvalidDataException($"{log.Data.Table.Name} has no interactions");
         string[] copied = [log.Data.Columns.User, log.Data.Columns.Item];

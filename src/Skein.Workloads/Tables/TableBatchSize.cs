@@ -22,19 +22,19 @@ internal static class TableBatchSize
     private const int MaxValuesInBatch = 1 << 21;
 
     /// <summary>Returns the defaults with a larger batch, and a learning rate that makes up for the fewer steps.</summary>
-    public static Hyperparameters Scale(Hyperparameters usual, TablePreprocessor preprocessor, long rows, DataRuleSet rules)
+    public static Hyperparameters Scale(Hyperparameters usual, TablePreprocessor preprocessor, long rows)
     {
-        int batch = Grow(usual.BatchSize, preprocessor, rows, rules, MaxValuesInBatch / preprocessor.Width);
+        int batch = Grow(usual.BatchSize, preprocessor, rows, MaxValuesInBatch / preprocessor.Width);
         double growth = (double)batch / usual.BatchSize;
         return usual with { BatchSize = batch, LearningRate = usual.LearningRate * Math.Sqrt(growth) };
     }
 
     /// <summary>Doubles a batch size while an epoch keeps enough steps, up to a model's own limit.</summary>
-    public static int Grow(int batch, TablePreprocessor preprocessor, long rows, DataRuleSet rules, int max)
+    public static int Grow(int batch, TablePreprocessor preprocessor, long rows, int max)
     {
         // Rare words need many updates, and the rows of one episode are far fewer observations than they seem.
         bool needsManySteps = TableModels.HasOnlyTokens(preprocessor) || TableModels.HasEpisodes(preprocessor);
-        if (!rules.ScalesBatchWithRows || rows < FewestRows || needsManySteps) return batch;
+        if (rows < FewestRows || needsManySteps) return batch;
 
         long limit = Math.Min(Math.Min(LargestBatch, max), rows / FewestStepsPerEpoch);
         while (2 * batch <= limit) batch *= 2;

@@ -54,7 +54,7 @@ public static class TableWorkload
         {
             if (model == TableModels.Linear) return new(ChooseLinear(table, rows), Hyperparameters.CosineDecay);
             Hyperparameters usual = DefaultsFor(preprocessor, rows, table.Rules.DividesLargeTables);
-            Hyperparameters scaled = TableBatchSize.Scale(usual, preprocessor, rows, job.Rules);
+            Hyperparameters scaled = TableBatchSize.Scale(usual, preprocessor, rows);
             return new(scaled, Hyperparameters.CosineDecay)
             {
                 SmallestScaledBatch = scaled.BatchSize > usual.BatchSize ? usual.BatchSize : null,

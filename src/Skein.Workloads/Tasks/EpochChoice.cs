@@ -67,7 +67,7 @@ internal sealed class EpochChoice : IValidationMetric
             return null;
         }
 
-        bool crossFits = data is { TestsOnValidation: true, Options.Rules.CrossFitsEpoch: true, Task.Traits.Metrics: [] }
+        bool crossFits = data is { TestsOnValidation: true, Task.Traits.Metrics: [] }
             && (rows.RowPartition is null || splits.CrossFitsDividedRows) && rows.Count <= Math.Min(MaxRows, MaxOutputs / target.Width);
         RowKeys? keys = crossFits ? splits.Split?.Of(RowRole.Test) : null;
         if (rows.RowPartition is not null) keys = keys?.Gathered();

@@ -19,9 +19,8 @@ internal sealed record OutOfFold(string Key, FoldResult[] Folds)
     public int Interval { get; init; } = 1;
 
     /// <summary>Returns the <see cref="Interval"/> for a job's data. It bounds what every rank holds and the run stores.</summary>
-    public static int IntervalOf(TaskData data) => data.Options.Rules.SamplesOutOfFoldScores
-        ? 1 + ((data.Rows - 1) / Math.Max(TablePlan.SmallTableRows, MaxScores / data.Splits!.Target!.Width))
-        : 1;
+    public static int IntervalOf(TaskData data) =>
+        1 + ((data.Rows - 1) / Math.Max(TablePlan.SmallTableRows, MaxScores / data.Splits!.Target!.Width));
 
     public TaskScore Score(Target target, bool isByTime, bool crossFitsThreshold = false)
     {

@@ -8,6 +8,9 @@ namespace Skein.Workloads.Tasks;
 /// <summary>Calibrates and scores the models that predict a class or a number, whichever task has fitted them.</summary>
 internal static class TargetScore
 {
+    private const string ReusedForEpoch =
+        "the held-out rows also chose the best epoch, so the metrics are slightly optimistic; --test-data gives an independent score";
+
     private const int FewRows = 10, MaxNames = 3;
 
     /// <summary>Chooses the threshold if one is needed, unless the user has: on the folds, or else on validation rows.</summary>
@@ -42,8 +45,7 @@ internal static class TargetScore
         OutOfFold? folds = data.IsCrossValidated || !isTest ? context.Folds : null;
         bool isReused = isTest && data.TestsOnValidation && (folds is not null || !context.HasOwnValidation);
         bool choseThreshold = isReused && target.Threshold != context.Splits.Target!.Threshold;
-        bool crossFitsThreshold = choseThreshold && context.Options.Rules.CrossFitsThreshold;
-        TaskScore score = folds?.Score(target, context.Options is { TimeColumn: not null, GroupColumn: null }, crossFitsThreshold)
+        TaskScore score = folds?.Score(target, context.Options is { TimeColumn: not null, GroupColumn: null }, choseThreshold)
             ?? Measure();
         if (!isTest) return score;
 
@@ -59,8 +61,8 @@ internal static class TargetScore
         score.Importance = folds is null ? HeldOutImportance.Of(context) : folds.Folds[^1].Importance;
         string?[] notes =
         [
-            NoteCrossFit(context.Epochs is not null, crossFitsThreshold),
-            NoteReuse(isReused && context is { ChoseEpoch: true, Epochs: null }, choseThreshold && !crossFitsThreshold),
+            NoteCrossFit(context.Epochs is not null, choseThreshold),
+            isReused && context is { ChoseEpoch: true, Epochs: null } ? ReusedForEpoch : null,
         ];
         if (string.Join("; ", notes.OfType<string>()) is [_, ..] note) score.Note = note;
         score.IsNoteRoutine = notes is [not null, null];
@@ -76,7 +78,7 @@ internal static class TargetScore
             KeptPredictions.Pass? kept = context.Kept.Take(context.Rows);
             IEnumerable<ScoredBatch> batches = kept?.Batches ?? scorer.Predict(context.Rows, target);
             if (context.Epochs is { } epochs) batches = batches.Select(epochs.Replace);
-            if (crossFitsThreshold) batches = new CrossFit(blocks, owners).Decide([.. batches], target, context.Peers);
+            if (choseThreshold) batches = new CrossFit(blocks, owners).Decide([.. batches], target, context.Peers);
             bool[]? seen = isTest ? context.Seen ?? keys?.Seen : null;
             UnseenScore? unseen = seen is null ? null : new(target, seen, context.Rows.Owned.First, CreateIntervals());
             if (unseen is not null) batches = batches.Select(unseen.Observe);
@@ -123,18 +125,6 @@ internal static class TargetScore
     private static string? NoteCrossFit(bool ofEpoch, bool ofThreshold) => !ofEpoch && !ofThreshold ? null
         : "to keep the metrics fair, each fifth of the held-out rows is scored with "
             + $"{(!ofThreshold ? "the epoch" : ofEpoch ? "the epoch and the threshold" : "the threshold")} that the others chose";
-
-    private static string? NoteReuse(bool choseEpoch, bool choseThreshold)
-    {
-        string? effect = (choseEpoch, choseThreshold) switch
-        {
-            (true, true) => "the best epoch and the threshold, so the metrics are optimistic, above all f1",
-            (true, false) => "the best epoch, so the metrics are slightly optimistic",
-            (false, true) => "the threshold, so f1 is optimistic",
-            _ => null,
-        };
-        return effect is null ? null : $"the held-out rows also chose {effect}; --test-data gives an independent score";
-    }
 
     public static string[] Scarcity(Evaluation evaluation, string remedy)
     {

@@ -187,12 +187,12 @@ internal sealed class TreeSettings
     /// Each leaf costs a round trip, and each bin traffic. On 14 tables of 200 to 7,000 rows, these also scored better than 31 leaves and
     /// 255 bins.
     /// </remarks>
-    public (int? Rounds, List<string> Options) ChooseFederatedDefaults(ResolvedGroup resolved, DataRuleSet rules)
+    public (int? Rounds, List<string> Options) ChooseFederatedDefaults(ResolvedGroup resolved)
     {
         List<string> options = [];
-        int leaves = resolved.Choose("tree-leaves", rules.GrowsSmallFederatedTrees ? 8 : DefaultLeaves);
+        int leaves = resolved.Choose("tree-leaves", 8);
         if (Text("max_depth") is null) AddDefault("num_leaves", leaves, DefaultLeaves);
-        AddDefault("max_bin", resolved.Choose("tree-bins", rules.GrowsSmallFederatedTrees ? 63 : DefaultBins), DefaultBins);
+        AddDefault("max_bin", resolved.Choose("tree-bins", 63), DefaultBins);
         AddDefault("learning_rate", resolved.Choose("tree-rate", DefaultRate), DefaultRate);
         AddDefault("early_stopping_round", resolved.Choose("tree-patience", FixedLimits.Patience), FixedLimits.Patience);
         int max = resolved.Choose("trees", FixedLimits.Rounds);
@@ -238,9 +238,8 @@ internal sealed class TreeSettings
         }
     }
 
-    /// <summary>Returns these settings with the defaults of some data rules.</summary>
-    public TreeSettings Under(DataRuleSet rules) =>
-        new(rounds, given, seed, origins) { ScalesCategoryLimits = rules.SplitsCategoriesOfSmallTables, Limits = Limits };
+    /// <summary>Returns these settings with <see cref="ScalesCategoryLimits"/>.</summary>
+    public TreeSettings WithScaledCategoryLimits() => new(rounds, given, seed, origins) { ScalesCategoryLimits = true, Limits = Limits };
 
     /// <summary>Adds the options that further trees must share with those of an initial model, unless the job sets them.</summary>
     /// <param name="parameters">The model's <see cref="TreeText.Parameters"/>.</param>

@@ -70,7 +70,7 @@ internal sealed class TreeTask : TableLearnerTask
         if (schema.Image is not null) throw new ArgumentException("--model trees needs a table, but the schema describes images");
         TreeSettings settings = ParseSettings(options);
         settings.Check(schema.ToTarget(), features: null);
-        (int? rounds, List<string> defaults) = settings.ChooseFederatedDefaults(options.Resolved, options.Rules);
+        (int? rounds, List<string> defaults) = settings.ChooseFederatedDefaults(options.Resolved);
         return settings.Unsummable is { } option
             ? throw new ArgumentException($"--tree-option {option} cannot be federated, because the sites exchange only sums: remove it")
             : RecipeOf(schema, Model) with
@@ -154,7 +154,6 @@ internal sealed class TreeTask : TableLearnerTask
     public override ModelDescription Calibrate(ScoreContext context)
     {
         ModelDescription description = base.Calibrate(context);
-        if (!context.Options.Rules.RemovesUnusedValues) return description;
         return TreeColumns.RemoveUnusedValues(description, [(TreeModel)context.Model]);
     }
 
@@ -175,7 +174,7 @@ internal sealed class TreeTask : TableLearnerTask
     }
 
     private static TreeSettings ParseSettings(TaskOptions options) =>
-        TreeSettings.Parse(options.Trees, options.TreeOption, options.Seed).Under(options.Rules);
+        TreeSettings.Parse(options.Trees, options.TreeOption, options.Seed).WithScaledCategoryLimits();
 
     private static TreeSettings SettingsOf(TaskOptions options)
     {

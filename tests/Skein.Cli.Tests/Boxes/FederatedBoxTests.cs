@@ -214,7 +214,6 @@ public sealed class FederatedBoxTests : IDisposable
 
     [Theory]
     [InlineData("--model unet", "--model unet cannot detect")]
-    [InlineData("--data-rules 4", "--data-rules 4 predates")]
     [InlineData("--group-column road", "--group-column road does not apply")]
     [InlineData("--partition dirichlet:1", "--partition dirichlet:1 needs classes")]
     [InlineData("--threshold 0.3", "--threshold needs a classifier")]

@@ -104,7 +104,7 @@ public sealed class ResolvedJobTests : IDisposable
     [InlineData("TableNetworkTask", "lora-alpha=3,lora-targets=down", "--lora 2 --max-steps 2", "--lora-alpha 3 --lora-targets down")]
     [InlineData("ImageClassificationTask", "augment=flip", "--strategy federated --rounds 1 --clients 2", "--augment flip")]
     [InlineData("SpikeTask", "window=40,false-alarm-rate=0.2", "", "--window 40 --false-alarm-rate 0.2")]
-    [InlineData("RecommendTask", "regularization=0.1", "--iterations 1 --factors 4 --data-rules 2", "--regularization 0.1")]
+    [InlineData("RecommendTask", "regularization=0.1", "--iterations 1 --factors 4", "--regularization 0.1")]
     [InlineData("LanguageFineTuningTask", "context=20", "--max-steps 1", "--context 20")]
     public async Task A_job_file_repeats_other_defaults_as_if_they_were_options(string task, string defaults, string both, string options)
     {

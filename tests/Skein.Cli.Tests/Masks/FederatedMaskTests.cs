@@ -196,7 +196,6 @@ public sealed class FederatedMaskTests : IDisposable
 
     [Theory]
     [InlineData("--model cnn", "--model cnn cannot segment images: choose unet")]
-    [InlineData("--data-rules 4", "--data-rules 4 predates")]
     [InlineData("--group-column ward", "--group-column ward does not apply")]
     [InlineData("--partition dirichlet:1", "--partition dirichlet:1 needs classes")]
     [InlineData("--refit", "--refit needs")]

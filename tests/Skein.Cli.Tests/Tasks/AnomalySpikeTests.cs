@@ -14,20 +14,18 @@ public sealed class AnomalySpikeTests(Detector files) : IClassFixture<Detector>
     // The first spike is trained on, and the others are held out.
     private static readonly int[] Spikes = [30, 80, 95];
 
-    [Theory]
-    [InlineData("3", false)]
-    [InlineData("4", true)]
+    [Fact]
     [Trait("Tier", "Full")]
-    public async Task A_short_series_flags_its_own_spikes(string rules, bool flagsSpikes)
+    public async Task A_short_series_flags_its_own_spikes()
     {
         string data = WriteSeries(Spikes);
-        string run = files.PathOf($"rules-{rules}");
+        string run = files.PathOf("own-spikes");
         (_, _, string[] notes) = await InProcess.RunAsync(
-            "train", data, "--task", "anomaly", "--time-column", "day", "--epochs", "40", "--data-rules", rules, "--run-dir", run);
+            "train", data, "--task", "anomaly", "--time-column", "day", "--epochs", "40", "--run-dir", run);
         Dictionary<string, string>[] rows = await PredictAsync(run, data);
 
-        Assert.Equal(flagsSpikes ? Spikes : [], Enumerable.Range(0, rows.Length).Where(day => rows[day]["prediction"] == "true"));
-        Assert.Equal(flagsSpikes, notes.Any(static note => note.Contains("3 outliers", StringComparison.Ordinal)));
+        Assert.Equal(Spikes, Enumerable.Range(0, rows.Length).Where(day => rows[day]["prediction"] == "true"));
+        Assert.Contains(notes, static note => note.Contains("3 outliers", StringComparison.Ordinal));
     }
 
     [Theory]
@@ -43,7 +41,8 @@ public sealed class AnomalySpikeTests(Detector files) : IClassFixture<Detector>
         model.eval();
         float threshold = Calibrate(options);
 
-        Assert.Equal(hasSpikes, threshold < Calibrate(options with { DataRules = 3 }));
+        var heldOut = new ScoreHistogram(((DetectorModel)model).CalibratedOn!.Count());
+        Assert.Equal(hasSpikes, threshold < AnomalySettings.ThresholdOf(Calibration.Apply(all.Describe(AnomalyTask.Model), heldOut)));
         Assert.All(ThreadGroup.Run(3, group => Calibrate(options with { Group = group })), found => Assert.Equal(threshold, found));
 
         float Calibrate(TaskOptions job)

@@ -116,10 +116,8 @@ public sealed class ForecastChoiceTests : IDisposable
         Assert.True(run.GetProperty("used_columns").TryGetProperty("ads", out _));
     }
 
-    [Theory]
-    [InlineData(5, false)]
-    [InlineData(6, true)]
-    public async Task The_intervals_of_a_short_series_do_not_collapse(int rules, bool isSteady)
+    [Fact]
+    public async Task The_intervals_of_a_short_series_do_not_collapse()
     {
         var random = new Random(1);
         IEnumerable<string> rows =
@@ -127,11 +125,11 @@ public sealed class ForecastChoiceTests : IDisposable
             let peak = (month % 12) switch { 9 => 1000, 10 => 3000, _ => 0 }
             select $"a,{new DateOnly(2010, 1, 1).AddMonths(month):O},{1000 + (5 * month) + peak + random.Next(170)}";
         string data = TaskSamples.Lines(folder, "months.csv", ["shop,day,sales", .. rows]);
-        await TrainAsync(data, $"--horizon 6 --trees 2 --data-rules {rules}");
+        await TrainAsync(data, "--horizon 6 --trees 2");
 
         double[] widths = Array.ConvertAll(await PredictAsync(data), static row => Parse(row[4]) - Parse(row[2]));
 
-        Assert.Equal(isSteady, widths.Index().All(one => widths[one.Index..].Min() > 0.7 * one.Item));
+        Assert.True(widths.Index().All(one => widths[one.Index..].Min() > 0.7 * one.Item));
     }
 
     [Fact]

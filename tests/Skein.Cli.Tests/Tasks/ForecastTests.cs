@@ -137,52 +137,46 @@ public sealed class ForecastTests : IDisposable
         Assert.All(forecasts[15..], static row => Assert.Equal(0, Number(row[4]), 1e-9));
     }
 
-    [Theory]
-    [InlineData("3", false)]
-    [InlineData("4", true)]
-    public async Task Intervals_adapt_to_a_random_walk_after_training_on_noise(string rules, bool adapts)
+    [Fact]
+    public async Task Intervals_adapt_to_a_random_walk_after_training_on_noise()
     {
         var random = new Random(7);
-        await TrainAsync(WriteShops("noise.csv", 4, 100, (_, _) => 5000 + random.Next(21)), "--trees", "3", "--data-rules", rules);
+        await TrainAsync(WriteShops("noise.csv", 4, 100, (_, _) => 5000 + random.Next(21)), "--trees", "3");
         int level = 5000;
         string walks = WriteShops("walks.csv", 4, 600, (_, _) => level += random.Next(-10, 11));
 
         JsonElement result = await NewTaskTests.JsonAsync("evaluate", At("run"), walks);
 
-        Assert.Equal(adapts, Metric(result, "coverage", "metrics") is > 0.77 and < 0.83);
+        Assert.InRange(Metric(result, "coverage", "metrics"), 0.77, 0.83);
     }
 
-    [Theory]
-    [InlineData("3", false)]
-    [InlineData("4", true)]
-    public async Task A_short_backtest_of_many_series_has_a_narrow_confidence_interval(string rules, bool isNarrow)
+    [Fact]
+    public async Task A_short_backtest_of_many_series_has_a_narrow_confidence_interval()
     {
         var random = new Random(8);
         string data = WriteShops("noise.csv", 30, 75, (_, _) => 500 + random.Next(100));
 
-        JsonElement run = await TrainAsync(data, "--trees", "3", "--data-rules", rules);
+        JsonElement run = await TrainAsync(data, "--trees", "3");
 
         // An absolute error has a mean of 25 and a deviation of 14.4, so the interval of 450 of them in four blocks is about 4.3 wide.
         JsonElement ends = run.GetProperty("test_intervals").GetProperty("mae");
         Assert.InRange(25, ends[0].GetDouble(), ends[1].GetDouble());
-        Assert.Equal(isNarrow, ends[1].GetDouble() - ends[0].GetDouble() < 7);
+        Assert.InRange(ends[1].GetDouble() - ends[0].GetDouble(), 0, 7);
     }
 
-    [Theory]
-    [InlineData("3", "naive: the last value")]
-    [InlineData("4", "seasonal naive")]
-    public async Task A_season_that_few_series_have_is_named_and_sets_the_baseline(string rules, string baseline)
+    [Fact]
+    public async Task A_season_that_few_series_have_is_named_and_sets_the_baseline()
     {
         var random = new Random(9);
         string data = WriteShops("few.csv", 12, 70, (shop, day) =>
             shop < 2 ? 1000 + random.Next(100) + (day % 7 > 4 ? 70 : 0) : 50 + random.Next(10));
 
         string[] lines = await InProcess.SucceedsAsync(
-            [.. Command(data), "--horizon", "7", "--trees", "3", "--data-rules", rules, "--run-dir", At("run"), "--json"]);
+            [.. Command(data), "--horizon", "7", "--trees", "3", "--run-dir", At("run"), "--json"]);
 
         // One of the other ten may seem seasonal by chance.
         Assert.Matches("a season of 7 steps in [23] series", lines[2]);
-        Assert.Equal(baseline, JsonElement.Parse(lines[^1]).GetProperty("baseline").GetString());
+        Assert.Equal("seasonal naive", JsonElement.Parse(lines[^1]).GetProperty("baseline").GetString());
     }
 
     [Fact]

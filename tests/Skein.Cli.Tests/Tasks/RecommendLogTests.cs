@@ -21,12 +21,12 @@ public sealed class RecommendLogTests : IDisposable
         // Only popularity can be learned, so the usual penalty is too weak.
         JobSpec job = Job("one", Enumerable.Range(0, 6000).Select(_ => $"u{random.Next(900)},i{(int)Math.Pow(80, random.NextDouble())}"));
         TrainSummary one = await NewTaskTests.TrainAsync(job);
-        TrainSummary earlier = await NewTaskTests.TrainAsync(job with { DataRules = 2, RunDirectory = PathOf("earlier") });
+        TrainSummary given = await NewTaskTests.TrainAsync(job with { Regularization = 0.5, RunDirectory = PathOf("given") });
         job = job with { RunDirectory = PathOf("three") };
         await ThreadCluster.TrainAsync(job with { MaxSteps = 2, CheckpointEvery = 2 }, workers: 3);
         TrainSummary resumed = await NewTaskTests.TrainAsync(job with { Resume = true });
 
-        Assert.InRange(one.TestMetrics!["ndcg_at_10"] / earlier.TestMetrics!["ndcg_at_10"], 1.1, 10);
+        Assert.InRange(one.TestMetrics!["ndcg_at_10"] / given.TestMetrics!["ndcg_at_10"], 1.1, 10);
         Assert.Equal((2, one.ParameterChecksum), (resumed.ResumedFromStep, resumed.ParameterChecksum));
     }
 

@@ -28,7 +28,6 @@ public sealed class StoredValueTests : IDisposable
 
     [Theory]
     [InlineData($"--target y {Stumps} --ignore secret,z --group-column customer", "", "x y")]
-    [InlineData($"--target y {Stumps} --ignore secret,z,customer --data-rules 5", "born mail remark salary", "x y")]
     [InlineData("--target y --model linear --epochs 1 --ignore secret,z --group-column customer", "born mail remark salary", "x y")]
     [InlineData($"--target y {Blend} --ignore secret,customer,z", "", "x y")]
     [InlineData("--task anomaly --epochs 1 --ignore secret,customer,y,z", "mail salary", "x")]

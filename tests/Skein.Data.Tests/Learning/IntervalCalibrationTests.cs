@@ -40,9 +40,14 @@ public sealed class IntervalCalibrationTests
     }
 
     [Theory]
-    [InlineData(4, -2, 0, 3)]
-    [InlineData(4, -9, 0, 0)]
-    [InlineData(3, -9, -14, -4)]
-    public void A_negative_prediction_of_a_count_is_clipped_from_rules_4_on(int rules, float predicted, float lower, float upper) =>
-        Assert.Equal((lower, upper), IntervalCalibration.Of(Enumerable.Repeat((3f, 5.0), 200), new(rules))!.For(0.9)(predicted));
+    [InlineData(true, -2, 0, 3)]
+    [InlineData(true, -9, 0, 0)]
+    [InlineData(false, -9, -14, -4)]
+    public void A_negative_prediction_of_a_count_is_clipped_if_the_model_says_so(bool clips, float predicted, float lower, float upper)
+    {
+        IntervalCalibration fitted = IntervalCalibration.Of(Enumerable.Repeat((3f, 5.0), 200))!;
+
+        Assert.True(fitted.ClipsAtZero);
+        Assert.Equal((lower, upper), (fitted with { ClipsAtZero = clips }).For(0.9)(predicted));
+    }
 }

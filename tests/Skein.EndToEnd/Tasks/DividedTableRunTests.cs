@@ -42,14 +42,13 @@ public sealed class DividedTableRunTests(TrainingRuns runs) : IDisposable
     }
 
     [Theory]
-    [InlineData(2, "")]
-    [InlineData(4, "")]
-    [InlineData(2, " --data-rules 3")]
+    [InlineData(2)]
+    [InlineData(4)]
     [Trait("Duration", "Long")]
-    public async Task Folds_apart_in_teams_or_together_score_every_row_as_one_worker_does(int workers, string rules)
+    public async Task Folds_apart_in_teams_or_together_score_every_row_as_one_worker_does(int workers)
     {
-        JsonElement alone = await TrainAsync($"--max-steps 10 --folds 2{rules}");
-        JsonElement two = await TrainAsync($"--max-steps 10 --folds 2 --workers {workers}{rules}");
+        JsonElement alone = await TrainAsync("--max-steps 10 --folds 2");
+        JsonElement two = await TrainAsync($"--max-steps 10 --folds 2 --workers {workers}");
 
         Assert.Equal(Rows, two.GetProperty("validation").GetProperty("rows").GetInt32());
         Assert.Equal(Auc(alone), Auc(two), 1e-4);

@@ -185,7 +185,6 @@ public sealed class FitWorkerTests(TrainingRuns runs) : IDisposable
     [Theory]
     [InlineData("", 768, 2)]
     [InlineData("--batch-size 32", 32, 1)]
-    [InlineData("--data-rules 3", 384, 1)]
     public async Task The_learning_rate_grows_with_the_root_of_the_batch_that_is_used(string options, int batch, double growth)
     {
         string[] more = options.Split(' ', StringSplitOptions.RemoveEmptyEntries);

@@ -93,8 +93,8 @@ internal sealed class SchemaFederation : FederatedTask
 
     public override bool PoolsScore => Calibration is null;
 
-    public override bool ScoresCompactly => Rules.PoolsCompactScores
-        && recipe is { Score: null, Calibration: null, Learner: null } && Schema.ToTarget().Width <= CompactQuery.MaxBins;
+    public override bool ScoresCompactly =>
+        recipe is { Score: null, Calibration: null, Learner: null } && Schema.ToTarget().Width <= CompactQuery.MaxBins;
 
     public override bool ChoosesRound => PoolsScore && !recipe.KeepsLastRound;
 

@@ -27,7 +27,6 @@ internal static class DetectionFederation
     /// <exception cref="ArgumentException">An option does not suit a detector.</exception>
     public static FederatedRecipe CreateRecipe(DataSchema schema, ImageShape shape, TaskOptions options)
     {
-        ImageFederation.CheckRules(options, ModelTasks.Detection);
         DetectionTask.CheckGroupColumn(options.GroupColumn);
         ResNetWeights? start = options.Pretrained is { } weights ? ResNetWeights.Open(weights) : null;
         string model = start?.Architecture ?? options.Model ?? ImageModels.Cnn;

@@ -29,7 +29,6 @@ internal static class SegmentationFederation
             throw new ArgumentException($"--model {options.Model} cannot segment images: choose {UNet.Model}");
         }
 
-        ImageFederation.CheckRules(options, ModelTasks.Segmentation);
         SegmentationTask.CheckGroupColumn(options.GroupColumn);
         var spec = new SegmenterSpec(ImageFederation.ScaleByConstants(shape), masks.Classes, masks.Neighbors)
         {

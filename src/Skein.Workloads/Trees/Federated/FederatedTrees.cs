@@ -46,7 +46,7 @@ internal sealed class FederatedTrees(TaskOptions options, TreeSettings settings,
     }
 
     public ModelDescription RemoveUnusedValues(ModelDescription description, nn.Module model) =>
-        options.Rules.RemovesUnusedValues ? TreeColumns.RemoveUnusedValues(description, [(TreeModel)model]) : description;
+        TreeColumns.RemoveUnusedValues(description, [(TreeModel)model]);
 
     public IEnumerable<LearnerRound> Fit(nn.Module model, LearnerSite site, IEnumerable<LearnerRound> earlier)
     {
@@ -54,7 +54,7 @@ internal sealed class FederatedTrees(TaskOptions options, TreeSettings settings,
         // Stopping by a metric would exchange the predictions and labels of single rows.
         if (trees.Target.Metric is not null) throw new InvalidDataException("the coordinator asks for a metric, which trees cannot sum");
         TreeSettings own = TreeSettings.Parse(options.Trees, [$"num_threads={site.Threads}", .. options.TreeOption], options.Seed)
-            .Under(options.Rules);
+            .WithScaledCategoryLimits();
         TreeRows stopping = site.Validation is { } heldOut ? new(heldOut, site.ValidationRows) : new(site.Train, []);
         SharedRound[] before = [.. inherited, .. earlier.Select(Read)];
         var training = new TreeRows(site.Train, site.TrainRows) { Groups = site.Groups, MinimumGroups = site.MinimumGroups };
