@@ -95,9 +95,10 @@ def compare_growth(job: list[str], size: str, tokens: int, folder: Path) -> None
     job = [*job, "--context", "16"]
     short = run(*job, "--model-size", size, "--tokens", 1000, "--run-dir", folder / f"{size}-plan")["training_plan"]
     names = ("batch_size", "learning_rate", "warmup_steps", "lr_decay", "weight_decay")
-    values = ",".join(f"{name.replace('_', '-')}={short[name]}" for name in names)
+    config = folder / f"{size}-fixed.json"
+    config.write_text(json.dumps({"resolved": {name.replace("_", "-"): str(short[name]) for name in names}}))
     grown = pretrain(job, size, tokens, folder / f"{size}-grown")
-    fixed = pretrain(job, size, tokens, folder / f"{size}-fixed", "--resolved", values)
+    fixed = pretrain(job, size, tokens, folder / f"{size}-fixed", "--config", str(config))
     change = grown["bits_per_byte"] / fixed["bits_per_byte"] - 1
     print(f"{size}: a batch of {grown['global_batch_size']} instead of {fixed['global_batch_size']} changes the loss by {change:+.1%}")
 

@@ -58,7 +58,9 @@ def write_image_job(folder: Path, model: str, scale: int) -> Job:
         for name, content in files.items():
             (folder / name).mkdir(exist_ok=True)
             content.save(folder / name / f"{index}.png", compress_level=0)
-    choice = ["--task", "segmentation", "--resolved", f"patch={side}"] if model == "unet" else ["--model", model]
+    config = folder.with_suffix(".json")
+    config.write_text(json.dumps({"resolved": {"patch": side}}))
+    choice = ["--task", "segmentation", "--config", str(config)] if model == "unet" else ["--model", model]
     return Job([str(folder), *choice, "--image-size", str(side)], model)
 
 

@@ -6,9 +6,9 @@ namespace Skein.Cli;
 internal static class JobFlags
 {
     private static readonly Dictionary<JobOption, Option> Flags =
-        JobOption.All.ToDictionary(static option => option, static option => Create(option, option.Description));
+        JobOption.Flags.ToDictionary(static option => option, static option => Create(option, option.Description));
 
-    private static readonly Dictionary<JobOption, Option> FederatedFlags = JobOption.All
+    private static readonly Dictionary<JobOption, Option> FederatedFlags = JobOption.Flags
         .Where(static option => option.Declared.FederatedHelp is not null)
         .ToDictionary(static option => option, static option => Create(option, option.Declared.FederatedHelp!));
 
@@ -36,9 +36,11 @@ internal static class JobFlags
         return spec;
     }
 
-    /// <summary>Returns the specification that a parent process has passed to this one, or null.</summary>
-    public static JobSpec? Inherited() =>
-        Environment.GetEnvironmentVariable(JobSpec.Variable) is { Length: > 0 } text ? JobSpec.Parse(text, JobSpec.Variable) : null;
+    /// <summary>Returns the specification that a parent process or <c>skein submit</c> has passed to this one, or null.</summary>
+    public static JobSpec? Inherited() => ReadVariable(JobSpec.Variable) ?? ReadVariable(JobSpec.StoredVariable);
+
+    private static JobSpec? ReadVariable(string name) =>
+        Environment.GetEnvironmentVariable(name) is { Length: > 0 } text ? JobSpec.Parse(text, name) : null;
 
     private static Option Create(JobOption option, string description)
     {

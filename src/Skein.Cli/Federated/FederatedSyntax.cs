@@ -18,7 +18,7 @@ internal static class FederatedSyntax
     /// <summary>Returns the flags of every option that simulations or coordinators accept. They count rounds, not epochs.</summary>
     public static IEnumerable<Option> Flags(Strategies accepting)
     {
-        IEnumerable<Option> flags = JobOption.All
+        IEnumerable<Option> flags = JobOption.Flags
             .Where(option => option.IsFor(accepting) && option.Name is not ("--workload" or "--strategy" or "--epochs"))
             .Select(static option => JobFlags.Federated(option.Name));
         return [WorkloadName, Algorithm, .. flags.Except(CommonOptions.All)];

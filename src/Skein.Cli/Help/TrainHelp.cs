@@ -63,7 +63,7 @@ internal static class TrainHelp
 
     /// <summary>Sorts options into their groups.</summary>
     public static IEnumerable<(string Title, Option[] Options)> Arrange(Option[] options) =>
-        from option in JobOption.All.Select(static known => JobFlags.Get(known.Name)).Intersect(options).Union(options)
+        from option in JobOption.Flags.Select(static known => JobFlags.Get(known.Name)).Intersect(options).Union(options)
         orderby option.Name == "--help"
         group option by GroupOf(option) into section
         orderby section.Key is null, section.Key
@@ -85,7 +85,7 @@ internal static class TrainHelp
     private static HelpPage PutMainFirst(HelpPage page, string task)
     {
         IEnumerable<string> exclusive =
-            from option in JobOption.All
+            from option in JobOption.Flags
             where TaskRegistry.Goals.All(other => other == task || !DataChoice.Accepts(other, option))
             select option.Name;
         HelpSection main = SelectMain(page, FirstOptions.Union(exclusive));

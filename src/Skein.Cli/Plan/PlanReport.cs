@@ -116,18 +116,13 @@ internal sealed record PlanReport(
         return PlanSyntax.FindUntimedOption(spec) is null ? spec with { PlannedStep = Math.Round(prediction.StepSeconds, 6) } : spec;
     }
 
-    /// <summary>Returns the shell command that trains a job, with every default that the plan has resolved from all of its data.</summary>
-    public static string FormatCommand(JobSpec spec, PlanOptions options)
-    {
-        // The defaults of a sample would not suit its corpus.
-        if (options.Planner.IsOfSample) spec = RemoveDefaults(spec, options);
-        return string.Join(' ', ListWords(spec, options).Select(ShellWord.Quote));
-    }
+    /// <summary>Returns the shell command that trains a job.</summary>
+    public static string FormatCommand(JobSpec spec, PlanOptions options) =>
+        string.Join(' ', ListWords(spec, options).Select(ShellWord.Quote));
 
-    /// <summary>Returns the lines of that command for people, without the defaults, which <c>skein train</c> resolves itself.</summary>
+    /// <summary>Returns the lines of that command for people.</summary>
     public static IEnumerable<string> DescribeBest(JobSpec spec, PlanOptions options)
     {
-        spec = RemoveDefaults(spec, options);
         int hosts = Math.Min(options.Hosts, spec.Workers ?? 1);
         if (hosts == 1) return TerminalText.WrapCommand(BestLabel, ListWords(spec, options));
 
@@ -138,19 +133,15 @@ internal sealed record PlanReport(
         return command.Append("without Slurm, start the same job with skein submit ssh or skein submit kubernetes");
     }
 
-    private static JobSpec RemoveDefaults(JobSpec spec, PlanOptions options) =>
-        spec with { Model = options.Given.Model, Resolved = options.Given.Resolved };
-
     private static string[] ListWords(JobSpec spec, PlanOptions options)
     {
         // The job first, then the plan.
         string[] last =
-        [
-            "--workers", "--strategy", "--mesh", "--zero", "--schedule", "--micro-batches", "--gradient-accumulation", "--resolved",
-            "--planned-step",
-        ];
-        IEnumerable<string> flags = JobOption.All.OrderBy(option => Array.IndexOf(last, option.Name))
-            .SelectMany(option => option.ToArguments(spec with { Workload = null }));
+            ["--workers", "--strategy", "--mesh", "--zero", "--schedule", "--micro-batches", "--gradient-accumulation", "--planned-step"];
+        // A default model stays a default, because its name would rule out other choices.
+        JobSpec given = spec with { Workload = null, Model = options.Given.Model };
+        IEnumerable<string> flags = JobOption.Flags.OrderBy(option => Array.IndexOf(last, option.Name))
+            .SelectMany(option => option.ToArguments(given));
         return ["skein", "train", spec.Workload!, .. options.WorkloadArguments, .. flags];
     }
 }

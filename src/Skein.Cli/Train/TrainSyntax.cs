@@ -24,7 +24,7 @@ internal static class TrainSyntax
     public static Symbol[] Symbols { get; } =
     [
         WorkloadName, Config,
-        .. JobFlags.Named(JobOption.All.Select(static option => option.Name).Except(["--workload"])).Except(CommonOptions.All),
+        .. JobFlags.Named(JobOption.Flags.Select(static option => option.Name).Except(["--workload"])).Except(CommonOptions.All),
     ];
 
     /// <summary>Returns the job: the file of <c>--config</c> or the parent process's specification, overridden by the flags.</summary>

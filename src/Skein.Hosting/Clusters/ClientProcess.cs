@@ -51,7 +51,8 @@ internal sealed class ClientProcess : IDisposable
         };
         foreach (string name in start.Environment.Keys.ToArray())
         {
-            bool isOfThisJob = name is "SKEIN_JOB_SECRET" or "SKEIN_JOB_SECRET_FILE" or "SKEIN_JOB_ID" or "SKEIN_JOB_SPEC";
+            bool isOfThisJob = name is "SKEIN_JOB_SECRET" or "SKEIN_JOB_SECRET_FILE" or "SKEIN_JOB_ID" or "SKEIN_JOB_SPEC"
+                or "SKEIN_JOB_STORED";
             if (isOfThisJob || isWithheld?.Invoke(name) == true) start.Environment.Remove(name);
         }
 

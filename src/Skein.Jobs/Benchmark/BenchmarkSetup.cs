@@ -21,7 +21,7 @@ internal sealed record BenchmarkSetup(int Workers, int Gpus = 0, string Precisio
     /// <summary>Whether float16 starts with a loss scale so low that it skips no update, as the reference skips none.</summary>
     public bool AvoidsOverflow { get; init; }
 
-    /// <summary>The value of <c>--resolved</c>, or null.</summary>
+    /// <summary>The job's <see cref="JobSpec.Resolved"/>, or null.</summary>
     public string? Resolved => this switch
     {
         { FusesOperators: false } => "fused-operators=False",

@@ -11,7 +11,7 @@ internal static class ReleasedOptions
     private static readonly string[] OutsideFoldKey =
     [
         .. OutsideDigest, "--strategy", "--pause-at", "--chaos", "--chaos-seed", "--elastic", "--redundancy", "--redundancy-every",
-        "--resolved", "--skip-steps", "--checkpoint-interval", "--resume-from", "--keep", "--keep-every", "--checkpoint-sync", "--grace",
+        "resolved", "--skip-steps", "--checkpoint-interval", "--resume-from", "--keep", "--keep-every", "--checkpoint-sync", "--grace",
         "--s3-endpoint",
     ];
 

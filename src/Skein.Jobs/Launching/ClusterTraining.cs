@@ -6,8 +6,8 @@ namespace Skein.Jobs;
 public static class ClusterTraining
 {
     /// <summary>
-    /// Returns the job that trains a specification. All options go into its arguments, so the nodes need no file, and the back end
-    /// receives the run directory, checkpoint settings, grace period and elastic range.
+    /// Returns the job that trains a specification. All options go into its arguments, and a run's stored values into its environment,
+    /// so the nodes need no file. The back end receives the run directory, checkpoint settings, grace period and elastic range.
     /// </summary>
     /// <param name="job">The nodes, and the program <c>skein</c> with the argument <c>train</c>.</param>
     /// <param name="spec">The training options. Where one is not set, the job's property of the same name applies.</param>
@@ -44,8 +44,9 @@ public static class ClusterTraining
             Arguments =
             [
                 .. job.Arguments, .. spec.Workload is { } data ? [data] : (string[])[],
-                .. JobOption.All.SelectMany(option => option.ToArguments(flags)),
+                .. JobOption.Flags.SelectMany(option => option.ToArguments(flags)),
             ],
+            Environment = AddStoredValues(job.Environment, spec),
             RunDirectory = spec.RunDirectory,
             CheckpointEvery = spec.CheckpointEvery is { } every ? int.CreateSaturating(every) : null,
             Resume = job.Resume || spec.Resume,
@@ -59,5 +60,12 @@ public static class ClusterTraining
         bool IsNew(string[] words) => words is [var name, ..] && !LauncherHas(name);
 
         bool LauncherHas(string name) => job.LaunchOptions.Any(option => option.Split('=')[0] == name);
+    }
+
+    private static IReadOnlyDictionary<string, string> AddStoredValues(IReadOnlyDictionary<string, string> variables, JobSpec spec)
+    {
+        JobSpec stored = spec.Without(JobOption.Flags);
+        if (!JobOption.All.Any(stored.Has)) return variables;
+        return new Dictionary<string, string>(variables) { [JobSpec.StoredVariable] = stored.ToJson().ReplaceLineEndings("") };
     }
 }

@@ -44,9 +44,8 @@ public sealed record PlanCheck(int Steps, double PredictedStepSeconds, double St
 /// of a corpus of that size.
 /// </para>
 /// <para>
-/// If no plan fits, <c>skein plan</c> warns, or exits with 1 if <c>--memory</c> was given. Its JSON has the command of every plan, with the
-/// defaults fixed by <c>--resolved</c> unless the data is a sample. <c>training_plan</c> is the plan of <c>skein train</c> with the same
-/// options.
+/// If no plan fits, <c>skein plan</c> warns, or exits with 1 if <c>--memory</c> was given. Its JSON has the command of every plan.
+/// <c>training_plan</c> is the plan of <c>skein train</c> with the same options.
 /// </para>
 /// </remarks>
 public sealed class JobPlanner
@@ -115,9 +114,6 @@ public sealed class JobPlanner
 
     /// <summary>The number of steps of a language model's fit on the user's data; null for other jobs.</summary>
     public long? Steps => options.Network?.Size.TestSamples is null ? null : ExtendToCorpus(options.Plan).Steps;
-
-    /// <summary>Whether the data counts as a sample of a larger corpus.</summary>
-    internal bool IsOfSample => options.NetworkPlan is not null && options.Size.IsSample;
 
     /// <summary>Whether the data cannot fill a batch, and is not a sample of a corpus. Predictions assume full batches.</summary>
     internal bool HasPartialBatches => options.Size is { Samples: > 0, IsSample: false } && options.Size.Samples < options.Plan.BatchSize;

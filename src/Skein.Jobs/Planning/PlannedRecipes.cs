@@ -32,7 +32,7 @@ internal sealed class PlannedRecipes
     /// <summary>Returns whether a layout cannot run the job's optimizer, and so takes the classic recipe.</summary>
     public bool CostsRecipe(ParallelPlan plan) => Find(plan).NetworkPlan?.Optimizer != alone.NetworkPlan?.Optimizer;
 
-    /// <summary>Returns the value of <c>--resolved</c> for a layout: the job's choices, with that layout's recipe.</summary>
+    /// <summary>Returns the <see cref="JobSpec.Resolved"/> for a layout: the job's choices, with that layout's recipe.</summary>
     public string FormatResolved(ParallelPlan plan)
     {
         if (!CostsRecipe(plan)) return alone.Resolved.Format();

@@ -9,7 +9,7 @@ namespace Skein.Jobs;
 internal static class FinishedJob
 {
     // The file spells out their defaults, so leaving one out changes nothing.
-    private static readonly string[] SpelledOut = ["--workload", "--model", "--set", "--resolved"];
+    private static readonly string[] SpelledOut = ["--workload", "--model", "--set", "resolved"];
 
     /// <summary>Returns the job that has finished in a run directory; null if none has, or its file is damaged.</summary>
     /// <param name="spec">The job that uses the directory now.</param>

@@ -25,7 +25,7 @@ internal sealed record RankOptions(
 {
     private const char DigestMark = '#';
 
-    private static readonly string[] RecipeOptions = [.. PlanArguments.Options, "--model", "--precision", "--lr-schedule", "--resolved"];
+    private static readonly string[] RecipeOptions = [.. PlanArguments.Options, "--model", "--precision", "--lr-schedule", "resolved"];
 
     /// <summary>Identifies the data that the rank has read alone; null before that, and if the ranks read together.</summary>
     public string? Data { get; init; }
@@ -132,7 +132,7 @@ internal sealed record RankOptions(
         bool isServed = job.Strategy.Traits is { HasServers: true, HasGroup: false };
         return option.Name switch
         {
-            "--resolved" => isJoined || job.Resumed is not null,
+            "resolved" => isJoined || job.Resumed is not null,
             "--data-rules" => job.Spec.DataRules is null && (isJoined || job.Resumed is not null),
             "--resume" => isJoined,
             // Only the coordinator knows whether worker 0's limit applies to all workers.

@@ -28,7 +28,7 @@ internal static class ResolvedJob
             }
             catch (UsageException error)
             {
-                throw new UsageException($"--resolved has {name}={value}, but {error.Message}");
+                throw new UsageException($"'resolved' has {name}={value}, but {error.Message}");
             }
         }
     }
@@ -80,6 +80,6 @@ internal static class ResolvedJob
     {
         string[] unused = chosen.FindUnused(spec.Resolved);
         if (unused.Length == 0) return;
-        NoticeLog.Raise(NoticeCode.UnusedOption, $"these values of --resolved do not apply to this job: {string.Join(", ", unused)}");
+        NoticeLog.Raise(NoticeCode.UnusedOption, $"these values of 'resolved' do not apply to this job: {string.Join(", ", unused)}");
     }
 }

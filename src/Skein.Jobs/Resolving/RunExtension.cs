@@ -78,7 +78,7 @@ internal static class RunExtension
         // A scheduled command may name each day's data, and inherit options from the previous model.
         if (job.Spec.InitFrom is not null || changed.Any(option => NamesInput(option, finished))) return;
         // A job may give a part of these lists, which the file has in full.
-        changed = Array.FindAll(changed, static option => option.Name is not ("--set" or "--resolved"));
+        changed = Array.FindAll(changed, static option => option.Name is not ("--set" or "resolved"));
         if (changed.Length == 0 || !WouldDiscardCheckpoints(job, run)) return;
         throw new UsageException(
             $"{job.RunUrl ?? run} has finished with {Show(finished)}, so --resume has no step left for {Show(job.Spec)}: "

@@ -12,7 +12,7 @@ internal static class TaskOptionsOfJob
     public static TaskOptions ToTaskOptions(this JobSpec spec) => new()
     {
         Data = spec.Workload ?? "",
-        Given = [.. from one in JobOption.All where one.ToArguments(spec).Any() select one.Name],
+        Given = [.. from one in JobOption.Flags where one.ToArguments(spec).Any() select one.Name],
         Initial = spec.InitFrom is { } model ? InitialModel.Open(ModelFolder.Find(model)) : null,
         Goal = spec.Task,
         Model = spec.Model,

@@ -8,5 +8,5 @@ internal static class JobBoundary
 
     /// <summary>Returns a boundary at which further properties take precedence.</summary>
     public static LibraryBoundary Create(Func<IEnumerable<OptionProperty>> listOwn) =>
-        new(() => [.. listOwn(), .. JobOption.All.Select(static option => option.Property)]);
+        new(() => [.. listOwn(), .. JobOption.Flags.Select(static option => option.Property)]);
 }

@@ -28,7 +28,7 @@ public sealed class JobOption
            select new JobOption(property, declared),
     ];
 
-    /// <summary>The flag, such as <c>--learning-rate</c>.</summary>
+    /// <summary>The flag, such as <c>--learning-rate</c>; or the key of a value that only a job file has.</summary>
     public string Name => Declared.Name;
 
     /// <summary>The key in a file, such as <c>learning_rate</c>.</summary>
@@ -46,6 +46,9 @@ public sealed class JobOption
     /// <summary>Whether the flag may be written without a value, which is stored as an empty string.</summary>
     public bool ValueIsOptional => Declared.ValueIsOptional;
 
+    /// <summary>The options that have a flag. The others are decisions of Skein, which a run stores in its <c>job.json</c>.</summary>
+    internal static IEnumerable<JobOption> Flags => All.Where(static option => option.HasFlag);
+
     /// <summary>The options that <c>job.json</c> and <see cref="JobSpec.Federated"/> list in a section of their own.</summary>
     internal static IEnumerable<JobOption> FederatedSection => Of(HelpGroup.Federated, HelpGroup.Privacy);
 
@@ -54,6 +57,8 @@ public sealed class JobOption
     /// <summary>The public property. It is named after the flag if the declaration is on an internal one.</summary>
     internal OptionProperty Property =>
         new(Name, property.GetMethod!.IsPublic ? property.Name : CultureInfo.InvariantCulture.TextInfo.ToTitleCase(Key), ValueType);
+
+    internal bool HasFlag => Name.StartsWith("--", StringComparison.Ordinal);
 
     internal bool IsPath => Declared.IsPath;
 
@@ -109,7 +114,7 @@ public sealed class JobOption
     /// <exception cref="UsageException">The strategy is unknown.</exception>
     public bool AppliesTo(string strategy) => IsFor(StrategyTable.Find(strategy).Flag);
 
-    internal static IEnumerable<JobOption> Of(params HelpGroup[] groups) => All.Where(option => groups.Contains(option.Declared.Group));
+    internal static IEnumerable<JobOption> Of(params HelpGroup[] groups) => Flags.Where(option => groups.Contains(option.Declared.Group));
 
     internal static JobOption? FindFederated(string name) => FederatedSection.FirstOrDefault(option => option.Key == KeyOf(name));
 
@@ -144,7 +149,7 @@ public sealed class JobOption
     internal static string KeyOf(string name) => name.TrimStart('-').Replace('-', '_');
 
     /// <summary>Returns the option whose key is most like a misspelt one.</summary>
-    internal static JobOption Nearest(string name) => All.MinBy(option => Spelling.Compare(name, option.Key))!;
+    internal static JobOption Nearest(string name) => Flags.MinBy(option => Spelling.Compare(name, option.Key))!;
 
     /// <summary>Changes a specification in place, so it must be a fresh copy.</summary>
     internal void SetValue(JobSpec spec, object? value)

@@ -6,6 +6,7 @@ namespace Skein.Jobs;
 /// <remarks>
 /// The property is a bool, a string, a list of strings (a repeatable flag), or a nullable int, long, float or double. A nullable
 /// bool is a flag whose false differs from its default. A task names the data options that it accepts itself, in its own folder.
+/// A name without leading dashes declares only a key, for a decision that a run stores.
 /// </remarks>
 [AttributeUsage(AttributeTargets.Property)]
 internal sealed class JobOptionAttribute(HelpGroup group, Effect effect, string name, string? valueName, string description) : Attribute

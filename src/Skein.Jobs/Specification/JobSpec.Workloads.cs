@@ -14,11 +14,10 @@ public sealed partial record JobSpec
 
     /// <summary>
     /// The values that Skein chose for a run or a plan, as <c>NAME=VALUE</c> pairs between commas. They replace the defaults, so that the
-    /// job trains the same model with new data or a later version of Skein. Options override them.
+    /// job trains the same model with new data or a later version of Skein. Options override them. They have no flag.
     /// </summary>
     [JobOption(
-        HelpGroup.JobFiles, Effect.Training, "--resolved", "NAME=VALUE",
-        "Reuse defaults that Skein chose earlier, as job.json and skein plan write them; other options override them",
+        HelpGroup.JobFiles, Effect.Training, "resolved", "NAME=VALUE", "The defaults that Skein chose for a run; options override them",
         JoinsValues = true, For = Strategies.Train, IsKeptByRun = true)]
     public string? Resolved { get; init; }
 }

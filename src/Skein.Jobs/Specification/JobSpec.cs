@@ -14,6 +14,9 @@ public sealed partial record JobSpec
     /// <summary>The environment variable that passes a specification, as JSON, to a <c>skein train</c> process.</summary>
     public const string Variable = "SKEIN_JOB_SPEC";
 
+    /// <summary>The environment variable that passes the values without a flag, as JSON, to the nodes of a cluster.</summary>
+    internal const string StoredVariable = "SKEIN_JOB_STORED";
+
     internal const string FormatName = "skein-job", FederatedKey = "federated";
 
     internal static StoredFormat Format { get; } = new(FormatName, 1);

@@ -20,7 +20,7 @@ internal sealed record BlendRecipe(Candidate[] Candidates, FitSize Size)
         string[] names = resolved.ChooseList("members", Candidate.Choose(preprocessor).Select(static one => one.Name));
         // New data may rule out a stored member.
         Candidate[] members = [.. names.Distinct().Select(Find).Where(candidate => candidate.WhyNot(preprocessor) is null)];
-        if (members is []) throw new ArgumentException("--resolved has no 'members' that suit this table: remove that value");
+        if (members is []) throw new ArgumentException("'resolved' has no 'members' that suit this table: remove that value");
         return new(Array.ConvertAll(members, Resolve), size);
 
         Candidate Resolve(Candidate candidate)
@@ -48,7 +48,7 @@ internal sealed record BlendRecipe(Candidate[] Candidates, FitSize Size)
     ];
 
     private static Candidate Find(string name) => Candidate.All.FirstOrDefault(candidate => candidate.Name == name)
-        ?? throw new ArgumentException($"--resolved has the unknown member '{name}': correct or remove 'members'");
+        ?? throw new ArgumentException($"'resolved' has the unknown member '{name}': correct or remove 'members'");
 }
 
 /// <summary>What the default settings of a member's fit depend on.</summary>

@@ -62,7 +62,7 @@ internal sealed class NetworkCandidate(bool isLinear, JsonObject? sizes = null)
         if (!isValid)
         {
             throw new ArgumentException(
-                $"--resolved has an invalid recipe for {Name}: it needs epochs, a batch size and a learning rate above 0, and either "
+                $"'resolved' has an invalid recipe for {Name}: it needs epochs, a batch size and a learning rate above 0, and either "
                 + "adamw with a weight decay or momentum with none");
         }
 

@@ -35,7 +35,7 @@ internal sealed class TreeCandidate(bool isDeep) : Candidate(isDeep ? "deep-tree
         var settings = new Boosting(
             resolved.Choose($"{Name}-rounds", usual.Rounds), resolved.ChooseList($"{Name}-options", usual.Options),
             resolved.Choose($"{Name}-patience", usual.Patience));
-        if (settings.Rounds == 0) throw new ArgumentException($"--resolved has {Name}-rounds=0: it must be at least 1");
+        if (settings.Rounds == 0) throw new ArgumentException($"'resolved' has {Name}-rounds=0: it must be at least 1");
         settings.Parse(seed: 0).Check(preprocessor.Target, features: null);
         return new TreeCandidate(isDeep) { Settings = settings };
     }

@@ -20,6 +20,6 @@ internal static class TemplateDate
         options.Resolved?.Record(Name, agreed);
         return DateOnly.TryParseExact(agreed, Format, CultureInfo.InvariantCulture, DateTimeStyles.None, out DateOnly date)
             ? date
-            : throw new ArgumentException($"--resolved has the invalid value {Name}={agreed}: write a date such as 2026-01-31");
+            : throw new ArgumentException($"'resolved' has the invalid value {Name}={agreed}: write a date such as 2026-01-31");
     }
 }

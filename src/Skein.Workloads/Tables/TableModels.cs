@@ -180,8 +180,8 @@ public static class TableModels
     {
         int width = resolved.Choose("width", Width);
         int blocks = resolved.Choose("blocks", usualBlocks);
-        if (width is < 1 or > MaxWidth) throw new ArgumentException($"--resolved has width={width}: it must be from 1 to {MaxWidth}");
-        if (blocks > MaxBlocks) throw new ArgumentException($"--resolved has blocks={blocks}: it must be at most {MaxBlocks}");
+        if (width is < 1 or > MaxWidth) throw new ArgumentException($"'resolved' has width={width}: it must be from 1 to {MaxWidth}");
+        if (blocks > MaxBlocks) throw new ArgumentException($"'resolved' has blocks={blocks}: it must be at most {MaxBlocks}");
         return (width, blocks);
     }
 

@@ -121,7 +121,7 @@ internal sealed class TableNetworkTask : RowTask
     {
         if (!options.Rules.ProbesText || options.Initial is not null || options.Resolved.Find(TextFeatures) is not { } name) return null;
         if (TextChoices.TryGetValue(name, out NgramUse use)) return use;
-        throw new ArgumentException($"--resolved has {TextFeatures}={name}; choose one of: {string.Join(", ", TextChoices.Keys)}");
+        throw new ArgumentException($"'resolved' has {TextFeatures}={name}; choose one of: {string.Join(", ", TextChoices.Keys)}");
     }
 
     private static void RecordChoice(TablePreprocessor preprocessor, TaskOptions options)

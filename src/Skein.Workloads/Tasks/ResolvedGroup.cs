@@ -66,7 +66,7 @@ internal sealed class ResolvedGroup(ResolvedValues values, string key, string di
         }
         catch (Exception error) when (error is FormatException or OverflowException)
         {
-            throw new ArgumentException($"--resolved has the invalid value {name}={text}: correct or remove it", error);
+            throw new ArgumentException($"'resolved' has the invalid value {name}={text}: correct or remove it", error);
         }
     }
 }

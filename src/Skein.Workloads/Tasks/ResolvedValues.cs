@@ -53,7 +53,7 @@ internal sealed class ResolvedValues
         foreach (string pair in (text ?? "").Split(',', StringSplitOptions.RemoveEmptyEntries | StringSplitOptions.TrimEntries))
         {
             string[] parts = pair.Split('=', 2);
-            if (parts is not [not "", not ""]) throw new ArgumentException($"--resolved has '{pair}': expected NAME=VALUE");
+            if (parts is not [not "", not ""]) throw new ArgumentException($"'resolved' has '{pair}': expected NAME=VALUE");
             values[parts[0]] = parts[1];
         }
 

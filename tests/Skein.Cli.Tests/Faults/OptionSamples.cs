@@ -74,7 +74,7 @@ internal static class OptionSamples
         new("--precision", "bf16-mixed"), new("--lr-schedule", "linear"), new("--warmup-steps", "6"),
         new("--decay-steps", "9", "--lr-schedule linear"), new("--quantization-aware", "true"), new("--sparsity", "0.5", "--epochs 3"),
         new("--lora", "2"), new("--lora-alpha", "32", Lora), new("--lora-dropout", "0.5", Lora), new("--lora-targets", "up", Lora),
-        new("--lora-trainable", "bias", Lora), new("--init-from", "{earlier}"), new("--resolved", "learning-rate=0.05"),
+        new("--lora-trainable", "bias", Lora), new("--init-from", "{earlier}"), new("resolved", "learning-rate=0.05"),
         new("--trees", "5") { IsRefused = true }, new("--tree-option", "num_leaves=2") { IsRefused = true },
         new("--tf32", "true"), new("--device", "cuda") { Shows = static job => job.Summary!.Device, IsRefused = true },
 

@@ -15,11 +15,11 @@ public sealed class JobSpecTests : IDisposable
     {
         JobSpec spec = JobOption.All.Index().Aggregate(new JobSpec(), static (spec, entry) => spec.With(
             entry.Item.Name, entry.Item.ValueType == typeof(bool) ? "true" : $"{entry.Index + 1}"));
-        string[] flags = [.. JobOption.All.Where(static option => option.Key != "workload").SelectMany(option => option.ToArguments(spec))];
+        string[] flags = [.. JobOption.Flags.Except([JobOption.Get("workload")]).SelectMany(option => option.ToArguments(spec))];
 
         Assert.All(JobOption.All, option => Assert.NotNull(option.ValueIn(spec)));
         Assert.Equal(spec.ToJson(), JobSpec.Parse(spec.ToJson()).ToJson());
-        Assert.Equal(spec.ToJson(), Read([spec.Workload!, .. flags]).ToJson());
+        Assert.Equal(spec.Without(JobOption.All.Except(JobOption.Flags)).ToJson(), Read([spec.Workload!, .. flags]).ToJson());
     }
 
     [Theory]

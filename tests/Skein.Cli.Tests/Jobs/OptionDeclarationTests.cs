@@ -18,7 +18,7 @@ public sealed class OptionDeclarationTests : IDisposable
     public void Dispose() => Directory.Delete(folder, recursive: true);
 
     [Fact]
-    public void Each_flag_and_its_config_key_give_the_same_job_file() => Assert.All(JobOption.All, option =>
+    public void Each_flag_and_its_config_key_give_the_same_job_file() => Assert.All(JobOption.Flags, option =>
     {
         string recorded = JobFileOf(FlagOf(option));
         Assert.Equal(recorded, JobFileOf(ConfigOf([option])));
@@ -36,12 +36,26 @@ public sealed class OptionDeclarationTests : IDisposable
         string hosts = Path.Combine(folder, "hosts");
         await File.WriteAllTextAsync(hosts, "a\n");
         string[] backend = [.. arguments.Split(' ').Select(word => word == "HOSTS" ? hosts : word), "--env", "SKEIN_ENCRYPTION=off"];
-        string[] flags = [.. JobOption.All.SelectMany(FlagOf)];
+        string[] flags = [.. JobOption.Flags.SelectMany(FlagOf)];
 
         string script = await DryRunAsync(backend, flags);
 
-        Assert.Equal(script, await DryRunAsync(backend, ConfigOf(JobOption.All)));
+        Assert.Equal(script, await DryRunAsync(backend, ConfigOf(JobOption.Flags)));
         Assert.All(flags, word => Assert.Matches($"{Regex.Escape(word)}(?![a-z-])", script));
+    }
+
+    [Fact]
+    [Trait("Tier", "Full")]
+    public async Task The_nodes_of_a_cluster_get_the_stored_values_of_a_job_file()
+    {
+        string file = Path.Combine(folder, "job.yaml");
+        await File.WriteAllTextAsync(file, "workload: digits\nresolved: {epochs: 7, batch-size: 48}");
+
+        string script = await DryRunAsync(["slurm"], ["--config", file]);
+
+        string passed = Regex.Match(script, $"export {JobSpec.StoredVariable}='(.*)'").Groups[1].Value;
+        Assert.Equal(new JobSpec { Resolved = "epochs=7,batch-size=48" }, JobSpec.Parse(passed));
+        Assert.NotEmpty(InProcess.Root.Parse(["train", "digits", "--resolved", "epochs=7"]).Errors);
     }
 
     [Fact]

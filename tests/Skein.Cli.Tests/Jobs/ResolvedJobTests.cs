@@ -50,15 +50,14 @@ public sealed class ResolvedJobTests : IDisposable
         var job = new JobSpec { Workload = Name };
         string whole = await TrainAsync(job, "whole");
         await TrainAsync(job with { PauseAt = 0.3 }, "paused");
-        string[] planned = Plan(job);
+        JobSpec planned = new JobPlanner(job).Planned;
 
         current = After;
 
         Assert.NotEqual(whole, await TrainAsync(job, "new"));
         Assert.Equal(whole, await TrainAsync(job with { Resume = true }, "paused"));
         Assert.Equal(whole, await TrainAsync(ReadJob("whole"), "again"));
-        await InProcess.SucceedsAsync([.. planned, "--run-dir", PathOf("planned")]);
-        Assert.Equal(whole, TrainSummary.Read(PathOf("planned"))!.ParameterChecksum);
+        Assert.Equal(whole, await TrainAsync(planned, "planned"));
     }
 
     [Theory]
@@ -195,23 +194,23 @@ public sealed class ResolvedJobTests : IDisposable
     public async Task A_blends_network_keeps_its_sizes_in_the_model_folder_and_when_it_is_continued()
     {
         JobSpec job = CreateTableJob() with { Model = "auto", Resolved = "members=mlp,mlp-epochs=1" };
-        string first = await TrainAsync(job.With("--resolved", "width=8"), "first");
+        string first = await TrainAsync(job.With("resolved", "width=8"), "first");
         await TrainAsync(job with { InitFrom = PathOf("first") }, "continued");
 
         using var continued = TrainedModel.Load(PathOf("continued"));
 
         Assert.Equal(first, JobFederation.ChecksumOf(PathOf("first")));
-        Assert.NotEqual(first, await TrainAsync(job.With("--resolved", "width=8,mlp-learning-rate=0.1"), "faster"));
+        Assert.NotEqual(first, await TrainAsync(job.With("resolved", "width=8,mlp-learning-rate=0.1"), "faster"));
         Assert.All(((BlendModel)continued.Module).Members, static one => Assert.Equal(8, one.Model.state_dict()["layers.1.bias"].numel()));
     }
 
     [Theory]
-    [InlineData("members=forest", "--resolved…'forest'…")]
-    [InlineData("width=0", "--resolved…width=0…")]
-    [InlineData("mlp-optimizer=sgd", "--resolved…mlp…")]
-    [InlineData("trees-rounds=0", "--resolved…trees-rounds=0…")]
+    [InlineData("members=forest", "'resolved'…'forest'…")]
+    [InlineData("width=0", "'resolved'…width=0…")]
+    [InlineData("mlp-optimizer=sgd", "'resolved'…mlp…")]
+    [InlineData("trees-rounds=0", "'resolved'…trees-rounds=0…")]
     public Task A_bad_value_of_a_blend_is_refused(string value, string message) => InProcess.RefusesAsync(
-        message, "train", TaskSamples.Table(folder), "--target", "label", "--model", "auto", "--resolved", value);
+        message, "train", TaskSamples.Table(folder), "--target", "label", "--model", "auto", "--config", WriteConfig(value));
 
     [Theory]
     [InlineData("epochs=5,batch-size=768", true)]
@@ -295,11 +294,12 @@ public sealed class ResolvedJobTests : IDisposable
     }
 
     [Theory]
-    [InlineData("epochs", "--resolved has 'epochs'…")]
-    [InlineData("learning-rate=-1", "--resolved has learning-rate=-1…")]
-    [InlineData("epochs=none", "--resolved…epochs=none…")]
+    [InlineData("epochs", "'resolved' has 'epochs'…")]
+    [InlineData("learning-rate=-1", "'resolved' has learning-rate=-1…")]
+    [InlineData("epochs=none", "'resolved'…epochs=none…")]
     [InlineData("lr-decay=steep", "…'steep'…cosine…")]
-    public Task A_bad_value_is_refused(string value, string message) => InProcess.RefusesAsync(message, "train", "--resolved", value);
+    public Task A_bad_value_is_refused(string value, string message) =>
+        InProcess.RefusesAsync(message, "train", "--config", WriteConfig(value));
 
     [Fact]
     public void A_planned_default_batch_need_not_divide_among_the_workers()
@@ -356,7 +356,7 @@ public sealed class ResolvedJobTests : IDisposable
     internal static string[] Plan(JobSpec job)
     {
         JobSpec flags = job with { Workload = null, RunDirectory = null };
-        var parsed = InProcess.Root.Parse(["plan", job.Workload!, .. JobOption.All.SelectMany(option => option.ToArguments(flags))]);
+        var parsed = InProcess.Root.Parse(["plan", job.Workload!, .. JobOption.Flags.SelectMany(option => option.ToArguments(flags))]);
         Assert.Empty(parsed.Errors);
         PlanOptions options = PlanSyntax.Read(parsed);
         string command = PlanReport.FormatCommand(options.Planner.Planned, options);
@@ -364,6 +364,12 @@ public sealed class ResolvedJobTests : IDisposable
     }
 
     private JobSpec CreateTableJob() => new() { Workload = TaskSamples.Table(folder), Target = "label", MaxSteps = 3 };
+
+    private string WriteConfig(string resolved)
+    {
+        File.WriteAllText(PathOf("config.yaml"), $"resolved: {resolved}");
+        return PathOf("config.yaml");
+    }
 
     private JobSpec ReadJob(string run) => JobSpec.Load(PathOf($"{run}/job.json"));
 

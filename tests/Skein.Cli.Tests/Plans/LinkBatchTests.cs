@@ -94,17 +94,23 @@ public sealed class LinkBatchTests : IDisposable
         Assert.InRange(plan.Steps!.Value, expected - 1, 1.1 * expected);
     }
 
-    [Theory]
-    [InlineData("fashion-mnist", null)]
-    [InlineData("language-model", 300L * 48)]
-    public void The_options_of_the_plan_repeat_it_without_the_link(string workload, long? budget)
+    [Fact]
+    public void A_budget_that_no_option_can_repeat_prints_no_options()
     {
-        JobSpec job = Job with { Workload = workload };
+        TrainingPlan plan = Enlarge(Job with { Workload = "language-model" }).Plan;
+
+        Assert.Equal(300L * 48, plan.SampleBudget);
+        Assert.Empty(plan.Arguments);
+    }
+
+    [Fact]
+    public void The_options_of_the_plan_repeat_it_without_the_link()
+    {
+        JobSpec job = Job with { Workload = "fashion-mnist" };
         TrainingPlan plan = Enlarge(job).Plan;
 
         TrainingPlan byHand = Planned.Resolve((job with { Strategy = "ddp" }).WithOptions(string.Join(' ', plan.Arguments)), Ranks).Plan;
 
-        Assert.All([plan, byHand], one => Assert.Equal(budget, one.SampleBudget));
         Assert.Equal(Describe(plan), Describe(byHand));
     }
 
@@ -128,7 +134,7 @@ public sealed class LinkBatchTests : IDisposable
     [InlineData("--batch-size 384", false)]
     [InlineData("--optimizer muon --learning-rate 0.01", false)]
     [InlineData("--optimizer adamw", false)]
-    [InlineData("--resolved defaults=released", false)]
+    [InlineData("resolved defaults=released", false)]
     public void Only_a_default_batch_of_a_new_run_with_Muon_follows_the_link(string options, bool follows) =>
         Assert.Equal(follows, LinkBatchChoice.MayChoose(Planned.Resolve(Job.WithOptions(options), Ranks)));
 

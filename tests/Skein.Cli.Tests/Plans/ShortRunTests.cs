@@ -12,7 +12,7 @@ public sealed class ShortRunTests
     [InlineData("--epochs 5", 400)]
     [InlineData("--warmup-steps 400", 400)]
     [InlineData("--lr-schedule cosine --decay-steps 50", 5)]
-    [InlineData("--resolved defaults=released", 400)]
+    [InlineData("resolved defaults=released", 400)]
     public void A_default_that_would_outlast_the_run_takes_a_tenth_of_it(string options, int expected) =>
         Assert.Equal(expected, Planned.Resolve(Job.WithOptions(options)).Plan.WarmupSteps);
 

@@ -36,7 +36,7 @@ public sealed class LibraryMessageTests : IDisposable
     [Fact]
     public void Every_flag_becomes_a_public_property()
     {
-        Assert.All(JobOption.All, static option => Assert.NotNull(typeof(JobSpec).GetProperty(JobBoundary.OfSpec.Reword(option.Name))));
+        Assert.All(JobOption.Flags, static flag => Assert.NotNull(typeof(JobSpec).GetProperty(JobBoundary.OfSpec.Reword(flag.Name))));
         Assert.All(
             PredictionBoundary.ListOfTraining(),
             static copy => Assert.Equal(JobOption.Get(copy.Flag).Property, copy with { Name = copy.Name["JobSpec.".Length..] }));

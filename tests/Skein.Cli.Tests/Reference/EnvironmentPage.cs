@@ -116,6 +116,7 @@ internal static class EnvironmentPage
             new("SKEIN_JOB_ID", "An identifier that separates jobs which share a Redis server."),
             new("SKEIN_RUN_DIR", "The [run directory](stored-formats.md)."),
             new("SKEIN_JOB_SPEC", "The job's specification as JSON. A `skein train` without `--config` reads it, as its workers do."),
+            new("SKEIN_JOB_STORED", "The values of a `--config` file that have no flag, which `skein submit` passes to the nodes."),
             new("SKEIN_CHECKPOINT_DIR SKEIN_CHECKPOINT_EVERY SKEIN_CHECKPOINT_INTERVAL SKEIN_CHECKPOINT_KEEP SKEIN_RESUME", """
                 The launcher's [checkpoint options](../operate/failures.md). They apply to `skein train`, and to a `Trainer` or
                 `DistributedLoop` that has no checkpoint options of its own. `SKEIN_RESUME=1` resumes.

@@ -92,7 +92,7 @@ public sealed partial class StrategyOptionTests
     private static ValidatedJob Resolve(ParseResult parsed, int worldSize) => JobResolver.Validate(TrainSyntax.Read(parsed), worldSize);
 
     private static IEnumerable<Option> OptionsOfOthers(string strategy) =>
-        JobFlags.Named(JobOption.All.Where(option => !option.AppliesTo(strategy)).Select(static option => option.Name));
+        JobFlags.Named(JobOption.Flags.Where(option => !option.AppliesTo(strategy)).Select(static option => option.Name));
 
     private static string[] Shown(params string[] arguments) =>
         [.. Help(arguments).Split('\n').SelectMany(static line => Option().Matches(line)).Select(static match => match.Value)];

@@ -52,9 +52,11 @@ public sealed class AutoTests : IDisposable
         string Test(int flip) =>
             Write("a,b,y", 20, row => $"{row}.5,{row % 2 * 900}.5,{(row % 2 == flip ? "same" : "other")}", $"{flip}.csv");
 
-        JsonElement right = await TrainAsync(data, "--test-data", Test(0), "--max-steps", "3", "--resolved", FewTrees);
+        string config = TaskSamples.Lines(folder, "job.yaml", [$"resolved: {FewTrees}"]);
+
+        JsonElement right = await TrainAsync(data, "--test-data", Test(0), "--max-steps", "3", "--config", config);
         Directory.Delete(Run, recursive: true);
-        JsonElement wrong = await TrainAsync(data, "--test-data", Test(1), "--max-steps", "3", "--resolved", FewTrees);
+        JsonElement wrong = await TrainAsync(data, "--test-data", Test(1), "--max-steps", "3", "--config", config);
 
         Assert.Equal(right.GetProperty("parameter_checksum").GetString(), wrong.GetProperty("parameter_checksum").GetString());
         Assert.Equal((1.0, 0.0), (AucOf(right), AucOf(wrong)));

@@ -298,7 +298,10 @@ public sealed class CommonTaskTests(CommonTaskTests.Runs runs) : IClassFixture<C
     public async Task The_planned_command_repeats_the_run(string task)
     {
         (JobSpec job, TrainSummary run) = await runs.OfAsync(task);
-        JsonElement planned = await NewTaskTests.JsonAsync([.. ResolvedJobTests.Plan(job), "--run-dir", runs.PathOf(task, "planned")]);
+        string config = runs.PathOf(task, "recipe.json");
+        new JobSpec { Resolved = job.Resolved }.Save(config);
+        JsonElement planned = await NewTaskTests.JsonAsync(
+            [.. ResolvedJobTests.Plan(job), "--config", config, "--run-dir", runs.PathOf(task, "planned")]);
         Assert.Equal(run.ParameterChecksum, planned.GetProperty("parameter_checksum").GetString());
     }
 

@@ -49,7 +49,7 @@ public sealed class PretrainingTests : IDisposable
     [InlineData("--tokenizer gpt2", "gpt-tiny")]
     [InlineData("--model gpt-small", "gpt-small")]
     [InlineData("--data-rules 5", "gpt-tiny")]
-    [InlineData("--resolved model=gpt-tiny", "gpt-tiny")]
+    [InlineData("resolved model=gpt-tiny", "gpt-tiny")]
     [InlineData("--lora 2", "gpt-tiny")]
     public void A_built_in_model_remains_for_the_jobs_that_need_one(string options, string model) =>
         Assert.Equal(model, JobResolver.ValidateToRun(CreateJob(options)).Model);

@@ -8,7 +8,7 @@ namespace Skein.Cli.Tests;
 public sealed class StoredValueTests : IDisposable
 {
     private const string Stumps = "--model trees --trees 3 --tree-option num_leaves=2";
-    private const string Blend = "--model auto --resolved members=trees,trees-rounds=3,trees-options=num_leaves=2";
+    private const string Blend = "--model auto --config";
 
     // A part of each column's values. That of a date is in seconds since 1970.
     private static readonly Dictionary<string, string> Planted = new()
@@ -29,13 +29,14 @@ public sealed class StoredValueTests : IDisposable
     [Theory]
     [InlineData($"--target y {Stumps} --ignore secret,z --group-column customer", "", "x y")]
     [InlineData("--target y --model linear --epochs 1 --ignore secret,z --group-column customer", "born mail remark salary", "x y")]
-    [InlineData($"--target y {Blend} --ignore secret,customer,z", "", "x y")]
+    [InlineData($"--target y --ignore secret,customer,z {Blend}", "", "x y")]
     [InlineData("--task anomaly --epochs 1 --ignore secret,customer,y,z", "mail salary", "x")]
     [InlineData("--task recommend --user-column customer --item-column mail --factors 2 --iterations 1", "mail", "")]
     [InlineData("--task forecast --target y --time-column born --frequency week --horizon 2 --trees 3", "", "born y")]
     public async Task Files_hold_only_the_columns_that_the_export_names(string options, string planted, string others)
     {
-        await TrainAsync(options, "run");
+        string config = TaskSamples.Lines(folder, "job.yaml", ["resolved: members=trees,trees-rounds=3,trees-options=num_leaves=2"]);
+        await TrainAsync(options, "run", options.EndsWith(Blend, StringComparison.Ordinal) ? [config] : []);
 
         JsonElement export = await NewTaskTests.JsonAsync("export", At("run"), "--output", At("export.onnx"));
 

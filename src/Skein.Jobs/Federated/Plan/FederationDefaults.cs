@@ -23,7 +23,7 @@ internal sealed record FederationDefaults(int Rounds, string Strategy, double? P
     public static FederationDefaults Choose(ResolvedGroup resolved, string? strategy, FederationDefaults usual, int headLayers)
     {
         int rounds = resolved.Choose("rounds", usual.Rounds);
-        if (rounds == 0) throw new ArgumentException("--resolved has rounds=0: remove it, and pass --rounds 0 to score a model");
+        if (rounds == 0) throw new ArgumentException("'resolved' has rounds=0: remove it, and pass --rounds 0 to score a model");
         string usualStrategy = resolved.Choose("aggregation", usual.Strategy);
         double? parameter = AlgorithmChoice.ChooseParameter(strategy ?? usualStrategy, resolved, usual.Parameter, headLayers);
         return new(rounds, usualStrategy, parameter);

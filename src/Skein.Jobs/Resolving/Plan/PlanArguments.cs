@@ -30,10 +30,9 @@ internal static class PlanArguments
             WeightDecay = layout.ServerWeightDecay is null ? plan.WeightDecay : null,
             MaxGradientNorm = plan.MaxGradientNorm,
         };
-        string[] arguments = Format(values, Options, spec);
         // A larger --batch-size alone would keep the steps of a recipe's budget, instead of its samples.
-        bool needsRecipeBatch = plan is { Choice.IsEnlarged: true, SampleBudget: not null } && spec is { Tokens: null, Resolved: null };
-        return needsRecipeBatch ? [.. arguments, "--resolved", $"batch-size={plan.Choice!.Recipe.Settings.BatchSize}"] : arguments;
+        bool needsJobFile = plan is { Choice.IsEnlarged: true, SampleBudget: not null } && spec is { Tokens: null, Resolved: null };
+        return needsJobFile ? [] : Format(values, Options, spec);
     }
 
     /// <summary>Returns the same for a federation, whose epochs are those of a client's round.</summary>

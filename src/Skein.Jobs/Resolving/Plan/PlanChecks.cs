@@ -15,7 +15,7 @@ internal static class PlanChecks
         CheckShares(job, job.Strategy.DescribeLayout(job.WorldSize).DataWorkers);
     }
 
-    /// <summary>Checks a recipe, which may come from a registered workload or from <c>--resolved</c>.</summary>
+    /// <summary>Checks a recipe, which may come from a registered workload or from a job file.</summary>
     /// <exception cref="UsageException">A value that no option replaces is invalid.</exception>
     public static void CheckRecipe(ValidatedJob job, Hyperparameters recipe)
     {

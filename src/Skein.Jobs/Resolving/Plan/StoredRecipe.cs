@@ -112,7 +112,7 @@ internal sealed class StoredRecipe
     private Func<long, long, double>? ResolveDecay(Func<long, long, double>? usual)
     {
         string name = stored.Choose("lr-decay", NameDecay(usual));
-        return name == CustomDecay ? usual : Recipe.Decays[Usage.OneOf("lr-decay of --resolved", name, Recipe.Decays.Keys)];
+        return name == CustomDecay ? usual : Recipe.Decays[Usage.OneOf("lr-decay of 'resolved'", name, Recipe.Decays.Keys)];
     }
 
     private static string?[] ListConditions(ValidatedJob job)

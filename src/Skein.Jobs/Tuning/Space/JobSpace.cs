@@ -10,7 +10,7 @@ internal static class JobSpace
 
     // With other data or another target, the trials' values would not be comparable.
     private static readonly string[] Fixed =
-        ["--workload", "--target", "--task", "--test-data", "--validation-split", "--validation-metrics", "--weight-column", "--resolved"];
+        ["--workload", "--target", "--task", "--test-data", "--validation-split", "--validation-metrics", "--weight-column"];
 
     /// <summary>Returns the space with whole numbers for the options that need them, as in <c>batch-size=log(16,256)</c>.</summary>
     /// <exception cref="UsageException">A parameter is not an option that can be tuned.</exception>
@@ -24,7 +24,7 @@ internal static class JobSpace
             return Usage.Of(() => TaskRegistry.All.Any(task => task.IsWholeNumber(parameter) == true)) ? Whole(dimension) : dimension;
         }
 
-        JobOption option = JobOption.Find(dimension.Name) ?? throw new UsageException(
+        JobOption option = JobOption.Find(dimension.Name) is { HasFlag: true } found ? found : throw new UsageException(
             $"--space has '{dimension.Name}', which is not an option of skein train; did you mean "
             + $"'{JobOption.Nearest(dimension.Name).Name[2..]}'?");
         if (!option.IsRecorded || Fixed.Contains(option.Name))
