@@ -59,7 +59,7 @@ public sealed partial class EdgeClient
 
     private async Task TakePartOnceAsync(Visit visit, CancellationToken cancellationToken)
     {
-        var data = new LocalData(options.Data, records, connection.Logger);
+        var data = new LocalData(options.Data, options.Encoding, records, connection.Logger);
         bool hasRows = HasRows(data);
         served.SkipsOversized = hasRows;
 

@@ -36,7 +36,11 @@ public sealed partial class EdgeClient : IDisposable
     {
         ArgumentNullException.ThrowIfNull(connection);
         (this.connection, this.options) = (connection, options ??= new());
-        foreach (string path in new[] { options.Data, options.TestData }.OfType<string>()) _ = Rows.ReadCsv(path, batchSize: 1).Any();
+        foreach (string path in new[] { options.Data, options.TestData }.OfType<string>())
+        {
+            _ = Rows.ReadCsv(path, options.Encoding, batchSize: 1).Any();
+        }
+
         served = new DeviceModel(connection.StateDirectory, LargestDownload, connection.Logger);
         device = new DeviceClient(connection with { Subscriber = served, CheckRowPrivacy = OnnxTrainer.RefuseSamplePrivacy });
         try
@@ -117,7 +121,7 @@ public sealed partial class EdgeClient : IDisposable
     public async Task<int> RunAsync(CancellationToken cancellationToken = default)
     {
         using var call = new ExclusiveCall(this);
-        var data = new LocalData(options.Data, records, connection.Logger);
+        var data = new LocalData(options.Data, options.Encoding, records, connection.Logger);
         await WaitForDataAsync(data, cancellationToken).ConfigureAwait(false);
         return await device.FollowRunsAsync(run => TrainAsync(run, data, cancellationToken), cancellationToken).ConfigureAwait(false);
     }
@@ -202,7 +206,7 @@ public sealed partial class EdgeClient : IDisposable
         if (JobSchema.Find(run) is not { } schema) return;
         foreach (string file in files)
         {
-            await Task.Run(() => FileCheck.Run(schema, file, cancellationToken), cancellationToken).ConfigureAwait(false);
+            await Task.Run(() => FileCheck.Run(schema, file, options.Encoding, cancellationToken), cancellationToken).ConfigureAwait(false);
         }
     }
 

@@ -13,6 +13,9 @@ public sealed record EdgeOptions
     /// </summary>
     public string? TestData { get; init; }
 
+    /// <summary>The encoding of those files unless they have a byte order mark, such as <c>windows-1250</c>. Default null: UTF-8.</summary>
+    public string? Encoding { get; init; }
+
     /// <summary>The most threads that compute at once, 1 or more. Default 1.</summary>
     public int Threads
     {

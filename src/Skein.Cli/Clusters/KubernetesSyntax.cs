@@ -85,8 +85,7 @@ internal static class KubernetesSyntax
         if (value is null || value.TrimStart().StartsWith('{')) return value;
         try
         {
-            using var reader = new StreamReader(new MemoryStream(BoundedFile.ReadAllBytes(value, TemplateSizeLimit)));
-            return reader.ReadToEnd();
+            return BoundedFile.ReadText(value, TemplateSizeLimit);
         }
         catch (Exception error) when (error is IOException or UnauthorizedAccessException or InvalidDataException or ArgumentException)
         {

@@ -22,7 +22,7 @@ internal sealed class CsvDialect
     // Each is null if the settings leave no question.
     private readonly Lazy<bool>? isUnquoted, usesBackslash;
 
-    /// <param name="open">Opens the file's text as <see cref="TextInput"/> does.</param>
+    /// <param name="open">Opens the file's text, in an encoding that extends ASCII.</param>
     /// <param name="separator">The field separator.</param>
     /// <param name="settings">Has the user's choices.</param>
     public CsvDialect(Func<Stream> open, char separator, CsvSettings settings)
@@ -102,7 +102,6 @@ internal sealed class CsvDialect
                 filled += stream.ReadAtLeast(buffer.AsSpan(filled..size), size - filled, throwOnEndOfStream: false);
                 bool endsFile = filled < size;
                 ReadOnlySpan<byte> sample = buffer.AsSpan(0, filled);
-                if (sample.StartsWith("\uFEFF"u8)) sample = sample[3..];
                 if (!endsFile) sample = sample[..(sample.LastIndexOfAny("\r\n"u8) + 1)];
                 (bool answer, int quotes) = weigh(sample, endsFile);
                 if (endsFile || quotes >= EnoughQuotes || size == LongSample) return answer;

@@ -18,16 +18,16 @@ public sealed class CsvReader : IDisposable
     private (int Start, int Length)[] cells = ArrayPool<(int, int)>.Shared.Rent(1024);
     private char[] text = ArrayPool<char>.Shared.Rent(1);
 
-    /// <summary>Takes ownership of <paramref name="stream"/>, and detects the separator and encoding unless they are given.</summary>
-    public CsvReader(Stream stream, string name, char? separator = null, string? encoding = null)
-        : this(stream, name, new CsvSettings { Separator = separator, Encoding = encoding, SkipsDialectDetection = true })
+    /// <summary>Takes ownership of <paramref name="stream"/>, and detects the separator unless it is given.</summary>
+    public CsvReader(Stream stream, string name, char? separator = null)
+        : this(stream, name, new CsvSettings { Separator = separator, SkipsDialectDetection = true })
     {
     }
 
     /// <summary>Prefers the separator of a model's training data to detection, if the first line has it.</summary>
     internal CsvReader(Stream stream, string name, CsvSettings settings)
     {
-        Blocks = new(stream, name, settings.Encoding, decodesLate: true) { IsolatesRows = settings.IsolatesRows };
+        Blocks = new(stream, name, settings.Decoding);
         ReadOnlySpan<byte> head = settings.Separator is null ? Blocks.Peek() : default;
         if (settings.IsolatesRows) head = TakeFirstLine(head.TrimStart("\r\n"u8));
         char? trained = settings.Trained?.Separator;

@@ -1,3 +1,5 @@
+using Skein.Core;
+
 namespace Skein.Data.Csv;
 
 /// <summary>The choices that a user or a model makes for reading a CSV file. Null detects a property.</summary>
@@ -13,7 +15,7 @@ internal sealed record CsvSettings
     /// <summary>Whether a file has <see cref="QuoteStyle.Default"/> unless another style is given, as under data rules 1 to 3.</summary>
     public bool SkipsDialectDetection { get; init; }
 
-    public string? Encoding { get; init; }
+    public TextDecoding Decoding { get; init; } = TextDecoding.WithoutOption;
 
     public bool? HasHeader { get; init; }
 
@@ -80,7 +82,7 @@ internal sealed class CsvSource
         }
 
         CsvDialect? ofTable = settings.Table?.FindDialect(reader.Separator, settings);
-        dialect = new(() => TextInput.Open(open(), name, settings.Encoding), reader.Separator, settings) { Table = ofTable };
+        dialect = new(() => TextInput.Open(open(), name, settings.Decoding).OpenBytes(), reader.Separator, settings) { Table = ofTable };
         reader.Blocks.Dialect = dialect;
         this.notify = notify;
         (this.open, this.name, this.settings) = (open, name, settings with { Separator = reader.Separator });

@@ -40,7 +40,7 @@ internal sealed class QuoteEvidence
         for (int at = 0; text[at..].IndexOf((byte)style.Quote) is >= 0 and var gap; at++)
         {
             at += gap;
-            if (!QuoteStyle.StartsField(text, 0, at, separator))
+            if (!QuoteStyle.StartsField(text, at, separator))
             {
                 evidence.bare++;
                 continue;

@@ -15,12 +15,12 @@ internal readonly record struct QuoteStyle(char Quote, char? Escape = null)
     /// <summary>Whether quotes are escaped by another character, which then escapes itself too.</summary>
     public bool HasEscape => Escape is { } escape && escape != Quote;
 
-    /// <summary>Returns whether only spaces precede a position in its field. The first field begins at <paramref name="start"/>.</summary>
-    public static bool StartsField(ReadOnlySpan<byte> text, int start, int position, char separator)
+    /// <summary>Returns whether only spaces precede a position in its field.</summary>
+    public static bool StartsField(ReadOnlySpan<byte> text, int position, char separator)
     {
         int before = position - 1;
         while (separator != ' ' && before >= 0 && text[before] == ' ') before--;
-        return before < start || text[before] == separator || text[before] is 10 or 13;
+        return before < 0 || text[before] == separator || text[before] is 10 or 13;
     }
 
     /// <summary>Returns the position of the first unescaped quote after an opening one, or -1.</summary>

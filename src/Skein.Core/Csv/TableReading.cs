@@ -21,7 +21,7 @@ internal sealed partial record TableReading
     /// <summary>The values of <c>--missing</c>.</summary>
     public IReadOnlyList<string>? Missing { get; init; }
 
-    /// <summary>The value of <c>--encoding</c>.</summary>
+    /// <summary>The value of <c>--encoding</c>, which is suggested for new data that is not UTF-8.</summary>
     public string? Encoding { get; init; }
 
     /// <summary>The value of <c>--separator</c>.</summary>

@@ -1,7 +1,7 @@
 using System.Buffers;
 using System.ComponentModel;
 using System.Text;
-using System.Text.RegularExpressions;
+using Skein.Core;
 using Skein.Core.Video;
 
 namespace Skein.Data.Csv;
@@ -11,7 +11,7 @@ namespace Skein.Data.Csv;
 /// Blocks end with the last record before a multiple of 256 KiB, so readers that start at different records soon have the same blocks.
 /// </remarks>
 [EditorBrowsable(EditorBrowsableState.Never)]
-public sealed partial class TextBlocks : IDisposable
+public sealed class TextBlocks : IDisposable
 {
     /// <summary>The limit for one row, and so for one cell, in bytes.</summary>
     public const int MaxRowBytes = 8 << 20;
@@ -22,35 +22,30 @@ public sealed partial class TextBlocks : IDisposable
     private const int BlockBytes = 256 << 10, LeadBytes = 32 << 10;
     private readonly Stream stream;
     private readonly string name;
-    private readonly Encoding? late;
+    private readonly EncodedText encoded;
     private readonly List<(int At, char Mask)> masks = [];
     private byte[] buffer = ArrayPool<byte>.Shared.Rent(BlockBytes);
     private int filled, length;
 
-    /// <summary>Takes ownership of <paramref name="stream"/>, which may be compressed with gzip or encoded in UTF-16.</summary>
-    public TextBlocks(Stream stream, string name, string? encoding) : this(stream, name, encoding, decodesLate: false)
+    /// <summary>Takes ownership of <paramref name="stream"/>, which may be compressed with gzip.</summary>
+    internal TextBlocks(Stream stream, string name, TextDecoding decoding)
     {
-    }
-
-    /// <summary>Can leave UTF-8 and the single-byte extensions of ASCII to <see cref="Decode"/>, so that the file stays seekable.</summary>
-    internal TextBlocks(Stream stream, string name, string? encoding, bool decodesLate)
-    {
-        Encoding? named = decodesLate && encoding is not null ? FindEncoding(encoding) : null;
-        if (named is UTF8Encoding or { IsSingleByte: true } && named.GetString("\n\",;|\\"u8) == "\n\",;|\\") late = named;
-        (this.stream, this.name) = (TextInput.Open(stream, name, late is null ? encoding : null), name);
+        encoded = TextInput.Open(stream, name, decoding);
+        this.stream = encoded.OpenBytes();
+        this.name = name;
     }
 
     /// <summary>Whether <see cref="Seek"/> is supported.</summary>
     public bool CanSeek => stream.CanSeek;
 
-    /// <summary>The current block's offset in the file.</summary>
+    /// <summary>The current block's offset in the file, after any byte order mark.</summary>
     public long Offset { get; private set; }
 
     /// <summary>The number of the current block's first line.</summary>
     public long Line { get; private set; } = 1;
 
-    /// <summary>The current block, without a byte order mark.</summary>
-    public ReadOnlyMemory<byte> Bytes => buffer.AsMemory(Start..length);
+    /// <summary>The current block, whose encoding extends ASCII.</summary>
+    public ReadOnlyMemory<byte> Bytes => buffer.AsMemory(0, length);
 
     /// <summary>The number of the first line after the current block.</summary>
     internal long NextLine { get; private set; } = 1;
@@ -66,9 +61,6 @@ public sealed partial class TextBlocks : IDisposable
     /// <summary>The current block's quoting. Another quote character has changed places with the double quote in its bytes.</summary>
     internal QuoteStyle Style { get; private set; } = QuoteStyle.Default;
 
-    /// <summary>Whether a block that is not UTF-8 is refused, because one row would choose the encoding of the others.</summary>
-    internal bool IsolatesRows { get; init; }
-
     internal bool HasMasks => masks.Count > 0 || Style.Quote == QuoteStyle.NoQuote;
 
     internal bool HasUnclosedQuote => masks.Exists(static mask => mask.Mask == UnclosedQuote);
@@ -76,28 +68,9 @@ public sealed partial class TextBlocks : IDisposable
     /// <summary>Whether the current block ends the file.</summary>
     internal bool IsLast { get; private set; }
 
-    private int Start => buffer.AsSpan(0, filled).StartsWith("\uFEFF"u8) ? 3 : 0;
-
-    /// <summary>Returns the encoding with a standard or Python name, such as <c>windows-1252</c> or <c>cp1252</c>; or null.</summary>
-    public static Encoding? FindEncoding(string name)
-    {
-        ArgumentNullException.ThrowIfNull(name);
-        name = name.ToLowerInvariant() switch { "utf8" or "utf-8-sig" => "utf-8", "latin-1" => "latin1", var other => other };
-        EncodingProvider pages = CodePagesEncodingProvider.Instance;
-        try
-        {
-            return (name is ['c', 'p', .. var digits] && ushort.TryParse(digits, out ushort page) ? pages.GetEncoding(page) : null)
-                ?? pages.GetEncoding(name) ?? Encoding.GetEncoding(name);
-        }
-        catch (Exception error) when (error is ArgumentException or NotSupportedException)
-        {
-            return null;
-        }
-    }
-
     /// <summary>Continues at a block whose <see cref="Offset"/> and <see cref="Line"/> were recorded earlier.</summary>
     public void Seek(long offset, long line) =>
-        (stream.Position, Offset, Line, NextLine, filled, length) = (offset, offset, line, line, 0, 0);
+        (stream.Position, Offset, Line, NextLine, filled, length) = (encoded.MarkBytes + offset, offset, line, line, 0, 0);
 
     /// <summary>Reads the next block. With a CSV <paramref name="separator"/>, line breaks inside quotes do not end a record.</summary>
     /// <exception cref="InvalidDataException">A row is above the limit, or the file is damaged or not text.</exception>
@@ -107,7 +80,8 @@ public sealed partial class TextBlocks : IDisposable
         Offset += length;
         buffer.AsSpan(length..filled).CopyTo(buffer);
         filled -= length;
-        for (int end = BlockBytes - (int)(Offset % BlockBytes); end < MaxRowBytes + BlockBytes; end += BlockBytes)
+        long position = encoded.MarkBytes + Offset;
+        for (int end = BlockBytes - (int)(position % BlockBytes); end < MaxRowBytes + BlockBytes; end += BlockBytes)
         {
             int size = Math.Min(end, MaxRowBytes);
             if (size < filled) continue;
@@ -115,7 +89,7 @@ public sealed partial class TextBlocks : IDisposable
             length = Cut(separator, IsLast = filled < size);
             if (length == 0 && filled == size) continue;
             ApplyMasks();
-            NextLine += CountLines(buffer.AsSpan(0, length));
+            NextLine += EncodedText.CountLines(buffer.AsSpan(0, length));
             return length > 0;
         }
 
@@ -124,20 +98,17 @@ public sealed partial class TextBlocks : IDisposable
             + (separator is null ? "" : ", or pass --quote none if quotes are ordinary text"));
     }
 
-    /// <summary>Decodes the current block as UTF-8 or else Windows-1252, and returns the number of characters.</summary>
-    /// <exception cref="InvalidDataException">The block appears to be in another encoding.</exception>
-    public int Decode(Span<char> text)
+    /// <summary>Decodes the current block, and returns the number of characters.</summary>
+    /// <exception cref="InvalidDataException">The block has a byte that is invalid in the file's encoding.</exception>
+    public int Decode(Span<char> text) => encoded.Decode(Bytes.Span, text, () => Line);
+
+    /// <summary>Returns the current block as valid UTF-8.</summary>
+    /// <inheritdoc cref="Decode" path="/exception"/>
+    internal ReadOnlyMemory<byte> ToUtf8()
     {
-        ReadOnlySpan<byte> bytes = Bytes.Span;
-        if (late is not null) return late.GetChars(bytes, text);
-        OperationStatus status =
-            System.Text.Unicode.Utf8.ToUtf16(bytes, text, out int valid, out int count, replaceInvalidSequences: false);
-        if (status == OperationStatus.Done) return count;
-        Encoding.Latin1.GetChars(bytes, text);
-        return IsolatesRows || NotWestern().IsMatch(text[..bytes.Length])
-            ? throw new InvalidDataException(
-                $"{name}, line {Line + CountLines(bytes[..valid])} is not UTF-8; save the file as UTF-8, or name its encoding (--encoding)")
-            : CodePagesEncodingProvider.Instance.GetEncoding(1252)!.GetChars(bytes, text);
+        if (encoded.IsUtf8 && System.Text.Unicode.Utf8.IsValid(Bytes.Span)) return Bytes;
+        var text = new char[length];
+        return Encoding.UTF8.GetBytes(text, 0, Decode(text));
     }
 
     /// <inheritdoc/>
@@ -151,8 +122,8 @@ public sealed partial class TextBlocks : IDisposable
     /// <summary>The start of the file, for detecting its layout before the first block is read.</summary>
     internal ReadOnlySpan<byte> Peek()
     {
-        Fill(BlockBytes);
-        return buffer.AsSpan(Start..filled);
+        Fill(BlockBytes - encoded.MarkBytes);
+        return buffer.AsSpan(0, filled);
     }
 
     /// <summary>
@@ -162,15 +133,11 @@ public sealed partial class TextBlocks : IDisposable
     internal void SeekBefore(long position) => Seek(Math.Max(0, position - (position % BlockBytes) - LeadBytes), 1);
 
     /// <summary>Returns the line of a byte of the file, or null if it comes after the current block.</summary>
-    internal long? LineAt(long position) =>
-        position < NextOffset ? Line + CountLines(buffer.AsSpan(0, (int)Math.Max(0, position - Offset))) : null;
-
-    private static int CountLines(ReadOnlySpan<byte> text) =>
-        text.Count((byte)'\n') + (text.Contains((byte)'\r') ? text.Count((byte)'\r') - text.Count("\r\n"u8) : 0);
-
-    // Undefined bytes, whole words outside ASCII (Cyrillic, CJK), or UTF-8 beside the invalid bytes.
-    [GeneratedRegex(@"[\x81\x8D\x8F\x90\x9D]|[\xA1-\xFF]{4}|\xC3[\x80-\xBF]")]
-    private static partial Regex NotWestern();
+    internal long? LineAt(long position)
+    {
+        long index = Math.Max(0, position - encoded.MarkBytes - Offset);
+        return index < length ? Line + EncodedText.CountLines(buffer.AsSpan(0, (int)index)) : null;
+    }
 
     private void Fill(int size)
     {
@@ -178,9 +145,7 @@ public sealed partial class TextBlocks : IDisposable
         int before = filled;
         filled += stream.ReadAtLeast(buffer.AsSpan(filled..size), size - filled, throwOnEndOfStream: false);
         if (buffer.AsSpan(before..filled).IndexOf((byte)0) is not (>= 0 and var zero)) return;
-        throw new InvalidDataException(
-            $"{name}, line {Line + CountLines(buffer.AsSpan(0, before + zero))} has a zero byte: the file is damaged or not text"
-            + ClipNames.AdviseOn(name));
+        throw encoded.RefuseZero(Line + EncodedText.CountLines(buffer.AsSpan(0, before + zero)), ClipNames.AdviseOn(name));
     }
 
     // Returns the end of the last complete record. Sep toggles quoting at every quote, so those inside values (5" nail) are masked.
@@ -193,12 +158,11 @@ public sealed partial class TextBlocks : IDisposable
         Style = Dialect?.ChooseStyle(text) ?? QuoteStyle.Default;
         QuoteStyle style = Style;
         if (style.Quote == QuoteStyle.NoQuote) return text.Length;
-        int start = Start;
-        for (int at = start, end = 0; at < text.Length && text[at..].IndexOf((byte)style.Quote) is >= 0 and var gap;)
+        for (int at = 0, end = 0; at < text.Length && text[at..].IndexOf((byte)style.Quote) is >= 0 and var gap;)
         {
             if (text.Slice(at, gap).LastIndexOfAny("\r\n"u8) is >= 0 and var lineEnd) end = at + lineEnd + 1;
             int open = at + gap, known = masks.Count;
-            bool opens = QuoteStyle.StartsField(text, start, open, separator.Value);
+            bool opens = QuoteStyle.StartsField(text, open, separator.Value);
             bool closes = false;
             int close = opens ? style.FindClose(text, open, separator.Value, masks, out closes) : open;
             if (close < 0 && !isLast) return end;

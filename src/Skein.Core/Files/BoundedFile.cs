@@ -1,5 +1,6 @@
 using System.ComponentModel;
 using System.Text;
+using Skein.Core;
 
 namespace Skein.Collectives.Files;
 
@@ -31,6 +32,10 @@ public static class BoundedFile
         InvalidDataException TooLarge(string size) =>
             new($"{path} has {size} bytes, and the limit for this kind of file is {limit}: check that it is the right file and undamaged");
     }
+
+    /// <summary>Reads a whole text file of at most <paramref name="limit"/> bytes, in UTF-8 or as its byte order mark says.</summary>
+    /// <exception cref="InvalidDataException">The file is larger, or in another encoding; the message names it.</exception>
+    internal static string ReadText(string path, int limit = DefaultLimit) => EncodedText.ReadAll(ReadAllBytes(path, limit), path);
 
     /// <summary>Enumerates the lines of a text file of any length, which another process may be writing.</summary>
     /// <exception cref="InvalidDataException">A line is longer than <see cref="DefaultLimit"/>; the message names it.</exception>

@@ -15,7 +15,8 @@ internal sealed partial class FlagRewriter(IEnumerable<OptionProperty> propertie
     private const string Command =
         $@"(?<![^\s(])(?:skein|dotnet|docker|srun|sbatch|mpirun|kubectl) (?=[a-z-])(?:{Quoted}|, with |(?![,;:.] )[^)\n])*";
 
-    private const string Flag = @"(?<![^\s(])(?<verb>(?:[Pp]ass|[Uu]se|as in) )?(?<flag>--[a-z][a-z0-9-]*)(?![\w/\\=-]|\.\w| to skein )";
+    private const string Flag =
+        @"(?<![^\s(])(?<verb>(?:[Pp]ass|[Uu]se|as in|with the option) )?(?<flag>--[a-z][a-z0-9-]*)(?![\w/\\=-]|\.\w| to skein )";
     private const string Value = $@"(?<value>{Quoted}|[.,](?=[,;) ]|$)|(?!--|\(|pass |use |skein )[^\s;)]*[^\s;),.:])";
 
     // The words that follow flags in messages without being their values, except verbs that end in s or ed.
@@ -40,6 +41,12 @@ internal sealed partial class FlagRewriter(IEnumerable<OptionProperty> propertie
     {
         Group flag = part.Groups["flag"];
         if (!byFlag.TryGetValue(flag.Value, out OptionProperty? property)) return part.Value;
+        // The same file is often read by a program and by the command, so this advice names both.
+        if (part.Groups["verb"].Value == "with the option ")
+        {
+            return $"with the property {property.Name} or {part.Value[(flag.Index - part.Index)..]}";
+        }
+
         string verb = part.Groups["verb"].Value switch
         {
             "pass " => "set ",

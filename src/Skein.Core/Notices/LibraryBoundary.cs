@@ -28,6 +28,9 @@ internal sealed class LibraryBoundary(Func<IEnumerable<OptionProperty>> listProp
     /// <summary>Whether the calling code runs within the command, or within a worker that Skein has started.</summary>
     public static bool IsCommand => Outermost.Value == Unchanged;
 
+    /// <summary>Whether the calling code runs within the command, or behind a boundary that knows the caller's properties.</summary>
+    public static bool IsEntered => Outermost.Value is not null;
+
     /// <summary>Keeps the flags in all messages until the calling async method returns.</summary>
     public static void EnterCommand() => Outermost.Value = Unchanged;
 

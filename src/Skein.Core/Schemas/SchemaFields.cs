@@ -1,5 +1,4 @@
 using System.Globalization;
-using System.Text;
 using System.Text.Json;
 using Skein.Collectives.Files;
 
@@ -44,17 +43,9 @@ internal sealed class SchemaFields
         $"'{column}' has {Plural.Count(cells, "empty cell")} here, but the schema says that it is never empty, so the model cannot learn "
         + $"from that: check the export, or have its '{MayBeEmpty}' set to true in the schema of a new training";
 
-    /// <summary>Reads a schema file in UTF-8, UTF-16 or Windows-1252.</summary>
-    /// <exception cref="InvalidDataException">The file is too large.</exception>
-    public static string ReadText(string path)
-    {
-        byte[] content = BoundedFile.ReadAllBytes(path, SizeLimit);
-        Encoding fallback = System.Text.Unicode.Utf8.IsValid(content)
-            ? Encoding.UTF8
-            : CodePagesEncodingProvider.Instance.GetEncoding(1252)!;
-        using var reader = new StreamReader(new MemoryStream(content), fallback, detectEncodingFromByteOrderMarks: true);
-        return reader.ReadToEnd();
-    }
+    /// <summary>Reads a schema file.</summary>
+    /// <exception cref="InvalidDataException">The file is too large, or not Unicode text.</exception>
+    public static string ReadText(string path) => BoundedFile.ReadText(path, SizeLimit);
 
     /// <summary>Parses a schema file, checks its format and version, and passes its other fields to a reader.</summary>
     /// <exception cref="InvalidDataException">The text is invalid, or from a newer version of Skein.</exception>

@@ -1,8 +1,8 @@
 using System.Formats.Tar;
 using System.IO.Compression;
 using System.Runtime.CompilerServices;
-using System.Text;
 using System.Text.Json;
+using Skein.Core;
 using Skein.Data.Preprocessing;
 
 namespace Skein.Data.Images;
@@ -133,7 +133,7 @@ internal static class TarShard
         string extension = Path.GetExtension(name).ToLowerInvariant();
         if (extension is not (".cls" or ".class" or ".label" or ".json")) return default;
         if (entry.Length > MaxLabelBytes) throw new InvalidDataException($"a label may have at most {MaxLabelBytes} bytes");
-        string text = Encoding.UTF8.GetString(ContentOf(entry)).TrimStart('\uFEFF').Trim();
+        string text = EncodedText.ReadAll(ContentOf(entry), name).Trim();
         if (extension != ".json") return (text.Length > 0 ? text : null, null);
         using var json = JsonDocument.Parse(text);
         string?[] cells = Array.ConvertAll(groupColumn?.Split(',') ?? [], field => ReadField(json.RootElement, field));

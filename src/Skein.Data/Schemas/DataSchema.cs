@@ -75,7 +75,7 @@ public sealed record DataSchema
         return SchemaInference.WithLabels(prepared.Target) with { Image = shape with { WhiteLevel = 0, Range = shape.Mapping } };
     }
 
-    /// <summary>Reads a schema file: JSON in UTF-8, UTF-16 or Windows-1252, which may have comments and trailing commas.</summary>
+    /// <summary>Reads a schema file: JSON in UTF-8 or with a byte order mark, which may have comments and trailing commas.</summary>
     /// <exception cref="InvalidDataException">
     /// The file is invalid or from a newer version of Skein; the message names the field.
     /// </exception>

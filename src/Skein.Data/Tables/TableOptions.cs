@@ -37,7 +37,7 @@ public sealed record TableOptions
     /// <summary>Whether CSV files and worksheets start with column names. Null detects it, and also skips title rows.</summary>
     public bool? HasHeader { get; init; }
 
-    /// <summary>The encoding of text files, such as <c>shift_jis</c>. Null detects UTF-8, UTF-16 and Windows-1252.</summary>
+    /// <summary>The encoding of text files without a byte order mark, such as <c>windows-1250</c>. Null means UTF-8.</summary>
     public string? Encoding { get; init; }
 
     /// <summary>The worksheet of a workbook. Null selects the first visible one that holds a table.</summary>
@@ -232,7 +232,7 @@ public sealed record TableOptions
             var value => throw new FormatException($"{option} must be '{first}' or '{second}', but is '{value}'"),
         };
 
-        static string CheckEncoding(string name) => TextBlocks.FindEncoding(name) is null
+        static string CheckEncoding(string name) => Core.TextDecoding.FindEncoding(name) is null
             ? throw new FormatException($"--encoding must be a name such as utf-8, windows-1251, shift_jis or gbk, but is '{name}'")
             : name;
     }

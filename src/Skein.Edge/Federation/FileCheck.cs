@@ -11,12 +11,12 @@ internal static class FileCheck
 
     /// <summary>Reads every cell that training will read. It does nothing for images, or without a target.</summary>
     /// <exception cref="InvalidDataException">A column is absent, or a cell has the wrong type; the message names both.</exception>
-    public static void Run(SchemaTerms schema, string file, CancellationToken cancellationToken)
+    public static void Run(SchemaTerms schema, string file, string? encoding, CancellationToken cancellationToken)
     {
         if (schema is not { Image: null, Target: { } target }) return;
         var classes = new LabelLookup(target.Values);
         OnnxValueInfo[] inputs = [.. schema.Inputs.Select(ToInput)];
-        foreach (Rows rows in Rows.ReadCsv(file, BatchSize, words: schema.FindWords()))
+        foreach (Rows rows in Rows.ReadCsv(file, encoding, BatchSize, words: schema.FindWords()))
         {
             cancellationToken.ThrowIfCancellationRequested();
             foreach (OnnxValueInfo input in inputs) RawInputs.Column(input, rows);

@@ -9,7 +9,7 @@ namespace Skein.Edge.Federation;
 
 /// <summary>A device's raw training rows: those of its CSV file, then the records that were added.</summary>
 /// <remarks>A bad row of the file is an error, because the user can correct it. A bad record must not stop the device for good.</remarks>
-internal sealed class LocalData(string? file, RecordLog records, ILogger logger)
+internal sealed class LocalData(string? file, string? encoding, RecordLog records, ILogger logger)
 {
     private const int StatisticsBatch = 1024;
 
@@ -26,7 +26,10 @@ internal sealed class LocalData(string? file, RecordLog records, ILogger logger)
     public bool[] FindHeldOut(Rows rows) => HoldOut?.Find(rows) ?? new bool[rows.Count];
 
     /// <summary>Reads the file. A batch is valid until the next is requested.</summary>
-    public IEnumerable<Rows> ReadFile(int batchSize) => file is null ? [] : Rows.ReadCsv(file, batchSize, Notify, Words);
+    public IEnumerable<Rows> ReadFile(int batchSize) => file is null ? [] : Rows.ReadCsv(file, encoding, batchSize, Notify, Words);
+
+    /// <summary>Reads a file of test rows in the same way.</summary>
+    public IEnumerable<Rows> ReadTestFile(string path, int batchSize) => Rows.ReadCsv(path, encoding, batchSize, words: Words);
 
     /// <summary>Converts all rows, batch by batch.</summary>
     public IEnumerable<T> Read<T>(Func<Rows, T> convert, int batchSize) =>

@@ -29,7 +29,7 @@ internal sealed class LocalSamples(LocalData data, SampleEncoder encoder, string
 
         if (testFile is null) return;
         Test = new SampleCache(Path.Combine(folder, "test.cache"), width);
-        Fill(Test, Rows.ReadCsv(testFile, encoder.BatchSize, words: data.Words).Select(encoder.Encode), cancellationToken);
+        Fill(Test, data.ReadTestFile(testFile, encoder.BatchSize).Select(encoder.Encode), cancellationToken);
     }
 
     /// <summary>Preprocesses the records that were added since the last call.</summary>

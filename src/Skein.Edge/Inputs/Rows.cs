@@ -28,13 +28,16 @@ internal sealed record Rows(int Count, IReadOnlyList<string> Names, Func<string,
 
     /// <summary>Reads a CSV file. A batch is valid until the next is requested.</summary>
     /// <param name="path">The file.</param>
+    /// <param name="encoding">The value of <see cref="EdgeOptions.Encoding"/>.</param>
     /// <param name="batchSize">The most rows in a batch.</param>
     /// <param name="notify">Receives decisions that the user should be shown, such as a skipped row of totals. May be null.</param>
     /// <param name="words">The words such as NA that are values in each column. May be null.</param>
     /// <exception cref="InvalidDataException">The file is empty or malformed; the message names the line.</exception>
-    public static IEnumerable<Rows> ReadCsv(string path, int batchSize, Action<string>? notify = null, TableReading? words = null)
+    public static IEnumerable<Rows> ReadCsv(
+        string path, string? encoding, int batchSize, Action<string>? notify = null, TableReading? words = null)
     {
-        var source = new CsvSource(() => BoundedFile.Open(path), path, new(), notice => notify?.Invoke(notice.Text));
+        var settings = new CsvSettings { Decoding = new(encoding) };
+        var source = new CsvSource(() => BoundedFile.Open(path), path, settings, notice => notify?.Invoke(notice.Text));
         CsvTable table = source.Table;
         foreach (string notice in table.Notices) notify?.Invoke(notice);
         using CsvReader reader = source.Open();
@@ -53,7 +56,7 @@ internal sealed record Rows(int Count, IReadOnlyList<string> Names, Func<string,
                     row => $"{path}, line {reader.LineOf(records[row])}")
                 {
                     IsDayFirst = name =>
-                        dateOrders.TryGetValue(name, out bool? known) ? known : dateOrders[name] = FindDateOrder(path, name),
+                        dateOrders.TryGetValue(name, out bool? known) ? known : dateOrders[name] = FindDateOrder(path, encoding, name),
                 };
             }
         }
@@ -129,8 +132,8 @@ internal sealed record Rows(int Count, IReadOnlyList<string> Names, Func<string,
         new($"{place} has no column '{name}', only {NameLookup.List(names)}: add it, and leave it empty or null if its value is missing");
 
     // As in a table, the first date that allows only one order decides.
-    private static bool? FindDateOrder(string path, string column) => (
-        from rows in ReadCsv(path, batchSize: 1024)
+    private static bool? FindDateOrder(string path, string? encoding, string column) => (
+        from rows in ReadCsv(path, encoding, batchSize: 1024)
         let cells = rows[column]
         from row in Enumerable.Range(0, rows.Count)
         select CellConverter.IsDayFirst(cells.Text(row))).FirstOrDefault(static order => order is not null);

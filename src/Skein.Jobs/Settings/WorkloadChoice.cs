@@ -60,7 +60,8 @@ public static class WorkloadChoice
         if (workload.Language is not null)
         {
             DataChoice.OpenSources(spec);
-            return workload.WithLanguage(model, new() { TextFile = spec.Text, Tokenizer = spec.Tokenizer, Context = spec.Context });
+            return workload.WithLanguage(
+                model, new() { TextFile = spec.Text, Encoding = spec.TextEncoding, Tokenizer = spec.Tokenizer, Context = spec.Context });
         }
 
         return DataChoice.LanguageOptions.FirstOrDefault(spec.Has) is { } given

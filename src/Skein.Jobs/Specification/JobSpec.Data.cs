@@ -184,9 +184,10 @@ public sealed partial record JobSpec
         "Whether row 1 names the columns [default: detected]", Locality = Locality.Files)]
     public string? Header { get; init; }
 
-    /// <summary>Encoding of CSV and JSON Lines files.</summary>
+    /// <summary>Encoding of tables and texts without a byte order mark.</summary>
     [JobOption(
-        HelpGroup.TableFormat, Effect.Rows, "--encoding", "NAME", "Text encoding of a table, such as shift_jis [default: detected]",
+        HelpGroup.TableFormat, Effect.Rows, "--encoding", "NAME",
+        "Encoding of tables and texts without a byte order mark, such as windows-1250 or shift_jis [default: utf-8]",
         Locality = Locality.Files)]
     public string? TextEncoding { get; init; }
 

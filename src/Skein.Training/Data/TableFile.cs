@@ -5,7 +5,10 @@ using static TorchSharp.torch;
 namespace Skein.Training.Data;
 
 /// <summary>Reads a numeric CSV file with a header line and one sample per row.</summary>
-/// <remarks>The separator, encoding and decimal mark are detected. For missing values, text or other formats, use Skein.Data.</remarks>
+/// <remarks>
+/// The file is UTF-8, or has a byte order mark. The separator and decimal mark are detected. For missing values, text, or other encodings
+/// and formats, use Skein.Data.
+/// </remarks>
 public static class TableFile
 {
     /// <summary>Reads a CSV file into an in-memory dataset.</summary>

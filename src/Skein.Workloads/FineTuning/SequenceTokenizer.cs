@@ -101,7 +101,7 @@ internal sealed class SequenceTokenizer
         string? source = MayUseAlpaca ? PromptFormat.WriteAlpaca(model) : TemplateSource;
         if (!files.IsText) date ??= TemplateDate.Choose(model, TemplateSource, options);
         string shape = files.IsText
-            ? $"{isWhole}"
+            ? $"{isWhole} {reading.Encoding}"
             : $"{context} {PlanDigest.Compute(reading with { Progress = null })}{(MayUseAlpaca ? " for instructions" : "")}\n{source}";
         string settings = $"{Identify(model)} {string.Join(',', earlierEndTokens)} {shape}";
         if (!files.IsText) settings += $"\n{groupColumn} {date:O} {prefersDocuments}";
@@ -121,7 +121,7 @@ internal sealed class SequenceTokenizer
     private TokenFindings ReadTexts(CorpusFiles files, bool isWhole, CorpusWriter writer)
     {
         var encoder = new ExampleEncoder(model, template);
-        var shares = new TextShares(files, isWhole ? TextCuts.Nowhere : TextCuts.Anywhere, options.Corpus);
+        var shares = new TextShares(files, reading.Encoding, isWhole ? TextCuts.Nowhere : TextCuts.Anywhere, options.Corpus);
         shares.Tokenize(writer, new($"{Identify(model)} texts", Spelling, Encode));
         bool startsWithMessages = MessageParser.HoldsMessages(shares.Opening.Split('\n', 2)[0]);
         string note = $"{files.Name} starts with messages in JSON, but is learned as plain text; rename it to .jsonl";

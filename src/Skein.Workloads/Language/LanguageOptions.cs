@@ -1,3 +1,4 @@
+using System.Text.Json.Serialization;
 using Skein.Collectives.Files;
 
 namespace Skein.Workloads.Language;
@@ -14,10 +15,13 @@ public sealed record LanguageOptions
     private const int LongestContext = 1 << 16;
 
     /// <summary>
-    /// The path, pattern or URL of texts in UTF-8 or in UTF-16 with a byte order mark, or of a table with the column <c>text</c>. Null uses
-    /// the bundled King James Bible.
+    /// The path, pattern or URL of texts, or of a table with the column <c>text</c>. Null uses the bundled King James Bible.
     /// </summary>
     public string? TextFile { get; init; }
+
+    /// <summary>The encoding of files without a byte order mark, such as <c>windows-1250</c>. Null means UTF-8.</summary>
+    [JsonIgnore]
+    public string? Encoding { get; init; }
 
     /// <summary>The tokenizer: <c>bytes</c> or <c>gpt2</c> (<see cref="TextTokenizer.Create"/>). Null uses the model's default.</summary>
     public string? Tokenizer { get; init; }

@@ -31,7 +31,7 @@ internal sealed record PreparedWindows(CorpusSplit Training, CorpusSplit Test, D
 internal sealed class TextWindows(LanguageOptions language, TaskOptions job, CorpusOptions options)
 {
     /// <summary>The options that choose the rows to read and to hold out.</summary>
-    public static readonly string[] Options = ["--test-data", "--validation-split", "--skip-bad-rows"];
+    public static readonly string[] Options = ["--test-data", "--validation-split", "--skip-bad-rows", "--encoding"];
 
     private readonly TextTokenizer tokenizer = TextTokenizer.Create(language.Tokenizer!);
 
@@ -104,6 +104,8 @@ internal sealed class TextWindows(LanguageOptions language, TaskOptions job, Cor
     }
 
     private CorpusFiles FindFiles() => language.TextFile is { } path ? Find(path) : CorpusFiles.Bible;
+
+    private string? FindEncoding(CorpusFiles files) => files == CorpusFiles.Bible ? null : language.Encoding ?? job.Encoding;
 
     private CorpusFiles Find(string path) =>
         CorpusFiles.Find(path, static name => !CorpusFiles.HasTableExtension(name), options.Group, Rules);
@@ -219,7 +221,7 @@ internal sealed class TextWindows(LanguageOptions language, TaskOptions job, Cor
     private PlainText Open(CorpusFiles files, List<Notice> notices)
     {
         var recipe = new CorpusRecipe<Notice[]>(
-            $"{tokenizer.Name} {job.SkipBadRows}", [files], CorpusWriter.ChooseWidth(tokenizer.Vocabulary),
+            $"{tokenizer.Name} {job.SkipBadRows} {FindEncoding(files)}", [files], CorpusWriter.ChooseWidth(tokenizer.Vocabulary),
             writer => files.IsText ? TokenizeTexts(files, writer) : TokenizeTable(files, writer));
         (TokenCorpus corpus, Notice[] findings) = CorpusCache.Open(recipe, options);
         notices.AddRange([.. files.Notices, .. findings]);
@@ -230,13 +232,15 @@ internal sealed class TextWindows(LanguageOptions language, TaskOptions job, Cor
     {
         // The tokens of a short file are exactly those of its whole text.
         TextCuts cuts = files.IsShortFile ? TextCuts.AfterWords : TextCuts.Anywhere;
-        new TextShares(files, cuts, options).Tokenize(writer, new($"{tokenizer.Name} texts", Spelling, (piece, _) => Encode(piece)));
+        var shares = new TextShares(files, FindEncoding(files), cuts, options);
+        shares.Tokenize(writer, new($"{tokenizer.Name} texts", Spelling, (piece, _) => Encode(piece)));
         return [];
     }
 
     private Notice[] TokenizeTable(CorpusFiles files, CorpusWriter writer)
     {
-        return files.ReadTable(new() { SkipBadRows = job.SkipBadRows }, DocumentTable.IsColumn, writer.Discard, options, Tokenize);
+        var reading = new TableOptions { SkipBadRows = job.SkipBadRows, Encoding = FindEncoding(files) };
+        return files.ReadTable(reading, DocumentTable.IsColumn, writer.Discard, options, Tokenize);
 
         Notice[] Tokenize(SinglePass pass)
         {

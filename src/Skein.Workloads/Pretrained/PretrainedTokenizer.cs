@@ -128,9 +128,7 @@ public sealed class PretrainedTokenizer : TextTokenizer
     internal string TextOf(int id) => file.TextOf(id) ?? $"<{id}>";
 
     /// <summary>Reads a template's file; null if it does not exist.</summary>
-    internal static string? ReadTemplate(string path) => File.Exists(path)
-        ? System.Text.Encoding.UTF8.GetString(BoundedFile.ReadAllBytes(path)).ReplaceLineEndings("\n").TrimStart('\uFEFF')
-        : null;
+    internal static string? ReadTemplate(string path) => File.Exists(path) ? BoundedFile.ReadText(path).ReplaceLineEndings("\n") : null;
 
     /// <summary>Decodes the whole text, because decoding the new tokens alone would drop their leading space.</summary>
     internal override string Continuation(List<int> tokens, int promptLength)

@@ -1,6 +1,7 @@
 using System.Text.Json;
 using System.Text.Json.Nodes;
 using Skein.Collectives.Files;
+using Skein.Core;
 
 namespace Skein.Workloads.Pretrained;
 
@@ -29,10 +30,9 @@ internal sealed record SettingsFile(string Path, JsonObject Fields, string Prefi
             throw new InvalidDataException($"{path} is a Git LFS pointer; run 'git lfs pull' in its folder");
         }
 
-        if (json.StartsWith("\uFEFF"u8)) json = json[3..];
+        json = EncodedText.ReadAllAsUtf8(json.ToArray(), path);
         try
         {
-            if (!System.Text.Unicode.Utf8.IsValid(json)) throw new JsonException("it is not UTF-8 text");
             JsonNode? root = JsonNode.Parse(json, documentOptions: new() { AllowDuplicateProperties = false });
             // Strings are decoded lazily; this finds an unpaired surrogate now.
             if (json.IndexOf("\\ud"u8) >= 0 || json.IndexOf("\\uD"u8) >= 0) _ = root?.ToJsonString();

@@ -1,6 +1,7 @@
 using System.Text.Json;
 using System.Text.Json.Nodes;
 using Skein.Collectives.Files;
+using Skein.Core;
 using Skein.Workloads.FineTuning;
 using Skein.Workloads.Pretrained;
 
@@ -42,9 +43,8 @@ internal sealed record NewTokenizer(byte[] Json, int Vocabulary, SpecialToken? S
         path = Path.GetFullPath(FindFile(path));
         SettingsFile config = SettingsFile.Read(Path.Combine(Path.GetDirectoryName(path)!, PretrainedTokenizer.ConfigFile));
         JsonNode? end = config["eos_token"] is JsonObject fields ? fields["content"] : config["eos_token"];
-        byte[] json = BoundedFile.ReadAllBytes(path, TokenizerFile.SizeLimit);
         // transformers cannot read a byte order mark.
-        if (json.AsSpan().StartsWith("\uFEFF"u8)) json = json[3..];
+        byte[] json = EncodedText.ReadAllAsUtf8(BoundedFile.ReadAllBytes(path, TokenizerFile.SizeLimit), path);
         if (SettingsFile.Parse(path, json)["decoder"] is null)
         {
             notices.Add(NoticeCode.ScoreCaveat,

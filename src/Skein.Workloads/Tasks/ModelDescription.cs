@@ -3,6 +3,7 @@ using System.Text.Json;
 using System.Text.Json.Nodes;
 using System.Text.Json.Serialization;
 using Skein.Collectives.Files;
+using Skein.Core;
 using Skein.Data.Prediction;
 using Skein.Training;
 using Skein.Training.Checkpointing;
@@ -113,7 +114,7 @@ public sealed record ModelDescription
     {
         try
         {
-            if (json.StartsWith("\uFEFF"u8)) json = json[3..];
+            json = EncodedText.ReadAllAsUtf8(json.ToArray(), source);
             JsonNode? root = JsonNode.Parse(json, documentOptions: new() { AllowDuplicateProperties = false });
             if (root is not JsonObject fields || fields["format"]?.ToString() != Format.Name)
             {

@@ -2,6 +2,7 @@ using Skein.Data;
 using Skein.Data.Prediction;
 using Skein.Workloads.Language;
 using Skein.Workloads.Pretrained;
+using Skein.Workloads.Tasks;
 using static TorchSharp.torch;
 
 namespace Skein.Workloads.FineTuning;
@@ -71,7 +72,8 @@ public sealed record LanguageEvaluation(int Sequences, long Tokens, double Loss)
     {
         var model = LanguageModelFolder.Open(path);
         LanguageOptions language = LanguageModel.OptionsOf(ModelFolder.Describe(path)) with { TextFile = data };
-        var text = new TextWindows(language, new() { Data = data, SkipBadRows = options.Table.SkipBadRows }, new());
+        var job = new TaskOptions { Data = data, SkipBadRows = options.Table.SkipBadRows, Encoding = options.Table.Encoding };
+        var text = new TextWindows(language, job, new());
         CorpusSplit windows = options.Group.Together(() => text.CutWhole(options.Notify));
         using nn.Module<Tensor, Tensor> module = model.Load(device);
         return Of(model.Tokenizer, module, windows, options);

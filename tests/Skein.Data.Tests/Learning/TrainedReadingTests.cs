@@ -116,7 +116,7 @@ public sealed class TrainedReadingTests : TableTest
     [Fact]
     public void The_options_of_training_are_remembered()
     {
-        Encoding cyrillic = Csv.TextBlocks.FindEncoding("cp1251")!;
+        Encoding cyrillic = Core.TextDecoding.FindEncoding("cp1251")!;
         string rows =
             string.Concat(Enumerable.Range(0, 40).Select(static row => $"{(row % 2 == 0 ? "Москва" : "Омск")}:{row * row}:{row}.5\n"));
         var options = new TableOptions { Encoding = "cp1251", Separator = ':', Missing = ["-999"] };

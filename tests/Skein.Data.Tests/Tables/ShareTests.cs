@@ -121,7 +121,7 @@ public sealed class ShareTests : TableTest
     [Fact]
     public void A_file_in_a_named_code_page_is_divided()
     {
-        string path = Write(Csv.TextBlocks.FindEncoding("cp1251")!.GetBytes("a,b\n" + string.Concat(
+        string path = Write(Core.TextDecoding.FindEncoding("cp1251")!.GetBytes("a,b\n" + string.Concat(
             Enumerable.Repeat("1,Москва\n", 9))));
         Assert.All(
             AssertLikeWhole(path, Deferred with { Encoding = "cp1251" }, 3),

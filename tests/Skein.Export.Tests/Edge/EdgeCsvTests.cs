@@ -26,7 +26,7 @@ public sealed class EdgeCsvTests : IDisposable
     {
         File.WriteAllLines(file, ["shop,sold", "a,1", "b,2", "a,4", "Total,7"]);
         List<string> notices = [];
-        Assert.Equal([1.0, 2, 4], Rows.ReadCsv(file, batchSize: 2, notices.Add).SelectMany(static rows => RawInputs.Numbers(rows, "sold")));
+        Assert.Equal([1.0, 2, 4], Rows.ReadCsv(file, null, 2, notices.Add).SelectMany(static rows => RawInputs.Numbers(rows, "sold")));
         Assert.Contains("totals", Assert.Single(notices), StringComparison.Ordinal);
     }
 
@@ -36,7 +36,7 @@ public sealed class EdgeCsvTests : IDisposable
         File.WriteAllLines(file, ["region,other", "NA,NA", "N/A,x", "EU,y"]);
         var schema = new SchemaTerms(null, [new("region", "category", ["EU", "NA"]), new("other", "category", [])], null, 5);
         List<string> notices = [];
-        IEnumerable<Rows> batches = Rows.ReadCsv(file, batchSize: 3, notices.Add, schema.FindWords());
+        IEnumerable<Rows> batches = Rows.ReadCsv(file, null, batchSize: 3, notices.Add, schema.FindWords());
         Assert.Equal(["NA", "", "EU"], batches.SelectMany(static rows => RawInputs.Texts(rows, "region")));
         Assert.Equal(["", "x", "y"], batches.SelectMany(static rows => RawInputs.Texts(rows, "other")));
         Assert.Contains("'region'", Assert.Single(notices), StringComparison.Ordinal);
@@ -45,6 +45,6 @@ public sealed class EdgeCsvTests : IDisposable
     private double[] Read(string first, string second)
     {
         File.WriteAllLines(file, ["size,sold", $"1,{first}", $"2,{second}"]);
-        return [.. Rows.ReadCsv(file, batchSize: 1).SelectMany(static rows => RawInputs.Dates(rows, "sold"))];
+        return [.. Rows.ReadCsv(file, null, batchSize: 1).SelectMany(static rows => RawInputs.Dates(rows, "sold"))];
     }
 }

@@ -69,7 +69,7 @@ public sealed class OddCellTests : IDisposable
             Func<Rows, string, double[]> onDevice = kind == ColumnKind.DateTime ? RawInputs.Dates : RawInputs.Numbers;
 
             Assert.Equal(one.Value, OrNull(() => Table.Open(file).Read(new ColumnSpec("x", kind)).Single()[0].Numbers[0]));
-            Assert.Equal(one.Value, OrNull(() => Rows.ReadCsv(file, 1).Select(rows => onDevice(rows, "x")[0]).Single()));
+            Assert.Equal(one.Value, OrNull(() => Rows.ReadCsv(file, null, 1).Select(rows => onDevice(rows, "x")[0]).Single()));
             Assert.Equal(one.Value, OrNull(() =>
             {
                 edge.Table.Write(values, batch, 0);

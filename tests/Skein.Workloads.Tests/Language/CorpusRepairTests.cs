@@ -151,7 +151,7 @@ public sealed class CorpusRepairTests : IDisposable
                     pass => DocumentTable.Tokenize(pass, writer, encoding, options));
             }
 
-            new TextShares(files, TextCuts.Anywhere, options).Tokenize(writer, encoding);
+            new TextShares(files, encoding: null, TextCuts.Anywhere, options).Tokenize(writer, encoding);
             return [];
         }
 

@@ -1,7 +1,6 @@
-using System.Text;
 using System.Text.RegularExpressions;
-using System.Text.Unicode;
 using Skein.Collectives.Files;
+using Skein.Core;
 using Skein.Core.Video;
 using Skein.Data.Images;
 using Skein.Data.Preprocessing;
@@ -102,6 +101,8 @@ internal sealed partial class AnnotatedFolder
 
     public Stream Open(string name) => remote?.Describe(name).Open() ?? BoundedFile.Open(PathOf(name));
 
+    public EncodedText OpenText(string name) => new(Open(name), PathOf(name), TextDecoding.WithoutOption);
+
     /// <exception cref="InvalidDataException">The file is too large to be read whole.</exception>
     public byte[] Read(string name) => Read(remote, root, name);
 
@@ -114,17 +115,12 @@ internal sealed partial class AnnotatedFolder
         var file => ReadAll(file),
     };
 
-    /// <summary>Returns the lines of a text file, in UTF-8 or else Windows-1252 unless it starts with a byte order mark.</summary>
-    public string[] ReadLines(string name) => SplitLines(Read(name));
+    /// <summary>Returns the lines of a text file.</summary>
+    /// <exception cref="InvalidDataException">The file is too large, or not Unicode text.</exception>
+    public string[] ReadLines(string name) => SplitLines(Read(name), PathOf(name));
 
     /// <inheritdoc cref="ReadLines"/>
-    public static string[] SplitLines(byte[] bytes)
-    {
-        // Replacing the invalid bytes would merge classes whose names differ only in them.
-        Encoding encoding = Utf8.IsValid(bytes) ? Encoding.UTF8 : CodePagesEncodingProvider.Instance.GetEncoding(1252)!;
-        using var reader = new StreamReader(new MemoryStream(bytes), encoding);
-        return reader.ReadToEnd().ReplaceLineEndings("\n").Split('\n');
-    }
+    public static string[] SplitLines(byte[] bytes, string path) => EncodedText.ReadAll(bytes, path).ReplaceLineEndings("\n").Split('\n');
 
     /// <summary>Returns the split that a file's folders stand for, or null.</summary>
     public RowRole? SplitOf(string name)

@@ -1,4 +1,5 @@
 using System.Text.Json;
+using Skein.Core;
 using Skein.Data.Preprocessing;
 
 namespace Skein.Data.Detection;
@@ -48,7 +49,7 @@ internal sealed class CocoFile(AnnotatedFolder folder, string name)
         var contents = new CocoContents<T>(readShape);
         try
         {
-            using Stream json = folder.Open(name);
+            using Stream json = folder.OpenText(name).OpenUtf8();
             Dictionary<string, bool> areLists = JsonItems.Read(json, contents.Add);
             foreach (string list in (string[])["categories", "images", "annotations"])
             {
@@ -70,10 +71,12 @@ internal sealed class CocoFile(AnnotatedFolder folder, string name)
     private bool IsCoco()
     {
         const int BlockBytes = 1 << 14, Overlap = 16;
-        using Stream json = folder.Open(name);
+        EncodedText text = folder.OpenText(name);
+        using Stream json = text.OpenBytes();
         Span<byte> block = stackalloc byte[BlockBytes];
         int length = json.ReadAtLeast(block, BlockBytes, throwOnEndOfStream: false);
-        if (block[..length].TrimStart("\uFEFF \t\r\n"u8) is [(byte)'[', ..]) return false;
+        if (block[..length] is [(byte)'{', 0, ..] or [0, (byte)'{', ..]) throw text.RefuseZero(line: 1);
+        if (block[..length].TrimStart(" \t\r\n"u8) is [(byte)'[', ..]) return false;
         while (block[..length].IndexOf("\"file_name\""u8) < 0 && block[..length].IndexOf("\"image_id\""u8) < 0)
         {
             if (length < BlockBytes) return false;

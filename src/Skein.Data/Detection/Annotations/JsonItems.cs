@@ -15,7 +15,7 @@ internal sealed class JsonItems
     private JsonItems(Action<string, JsonItem> visit) => this.visit = visit;
 
     /// <summary>Visits each item of a list, and each other member as a whole. Returns for each member whether it is a list.</summary>
-    /// <param name="json">UTF-8, with or without a byte order mark.</param>
+    /// <param name="json">UTF-8 without a byte order mark.</param>
     /// <param name="visit">Takes the member's name and the item.</param>
     /// <exception cref="JsonException">The text is not a JSON object, or an item is too large.</exception>
     public static Dictionary<string, bool> Read(Stream json, Action<string, JsonItem> visit)
@@ -28,8 +28,7 @@ internal sealed class JsonItems
         {
             length += json.ReadAtLeast(buffer.AsSpan(length), buffer.Length - length, throwOnEndOfStream: false);
             bool isLast = length < buffer.Length;
-            int used = offset == 0 && buffer.AsSpan().StartsWith("\uFEFF"u8) ? "\uFEFF"u8.Length : 0;
-            used += items.VisitBlock(buffer.AsMemory(used..length), offset + used, isLast);
+            int used = items.VisitBlock(buffer.AsMemory(0, length), offset, isLast);
             if (isLast) return items.areLists;
 
             buffer.AsSpan(used..length).CopyTo(buffer);

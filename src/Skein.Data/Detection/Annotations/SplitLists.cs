@@ -17,7 +17,7 @@ internal static class SplitLists
     {
         Dictionary<string, RowRole> splits = [];
         string[] lists = [.. folder.With(".txt").Where(file => !folder.HasImageNamedLike(file) && !IsOfAnotherTask(file, MainTask))];
-        DatasetYaml? yaml = DatasetYaml.In(folder).FirstOrDefault();
+        DatasetConfig? yaml = DatasetConfig.In(folder).FirstOrDefault();
         HashSet<string> stated = [];
         foreach ((string field, RowRole split) in Fields)
         {

@@ -1,4 +1,5 @@
 using System.Globalization;
+using Skein.Core;
 
 namespace Skein.Data.Detection;
 
@@ -17,17 +18,17 @@ internal static class YoloAnnotations
     {
         Classes[] lists =
         [
-            .. DatasetYaml.In(folder).Select(static yaml => new Classes(yaml.File, yaml.Names, yaml.Entries("kpt_shape").Count > 0)),
+            .. DatasetConfig.In(folder).Select(static yaml => new Classes(yaml.File, yaml.Names, yaml.Entries("kpt_shape").Count > 0)),
             .. folder.With(".txt", ".names", ".labels").Where(MayNameClasses).Select(file => ReadList(folder, file)),
         ];
         List<Annotation>? annotations = null;
         foreach (string file in folder.With(".txt").Where(static file => !MayNameClasses(file)))
         {
-            string[][] lines = Array.ConvertAll(folder.ReadLines(file), Split);
-            // Otherwise it is a README, or a list of images.
-            bool hasBox = Array.Find(lines, static line => line.Length > 0) is { Length: >= 5 } first
-                && first.All(static word => double.IsFinite(AnnotatedImages.Number(word)));
-            if (!hasBox && !folder.HasImageNamedLike(file) && !AnnotatedFolder.FolderOf(file).Split('/').Contains("labels")) continue;
+            byte[] content = folder.Read(file);
+            // Otherwise it is a README or a list of images, whose encoding does not matter here.
+            bool isLabels = folder.HasImageNamedLike(file) || AnnotatedFolder.FolderOf(file).Split('/').Contains("labels");
+            if (!isLabels && !StartsWithBox(content)) continue;
+            string[][] lines = Array.ConvertAll(AnnotatedFolder.SplitLines(content, folder.PathOf(file)), Split);
             annotations ??= [];
             if (folder.FindImage(file, AnnotatedFolder.StemOf(file)) is not { } image) continue;
             // labelImg writes a list into each folder, and their orders may differ.
@@ -43,6 +44,12 @@ internal static class YoloAnnotations
         }
 
         return annotations;
+    }
+
+    private static bool StartsWithBox(byte[] content)
+    {
+        string[]? first = EncodedText.Preview(content).Split('\r', '\n').Select(Split).FirstOrDefault(static words => words.Length > 0);
+        return first is { Length: >= 5 } && first.All(static word => double.IsFinite(AnnotatedImages.Number(word)));
     }
 
     // Scripts separate the numbers by commas or semicolons too, or write decimal commas between other separators.

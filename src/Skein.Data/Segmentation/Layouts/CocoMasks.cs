@@ -1,4 +1,5 @@
 using System.Text.Json;
+using Skein.Core;
 using Skein.Data.Detection;
 using Skein.Data.Images;
 using Skein.Data.Preprocessing;
@@ -57,10 +58,10 @@ internal sealed class CocoMasks
         _ => default,
     };
 
-    private static (int Start, int End)[] ReadRuns(Stream json, CocoObject<Extent> marked, CocoShape shape)
+    private static (int Start, int End)[] ReadRuns(Stream json, int textStart, CocoObject<Extent> marked, CocoShape shape)
     {
         var bytes = new byte[marked.Shape.Length];
-        json.Position = marked.Shape.Offset;
+        json.Position = textStart + marked.Shape.Offset;
         json.ReadExactly(bytes);
         try
         {
@@ -115,8 +116,11 @@ internal sealed class CocoMasks
             throw new InvalidDataException($"it is for {stated.Width}×{stated.Height} pixels, but the upright image has {width}×{height}");
         }
 
-        using Stream json = folder.Open(file.Name);
-        var objects = listed.Objects.ConvertAll(marked => (Value: values[marked.Label], Runs: ReadRuns(json, marked, new(height, width))));
+        EncodedText text = folder.OpenText(file.Name);
+        using Stream json = text.OpenBytes();
+        if (!text.IsUtf8) throw new InvalidDataException($"masks are read from {folder.PathOf(file.Name)} by position: save it as UTF-8");
+        var objects = listed.Objects.ConvertAll(
+            marked => (Value: values[marked.Label], Runs: ReadRuns(json, text.MarkBytes, marked, new(height, width))));
         var labels = new int[height * width];
         Array.Fill(labels, background);
 

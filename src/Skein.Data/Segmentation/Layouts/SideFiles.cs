@@ -16,7 +16,7 @@ internal sealed class SideFiles(RemoteFiles? remote, string root, string[] names
     public string Locate(string name) => ImageSet.Join(remote, root, name);
 
     /// <inheritdoc cref="AnnotatedFolder.ReadLines"/>
-    public string[] ReadLines(string name) => AnnotatedFolder.SplitLines(AnnotatedFolder.Read(remote, root, name));
+    public string[] ReadLines(string name) => AnnotatedFolder.SplitLines(AnnotatedFolder.Read(remote, root, name), Locate(name));
 
     /// <summary>Returns the file of this name beside a local folder, or beside the folder of a single image; or null.</summary>
     public SideFiles? FindAbove(string name)

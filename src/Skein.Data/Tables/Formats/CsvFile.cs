@@ -19,7 +19,7 @@ internal sealed class CsvFile : FileReader
         var settings = new CsvSettings
         {
             Separator = options.Separator,
-            Encoding = options.Encoding,
+            Decoding = options.ToDecoding(),
             HasHeader = options.HasHeader,
             DecimalMark = options.DecimalMark,
             Trained = options.Trained,

@@ -1,8 +1,10 @@
+using Skein.Core;
+
 namespace Skein.Data;
 
 /// <summary>Chooses a file's reader from its first bytes, and then from its extension.</summary>
 /// <remarks>
-/// Text in a multibyte encoding other than UTF-8, and JSON with <c>--encoding</c>, are divided among ranks only between files. A folder's
+/// Text in a multibyte encoding other than UTF-8 is divided among ranks only between files. A folder's
 /// <c>.zst</c> and <c>.bz2</c> files are read only if it has no other table files. <c>skein data</c> reads a set of images as a table with
 /// the columns <c>path</c> and <c>label</c>.
 /// </remarks>
@@ -31,8 +33,7 @@ internal static class FileFormats
     {
         if (file.Length <= 300 && RemoveCodec(file.Name) != file.Name) return ReadStart(file) == "";
         if (file.Length is < 20 or > 300 || !file.Name.EndsWith(".gz", StringComparison.OrdinalIgnoreCase)) return file.Length == 0;
-        using var blocks = new Csv.TextBlocks(file.Open(), file.Name, null);
-        return !blocks.MoveNext();
+        return ReadStart(file) == "";
     }
 
     public static FileReader Open(DataFile file, TableOptions options)
@@ -49,21 +50,24 @@ internal static class FileFormats
             ([0xFF, 0xFF, 0xFF, 0xFF, ..], _) or (_, ".arrow" or ".arrows" or ".feather" or ".ipc") =>
                 new ArrowFile(file, options, isStream: true),
             ([0x50, 0x4B, 3, 4, ..] or [0xD0, 0xCF, 0x11, 0xE0, ..], _) or (_, ".xlsx") => new ExcelFile(file, options),
-            _ => OpenText(file, head, WithTrainedEncoding(file, options)),
+            _ => OpenText(file, head, options),
         };
         if (reader is CsvFile || options is { Quote: null, Escape: null }) return reader;
         throw new InvalidDataException($"{file.Name} is not a CSV or TSV file: remove {(options.Quote is null ? "--escape" : "--quote")}");
     }
 
-    /// <summary>Returns the first characters of a text file, after any decompression.</summary>
+    /// <summary>Returns the first characters of a text file after any decompression, to recognize its format by.</summary>
     /// <exception cref="InvalidDataException">The file's compression is damaged or unsupported.</exception>
     public static string ReadStart(DataFile file)
     {
         using Stream stored = DecompressedStream.Wrap(file).Open();
-        using var reader = new StreamReader(Csv.TextInput.Open(stored, file.Name, null));
-        var start = new char[256];
-        return new(start, 0, reader.ReadBlock(start));
+        using Stream content = Csv.TextInput.Expand(stored, file.Name);
+        var start = new byte[512];
+        return EncodedText.Preview(start.AsSpan(0, content.ReadAtLeast(start, start.Length, throwOnEndOfStream: false)));
     }
+
+    /// <summary>Returns how some options decode text files.</summary>
+    public static TextDecoding ToDecoding(this TableOptions options) => new(options.Encoding) { Trained = options.Trained?.Encoding };
 
     public static byte[] HeadOf(DataFile file)
     {
@@ -81,21 +85,9 @@ internal static class FileFormats
         if (head is [0x7B, 0x22, ..] || ExtensionOf(name) is ".jsonl" or ".ndjson" or ".json") return new JsonLinesFile(file, options);
         if (ExtensionOf(name) is ".csv" or ".tsv") return new CsvFile(file, options);
         if (Likelihood(name) == 2) throw new InvalidDataException($"{file.Name} cannot be read while it is compressed; decompress it");
-        string start = ReadStart(file);
+        // UTF-16 without a mark has a zero beside each ASCII character.
+        string start = ReadStart(file).Replace("\0", "", StringComparison.Ordinal);
         if (WikiExtractorFile.IsStart(start)) return new WikiExtractorFile(file, options);
         return start is ['{', '"', ..] ? new JsonLinesFile(file, options) : new CsvFile(file, options);
-    }
-
-    // The encoding of a model's training data applies to a file that is not Unicode.
-    private static TableOptions WithTrainedEncoding(DataFile file, TableOptions options)
-    {
-        if (options is not { Encoding: null, Trained.Encoding: { } trained }) return options;
-        using var blocks = new Csv.TextBlocks(file.Open(), file.Name, null);
-        while (blocks.MoveNext())
-        {
-            if (!System.Text.Unicode.Utf8.IsValid(blocks.Bytes.Span)) return options with { Encoding = trained };
-        }
-
-        return options;
     }
 }

@@ -1,5 +1,6 @@
 using System.Text;
 using System.Text.Json;
+using System.Text.RegularExpressions;
 using Skein.Data.Csv;
 
 namespace Skein.Data;
@@ -8,7 +9,7 @@ namespace Skein.Data;
 /// One JSON object per line, or one array of objects. Rows may leave keys out, so opening reads the file once to find them all; in a
 /// divided file, each rank's survey does. Each block of an uncompressed file of lines is a part.
 /// </summary>
-internal sealed class JsonLinesFile : FileReader
+internal sealed partial class JsonLinesFile : FileReader
 {
     private static readonly JsonReaderOptions Syntax =
         new() { MaxDepth = 32, AllowTrailingCommas = true, CommentHandling = JsonCommentHandling.Skip };
@@ -24,7 +25,7 @@ internal sealed class JsonLinesFile : FileReader
 
     public JsonLinesFile(DataFile file, TableOptions options) : base(file.Name, options, file.Folder)
     {
-        (this.file, Kinds, isArray) = (file, [], JsonArrayRows.Holds(file, options.Encoding));
+        (this.file, Kinds, isArray) = (file, [], HoldsArray(file, options));
         if (options.IsDivided) return;
         FindKeys(Read([], RowRange.All));
         Names = keys.Freeze();
@@ -65,19 +66,37 @@ internal sealed class JsonLinesFile : FileReader
         DataFile file, ByteRange bytes, TableOptions options, string[] names, Action<string> addLateKey)
     {
         file = DecompressedStream.Wrap(file);
-        bool isArray = JsonArrayRows.Holds(file, options.Encoding);
+        bool isArray = HoldsArray(file, options);
         if (bytes.IsWhole) return new(file, options, isArray, names, addLateKey);
-        using var blocks = new TextBlocks(file.Open(), file.Name, options.Encoding);
+        using var blocks = new TextBlocks(file.Open(), file.Name, options.ToDecoding());
         if (blocks.CanSeek && !isArray) return new(LineRangeStream.Select(file, bytes), options, isArray, names, addLateKey);
         return bytes.HasMiddle ? new(file, options, isArray, names, addLateKey) : null;
     }
+
+    /// <summary>Replaces NaN and Infinity, which Python's json module writes although they are not JSON.</summary>
+    /// <param name="json">Valid UTF-8 that starts outside a string.</param>
+    public static ReadOnlySpan<byte> ReplacePythonWords(ReadOnlySpan<byte> json)
+    {
+        if (!MayHavePythonWords(json)) return json;
+        return Encoding.UTF8.GetBytes(StringOrPythonWord().Replace(Encoding.UTF8.GetString(json), Replace));
+
+        static string Replace(Match match) => match.Value switch
+        {
+            ['"', ..] => match.Value,
+            "NaN" => "null",
+            _ => $"\"{match.Value}\"",
+        };
+    }
+
+    /// <summary>Returns the message of a parser's error, without its position.</summary>
+    public static string DescribeCause(Exception error) => error.Message.Split(" LineNumber")[0].TrimEnd('.');
 
     public override IEnumerable<RawBatch> Read(int[] columns, RowRange range) => isArray ? ReadArray(columns) : ReadLines(columns, range);
 
     public override FileSurvey Survey(ByteRange bytes, RowRange? start)
     {
         (keys, unquoted) = (new(), []);
-        using var blocks = new TextBlocks(file.Open(), Name, Options.Encoding);
+        using var blocks = new TextBlocks(file.Open(), Name, Options.ToDecoding());
         FileSurvey survey = base.Survey(bytes, start);
         if (blocks.CanSeek && !isArray) survey = FileSurvey.OfText(blocks, null, bytes, start, () => FindKeys(ReadBlock(blocks, [], null)));
         else if (bytes.HasMiddle) FindKeys(Read([], RowRange.All));
@@ -94,6 +113,17 @@ internal sealed class JsonLinesFile : FileReader
 
         Names = keys.Freeze();
     }
+
+    private static bool HoldsArray(DataFile file, TableOptions options)
+    {
+        using var blocks = new TextBlocks(file.Open(), file.Name, options.ToDecoding());
+        return blocks.Peek().TrimStart(" \t\r\n"u8) is [(byte)'[', ..];
+    }
+
+    private static bool MayHavePythonWords(ReadOnlySpan<byte> json) => json.IndexOf("NaN"u8) >= 0 || json.IndexOf("Infinity"u8) >= 0;
+
+    [GeneratedRegex("""["](?>[^"\\]+|\\.)*"?|-?Infinity|NaN""")]
+    private static partial Regex StringOrPythonWord();
 
     // One row's key "age" would take the column from the "Age" of all others, or from a folder age=30.
     private void RefuseRivalKeys()
@@ -112,7 +142,8 @@ internal sealed class JsonLinesFile : FileReader
     private IEnumerable<RawBatch> ReadArray(int[] columns)
     {
         long row = 1;
-        foreach (ReadOnlyMemory<byte> block in JsonArrayRows.Read(file, Options.Encoding))
+        using Stream utf8 = TextInput.Open(file.Open(), Name, Options.ToDecoding()).OpenUtf8();
+        foreach (ReadOnlyMemory<byte> block in new JsonElements(Name).Read(utf8))
         {
             for (ReadOnlyMemory<byte> text = block; !text.IsEmpty;)
             {
@@ -124,7 +155,7 @@ internal sealed class JsonLinesFile : FileReader
 
     private IEnumerable<RawBatch> ReadLines(int[] columns, RowRange range)
     {
-        using var blocks = new TextBlocks(file.Open(), Name, Options.Encoding) { IsolatesRows = Options.IsolatesRows };
+        using var blocks = new TextBlocks(file.Open(), Name, Options.ToDecoding());
         if (blocks.CanSeek) blocks.Seek(range.Position, range.Line);
         while (blocks.NextLine < range.End && blocks.MoveNext())
         {
@@ -137,15 +168,7 @@ internal sealed class JsonLinesFile : FileReader
 
     private IEnumerable<RawBatch> ReadBlock(TextBlocks blocks, int[] columns, RowRange? range)
     {
-        ReadOnlyMemory<byte> text = blocks.Bytes;
-        if (!System.Text.Unicode.Utf8.IsValid(text.Span))
-        {
-            // The encoding is guessed for each block, and without a survey the blocks depend on the ranks.
-            if (addLateKey is not null) throw new InvalidDataException($"{Name} is not UTF-8");
-            var decoded = new char[text.Length];
-            text = Encoding.UTF8.GetBytes(decoded, 0, blocks.Decode(decoded));
-        }
-
+        ReadOnlyMemory<byte> text = blocks.ToUtf8();
         TablePart place = blocks.CanSeek ? new(0, blocks.Offset, blocks.Line, 0) : default;
         for (long line = blocks.Line; !text.IsEmpty;)
         {
@@ -178,7 +201,7 @@ internal sealed class JsonLinesFile : FileReader
             }
             catch (Exception error) when (error is JsonException or InvalidOperationException)
             {
-                string cause = error.Message.Split(" LineNumber")[0].TrimEnd('.');
+                string cause = DescribeCause(error);
                 Skip($"{Name}, {Unit} {line} is not a JSON object ({cause}); write one complete object per {Unit}", ref skipped);
             }
         }
@@ -194,13 +217,9 @@ internal sealed class JsonLinesFile : FileReader
         {
             return ReadObject(line, columns, seen);
         }
-        catch (JsonException) when (line.IndexOf("NaN"u8) >= 0 || line.IndexOf("Infinity"u8) >= 0)
+        catch (JsonException) when (MayHavePythonWords(line))
         {
-            // Python's json module writes these words, which are not JSON.
-            string quoted = System.Text.RegularExpressions.Regex.Replace(
-                Encoding.UTF8.GetString(line), """("(?>[^"\\]+|\\.)*")|(-?Infinity)|NaN""",
-                static match => match.Groups[1].Success ? match.Value : match.Groups[2].Success ? $"\"{match.Value}\"" : "null");
-            return ReadObject(Encoding.UTF8.GetBytes(quoted), columns, seen);
+            return ReadObject(ReplacePythonWords(line), columns, seen);
         }
     }
 

@@ -76,7 +76,7 @@ internal sealed partial class WikiExtractorFile : FileReader
 
     private IEnumerable<(long Number, string Text)> ReadLines()
     {
-        using var blocks = new TextBlocks(file.Open(), Name, Options.Encoding);
+        using var blocks = new TextBlocks(file.Open(), Name, Options.ToDecoding());
         while (blocks.MoveNext())
         {
             var decoded = new char[blocks.Bytes.Length];

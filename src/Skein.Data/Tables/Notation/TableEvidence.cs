@@ -1,4 +1,5 @@
 using System.Collections.Concurrent;
+using Skein.Core;
 using Skein.Data.Csv;
 
 namespace Skein.Data;
@@ -73,17 +74,17 @@ internal sealed class TableEvidence : ITableLayout
     public CsvSource? JoinFirstRows() => firstRows.Value;
 
     public CsvDialect FindDialect(char separator, CsvSettings settings) =>
-        dialects.GetOrAdd(separator, _ => new(() => JoinStarts(separator, settings.Encoding), separator, settings));
+        dialects.GetOrAdd(separator, _ => new(() => JoinStarts(separator, settings.Decoding), separator, settings));
 
     private IEnumerable<Witness> ListWitnesses(char? separator) =>
         witnesses.Select(static witness => witness.Value).Where(witness => witness.Reader.Separator == separator);
 
-    private MemoryStream JoinStarts(char separator, string? encoding)
+    private MemoryStream JoinStarts(char separator, TextDecoding decoding)
     {
         var joined = new MemoryStream();
         foreach ((DataFile file, _) in ListWitnesses(separator))
         {
-            joined.Write(FileStarts.Read(file, encoding));
+            joined.Write(FileStarts.Read(file, decoding));
             joined.WriteByte((byte)'\n');
             if (joined.Length >= TableBytes) break;
         }

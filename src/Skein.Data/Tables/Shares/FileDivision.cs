@@ -7,8 +7,7 @@ namespace Skein.Data;
 /// <remarks>
 /// A divided text file is first scanned for its line numbers, JSON also for its keys, and an Arrow file for its row counts. A cut may fall
 /// between rows with quoted line breaks, and falls inside a Parquet row group only if the shares would otherwise differ by over 2%. The
-/// rank that finds totals or notes at the end of a CSV file reads that whole file again to confirm them. For a model that was trained with
-/// <c>--encoding</c>, each rank first checks whether its files are UTF-8 as a whole, unless the option is given again.
+/// rank that finds totals or notes at the end of a CSV file reads that whole file again to confirm them.
 /// </remarks>
 internal static class FileDivision
 {

@@ -1,5 +1,4 @@
 using System.Globalization;
-using System.Text;
 using System.Text.RegularExpressions;
 using Skein.Collectives.Files;
 
@@ -63,15 +62,9 @@ public sealed partial record SshHost(string Destination)
         try
         {
             ClusterJob.Require(!Directory.Exists(path), $"the hosts file {path} is a directory");
-            // Not by its length, so that a pipe such as <(...) works too.
-            using FileStream file = File.OpenRead(path);
-            byte[] bytes = new byte[MaxFileBytes + 1];
-            int length = file.ReadAtLeast(bytes, bytes.Length, throwOnEndOfStream: false);
-            ClusterJob.Require(length <= MaxFileBytes, $"the hosts file {path} is larger than the limit of 1 MiB");
-            using var reader = new StreamReader(new MemoryStream(bytes, 0, length), Encoding.UTF8, detectEncodingFromByteOrderMarks: true);
-            return reader.ReadToEnd();
+            return BoundedFile.ReadText(path, MaxFileBytes);
         }
-        catch (Exception error) when (error is IOException or UnauthorizedAccessException)
+        catch (Exception error) when (error is IOException or UnauthorizedAccessException or InvalidDataException)
         {
             throw ClusterException.BadRequest($"cannot read the hosts file {path}: {error.Message}", error);
         }

@@ -82,7 +82,7 @@ internal sealed class CorpusFiles
     /// <summary>Returns a note if options for tables are given, but neither these files nor the test data are one.</summary>
     public Notice[] NoteUnusedOptions(IEnumerable<string> given, CorpusFiles? test)
     {
-        string[] unused = [.. given.Intersect([.. TableOptions.Flags, "--skip-bad-rows"])];
+        string[] unused = [.. given.Intersect([.. TableOptions.Flags, "--skip-bad-rows"]).Except(["--encoding"])];
         if (unused is [] || !IsText || test is { IsText: false }) return [];
         string effect = Plural.Choose(unused.Length, "has no effect", "have no effect");
         return [new(NoticeCode.OptionEffect, $"{Name} is plain text, so {string.Join(", ", unused)} {effect}")];

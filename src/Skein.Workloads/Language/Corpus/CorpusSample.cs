@@ -38,7 +38,8 @@ internal sealed class CorpusSample
     {
         if (!files.IsText) return files.ReadTable(reading, DocumentTable.IsColumn, undo: static () => { }, options, ReadRows);
         var ofTexts = new CorpusSample(options.Group, capacity);
-        new TextShares(files, TextCuts.Anywhere, options).Read(pieces => ofTexts.Add(pieces.Select(static piece => piece.Text)));
+        var shares = new TextShares(files, reading.Encoding, TextCuts.Anywhere, options);
+        shares.Read(pieces => ofTexts.Add(pieces.Select(static piece => piece.Text)));
         return ofTexts;
 
         CorpusSample ReadRows(SinglePass pass)

@@ -1,5 +1,6 @@
 using System.Buffers;
 using System.Text;
+using Skein.Core;
 using Skein.Data;
 using Skein.Data.Csv;
 
@@ -22,30 +23,19 @@ internal readonly record struct TextPiece(string Text, int File, bool StartsFile
 
 /// <summary>
 /// Reads a text file in pieces whose ends depend on its content alone, so that ranks can divide it anywhere. The file is a row of equal
-/// cells, and a piece ends at the first suitable place in each. It is UTF-8, or UTF-16 or UTF-32 with a byte order mark, and may be
-/// compressed with gzip, Zstandard or bzip2.
+/// cells, and a piece ends at the first suitable place in each. It may be compressed with gzip, Zstandard or bzip2.
 /// </summary>
 /// <param name="file">The file.</param>
 /// <param name="index">Its index in the corpus.</param>
 /// <param name="cuts">The suitable places.</param>
-internal sealed class TextPieces(DataFile file, int index, TextCuts cuts)
+/// <param name="decoding">The encoding of a file without a byte order mark.</param>
+internal sealed class TextPieces(DataFile file, int index, TextCuts cuts, TextDecoding decoding)
 {
     // A piece and its tokens stay below the large object heap, and Hugging Face's tokenizers are fastest on short inputs.
     private const int CellBytes = 16 << 10;
 
     // The character before a cut lies within the cut's cell.
     private const int LongestCharacter = 4;
-
-    private static readonly UTF8Encoding Utf8 = new(encoderShouldEmitUTF8Identifier: true, throwOnInvalidBytes: true);
-
-    // All throw on invalid bytes. UTF-32 comes first, because its mark starts with that of UTF-16.
-    private static readonly Encoding[] WideEncodings =
-    [
-        new UTF32Encoding(false, true, true), new UTF32Encoding(true, true, true), new UnicodeEncoding(false, true, true),
-        new UnicodeEncoding(true, true, true),
-    ];
-
-    private Encoding? wide;
 
     /// <summary>Cuts a text in memory into pieces of at most a length: before a space, if the piece has one.</summary>
     public static IEnumerable<ReadOnlyMemory<char>> Cut(string text, int longest)
@@ -68,8 +58,8 @@ internal sealed class TextPieces(DataFile file, int index, TextCuts cuts)
     }
 
     /// <summary>
-    /// Returns the pieces of the cells that start in a range of the file's bytes. A compressed or wide file cannot be entered in the
-    /// middle, so all of its pieces belong to its first byte.
+    /// Returns the pieces of the cells that start in a range of the file's bytes. A file that is compressed or not in UTF-8 cannot be
+    /// entered in the middle, so all of its pieces belong to its first byte.
     /// </summary>
     /// <exception cref="InvalidDataException">The file is binary, damaged or in another encoding.</exception>
     public IEnumerable<TextPiece> Read(long from, long to)
@@ -77,8 +67,9 @@ internal sealed class TextPieces(DataFile file, int index, TextCuts cuts)
         long firstCell = (from + CellBytes - 1) / CellBytes;
         long endCell = (to + CellBytes - 1) / CellBytes;
         if (firstCell == endCell) yield break;
-        using Stream stream = Open();
-        if (stream.CanSeek) stream.Position = firstCell * CellBytes;
+        EncodedText text = Open();
+        using Stream stream = text.IsUtf8 ? text.OpenBytes() : text.OpenUtf8();
+        if (stream.CanSeek) stream.Position = Math.Max(text.MarkBytes, firstCell * CellBytes);
         else if (firstCell > 0) yield break;
         else endCell = long.MaxValue;
 
@@ -87,23 +78,24 @@ internal sealed class TextPieces(DataFile file, int index, TextCuts cuts)
         long? start = firstCell == 0 ? 0 : null;
         for (long cell = firstCell; start is not null || cell < endCell; cell++)
         {
-            int length = Fill(stream, buffer);
-            if (cell == 0) CheckZeros(buffer.AsSpan(0, length));
+            int size = cell == 0 ? CellBytes - text.MarkBytes : CellBytes;
+            int length = stream.ReadAtLeast(buffer.AsSpan(0, size), size, throwOnEndOfStream: false);
+            if (cell == 0) CheckZeros(buffer.AsSpan(0, length), isWholeFile: length < size);
             int cut = cell == 0 ? -1 : FindCut(buffer.AsSpan(0, length));
             if (start is not null) pending.Write(buffer.AsSpan(0, cut < 0 ? length : cut));
             if (cut >= 0)
             {
-                if (start is not null) yield return Decode(pending.WrittenSpan, start.Value);
+                if (start is not null) yield return Decode(text, pending.WrittenSpan, start.Value);
                 if (cell >= endCell) yield break;
                 start = (cell * CellBytes) + cut;
                 pending.ResetWrittenCount();
                 pending.Write(buffer.AsSpan(cut..length));
             }
 
-            if (length < CellBytes) break;
+            if (length < size) break;
         }
 
-        if (start is not null) yield return Decode(pending.WrittenSpan, start.Value);
+        if (start is not null) yield return Decode(text, pending.WrittenSpan, start.Value);
     }
 
     private static int FindEndOfWord(ReadOnlySpan<byte> cell, ReadOnlySpan<byte> whitespace)
@@ -128,75 +120,50 @@ internal sealed class TextPieces(DataFile file, int index, TextCuts cuts)
         return Math.Max(0, cell[..LongestCharacter].IndexOfAnyExceptInRange((byte)0x80, (byte)0xBF));
     }
 
-    private Stream Open()
+    private EncodedText Open()
     {
         Stream stream = file.Open();
-        var bytes = new byte[LongestCharacter];
-        ReadOnlySpan<byte> head = bytes.AsSpan(0, stream.ReadAtLeast(bytes, bytes.Length, throwOnEndOfStream: false));
+        byte[] head = ChunkStream.Peek(ref stream);
         if (head is [(byte)'P', (byte)'K', 3, 4])
         {
             stream.Dispose();
             throw new InvalidDataException($"the text {file.Name} is compressed as a zip archive: extract it, or use gzip");
         }
 
-        if (DecompressedStream.Recognizes(head))
-        {
-            stream.Dispose();
-            return TextInput.Open(DecompressedStream.Wrap(file, head).Open(), file.Name, null);
-        }
-
-        bool isCompressed = TextInput.IsCompressed(head);
-        wide = Array.Find(WideEncodings, encoding => bytes.AsSpan().StartsWith(encoding.Preamble));
-        stream.Position = wide?.Preamble.Length ?? 0;
-        if (wide is not null) return Encoding.CreateTranscodingStream(stream, wide, Utf8);
-        return isCompressed ? TextInput.Open(stream, file.Name, null) : stream;
+        if (!DecompressedStream.Recognizes(head)) return TextInput.Open(stream, file.Name, decoding);
+        stream.Dispose();
+        return TextInput.Open(DecompressedStream.Wrap(file, head).Open(), file.Name, decoding);
     }
 
-    private int Fill(Stream stream, byte[] buffer)
+    // UTF-16 without a mark can be valid UTF-8, in which half of its bytes are zeros or, as in Cyrillic and Thai, other control characters.
+    // A few stray zeros are not a reason to refuse a text.
+    private void CheckZeros(ReadOnlySpan<byte> firstCell, bool isWholeFile)
     {
-        try
-        {
-            return stream.ReadAtLeast(buffer, buffer.Length, throwOnEndOfStream: false);
-        }
-        catch (DecoderFallbackException error)
-        {
-            throw new InvalidDataException(
-                $"the text {file.Name} is truncated or damaged: it is not valid {wide!.WebName.ToUpperInvariant()}; save it as UTF-8",
-                error);
-        }
+        if (!firstCell.Contains((byte)0)) return;
+        int controls = 0;
+        foreach (byte next in firstCell) controls += next is < (byte)'\t' or (> (byte)'\r' and < 0x1B) ? 1 : 0;
+        if (controls <= (isWholeFile ? firstCell.Length / 100 : CellBytes / 20)) return;
+        throw new InvalidDataException($"the text {file.Name} is not UTF-8: it starts with many zero bytes; {decoding.AdviseOnZeros()}");
     }
 
-    // UTF-16 and UTF-32 without a mark can be valid UTF-8. A few stray zeros are not a reason to refuse a text.
-    private void CheckZeros(ReadOnlySpan<byte> firstCell)
+    private TextPiece Decode(EncodedText text, ReadOnlySpan<byte> bytes, long start)
     {
-        int allowed = firstCell.Length < CellBytes ? firstCell.Length / 100 : CellBytes / 20;
-        if (wide is not null || firstCell.Count((byte)0) <= allowed) return;
-        throw new InvalidDataException($"the text {file.Name} is not UTF-8: it has many zero bytes, as UTF-16 does; save it as UTF-8");
-    }
-
-    private TextPiece Decode(ReadOnlySpan<byte> bytes, long start)
-    {
-        int mark = start == 0 && wide is null && bytes.StartsWith(Utf8.Preamble) ? Utf8.Preamble.Length : 0;
-        try
-        {
-            return new(Utf8.GetString(bytes[mark..]), index, StartsFile: start == 0);
-        }
-        catch (DecoderFallbackException error)
-        {
-            long line = FindLine(start + mark + error.Index);
-            throw new InvalidDataException(
-                $"the text {file.Name} is not UTF-8: line {line} has the byte 0x{error.BytesUnknown![0]:X2}; save it as UTF-8", error);
-        }
+        // Transcoding has checked the other encodings.
+        if (!text.IsUtf8) return new(Encoding.UTF8.GetString(bytes), index, StartsFile: start == 0);
+        char[] characters = ArrayPool<char>.Shared.Rent(bytes.Length);
+        var piece = new string(characters, 0, text.Decode(bytes, characters, () => FindLine(start - text.MarkBytes)));
+        ArrayPool<char>.Shared.Return(characters);
+        return new(piece, index, StartsFile: start == 0);
     }
 
     private long FindLine(long position)
     {
-        using Stream stream = Open();
+        using Stream stream = Open().OpenBytes();
         var buffer = new byte[CellBytes];
         long line = 1;
         for (long rest = position; rest > 0; rest -= CellBytes)
         {
-            int length = (int)Math.Min(rest, Fill(stream, buffer));
+            int length = (int)Math.Min(rest, stream.ReadAtLeast(buffer, CellBytes, throwOnEndOfStream: false));
             line += buffer.AsSpan(0, length).Count((byte)'\n');
         }
 

@@ -4,9 +4,10 @@ namespace Skein.Workloads.Language;
 
 /// <summary>Divides plain texts among the ranks by their bytes, and tokenizes each share once.</summary>
 /// <param name="texts">The files, whose tokens follow each other.</param>
+/// <param name="encoding">The value of <c>--encoding</c>, or null.</param>
 /// <param name="cuts">Where the tokenizer allows a text to be cut.</param>
 /// <param name="options">Has the ranks and the threads.</param>
-internal sealed class TextShares(CorpusFiles texts, TextCuts cuts, CorpusOptions options)
+internal sealed class TextShares(CorpusFiles texts, string? encoding, TextCuts cuts, CorpusOptions options)
 {
     private const int PiecesPerThread = 16;
 
@@ -17,9 +18,9 @@ internal sealed class TextShares(CorpusFiles texts, TextCuts cuts, CorpusOptions
 
     /// <summary>Writes the tokens of this rank's share. Collective.</summary>
     /// <exception cref="InvalidDataException">A file is not a text, or the hosts' files differ.</exception>
-    public void Tokenize(CorpusWriter writer, TextEncoding encoding)
+    public void Tokenize(CorpusWriter writer, TextEncoding tokenizer)
     {
-        var segmenter = new TextSegmenter(writer, encoding, options);
+        var segmenter = new TextSegmenter(writer, tokenizer, options);
         Read(pieces => Array.ForEach(pieces, Add));
         options.Group.Together(segmenter.EndSegment);
 
@@ -68,6 +69,6 @@ internal sealed class TextShares(CorpusFiles texts, TextCuts cuts, CorpusOptions
         }
 
         IEnumerable<DataFile> files = own.ConvertAll(range => texts.Files[range.File]).DownloadAhead();
-        return files.SelectMany((file, at) => new TextPieces(file, own[at].File, cuts).Read(own[at].From, own[at].To));
+        return files.SelectMany((file, at) => new TextPieces(file, own[at].File, cuts, new(encoding)).Read(own[at].From, own[at].To));
     }
 }
