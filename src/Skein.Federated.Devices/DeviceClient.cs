@@ -70,7 +70,7 @@ public sealed partial class DeviceClient : IDisposable
     /// <inheritdoc cref="PolicyGuard.Spending"/>
     internal Spending? Spending => policy.Spending;
 
-    /// <summary>The coordinator's statement about the final model; null without differential privacy, or from an earlier release.</summary>
+    /// <summary>The coordinator's statement about the final model; null without differential privacy.</summary>
     internal PrivacyStatement? Statement { get; private set; }
 
     /// <summary>Answers the coordinator's queries about held-out rows; null if the device takes no part in them.</summary>
@@ -383,7 +383,7 @@ public sealed partial class DeviceClient : IDisposable
         if (!isKnown)
         {
             throw new FederatedException(
-                $"the coordinator at {options.Server} asks for the unknown optimizer '{optimizer}': upgrade Skein");
+                $"the coordinator at {options.Server} asks for the optimizer '{optimizer}', which this device lacks: ask for another one");
         }
 
         CompressionSpec? compression = task.HasModelCompression ? CompressionSpec.Parse(task.ModelCompression) : null;

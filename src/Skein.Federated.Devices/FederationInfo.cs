@@ -13,10 +13,10 @@ public sealed record FederationInfo(string? Description, IReadOnlyList<string> C
         "the noise will probably drown the model, and the training costs this site's privacy all the same: ask the coordinator "
         + "for the options that its own warning names";
 
-    /// <summary>Whether the training counts the groups that a site declares. One that a release began counts rows.</summary>
+    /// <summary>Whether the training counts the groups that a site declares. Otherwise it counts rows.</summary>
     internal bool CountsGroups { get; private init; }
 
-    /// <summary>The rest of a private run; null without differential privacy, and from a coordinator of an earlier release.</summary>
+    /// <summary>The rest of a private run; null without differential privacy.</summary>
     internal PrivacyPlan? Plan { get; private init; }
 
     /// <summary>The number of earlier trainings with the same enrolment.</summary>
@@ -42,7 +42,7 @@ public sealed record FederationInfo(string? Description, IReadOnlyList<string> C
 
     /// <summary>
     /// Asks the coordinator, with the device's credentials or the enrolment token. An enrolled device records the call in its
-    /// <c>sent.jsonl</c>, and no other file is changed. A coordinator of an older release gives an empty result.
+    /// <c>sent.jsonl</c>, and no other file is changed.
     /// </summary>
     /// <param name="options">The device's settings.</param>
     /// <param name="model">The device's model, which must then equal the coordinator's; null if it is not built yet.</param>

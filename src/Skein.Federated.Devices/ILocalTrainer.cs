@@ -19,8 +19,8 @@ public interface ILocalTrainer
     /// <summary>False if the data is a partition of a shared data set, as in an experiment.</summary>
     bool HasOwnData { get; }
 
-    /// <summary>The optimizers that it trains with. A coordinator that needs another refuses the device. Default: plain SGD only.</summary>
-    OptimizerSupport Optimizers => OptimizerSupport.SgdOnly;
+    /// <summary>The optimizers that it trains with. A coordinator that needs another refuses the device.</summary>
+    OptimizerSupport Optimizers { get; }
 
     /// <summary>Whether it also has <see cref="LocalTraining.Muon"/>.</summary>
     internal bool HasMuon => false;
@@ -41,9 +41,6 @@ public interface ILocalTrainer
 [EditorBrowsable(EditorBrowsableState.Never)]
 public enum OptimizerSupport
 {
-    /// <summary>It has plain SGD only.</summary>
-    SgdOnly,
-
     /// <summary>It has all of <see cref="LocalTraining.Optimizers"/>.</summary>
     Named,
 

@@ -150,14 +150,8 @@ public sealed record FederatedServerOptions
     /// <summary>The random changes that sites make to their training images; null if the job names none.</summary>
     internal string? Augment { get; init; }
 
-    /// <summary>Whether a new run does without logarithmic scales, so that a device of any release can join it late.</summary>
+    /// <summary>Whether a new run does without logarithmic scales.</summary>
     internal bool NeedsPlainScales { get; init; }
-
-    /// <summary>
-    /// Returns what earlier releases may ignore in the agreed preprocessing: a column with a logarithmic scale, if any, and whether the
-    /// target needs another loss than the squared error. Called once the model exists.
-    /// </summary>
-    internal Func<(string? SkewedColumn, bool ChangesLoss)>? DescribeScales { get; init; }
 
     /// <summary>The data on which each new model is evaluated. Null: no evaluation.</summary>
     public Dataset<(Tensor Features, Tensor Labels)>? TestData { get; init; }
@@ -216,21 +210,6 @@ public sealed record FederatedServerOptions
 
     /// <summary>Whether a scored network is trained again from the start, on all rows, up to its best round.</summary>
     internal bool Refits { get; init; }
-
-    /// <summary>An option of this run that sites of release 331e1596 and earlier cannot follow; null for none.</summary>
-    internal string? OptionOfCurrentSites { get; init; }
-
-    /// <summary>An option of this run that sites of release d7e8ddf9 cannot follow either; null for none.</summary>
-    internal string? OptionOfLatestSites { get; init; }
-
-    /// <summary>The pixel range of all sites, which those of release 347dc2e8 and earlier ignore; null for none.</summary>
-    internal string? PixelRange { get; init; }
-
-    /// <summary>Whether such sites are refused. Otherwise they are named in a warning, because 8-bit images need no range.</summary>
-    internal bool RequiresPixelRange { get; init; }
-
-    /// <summary>Whether the model is a detector that pads its images, which sites of release 0.3.0 stretch.</summary>
-    internal bool PadsImages { get; init; }
 
     /// <summary>Whether to start another training for the enrolled devices, instead of resuming the state's.</summary>
     internal bool StartsNewRun { get; init; }

@@ -43,8 +43,10 @@ internal sealed class DeviceCrowd : IDisposable
         await ForEachAsync(count, parallel * 4, async device =>
         {
             string secret = device.ToString("D64", System.Globalization.CultureInfo.InvariantCulture);
-            await Of(device).EnrolAsync(new EnrolRequest { EnrolmentToken = token, Client = device, Secret = secret, Name = "device" });
-            devices[device] = new Metadata { { "authorization", $"Bearer {device}.{secret}" } };
+            devices[device] =
+                [new("authorization", $"Bearer {device}.{secret}"), new(ProtocolRevision.Header, $"{ProtocolRevision.Current}")];
+            var request = new EnrolRequest { EnrolmentToken = token, Client = device, Secret = secret, Name = "device" };
+            await Of(device).EnrolAsync(request, devices[device]);
         });
     }
 

@@ -51,7 +51,7 @@ internal static class ServerCommand
         "--new-run", "Start another training for the sites that are enrolled in --state, instead of resuming its latest one");
 
     private static readonly Option<bool> LogScales = NewOption.Flag(
-        "--log-scales", "Give skewed amounts a logarithmic scale, which the oldest clients cannot apply");
+        "--log-scales", "Give skewed amounts a logarithmic scale, and a skewed target the Tweedie loss");
     private static readonly Option<int> SiloPort = NewOption.WithDefault(
         "--silo-port", "PORT", "Port for traffic between servers that share a database; 0 picks a free port", 0);
     private static readonly Option<string?> SiloAddress = NewOption.Text(

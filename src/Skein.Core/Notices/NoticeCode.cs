@@ -824,7 +824,7 @@ internal enum NoticeCode
 
     /// <summary>
     /// The shared model may reveal more about one patient or other group than the schema's <c>min_count</c> or epsilon suggests. If an
-    /// earlier release runs or began the training, upgrade it and pass <c>--new-run</c> before you pass a model on. If the model of
+    /// earlier release began the training, pass <c>--new-run</c> before you pass a model on. If the model of
     /// <c>--init-from</c> was trained on private data without such a <c>min_count</c>, remove that option. If a <c>--tree-option</c> allows
     /// smaller leaves, raise its value or pass <c>--group-column</c>. If a patient has several images, give each patient a folder, and pass
     /// <c>--group-column subfolder</c>. See the <see href="privacy.md">privacy reference</see>.

@@ -52,7 +52,7 @@ internal sealed class CoordinatorChannel : IDisposable
         }
 
         // Given the handler itself, gRPC opens its own sockets to the server, past any proxy.
-        var client = new HttpClient(handler) { Timeout = Timeout.InfiniteTimeSpan };
+        var client = new HttpClient(new ProtocolRevision.Handler(handler)) { Timeout = Timeout.InfiniteTimeSpan };
         Grpc = GrpcChannel.ForAddress(
             options.Server,
             new GrpcChannelOptions { HttpClient = client, DisposeHttpClient = true, MaxReceiveMessageSize = LargestMessageBytes });
@@ -125,6 +125,7 @@ internal sealed class CoordinatorChannel : IDisposable
     {
         for (Exception? cause = error.Status.DebugException; cause is not null; cause = cause.InnerException)
         {
+            if (cause is FederatedException) return $"this site cannot join the coordinator at {options.Server}: {cause.Message}";
             if (cause is AuthenticationException) return CoordinatorTrust.Explain(options, cause.Message);
             if (cause is HttpRequestException { StatusCode: HttpStatusCode.Forbidden or HttpStatusCode.ProxyAuthenticationRequired } denied)
             {
@@ -138,7 +139,7 @@ internal sealed class CoordinatorChannel : IDisposable
         if (error.Status.Detail.Contains("HTTP status code: 413", StringComparison.Ordinal))
         {
             return $"a proxy in front of {options.Server} refused a request as too large (HTTP 413): raise its limit, which is "
-                + "client_max_body_size in nginx. 1 MB is enough if the coordinator is up to date and each device reaches only one server";
+                + "client_max_body_size in nginx. 1 MB is enough if each device reaches only one server";
         }
 
         // Proxies use the same status for rate limits, which do pass.
@@ -147,8 +148,13 @@ internal sealed class CoordinatorChannel : IDisposable
             return $"a message to or from {options.Server} exceeds gRPC's size limit: use fewer clients per round";
         }
 
+        if (error.StatusCode == StatusCode.Unimplemented)
+        {
+            return $"{options.Server} does not speak revision {ProtocolRevision.Current} of the federation protocol "
+                + $"({error.Status.Detail}): check the address, or upgrade Skein on the coordinator";
+        }
+
         return error.StatusCode is StatusCode.InvalidArgument or StatusCode.FailedPrecondition or StatusCode.Unauthenticated
-            or StatusCode.Unimplemented
             ? $"the coordinator at {options.Server} refused the request: {error.Status.Detail}"
             : null;
     }

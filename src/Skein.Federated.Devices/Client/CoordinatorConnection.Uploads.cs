@@ -13,17 +13,13 @@ internal sealed partial class CoordinatorConnection
 
     private const int PartBytes = 64 << 10;
 
-    /// <summary>Whether the coordinator takes answers that are sparse or in pieces. Every release takes updates in pieces.</summary>
-    public bool TakesPieces { get; private set; }
-
     /// <summary>Delivers the answer to a query, and returns false if the query is closed.</summary>
     public async Task<bool> AnswerAsync(int round, byte[] answer, CancellationToken cancellationToken)
     {
-        int size = TakesPieces ? PieceBytes : answer.Length;
         Outcome outcome = Outcome.Incomplete;
-        for (int start = 0; start < answer.Length && outcome == Outcome.Incomplete; start += size)
+        for (int start = 0; start < answer.Length && outcome == Outcome.Incomplete; start += PieceBytes)
         {
-            int end = Math.Min(answer.Length, start + size);
+            int end = Math.Min(answer.Length, start + PieceBytes);
             outcome = await channel.AskAsync(limit => SendAsync(start, end, limit), cancellationToken).ConfigureAwait(false);
         }
 
@@ -35,7 +31,7 @@ internal sealed partial class CoordinatorConnection
             {
                 Round = round,
                 Content = UnsafeByteOperations.UnsafeWrap(content),
-                Piece = start / size,
+                Piece = start / PieceBytes,
                 HasMore = end < answer.Length,
             });
             using AsyncClientStreamingCall<AnswerPart, UpdateReply> call = calls.Answer(Headers, cancellationToken: limit);

@@ -3,7 +3,6 @@ using System.Security.Cryptography;
 using Google.Protobuf;
 using Grpc.Core;
 using Grpc.Core.Interceptors;
-using Microsoft.Extensions.Logging;
 using Skein.Federated.Devices.Protocol;
 using Skein.Federated.Privacy.SecureAggregation;
 using Skein.Training.Compression;
@@ -14,11 +13,8 @@ namespace Skein.Federated.Devices;
 /// <summary>A device's calls to its coordinator.</summary>
 internal sealed partial class CoordinatorConnection : IDisposable
 {
-    /// <summary>Headers that <c>federation.proto</c> explains.</summary>
-    public const string RevisionHeader = "skein-revision", RunHeader = "skein-run";
-
-    /// <summary>The value of <see cref="RevisionHeader"/>.</summary>
-    public const int Revision = 6;
+    /// <summary>The header with <see cref="Run"/>.</summary>
+    public const string RunHeader = "skein-run";
 
     /// <summary>The header with <see cref="FederatedClientOptions.HasGroups"/>.</summary>
     public const string GroupsHeader = "skein-groups";
@@ -63,20 +59,13 @@ internal sealed partial class CoordinatorConnection : IDisposable
     /// <inheritdoc cref="FederationInfo.FetchAsync"/>
     public async Task<DescribeReply> DescribeAsync(ModelSignature? model, IEnumerable<string> columns, CancellationToken cancellationToken)
     {
-        var request = new DescribeRequest { Columns = { columns }, Name = options.Name ?? Environment.MachineName, KnowsTrees = true };
+        var request = new DescribeRequest { Columns = { columns }, Name = options.Name ?? Environment.MachineName };
         if (Identity?.Client is null) request.EnrolmentToken = CoordinatorChannel.ReadFile(options.TokenFile, "enrolment token").Trim();
         if (model is not null) request.Model = model.Digest;
         request.Roles.Add(options.Roles);
         request.Refusal = options.Refusal;
-        try
-        {
-            DescribeReply reply = await AskAsync(calls.DescribeAsync, request, cancellationToken).ConfigureAwait(false);
-            return model is not null && reply.Expected is { } expected ? throw Differs(model, expected) : reply;
-        }
-        catch (FederatedException error) when (error.InnerException is RpcException { StatusCode: StatusCode.Unimplemented })
-        {
-            return new DescribeReply();
-        }
+        DescribeReply reply = await AskAsync(calls.DescribeAsync, request, cancellationToken).ConfigureAwait(false);
+        return model is not null && reply.Expected is { } expected ? throw Differs(model, expected) : reply;
     }
 
     /// <summary>Makes the device known, if it is not yet.</summary>
@@ -104,24 +93,18 @@ internal sealed partial class CoordinatorConnection : IDisposable
         ModelSignature model, bool hasOwnData, CancellationToken cancellationToken, OptimizerSupport optimizers = default,
         bool scores = false)
     {
-        var request = new JoinRequest { Model = model.Digest, HasOwnData = hasOwnData, Optimizers = (Optimizers)optimizers };
-        (request.Scores, request.FewestInSum, request.AdoptsLoss) = (scores, options.Policy.MinimumSumClients ?? 0, true);
-        request.ScoresCompactly = ScoresCompactly;
-        request.Regularizes = optimizers != OptimizerSupport.SgdOnly;
+        var request = new JoinRequest
+        {
+            Model = model.Digest,
+            HasOwnData = hasOwnData,
+            Optimizers = (Optimizers)optimizers,
+            Scores = scores,
+            ScoresCompactly = ScoresCompactly,
+            FewestInSum = options.Policy.MinimumSumClients ?? 0,
+        };
         if (options.Name is { } name) request.Name = name;
-        try
-        {
-            JoinReply reply = await AskAsync(calls.JoinAsync, request, cancellationToken).ConfigureAwait(false);
-            if (reply.Expected is { } expected) throw Differs(model, expected);
-            TakesPieces = reply.TakesPieces;
-            return reply.Personal;
-        }
-        catch (FederatedException error) when (error.InnerException is RpcException { StatusCode: StatusCode.Unimplemented })
-        {
-            options.Logger.LogWarning(
-                "the coordinator at {Server} runs an older version of Skein, which compares only the size of the model", options.Server);
-            return null;
-        }
+        JoinReply reply = await AskAsync(calls.JoinAsync, request, cancellationToken).ConfigureAwait(false);
+        return reply.Expected is { } expected ? throw Differs(model, expected) : reply.Personal;
     }
 
     /// <summary>Tells the coordinator, if it answers promptly, not to wait for this device.</summary>
@@ -192,7 +175,7 @@ internal sealed partial class CoordinatorConnection : IDisposable
     /// <param name="cancellationToken">Stops waiting.</param>
     public async Task<QueryReply> NextQueryAsync(int left, CancellationToken cancellationToken)
     {
-        var request = new NextQueryRequest { LeftRound = left, KnowsFleets = true };
+        var request = new NextQueryRequest { LeftRound = left };
         using var limit = CancellationTokenSource.CreateLinkedTokenSource(cancellationToken);
         if (Visit is { } visit) limit.CancelAfter(visit.Wait);
         try
@@ -200,7 +183,6 @@ internal sealed partial class CoordinatorConnection : IDisposable
             while (true)
             {
                 QueryReply reply = await AskAsync(calls.NextQueryAsync, request, limit.Token).ConfigureAwait(false);
-                TakesPieces = reply.TakesPieces;
                 if (reply.HasPreprocessing || reply.Task is not null) return reply;
             }
         }
@@ -214,19 +196,9 @@ internal sealed partial class CoordinatorConnection : IDisposable
     public Task<TaskReply> NextTaskAsync(NextTaskRequest request, CancellationToken cancellationToken) =>
         AskAsync(calls.NextTaskAsync, request, cancellationToken);
 
-    /// <summary>Returns the latest publication. It is empty if there is none, as with a coordinator of an earlier release.</summary>
-    public async Task<PublishedOffer> DescribePublishedAsync(int known, CancellationToken cancellationToken)
-    {
-        try
-        {
-            var request = new PublishedRequest { Known = known };
-            return await AskAsync(calls.DescribePublishedAsync, request, cancellationToken).ConfigureAwait(false);
-        }
-        catch (FederatedException error) when (error.InnerException is RpcException { StatusCode: StatusCode.Unimplemented })
-        {
-            return new();
-        }
-    }
+    /// <summary>Returns the latest publication. It is empty if there is none.</summary>
+    public Task<PublishedOffer> DescribePublishedAsync(int known, CancellationToken cancellationToken) =>
+        AskAsync(calls.DescribePublishedAsync, new PublishedRequest { Known = known }, cancellationToken);
 
     /// <summary>Lets the coordinator notice when this process ends, until the work has ended in whatever way.</summary>
     /// <param name="work">The device's work for a round.</param>
@@ -354,7 +326,6 @@ internal sealed partial class CoordinatorConnection : IDisposable
         { "authorization", $"Bearer {Identity?.Token}" },
         { GroupsHeader, options.HasGroups ? "1" : "0" },
         { "skein-session", session },
-        { RevisionHeader, $"{Revision}" },
         { RunHeader, $"{Run}" },
     };
 

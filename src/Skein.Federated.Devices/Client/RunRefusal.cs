@@ -17,7 +17,6 @@ internal static class RunRefusals
 {
     private const string Trailer = "skein-refusal";
 
-    // Releases up to 347dc2e8 know no trailer, and recognize these refusals by their words.
     private const string MissedRunText = $"{RunFollower.NewRun}: start this site again to join it";
     private const string EarlierPreprocessingText =
         $"{RunFollower.NewRun}, and this device has the preprocessing of an earlier one: start it again. A program must fetch the "
@@ -30,16 +29,6 @@ internal static class RunRefusals
     }
 
     /// <summary>Returns the refusal of a failed call; null for any other error.</summary>
-    public static RunRefusal? Find(Exception? error)
-    {
-        if (error is not RpcException call) return null;
-        return Enum.TryParse(call.Trailers.GetValue(Trailer), out RunRefusal refusal) ? refusal : FindInEarlierRelease(call.Status.Detail);
-    }
-
-    private static RunRefusal? FindInEarlierRelease(string text) => text switch
-    {
-        MissedRunText => RunRefusal.MissedRun,
-        EarlierPreprocessingText => RunRefusal.EarlierPreprocessing,
-        _ => null,
-    };
+    public static RunRefusal? Find(Exception? error) =>
+        error is RpcException call && Enum.TryParse(call.Trailers.GetValue(Trailer), out RunRefusal refusal) ? refusal : null;
 }

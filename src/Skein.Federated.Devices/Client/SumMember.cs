@@ -51,7 +51,7 @@ internal sealed class SumMember
     {
         if (round.Protection.Sum is null)
         {
-            byte[] answer = AnswerFormat.Encode(compute(1), maySkipZeros: coordinator.TakesPieces);
+            byte[] answer = AnswerFormat.Encode(compute(1));
             await coordinator.AnswerAsync(round.Round, answer, cancellationToken).ConfigureAwait(false);
             return;
         }

@@ -36,9 +36,6 @@ internal sealed class Visit(TimeSpan wait)
         NextRound = reply.HasNextRoundMilliseconds ? TimeSpan.FromMilliseconds(reply.NextRoundMilliseconds) : null;
         if (reply.Nothing is not null) return !reply.EndsVisit && waited.Elapsed < wait;
         if (reply.Training is not { } task) return true;
-
-        // Coordinators of release 0.3.0 and earlier offer a second round.
-        if (trainedRound > 0) return false;
         trainedRound = task.Round;
         waited.Reset();
         return true;

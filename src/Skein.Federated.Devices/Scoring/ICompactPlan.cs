@@ -15,6 +15,6 @@ internal interface ICompactPlan
 
 /// <summary>The result of <see cref="ICompactPlan.Calibrate"/>.</summary>
 /// <param name="Settings">The settings for the devices; empty if the total says too little.</param>
-/// <param name="Calibration">Further settings, which a device appends unless it is of an earlier release; may be empty.</param>
+/// <param name="Calibration">Further settings, which a device appends; may be empty.</param>
 /// <param name="Score">The query for the score.</param>
 internal sealed record CompactOutcome(double[] Settings, double[] Calibration, CompactQuery Score);

@@ -29,12 +29,6 @@ internal sealed class SiteClient(
     /// <summary>The records that the coordinator has stored.</summary>
     public IReadOnlyList<byte[]> Records => records;
 
-    /// <summary>Whether a site of this session would take no part in a second sum for the calibration.</summary>
-    public bool HasEarlierSites { get; private set; }
-
-    /// <summary>Whether every site of this session can count groups, as no site of release d7e8ddf9 or earlier can.</summary>
-    public bool AllCountGroups { get; private set; }
-
     /// <summary>Runs sessions until the training has ended, and returns all records.</summary>
     /// <param name="settings">The text that all sites must agree on.</param>
     /// <param name="work">Resumes from <see cref="Records"/>, and stores the last one. It runs on a thread of its own.</param>
@@ -97,14 +91,10 @@ internal sealed class SiteClient(
         for (; ; isFirst = false)
         {
             var request = new GatherRequest { Key = fresh.SignedKey, Records = records.Count, IsFirst = isFirst };
-            request.FollowsPooledCounts = true;
-            request.CountsGroups = true;
             GatherReply reply = await coordinator.GatherAsync(request, cancellationToken).ConfigureAwait(false);
             records.AddRange(reply.Records.Select(static record => record.ToByteArray()));
             if (reply.HasEnded) return false;
             if (reply.Session is not { } opened) continue;
-            AllCountGroups = reply.AllCountGroups;
-            HasEarlierSites = reply.HasEarlierSites;
             policy.Approve(new TrainingTask { Round = records.Count + 1, Protection = new() { Sum = opened.Sum } });
             if (options.Members is { } known) SumMember.Check(known, SumMember.MembersOf(opened.Sum));
             (session, step, masks) = (opened.Name, 0, opened.Sum is null ? null : fresh);

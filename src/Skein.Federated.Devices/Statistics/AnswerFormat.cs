@@ -7,11 +7,10 @@ namespace Skein.Federated.Statistics;
 /// <summary>The dense and the sparse encoding of an answer, which <c>AnswerPart</c> in <c>federation.proto</c> describes.</summary>
 internal static class AnswerFormat
 {
-    /// <summary>Returns the shorter encoding that the coordinator can read.</summary>
-    public static byte[] Encode(long[] answer, bool maySkipZeros)
+    /// <summary>Returns the shorter encoding.</summary>
+    public static byte[] Encode(long[] answer)
     {
         ReadOnlySpan<byte> dense = MemoryMarshal.AsBytes(answer.AsSpan());
-        if (!maySkipZeros) return dense.ToArray();
         using var sparse = new MemoryStream();
         using var writer = new CodedOutputStream(sparse, leaveOpen: true);
         ReadOnlySpan<long> rest = answer;

@@ -30,17 +30,11 @@ internal abstract record ColumnSum
 /// <summary>The number of a number column's values that are not missing, or with a null column the number of rows.</summary>
 internal sealed record ValueCount(string? Column) : ColumnSum
 {
-    /// <summary>
-    /// Counts only the values below this bound, and no rows. Earlier releases refuse a new kind of sum, but ignore this field: their
-    /// answers cancel in the difference of two counts, and make up a count of rows.
-    /// </summary>
+    /// <summary>Counts only the values below this bound, and no rows.</summary>
     [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
     public double? Below { get; init; }
 
-    /// <summary>
-    /// Counts the device once if a row has no value in this category column. Earlier releases ignore this field, and add nothing if
-    /// <see cref="Below"/> is set.
-    /// </summary>
+    /// <summary>Counts the device once if a row has no value in this category column.</summary>
     [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
     public string? EmptyIn { get; init; }
 

@@ -7,13 +7,13 @@ namespace Skein.Federated.Statistics;
 /// <summary>The kind of devices that answer a survey without noise. A coordinator stores it, because it shapes the queries.</summary>
 internal enum SurveyAudience
 {
-    /// <summary>A few sites, a simulation, or a survey that release 0.3.0 or an earlier one began.</summary>
+    /// <summary>A few sites, or a simulation.</summary>
     Sites,
 
-    /// <summary>Some devices are of those releases, and send each answer in one request.</summary>
+    /// <summary>Only in stored surveys, whose answers each fit into one request.</summary>
     EarlierDevices,
 
-    /// <summary>Many devices, all of which know the sums of this file.</summary>
+    /// <summary>Many devices, which get the shorter sums of this file.</summary>
     Fleet,
 }
 

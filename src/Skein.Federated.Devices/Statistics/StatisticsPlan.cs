@@ -48,7 +48,7 @@ public sealed record CategoryPlan(string Name, IReadOnlyList<string> Known)
 public sealed record PooledStatistics(
     long? Rows, IReadOnlyDictionary<string, NumberStatistics> Numbers, IReadOnlyDictionary<string, IReadOnlyList<string>> Categories)
 {
-    /// <summary>Whether the histograms were left out, because a device of an earlier release cannot count them.</summary>
+    /// <summary>Whether a stored survey has left the histograms out, because one of its devices could not count them.</summary>
     [JsonInclude]
     internal bool HasEarlierDevices { get; init; }
 
@@ -56,7 +56,7 @@ public sealed record PooledStatistics(
     [JsonInclude]
     internal IReadOnlyList<string> CategoriesWithEmptyCells { get => field ?? []; init; }
 
-    /// <summary>Whether the run admits devices that know no logarithmic scales. The coordinator stores this separately.</summary>
+    /// <summary>Whether the run does without logarithmic scales. The coordinator stores this separately.</summary>
     internal bool NeedsPlainScales { get; init; }
 }
 

@@ -16,16 +16,13 @@ namespace Skein.Federated.Statistics;
 /// contributes, with a warning.
 /// </remarks>
 [EditorBrowsable(EditorBrowsableState.Never)]
-public sealed class StatisticsSurvey
+public sealed partial class StatisticsSurvey
 {
     // In standard deviations of the noise: what a bucket needs to be spelled, and each digit of the spelling to be believed.
     private const double BucketSignal = 5, DigitSignal = 3;
 
     // Limit an answer to 32 MiB where more queries cost no privacy.
     private const int UsualLength = 1 << 22, PrefixesPerSum = 1000;
-
-    // The same for an answer that fits into one request of 1 MB.
-    private const int RequestLength = 120_000, PrefixesPerRequest = 32;
 
     // More rows, or their words, may have too many categories for short hashes or for a query of each 32.
     private const int FewRows = 100_000;
@@ -46,7 +43,6 @@ public sealed class StatisticsSurvey
     private readonly List<HistogramSearch> asked = [];
     private readonly List<string> withEmptyCells = [];
     private long? rows;
-    private bool hasEarlierDevices;
 
     /// <summary>Plans the first query.</summary>
     /// <param name="plan">The columns.</param>
@@ -59,7 +55,7 @@ public sealed class StatisticsSurvey
         ArgumentOutOfRangeException.ThrowIfNegative(plan.MaximumCategories);
         (this.plan, this.noise) = (plan, noise);
         if (noise is null) pending.Enqueue(new ValueCount(null));
-        if (noise is null && plan.Histograms.Count > 0) pending.Enqueue(new ValueCount(null) { Below = 0 });
+        if (noise is null && plan.Histograms.Count > 0) pending.Enqueue(RowsOfEarlierDevices);
         foreach ((string name, double? minimum, double? maximum) in plan.Numbers)
         {
             numbers.Add(name, new NumberStatistics(null, (minimum + maximum) / 2 ?? 0, (maximum - minimum) / 4 ?? 1));
@@ -95,8 +91,6 @@ public sealed class StatisticsSurvey
     private bool HasFewCategories => rows <= FewRows && !plan.Categories.Any(static column => column.HasTokens);
 
     private bool IsShort => Audience == SurveyAudience.Fleet && HasFewCategories;
-
-    private bool FitsRequests => Audience == SurveyAudience.EarlierDevices && HasFewCategories;
 
     /// <summary>Runs all queries on clients in this process. Adds one noise sample, distributed as the sum of the clients' noise.</summary>
     /// <param name="clients">Each client's values.</param>

@@ -12,6 +12,7 @@ using Microsoft.Extensions.Logging;
 using Orleans.Configuration;
 using Orleans.Connections.Security;
 using Orleans.Serialization;
+using Skein.Federated.Devices;
 using Skein.Federated.Server.Grains;
 using Skein.Federated.Server.Publishing;
 using Skein.Federated.Server.Storage;
@@ -100,6 +101,11 @@ internal sealed class CoordinatorHost : IAsyncDisposable
         });
 
         WebApplication application = builder.Build();
+        application.Use(static (context, next) =>
+        {
+            context.Response.Headers[ProtocolRevision.Header] = $"{ProtocolRevision.Current}";
+            return next(context);
+        });
         application.MapGrpcService<FederationService>();
         application.Services.GetRequiredService<OperatorPages>().Map(application);
         try

@@ -14,7 +14,7 @@ namespace Skein.Federated.Server.FrontEnd;
 internal sealed partial class FederationService(
     IGrainFactory grains, TrainingWatch watch, SharedVectors vectors, UpdateReceiver reception, Aggregation aggregation,
     DeviceSessions sessions, FinalDelivery delivery, PackageSource package, Preparation preparation, ModelSlot model,
-    AnswerReceiver answers, RunGuard runs, PublishedSource published, PrivacyAnnouncement privacy, FederatedServerOptions options)
+    AnswerReceiver answers, PublishedSource published, PrivacyAnnouncement privacy, FederatedServerOptions options)
     : Federation.FederationBase
 {
     private ITrainingGrain Training => grains.GetGrain<ITrainingGrain>(options.Run);
@@ -32,8 +32,7 @@ internal sealed partial class FederationService(
             throw new RpcException(new Status(StatusCode.Unauthenticated, refusal));
         }
 
-        sessions.CheckRevision(context);
-        return await preparation.DescribeAsync(request).ConfigureAwait(false);
+        return await preparation.DescribeAsync(request, context).ConfigureAwait(false);
     }
 
     public override async Task<QueryReply> NextQuery(NextQueryRequest request, ServerCallContext context)
@@ -53,6 +52,7 @@ internal sealed partial class FederationService(
 
     public override async Task<EnrolReply> Enrol(EnrolRequest request, ServerCallContext context)
     {
+        if (DeviceSessions.FindMismatch(context) is { } mismatch) throw mismatch;
         if (request.Secret.Length is < 32 or > DeviceSessions.LongestName || request.Name.Length > DeviceSessions.LongestName
             || request.SigningKey.Length is not (0 or 32))
         {
@@ -64,12 +64,6 @@ internal sealed partial class FederationService(
             request.EnrolmentToken, request.HasClient ? request.Client : null, request.Secret, request.Name,
             request.SigningKey.ToByteArray()).ConfigureAwait(false);
         if (enrolment.Refusal is { } refusal) throw new RpcException(new Status(StatusCode.Unauthenticated, refusal));
-        // A device without sessions cannot say what it trains on, but one with a partition of shared data asks for that number.
-        if (!request.HasClient && context.RequestHeaders.Get(DeviceSessions.SessionHeader) is null)
-        {
-            await grains.GetGrain<IPopulationGrain>(0).NoteOwnDataAsync().ConfigureAwait(false);
-        }
-
         return new EnrolReply { Client = enrolment.Client };
     }
 
@@ -111,7 +105,7 @@ internal sealed partial class FederationService(
         }
 
         int client = await sessions.AuthenticateAsync(context, session: null).ConfigureAwait(false);
-        await grains.GetGrain<IDeviceGrain>(client).NoteEncodingAsync(encodesRows: options.OnlyScores).ConfigureAwait(false);
+        await grains.GetGrain<IDeviceGrain>(client).NoteEncodingAsync(hasPackage: !options.OnlyScores).ConfigureAwait(false);
         if (options.OnlyScores) delivery.Join(client, DeviceSessions.ConnectionOf(context));
         await package.SendAsync(request, responseStream, context.CancellationToken).ConfigureAwait(false);
     }
@@ -181,7 +175,6 @@ internal sealed partial class FederationService(
     {
         const int SignedKeyBytes = 96;
         int client = await sessions.IdentifySiteAsync(context, request.IsFirst).ConfigureAwait(false);
-        await runs.CheckSessionAsync(client, context).ConfigureAwait(false);
         if (request.Key.Length != SignedKeyBytes) throw UpdateReceiver.Refusal($"a signed key has {SignedKeyBytes} bytes");
         GatherReply reply = GatherReply.Parser.ParseFrom(await Sites.GatherAsync(client, request.ToByteArray()).ConfigureAwait(false));
         if (reply.HasEnded) delivery.Release(client);
@@ -262,9 +255,7 @@ internal sealed partial class FederationService(
     {
         await model.AwaitPhaseAsync().ConfigureAwait(false);
         IRoundsGrain rounds = model.CurrentGrain(grains);
-        Task<int> client = rounds is ITrainingGrain
-            ? sessions.IdentifyAsync(context, mayPrecedeJoin: true)
-            : sessions.AuthenticateAsync(context);
+        Task<int> client = rounds is ITrainingGrain ? sessions.IdentifyAsync(context) : sessions.AuthenticateAsync(context);
         return (await client.ConfigureAwait(false), rounds);
     }
 }

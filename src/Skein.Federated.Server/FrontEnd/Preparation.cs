@@ -21,9 +21,15 @@ internal sealed class Preparation(
         : throw new RpcException(new Status(StatusCode.FailedPrecondition, "this run has no schema, and computes no column statistics"));
 
     /// <summary>Answers an authenticated device.</summary>
-    public async Task<DescribeReply> DescribeAsync(DescribeRequest request)
+    public async Task<DescribeReply> DescribeAsync(DescribeRequest request, ServerCallContext context)
     {
-        if (options.GrowsTrees && !request.KnowsTrees) throw DeviceSessions.NeedsTrees();
+        string name = string.Concat(request.Name.Take(DeviceSessions.LongestName).Select(static one => char.IsControl(one) ? '?' : one));
+        if (DeviceSessions.FindMismatch(context) is { } mismatch)
+        {
+            options.Logger.LogWarning("a device ({Name}) was refused: {Reason}", name, mismatch.Status.Detail);
+            throw mismatch;
+        }
+
         bool wasFinished = await model.WasFinished.Task.WaitAsync(BuildTime).ConfigureAwait(false);
         var reply = new DescribeReply
         {
@@ -36,7 +42,6 @@ internal sealed class Preparation(
             EdgeHoldsOut = options is { HoldsOut: true, HasGroupColumn: false },
             DrownsModel = options.NoiseWarning is not null,
         };
-        string name = string.Concat(request.Name.Take(DeviceSessions.LongestName).Select(static one => char.IsControl(one) ? '?' : one));
         if (request.Refusal is { } refusal) options.Logger.LogWarning("a device ({Name}) {Event}", name, DeviceSessions.Explain(refusal));
         if (options.Description is { } description) reply.Description = description;
         if (options.HasPrograms) reply.Roles.Add(await AgreeOnRolesAsync(request).ConfigureAwait(false) ?? []);
@@ -63,11 +68,11 @@ internal sealed class Preparation(
         {
             if (!model.Filled.IsCompleted)
             {
-                Task<byte[]?> next = statistics.NextAsync(client, request.LeftRound, visit, request.KnowsFleets);
+                Task<byte[]?> next = statistics.NextAsync(client, request.LeftRound, visit);
                 if (await next.WaitAsync(cancellationToken).ConfigureAwait(false) is { } task)
                 {
                     var query = StatisticsTask.Parser.ParseFrom(task);
-                    return new QueryReply { Task = query, TakesPieces = true, Plan = privacy.DescribeRest() };
+                    return new QueryReply { Task = query, Plan = privacy.DescribeRest() };
                 }
 
                 if (await statistics.ResultAsync(TimeSpan.Zero).ConfigureAwait(false) is not null)
@@ -83,7 +88,7 @@ internal sealed class Preparation(
         }
 
         if (!model.Filled.IsCompleted) return new QueryReply { Nothing = new() };
-        await grains.GetGrain<IDeviceGrain>(client).NoteEncodingAsync(encodesRows: true).ConfigureAwait(false);
+        await grains.GetGrain<IDeviceGrain>(client).NoteEncodingAsync(hasPackage: false).ConfigureAwait(false);
         bool isCounted = options.OnlyScores && (await statistics.ListAnsweredAsync().ConfigureAwait(false)).Contains(client);
         return new QueryReply { Preprocessing = model.Preprocessing, IsCounted = isCounted };
     }

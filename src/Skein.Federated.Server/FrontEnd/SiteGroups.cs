@@ -30,22 +30,19 @@ internal sealed class SiteGroups(IGrainFactory grains, CoordinatorStore store, F
         options.CountsGroups && await store.ReadAsync(RowsName).ConfigureAwait(false) is null;
 
     /// <summary>Checks an authenticated call.</summary>
-    /// <exception cref="RpcException">The coordinator names groups for trees or for DP-SGD, and the site cannot count them.</exception>
+    /// <exception cref="RpcException">The coordinator names groups for DP-SGD, and the site cannot count them.</exception>
     public async Task CheckAsync(int client, ServerCallContext context)
     {
-        string? hasGroups = context.RequestHeaders.GetValue(CoordinatorConnection.GroupsHeader);
+        bool hasGroups = context.RequestHeaders.GetValue(CoordinatorConnection.GroupsHeader) == "1";
         // A site learns of the training's rules from the description.
         bool precedesRules = context.Method.EndsWith("/Describe", StringComparison.Ordinal);
-        if (!options.CountsGroups || hasGroups == "1" || precedesRules) return;
-        string site = hasGroups is null ? "runs an older version of Skein" : "is an edge device or a custom program";
-        if (options.HasGroupColumn && (protectsSamples || (options.GrowsTrees && hasGroups is null)))
+        if (!options.CountsGroups || hasGroups || precedesRules) return;
+        const string Site = "is an edge device or a custom program", Remedy = "join with skein federated client";
+        if (options.HasGroupColumn && protectsSamples)
         {
-            string problem = protectsSamples
-                ? $"{site}, whose epsilon would protect one row and not a group of --group-column"
-                : $"{site}, whose trees would hold the values of single groups of --group-column";
-            await WarnAsync(client, $"was refused: it {problem}").ConfigureAwait(false);
-            throw new RpcException(new Status(
-                StatusCode.FailedPrecondition, $"this site {problem}: join with skein federated client of the coordinator's version"));
+            const string Problem = $"{Site}, whose epsilon would protect one row and not a group of --group-column";
+            await WarnAsync(client, $"was refused: it {Problem}").ConfigureAwait(false);
+            throw new RpcException(new Status(StatusCode.FailedPrecondition, $"this site {Problem}: {Remedy}"));
         }
 
         if (protectsSamples && !hasStoredRows)
@@ -54,14 +51,9 @@ internal sealed class SiteGroups(IGrainFactory grains, CoordinatorStore store, F
             hasStoredRows = true;
         }
 
-        // Sites without a revision get a longer warning.
-        bool hasRevision = context.RequestHeaders.Get(CoordinatorConnection.RevisionHeader) is not null;
-        if (!hasRevision || (hasGroups is not null && !options.HasGroupColumn)) return;
-        string extremes = options.GrowsTrees ? ", and its trees.txt and this state then hold each feature's extremes" : "";
-        await WarnAsync(
-            client,
-            $"{site}, which counts its rows and not its groups towards min_count{extremes}: have it join with skein federated client "
-            + "of this version").ConfigureAwait(false);
+        if (!options.HasGroupColumn) return;
+        await WarnAsync(client, $"{Site}, which counts its rows and not its groups towards min_count: have it {Remedy}")
+            .ConfigureAwait(false);
     }
 
     private async Task WarnAsync(int client, string text)

@@ -25,7 +25,7 @@ internal interface IDeviceGrain : IGrainWithIntegerKey
     Task BeginSessionAsync(string session, string? name, bool scores = false, int fewestInSum = 0, bool scoresCompactly = false);
 
     /// <summary>Notes that the device has this training's preprocessing: as text, or else in a training package.</summary>
-    Task NoteEncodingAsync(bool encodesRows);
+    Task NoteEncodingAsync(bool hasPackage);
 
     /// <summary>Notes that the device's process has ended, with the final model or with an error.</summary>
     Task EndSessionAsync();
@@ -126,14 +126,8 @@ internal sealed record DeviceRecord
     /// <summary>The fewest members of a secure sum that its policy accepts.</summary>
     public int FewestInSum { get; init; }
 
-    /// <summary>Whether it last asked for the preprocessing as text, and not for a training package, whose graphs apply it.</summary>
-    public bool EncodesRows { get; init; }
-
-    /// <summary>Whether it last asked for a training package.</summary>
+    /// <summary>Whether it last asked for a training package, and not for the preprocessing as text.</summary>
     public bool HasPackage { get; init; }
-
-    /// <summary>Whether it was enrolled before this training, and has not joined it yet.</summary>
-    public bool HasEarlierSession { get; init; }
 
     /// <summary>Whether it was enrolled before this training, and has fetched neither its preprocessing nor its package yet.</summary>
     public bool HasEarlierPreprocessing { get; init; }
@@ -187,7 +181,6 @@ internal sealed class DeviceGrain([PersistentState("devices")] IPersistentState<
             Run = options.Run,
             Update = null,
             Session = null,
-            HasEarlierSession = true,
             HasEarlierPreprocessing = true,
         };
         return Task.CompletedTask;
@@ -221,12 +214,11 @@ internal sealed class DeviceGrain([PersistentState("devices")] IPersistentState<
             Scores = scores,
             ScoresCompactly = scoresCompactly,
             FewestInSum = fewestInSum,
-            HasEarlierSession = false,
         });
 
-    public Task NoteEncodingAsync(bool encodesRows)
+    public Task NoteEncodingAsync(bool hasPackage)
     {
-        DeviceRecord next = stored.State with { EncodesRows = encodesRows, HasPackage = !encodesRows, HasEarlierPreprocessing = false };
+        DeviceRecord next = stored.State with { HasPackage = hasPackage, HasEarlierPreprocessing = false };
         return next == stored.State ? Task.CompletedTask : stored.ReplaceAsync(next);
     }
 

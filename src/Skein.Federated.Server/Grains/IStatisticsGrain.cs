@@ -42,7 +42,7 @@ internal interface IStatisticsGrain : IRoundsGrain
 
     /// <summary>Checks a client in, and waits briefly for a query that it has not answered or left.</summary>
     /// <returns>A serialized <c>StatisticsTask</c>; null if there is none.</returns>
-    Task<byte[]?> NextAsync(int client, int left, Guid visit, bool knowsFleets);
+    Task<byte[]?> NextAsync(int client, int left, Guid visit);
 
     /// <summary>Returns <see cref="StatisticsState.Answered"/>.</summary>
     Task<int[]> ListAnsweredAsync();

@@ -40,7 +40,7 @@ internal sealed record ScoringState(string Model)
     /// <summary>The result of <see cref="ScoringPlan.Calibrate"/>; empty if there is none.</summary>
     public double[] Settings { get; init; } = [];
 
-    /// <summary>The settings that only <see cref="Model"/> has, and that devices of earlier releases ignore; empty for none.</summary>
+    /// <summary>The settings that only <see cref="Model"/> has; empty for none.</summary>
     public double[] Calibration { get; init; } = [];
 
     /// <summary>The devices in the sum of the last query.</summary>

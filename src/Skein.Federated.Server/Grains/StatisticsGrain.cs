@@ -25,7 +25,6 @@ internal sealed class StatisticsGrain(
 
     // Null in a run that only scores.
     private readonly StatisticsSurvey? survey = options.OnlyScores ? null : options.CreateSurvey(model.Plan!);
-    private readonly HashSet<int> earlierDevices = [];
     private StatisticsState state = new();
 
     protected override OpenRound? Open => state.Open;
@@ -60,10 +59,8 @@ internal sealed class StatisticsGrain(
         return survey?.Result ?? new(null, new Dictionary<string, NumberStatistics>(), new Dictionary<string, IReadOnlyList<string>>());
     }
 
-    public async Task<byte[]?> NextAsync(int client, int left, Guid visit, bool knowsFleets)
+    public async Task<byte[]?> NextAsync(int client, int left, Guid visit)
     {
-        if (knowsFleets) earlierDevices.Remove(client);
-        else earlierDevices.Add(client);
         if (TaskFor(client, left) is { } task) return task;
         attendance.CheckIn(client, 2 * LongestWait, visit);
         arrival.Set();
@@ -134,7 +131,7 @@ internal sealed class StatisticsGrain(
         }
 
         SurveyAudience audience = state.Completed == 0 ? ChooseAudience(clients, min) : state.Audience;
-        if (survey is not null) clients = Sample(clients, audience, survey);
+        if (survey is not null) clients = Sample(clients, survey);
 
         // A site's record tells held-out sums from column statistics by the query's number.
         int first = survey is null ? ScoringMember.FirstQuery : -1;
@@ -149,21 +146,18 @@ internal sealed class StatisticsGrain(
 
     // Those who have just answered are about to check in, and other devices of a fleet must not take their places.
     private int[] ListAvailable() => state is { Audience: SurveyAudience.Fleet, Completed: > 0 }
-        ? [.. attendance.Available(attendance.Waiting > answered.Count ? answered : []).Except(earlierDevices)]
+        ? attendance.Available(attendance.Waiting > answered.Count ? answered : [])
         : attendance.Available([]);
 
     private SurveyAudience ChooseAudience(int[] clients, int min)
     {
-        int earlier = clients.Count(earlierDevices.Contains);
-        int current = clients.Length - earlier;
-        if (current >= Math.Max(SmallestFleet, min) && current > earlier && survey is { Query.Noise: null }) return SurveyAudience.Fleet;
-        return earlier > 0 ? SurveyAudience.EarlierDevices : SurveyAudience.Sites;
+        bool isFleet = clients.Length >= Math.Max(SmallestFleet, min) && survey is { Query.Noise: null };
+        return isFleet ? SurveyAudience.Fleet : SurveyAudience.Sites;
     }
 
-    private int[] Sample(int[] clients, SurveyAudience audience, StatisticsSurvey asking)
+    private int[] Sample(int[] clients, StatisticsSurvey asking)
     {
-        int[] capable = audience == SurveyAudience.Fleet ? [.. clients.Except(earlierDevices)] : clients;
-        int[] sample = QuerySample.Draw(capable, options, prefersAll: asking.Query!.Noise is not null);
+        int[] sample = QuerySample.Draw(clients, options, prefersAll: asking.Query!.Noise is not null);
         if (state.Attempts == 0 && sample.Length < clients.Length)
         {
             options.Logger.LogWarning(

@@ -32,7 +32,7 @@ internal sealed class PublishedSource(
     /// <summary>Sends the requested file of a publication, or says that it is missing.</summary>
     public async Task SendAsync(PackageRequest request, IServerStreamWriter<PackagePart> parts, CancellationToken cancellationToken)
     {
-        if (!Enum.IsDefined(request.File)) throw UpdateReceiver.Refusal($"there is no published file {request.File}: upgrade the server");
+        if (!Enum.IsDefined(request.File)) throw UpdateReceiver.Refusal($"there is no published file {request.File}");
         Publication? latest = await publisher.ReadLatestAsync().ConfigureAwait(false);
         if (latest?.Model.Number != request.Published) latest = null;
         if (request.File == PublishedFile.TrainingPackage && latest?.Model.Training == options.Run + 1)

@@ -62,7 +62,6 @@ internal sealed class SitesGrain(CoordinatorStore store, FederatedServerOptions 
     private readonly SemaphoreSlim gate = new(1);
     private readonly Signal change = new(), stored = new();
     private readonly SortedSet<int> members = [];
-    private readonly HashSet<int> earlierSites = [], rowCountingSites = [];
     private readonly Dictionary<int, ByteString> keys = [];
     private readonly Dictionary<int, int> drops = [];
     private readonly Stopwatch waiting = new(), delivering = new();
@@ -85,10 +84,6 @@ internal sealed class SitesGrain(CoordinatorStore store, FederatedServerOptions 
     public Task<byte[]> GatherAsync(int client, byte[] message)
     {
         GatherRequest request = GatherRequest.Parser.ParseFrom(message);
-        if (request.FollowsPooledCounts) earlierSites.Remove(client);
-        else earlierSites.Add(client);
-        if (request.CountsGroups) rowCountingSites.Remove(client);
-        else rowCountingSites.Add(client);
         return PollAsync(async isNew =>
         {
             if (log.After(request.Records) is [_, ..] missed)
@@ -107,12 +102,7 @@ internal sealed class SitesGrain(CoordinatorStore store, FederatedServerOptions 
             if (!members.Contains(client)) return null;
             if (keys.GetValueOrDefault(client) != request.Key) return new GatherReply();
             if (open is null && keys.Count == members.Count && members.Count >= Minimum) await OpenAsync();
-            return open is null ? null : new GatherReply
-            {
-                Session = open.Session,
-                HasEarlierSites = members.Overlaps(earlierSites),
-                AllCountGroups = !members.Overlaps(rowCountingSites),
-            };
+            return open is null ? null : new GatherReply { Session = open.Session };
         });
     }
 

@@ -111,8 +111,8 @@ public sealed record CoordinatorJob : FederatedJob
     public string? CertificateKey { get; init; }
 
     /// <summary>
-    /// Whether a network's skewed columns get a logarithmic scale, and a skewed target the Tweedie loss, as in a simulation. A late client
-    /// of release a0b70537 is then refused. Default false. A resumed federation keeps its scales.
+    /// Whether a network's skewed columns get a logarithmic scale, and a skewed target the Tweedie loss, as in a simulation. Default
+    /// false. A resumed federation keeps its scales.
     /// </summary>
     public bool LogScales { get; init; }
 
@@ -410,12 +410,6 @@ public sealed record CoordinatorJob : FederatedJob
             Augment = task?.Augment,
             StartsNewRun = NewRun,
             Refits = Refit,
-            OptionOfCurrentSites = Refit ? "--refit" : GrowsTrees && InitFrom is not null ? "--init-from" : null,
-            OptionOfLatestSites = OnlyScores ? "--rounds 0" : null,
-            PadsImages = task?.PadsImages == true,
-            PixelRange = task?.PixelRange?.Bounds,
-            RequiresPixelRange = Schema?.Image?.Range is not null || task?.PixelRange is { IncludesBytes: true },
-            // Every release that has trees or anomaly detectors also has logarithmic scales.
             NeedsPlainScales = !LogScales && !GrowsTrees && Schema is { HasTarget: true },
             State = State,
             Updates = Updates,

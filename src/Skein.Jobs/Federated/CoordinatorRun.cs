@@ -25,12 +25,10 @@ internal sealed partial class CoordinatorRun(CoordinatorJob job, FederatedTask t
     public async Task<FederatedServer> StartAsync(FederatedServerOptions options, CancellationToken cancellationToken)
     {
         if (initial is not null) task.StartFrom(initial);
-        if (task.InheritsPixelScaling) options = options with { OptionOfLatestSites = "--init-from" };
         options = options with { Description = task.Description, EarlierDescription = task.EarlierDescription };
         options = options with { HasGroupColumn = job.GroupColumn is not null, AdoptCountsGroups = AdoptCountsGroups };
         if (job.CreateTrainingPackage is not null && task.SuitsEdgeDevices) options = options with { CreateTrainingPackage = Package };
         if (job.Schema is { HasAnnotations: true }) options = options with { CreateTrainingPackage = RefusePackage };
-        if (task.Plan is not null) options = options with { DescribeScales = () => ColumnPooling.DescribeScales(agreed!) };
         if (job.Schema is not null && job.Privacy.Scope is null)
         {
             options = options with
@@ -217,7 +215,7 @@ internal sealed partial class CoordinatorRun(CoordinatorJob job, FederatedTask t
         bool isPrivate = job.Privacy.Scope is not null;
         ModelDescription description = task.Describe(agreed, data, hasOwnData, isPrivate);
         if (task.Calibration is not { } calibration) return heldOut is null ? description : Scoring.Describe(heldOut.Settings);
-        // Without secure aggregation, devices of every release report their counts as they leave.
+        // Without secure aggregation, devices also report their counts as they leave.
         var reported = reports.Select(static report => report.Metrics);
         return heldOut is { Calibration: [_, ..] total }
             && total.Sum(static rows => (double)rows) >= reported.Sum(static one => one.Values.Sum())
@@ -239,14 +237,13 @@ internal sealed partial class CoordinatorRun(CoordinatorJob job, FederatedTask t
             NoticeLog.Raise(NoticeCode.ScoreCaveat, "the result has no held-out metrics, because "
                 + (heldOut is null ? "an earlier version of Skein began this federation"
                     : Scoring.ScoreLength == 0 ? $"there are more than {PooledScoring.MaxClasses:N0} classes"
-                    : "too few devices sent sums over held-out rows (earlier versions of Skein send none)"));
+                    : "too few devices sent sums over held-out rows"));
         }
         else if (absent.Length > 0)
         {
             string clients = absent.Length > 10 ? $"{absent.Length} clients" : $"client {string.Join(", ", absent)}";
             NoticeLog.Raise(NoticeCode.ScoreCaveat,
-                $"the held-out metrics leave out {clients}: "
-                + "absent devices, earlier versions of Skein and a minority of edge devices send no sums");
+                $"the held-out metrics leave out {clients}: absent devices and a minority of edge devices send no sums");
         }
     }
 

@@ -1,4 +1,3 @@
-using Grpc.Core;
 using Skein.Data;
 using Skein.Data.Preprocessing;
 using Skein.Data.Schemas;
@@ -47,32 +46,14 @@ public sealed class FederatedLateDeviceTests : IDisposable
     [InlineData("x", true, Traits = ["Duration", "Long"])]
     [InlineData("y", true)]
     [InlineData(null, true)]
-    public async Task Only_a_device_that_would_ignore_a_logarithmic_scale_is_refused(string? skewed, bool logScales)
+    public async Task A_resumed_federation_keeps_its_logarithmic_or_linear_scales(string? skewed, bool logScales)
     {
         var coordinator = new CoordinatorJob { Schema = Schema, Rounds = 1, MinimumClients = 1, LogScales = logScales };
-        Task<FederatedResult> server = await federation.StartAsync(coordinator with { CreateTrainingPackage = static (_, _, _) => [1] });
+        Task<FederatedResult> server = await federation.StartAsync(coordinator);
         string file = TaskSamples.Lines(
             federation.PathOf(""), "rows.csv", ["x,y", .. Enumerable.Range(0, 200).Select(row => $"{Cell("x", row)},{Cell("y", row)}")]);
-        DeviceJob job = federation.Device("site", file);
-        var task = SchemaFederation.Of(new SimulationJob { Schema = Schema });
-        using DeviceData data = await DeviceData.LoadAsync(job, task, new(file, null), default);
-        using var model = data.Model;
-        using var channel = new CoordinatorChannel(job.Options);
-        string token = DeviceState.Peek(job.Options.StateDirectory)!.Token;
-        Metadata headers = [new("authorization", $"Bearer {token}"), new("skein-session", "earlier")];
+        await Task.WhenAll(federation.Device("site", file).RunAsync(), server).WaitAsync(JobFederation.Timeout);
 
-        // Release a0b70537 does not regularize, and e6fa931b does.
-        Exception? refusal = await Record.ExceptionAsync(() => JoinAsync(regularizes: false));
-        if (skewed is null || !logScales) Assert.Null(refusal);
-        else Assert.Contains($"logarithmic scale of '{skewed}': upgrade", refusal?.Message, StringComparison.Ordinal);
-        await JoinAsync(regularizes: true);
-
-        // An edge device runs the coordinator's graphs.
-        using (var edge = new DeviceClient(job.Options)) await edge.DownloadPackageAsync([], 1, static () => new(1), default);
-        await JoinAsync(regularizes: false);
-        await Task.WhenAll(job.RunAsync(), server).WaitAsync(JobFederation.Timeout);
-
-        // The state decides the scales of a resumed federation.
         coordinator = coordinator with { RoundTime = TimeSpan.FromMilliseconds(1) };
         FederatedResult resumed = await await federation.StartAsync(coordinator with { LogScales = !logScales });
         var agreed = TablePreprocessor.FromJson(ModelFolder.Describe(resumed.Summary.RunDirectory).Preprocessing!);
@@ -80,16 +61,5 @@ public sealed class FederatedLateDeviceTests : IDisposable
         Assert.Equal(logScales && skewed == "y", agreed.Target.IsSkewed);
 
         long Cell(string column, int row) => column == skewed ? (long)(100 * Math.Exp(row / 20.0)) : row * 37 % 101;
-
-        async Task JoinAsync(bool regularizes)
-        {
-            var request = new JoinRequest
-            {
-                Model = ModuleSignature.Of(model).Digest,
-                Optimizers = JoinRequest.Types.Optimizers.Named,
-                Regularizes = regularizes,
-            };
-            Assert.Null((await new Federation.FederationClient(channel.Grpc).JoinAsync(request, headers)).Expected);
-        }
     }
 }

@@ -1,9 +1,7 @@
 using System.Text;
-using Grpc.Core;
 using Skein.Edge;
 using Skein.Export;
 using Skein.Federated;
-using Skein.Federated.Devices;
 using Skein.Federated.Devices.Protocol;
 using Skein.Federated.Statistics;
 using Skein.TestKit;
@@ -113,26 +111,11 @@ public sealed class FederatedMissedRunTests : IDisposable
     }
 
     [Fact]
-    public async Task Samples_with_an_earlier_preprocessing_are_stopped_whatever_the_release()
+    public async Task Samples_with_an_earlier_preprocessing_are_stopped()
     {
         (TrainSummary earlier, _) = await federation.RunAsync(Job, _ => federation.Site("site", ListVisits(0, 20)));
         Task<FederatedResult> server = await federation.StartAsync(Job with { NewRun = true });
         DeviceJob site = federation.Site("site", ListVisits(1, 20));
-
-        // A release's running device has a session, but names no run.
-        using var channel = new CoordinatorChannel(site.Options);
-        var calls = new Federation.FederationClient(channel.Grpc);
-        string token = DeviceState.Peek(site.Options.StateDirectory)!.Token;
-        Metadata headers = [new("authorization", $"Bearer {token}"), new("skein-session", "earlier")];
-        Func<Task>[] refused =
-        [
-            async () => await calls.NextTaskAsync(new(), headers), async () => await calls.AnnounceAsync(new(), headers),
-            async () => await calls.JoinAsync(new(), headers),
-        ];
-        foreach (Func<Task> call in refused)
-        {
-            Assert.StartsWith(RunFollower.NewRun, (await Assert.ThrowsAsync<RpcException>(call)).Status.Detail, StringComparison.Ordinal);
-        }
 
         var task = SchemaFederation.Of(Job);
         ModelDescription old = ModelFolder.Describe(earlier.RunDirectory);

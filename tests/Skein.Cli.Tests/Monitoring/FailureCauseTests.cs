@@ -50,14 +50,12 @@ public sealed class FailureCauseTests
     }
 
     [Fact]
-    public void A_new_run_is_recognized_by_its_trailer_or_by_the_words_of_a_released_coordinator()
+    public void A_new_run_is_recognized_by_its_trailer_and_not_by_its_words()
     {
         var reworded = new Status(StatusCode.FailedPrecondition, "other words");
-        var released = new Status(StatusCode.FailedPrecondition, "another training has begun: start this site again to join it");
-        Metadata trailers = RunRefusals.CreateError(RunRefusal.MissedRun).Trailers;
+        RpcException error = RunRefusals.CreateError(RunRefusal.MissedRun);
 
-        Assert.Equal(RunRefusal.MissedRun, RunRefusals.Find(new RpcException(reworded, trailers)));
-        Assert.Equal(RunRefusal.MissedRun, RunRefusals.Find(new RpcException(released)));
-        Assert.Null(RunRefusals.Find(new RpcException(reworded)));
+        Assert.Equal(RunRefusal.MissedRun, RunRefusals.Find(new RpcException(reworded, error.Trailers)));
+        Assert.Null(RunRefusals.Find(new RpcException(error.Status)));
     }
 }

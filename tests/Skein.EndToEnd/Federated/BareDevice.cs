@@ -22,7 +22,8 @@ internal sealed class BareDevice : IDisposable
         {
             SslOptions = { RemoteCertificateValidationCallback = (_, presented, _, _) => certificate.Equals(presented) },
         };
-        channel = GrpcChannel.ForAddress($"https://{address}", new GrpcChannelOptions { HttpHandler = handler, DisposeHttpClient = true });
+        var options = new GrpcChannelOptions { HttpHandler = new ProtocolRevision.Handler(handler), DisposeHttpClient = true };
+        channel = GrpcChannel.ForAddress($"https://{address}", options);
         calls = new Federation.FederationClient(channel);
         this.client = client;
     }

@@ -1,9 +1,4 @@
-using System.Reflection;
-using System.Security.Cryptography.X509Certificates;
-using Grpc.Core;
-using Grpc.Net.Client;
 using Skein.Federated.Devices;
-using Skein.Federated.Devices.Protocol;
 using Skein.Federated.Server;
 using Skein.Training;
 using Skein.Training.Data;
@@ -71,51 +66,6 @@ public sealed class ModelAgreementTests : IDisposable
             manual_seed(1);
             return FederatedServer.StartAsync(Model(frozenValue), SquaredError, federation.Options(1, 1));
         }
-    }
-
-    [Theory]
-    [InlineData(false)]
-    [InlineData(true)]
-    public async Task A_device_without_sessions_is_served_unless_parameters_are_frozen(bool isFrozen)
-    {
-        await using FederatedServer server =
-            await FederatedServer.StartAsync(Model(isFrozen: isFrozen), SquaredError, federation.Options(1, 1));
-        FederatedClientOptions options = federation.DeviceOptions(server, 0);
-        using var certificate = X509Certificate2.CreateFromPem(await File.ReadAllTextAsync(options.ServerCertificate!));
-        using var handler = new SocketsHttpHandler();
-        handler.SslOptions.RemoteCertificateValidationCallback = (_, presented, _, _) => certificate.Equals(presented);
-        using var channel = GrpcChannel.ForAddress(options.Server, new GrpcChannelOptions { HttpHandler = handler });
-        var calls = new Federation.FederationClient(channel);
-        string secret = Guid.NewGuid().ToString("N"), token = (await File.ReadAllTextAsync(options.TokenFile)).Trim();
-        await calls.EnrolAsync(new EnrolRequest { EnrolmentToken = token, Secret = secret, Name = "old\u001b[2J" });
-
-        Task<TaskReply> asking = calls.NextTaskAsync(new NextTaskRequest(), [new("authorization", $"Bearer 0.{secret}")]).ResponseAsync;
-        if (isFrozen) Assert.Equal(StatusCode.FailedPrecondition, (await Assert.ThrowsAsync<RpcException>(() => asking)).StatusCode);
-        else Assert.Equal(1, (await asking).Training.Round);
-        await federation.LoggedAsync("client 0 (old?[2J)");
-    }
-
-    [Fact]
-    public async Task Only_a_site_that_would_stretch_a_padded_detectors_images_is_named()
-    {
-        FederatedServerOptions options = federation.Options(1, 2);
-        typeof(FederatedServerOptions).GetProperty("PadsImages", BindingFlags.Instance | BindingFlags.NonPublic)!.SetValue(options, true);
-        await using FederatedServer server = await FederatedServer.StartAsync(Model(), SquaredError, options);
-        FederatedClientOptions device = federation.DeviceOptions(server, 0);
-        using var channel = new CoordinatorChannel(device);
-        var calls = new Federation.FederationClient(channel.Grpc);
-        string token = (await File.ReadAllTextAsync(device.TokenFile)).Trim();
-
-        foreach (int revision in (int[])[CoordinatorConnection.Revision, 4])
-        {
-            string secret = Guid.NewGuid().ToString("N");
-            int client = (await calls.EnrolAsync(new() { EnrolmentToken = token, Secret = secret })).Client;
-            Metadata headers =
-                [new("authorization", $"Bearer {client}.{secret}"), new(CoordinatorConnection.RevisionHeader, $"{revision}")];
-            await calls.DescribeAsync(new(), headers);
-        }
-
-        Assert.StartsWith("client 1", await federation.LoggedAsync("stretches the images"), StringComparison.Ordinal);
     }
 
     [Theory]

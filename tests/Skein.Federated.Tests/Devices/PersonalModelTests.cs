@@ -1,4 +1,3 @@
-using Grpc.Core;
 using Skein.Federated.Devices;
 using Skein.Federated.Devices.Protocol;
 using Skein.Federated.Privacy;
@@ -123,19 +122,12 @@ public sealed class PersonalModelTests : IDisposable
     }
 
     [Fact]
-    public async Task Older_sites_edge_devices_and_other_settings_are_refused_by_name()
+    public async Task Edge_devices_and_other_settings_are_refused_by_name()
     {
         FederatedServerOptions options = CreateOptions("fedper", clients: 1);
         await using (FederatedServer server = await StartAsync(options))
         {
             FederatedClientOptions device = federation.DeviceOptions(server, 0);
-            using var channel = new CoordinatorChannel(device);
-            var calls = new Federation.FederationClient(channel.Grpc);
-            var request = new DescribeRequest { EnrolmentToken = CoordinatorChannel.ReadFile(device.TokenFile, "token").Trim() };
-            Metadata headers = [new(CoordinatorConnection.RevisionHeader, "3")];
-            var older = await Assert.ThrowsAsync<RpcException>(() => calls.DescribeAsync(request, headers).ResponseAsync);
-            Assert.Matches("FedPer: upgrade", older.Message);
-
             using var edge = new DeviceClient(device);
             var refusal = await Assert.ThrowsAsync<FederatedException>(
                 () => edge.DownloadPackageAsync([], largest: 1, static () => null!, CancellationToken.None));

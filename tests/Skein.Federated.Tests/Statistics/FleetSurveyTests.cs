@@ -32,7 +32,7 @@ public sealed class FleetSurveyTests
     }
 
     [Fact]
-    public void Earlier_devices_get_only_sums_that_they_know_and_that_fit_a_request()
+    public void A_stored_survey_of_earlier_devices_keeps_its_kinds_and_sizes_of_sums()
     {
         (PooledStatistics pooled, List<StatisticsQuery> queries, _) = Survey(SurveyAudience.EarlierDevices, static row => row);
 
@@ -68,7 +68,7 @@ public sealed class FleetSurveyTests
             {
                 var answer = new long[query.Length];
                 queries[^1].AddTo(answer, device);
-                byte[] content = AnswerFormat.Encode(answer, maySkipZeros: true);
+                byte[] content = AnswerFormat.Encode(answer);
                 AnswerFormat.AddTo(total, content);
                 sent += content.Length;
             }

@@ -29,7 +29,7 @@ public sealed class SurveyTests
     [Theory]
     [InlineData(0)]
     [InlineData(1)]
-    public void A_device_of_an_earlier_release_prevents_the_histogram_or_drops_out_of_it(int firstQuery)
+    public void Stored_sums_of_a_device_that_ignored_bounds_give_no_histogram_or_one_without_it(int firstQuery)
     {
         LocalColumns current = Columns([.. Enumerable.Repeat(-2.5, 30), 1234.5], new string?[31]), earlier = Columns([7], [null]);
         var survey = new StatisticsSurvey(Plan with { Histograms = ["x"] }, null);

@@ -74,8 +74,7 @@ internal sealed class Roster
             || !ClientIdentity.Verify(identity, Statement(plan, client), client.Signature))
         {
             throw new InvalidDataException(
-                $"the keys of client {client.Client} lack a valid signature of a member of this round: they were altered, or the client "
-                + "runs an older version of Skein and must be upgraded");
+                $"the keys of client {client.Client} lack a valid signature of a member of this round: they were altered");
         }
     }
 

@@ -20,11 +20,11 @@ internal sealed record RowGroups(int[]? Train, int[]? Validation, int[]? Test, i
         bool protectsSamples = task.Privacy == PrivacyScope.Samples;
         if (!task.CountsGroups)
         {
-            NoticeLog.Raise(NoticeCode.CountedRows, "an earlier release runs or began this training, so "
+            NoticeLog.Raise(NoticeCode.CountedRows, "an earlier release began this training, so "
                 + (protectsSamples
                     ? $"epsilon protects one row, and not a group of '{column}'"
                     : $"its model may hold the values of one group of '{column}'")
-                + ": ask the coordinator to upgrade, and for a --new-run");
+                + ": ask the coordinator for a --new-run");
         }
         else if (protectsSamples)
         {

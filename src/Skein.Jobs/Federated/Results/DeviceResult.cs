@@ -31,7 +31,7 @@ public sealed record DeviceResult(
     /// <summary>Whether <see cref="Epsilon"/> is the coordinator's figure, because the device has added no noise of its own.</summary>
     public bool TrustsCoordinator { get; init; }
 
-    /// <summary>The coordinator's statement about the shared model; null without privacy, or from an earlier release.</summary>
+    /// <summary>The coordinator's statement about the shared model; null without privacy.</summary>
     public PrivacyStatement? PrivacyStatement { get; init; }
 
     /// <summary>The device's notes and warnings.</summary>

@@ -40,11 +40,11 @@ internal sealed record ClassSums(Target Target) : TargetSums(Target)
         predict(heldOut, (_, prediction, truth) => AddTest(sums.AsSpan(Classes), 0, prediction, truth));
     }
 
-    // Sites of release 331e1596 fill the second block unasked. A further sum would then differ by the rows of the others.
     public override bool NeedsTrainingRows(long[] total)
     {
         if (!MayTune || !Evaluation.NeedsThreshold(WithShares(total))) return false;
         ReadOnlySpan<long> validation = total.AsSpan(Classes, BlockLength);
+        // A further sum would differ from one that has training rows already by the rows of the other sites.
         bool hasTrainingRows = total.AsSpan(Classes + BlockLength).ContainsAnyExcept(0);
         return validation.ContainsAnyExcept(0) && !CanTune(validation) && !hasTrainingRows;
     }

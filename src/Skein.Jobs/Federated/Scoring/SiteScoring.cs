@@ -31,11 +31,10 @@ internal abstract class SiteScoring(int minimumGroups)
     /// <param name="model">The model.</param>
     /// <param name="rows">This site's rows.</param>
     /// <param name="pool">Replaces a vector by its sum over all sites; null if these are all rows.</param>
-    /// <param name="mayRepeat">Whether all sites would take part in a repetition.</param>
-    public long[] SumCalibration(nn.Module<Tensor, Tensor> model, SiteRows rows, Action<Memory<long>>? pool = null, bool mayRepeat = true)
+    public long[] SumCalibration(nn.Module<Tensor, Tensor> model, SiteRows rows, Action<Memory<long>>? pool = null)
     {
         long[] total = Sum(withTrainingRows: false);
-        return mayRepeat && NeedsTrainingRows(total) ? Sum(withTrainingRows: true) : total;
+        return NeedsTrainingRows(total) ? Sum(withTrainingRows: true) : total;
 
         long[] Sum(bool withTrainingRows)
         {

@@ -84,8 +84,8 @@ internal static class ColumnPooling
         if (statistics.HasEarlierDevices)
         {
             NoticeLog.Raise(NoticeCode.OutOfRange,
-                "a device runs an earlier release, so the columns and the target are scaled by their mean and standard deviation, which an "
-                + "extreme value distorts: update all devices before the next federation");
+                "the stored statistics have no histograms, so the columns and the target are scaled by their mean and standard deviation, "
+                + "which an extreme value distorts: pass --new-run to compute them again");
         }
 
         if (schema.HasTarget && !growsTrees && schema.Inputs.FirstOrDefault(static one => one.Type == ColumnType.Text) is { } text)
@@ -94,13 +94,12 @@ internal static class ColumnPooling
                 $"a federation reads the words of '{text.Name}' and never TF-IDF, so it may be less accurate than skein train");
         }
 
-        // A device of an earlier release would ignore NumberEncoder.IsLinear, so a linear regression only does without logarithms.
+        // A linear regression takes its features and its target without logarithms.
         bool mayBeSkewed = !isLinear || schema.Target.Type != ColumnType.Number;
         TablePreprocessor preferred = FitScales(schema, statistics, mayBeSkewed, growsTrees, minimumGroups);
         if (!statistics.NeedsPlainScales || FindSkewed(preferred) is not { } skewed) return preferred;
         NoticeLog.Raise(NoticeCode.OptionEffect,
-            $"'{skewed}' is a skewed amount, but keeps a linear scale so that clients of every release can join: if all sites are up to "
-            + "date, a new federation with --log-scales may fit it better");
+            $"'{skewed}' is a skewed amount, but keeps a linear scale: a new federation with --log-scales may fit it better");
         return FitScales(schema, statistics, mayBeSkewed: false, growsTrees, minimumGroups);
     }
 
@@ -145,13 +144,6 @@ internal static class ColumnPooling
                 + $"and the federation's scale of {spread} hardly tells the others apart: if they are placeholders, "
                 + "pass --missing in a new federation");
         }
-    }
-
-    /// <summary>Returns a column with a logarithmic scale, if any, and whether the target's loss is Tweedie or clamps.</summary>
-    public static (string? SkewedColumn, bool ChangesLoss) DescribeScales(ModelDescription agreed)
-    {
-        var table = TablePreprocessor.FromJson(agreed.Preprocessing!);
-        return (FindSkewed(table), table.Target.IsSkewed || table.Target.Low is not null);
     }
 
     private static IReadOnlyCollection<string> TokensOf(SchemaColumn column, string? text)

@@ -19,7 +19,7 @@ internal static class EmptyCells
     public static DataSchema Complete(DataSchema schema, bool isPrivate) =>
         Change(schema, column => column.MayBeEmpty ?? (isPrivate || column.Type == ColumnType.Boolean ? true : null));
 
-    /// <summary>Returns the schema that sites receive. Those of earlier releases would refuse the field.</summary>
+    /// <summary>Returns the schema that sites receive. They learn of empty cells from <see cref="SiteSettings"/>.</summary>
     public static DataSchema Omit(DataSchema schema) => Change(schema, static _ => null);
 
     /// <summary>Returns the inputs that the schema calls never empty; null for none.</summary>

@@ -70,12 +70,6 @@ internal abstract class FederatedTask
     /// <summary>Whether edge devices can train it. They have no tokenizer, need labels, and cannot weight the loss by the batch.</summary>
     public abstract bool SuitsEdgeDevices { get; }
 
-    /// <summary>The range by which all parties read their images, or null.</summary>
-    public virtual Skein.Data.Images.PixelRange? PixelRange => null;
-
-    /// <inheritdoc cref="SiteSettings.PadsImages"/>
-    public virtual bool PadsImages => false;
-
     /// <inheritdoc cref="FederatedRecipe.Learner"/>
     public virtual IFederatedLearner? Learner => null;
 
@@ -87,9 +81,6 @@ internal abstract class FederatedTask
 
     /// <inheritdoc cref="SiteSettings.Augment"/>
     public string? Augment => Published.Sites?.Augment;
-
-    /// <summary>Whether the sites must apply <see cref="SiteSettings.Pixels"/>.</summary>
-    public bool InheritsPixelScaling => Published.Sites?.Pixels is not null;
 
     /// <summary>The unit that differential privacy protects, as the coordinator announces it with a schema; null for none.</summary>
     public virtual PrivacyScope? Privacy => null;

@@ -103,10 +103,6 @@ internal sealed class SchemaFederation : FederatedTask
     /// <summary>The images that the model takes, which are in color for a pretrained one; null for a table.</summary>
     public ImageShape? Images => Schema.Image is null ? null : InitialSchema.FindImageShape(recipe.Describe(null));
 
-    public override PixelRange? PixelRange => SharedPixelRange.Apply(Schema, sites).Image?.Range;
-
-    public override bool PadsImages => sites is { PadsImages: true };
-
     public override bool SuitsEdgeDevices => !IsPretrained && OwnScore is null && !MapsBytes;
 
     /// <inheritdoc cref="SiteSettings.NeverEmpty"/>
@@ -125,7 +121,7 @@ internal sealed class SchemaFederation : FederatedTask
     private bool FloorsAtZero { get; init; }
 
     // An edge device would train on its pixels as they are.
-    private bool MapsBytes => PixelRange is { IncludesBytes: true };
+    private bool MapsBytes => SharedPixelRange.Apply(Schema, sites).Image?.Range is { IncludesBytes: true };
 
     private Hyperparameters Defaults => (Privacy is null ? null : recipe.PrivateDefaults) ?? recipe.Defaults;
 

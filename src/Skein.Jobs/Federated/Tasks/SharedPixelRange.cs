@@ -7,7 +7,7 @@ namespace Skein.Jobs;
 
 /// <summary>
 /// Gives all parties of a federation one pixel range: the initial model's, else the schema's, else each scan's own percentiles. It travels
-/// beside the schema, because devices of earlier releases refuse a schema with a field that they do not know.
+/// beside the schema.
 /// </summary>
 internal static class SharedPixelRange
 {

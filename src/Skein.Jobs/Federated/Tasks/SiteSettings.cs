@@ -42,7 +42,7 @@ internal sealed record SiteSettings(
     [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
     public ModelArchitecture? Architecture { get; init; }
 
-    /// <summary>Whether a detector keeps the proportions of images. Sites of earlier releases stretch theirs.</summary>
+    /// <summary>Whether a detector keeps the proportions of images.</summary>
     [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingDefault)]
     public bool PadsImages { get; init; }
 

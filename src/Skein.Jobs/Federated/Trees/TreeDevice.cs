@@ -47,12 +47,11 @@ internal sealed class TreeDevice(FederatedClientOptions options, FederatedTask t
     {
         if (task.Privacy is not null) throw new FederatedException("the coordinator announces differential privacy, which trees lack");
         var history = TreeHistory.Read(site.Records);
-        if (task.CountsGroups && !site.AllCountGroups) AcceptEarlierSites();
-        int? minimumGroups = task.CountsGroups && site.AllCountGroups ? scoring.MinimumGroups : null;
+        int? minimumGroups = task.CountsGroups ? scoring.MinimumGroups : null;
         if (history.Scored is null)
         {
             Grow(learner, new(data.Train, data.Validation, Sum) { Groups = data.Groups.Train }, history.Rounds);
-            long[] calibration = scoring.SumCalibration(data.Model, data.Rows, Sum, mayRepeat: !site.HasEarlierSites);
+            long[] calibration = scoring.SumCalibration(data.Model, data.Rows, Sum);
             long[] score = scoring.CountScore(data.Model, data.Rows, scoring.Calibrate(calibration));
             Sum(score);
             Store(new(null, calibration, score), isLast: data.All is null);
@@ -81,18 +80,5 @@ internal sealed class TreeDevice(FederatedClientOptions options, FederatedTask t
             site.StoreAsync(TreeFederation.Serialize(record), isLast).Block();
             history.Add(record);
         }
-    }
-
-    private void AcceptEarlierSites()
-    {
-        const string Finding = "another site runs an older version of Skein, which the coordinator's log names";
-        if (options.HasGroups)
-        {
-            throw new FederatedException(
-                $"{Finding}. Its trees would hold the values of single groups of --group-column: have it upgraded");
-        }
-
-        NoticeLog.Raise(NoticeCode.CountedRows,
-            $"{Finding}, so its trees.txt and the coordinator's state hold each feature's extremes: have it upgraded");
     }
 }
