@@ -73,7 +73,7 @@ public sealed class EdgeDetector : IDisposable
 
     /// <summary>
     /// Returns whether images of this size differ so much in shape from the training images that objects may be missed. A square
-    /// frame shrinks to fit a wide input, and a detector of Skein 0.3.0 or earlier stretches any other shape.
+    /// frame shrinks to fit a wide input, and a detector that does not pad its images stretches any other shape.
     /// </summary>
     /// <exception cref="ArgumentOutOfRangeException">A side is below 1.</exception>
     public bool Distorts(int height, int width)

@@ -15,7 +15,7 @@ public sealed class EdgeRecommender : IDisposable
 
     private readonly OnnxModel model;
 
-    // Null for the export of an earlier release, whose graph knows one spelling of each item.
+    // Null for an export whose graph knows one spelling of each item.
     private readonly HashSet<string?>? exactItems;
 
     internal EdgeRecommender(OnnxModel model)

@@ -6,10 +6,10 @@ namespace Skein.Federated.Server;
 /// The stored training began with other defaults than this start has. Nothing was written, and the job starts again with the earlier
 /// defaults.
 /// </summary>
-/// <param name="resolved">The <see cref="FederatedServerOptions.Resolved"/> of the training; null if a release began it.</param>
+/// <param name="resolved">The <see cref="FederatedServerOptions.Resolved"/> of the training; null if it stores none.</param>
 /// <param name="lacksLaterDefaults">Whether it also precedes the <see cref="FederatedServerOptions.HasLaterDefaults"/>.</param>
 internal sealed class EarlierDefaultsException(string? resolved, bool lacksLaterDefaults)
-    : SkeinException("the state's training began with the defaults of an earlier release")
+    : SkeinException("the state's training began with other defaults")
 {
     public string? Resolved => resolved;
 

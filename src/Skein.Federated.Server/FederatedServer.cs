@@ -255,14 +255,14 @@ public sealed partial class FederatedServer : IAsyncDisposable
             store = run;
             options = options with { Run = run.Run };
             string? kept = options.Resolved is { } own ? await StartChecks.KeepDefaultsAsync(store, own).ConfigureAwait(false) : null;
-            bool lacksLaterDefaults = options.HasLaterDefaults && await StartChecks.HasEarlierDefaultsAsync(store).ConfigureAwait(false);
+            bool lacksLaterDefaults = options.HasLaterDefaults && await RunMarks.HasEarlierDefaultsAsync(store).ConfigureAwait(false);
             if (lacksLaterDefaults || kept != options.Resolved)
             {
                 given?.Dispose();
                 throw new EarlierDefaultsException(kept, lacksLaterDefaults);
             }
 
-            if (options.EarlierDescription is { } earlier && await StartChecks.HasEarlierRulesAsync(store).ConfigureAwait(false))
+            if (options.EarlierDescription is { } earlier && await RunMarks.HasEarlierRulesAsync(store).ConfigureAwait(false))
             {
                 options = options with { Description = earlier };
                 if (preparation is not null) preparation = preparation with { Plan = preparation.Plan with { Histograms = [] } };
@@ -270,7 +270,7 @@ public sealed partial class FederatedServer : IAsyncDisposable
 
             if (options.HasSchema)
             {
-                options = options with { CountsGroups = await StartChecks.CountsGroupsAsync(store).ConfigureAwait(false) };
+                options = options with { CountsGroups = await RunMarks.CountsGroupsAsync(store).ConfigureAwait(false) };
                 options.AdoptCountsGroups?.Invoke(options.CountsGroups);
             }
 

@@ -129,7 +129,7 @@ public sealed record FederatedServerOptions
     /// </summary>
     public string? Description { get; init; }
 
-    /// <summary>Replaces <see cref="Description"/> if an earlier release began the run, so that its devices keep their rows.</summary>
+    /// <summary>Replaces the description under <see cref="RunMarks.HasEarlierRulesAsync"/>, so that devices keep their rows.</summary>
     internal string? EarlierDescription { get; init; }
 
     /// <summary>Whether the training counts the groups that its sites declare. It is set when the state opens.</summary>
@@ -141,7 +141,7 @@ public sealed record FederatedServerOptions
     /// <summary>Whether the coordinator names a group column for all sites.</summary>
     internal bool HasGroupColumn { get; init; }
 
-    /// <summary>Whether some settings are defaults that release d7e8ddf9 did not have, so that its trainings cannot take them.</summary>
+    /// <summary>Whether some settings are defaults that a run with <see cref="RunMarks.HasEarlierDefaultsAsync"/> cannot take.</summary>
     internal bool HasLaterDefaults { get; init; }
 
     /// <summary>The job's defaults. A new training stores them, and a begun one must have the same. Null does neither.</summary>

@@ -9,8 +9,8 @@ namespace Skein.Federated.Server;
 /// <summary>The checks that refuse a coordinator's start. They come before its first write, so that a refusal changes nothing.</summary>
 internal static class StartChecks
 {
-    private const string SignatureName = "model-signature", StatisticsName = "statistics/origin", RulesName = "data-rules";
-    private const string PlainScalesName = "plain-scales", GroupsName = "counts-groups", ResolvedName = "resolved";
+    private const string SignatureName = "model-signature", StatisticsName = "statistics/origin";
+    private const string PlainScalesName = "plain-scales", ResolvedName = "resolved";
 
     /// <summary>Checks that devices' address can be bound.</summary>
     /// <exception cref="FederatedException">It is in use, or not an address of this host.</exception>
@@ -55,17 +55,7 @@ internal static class StartChecks
         if (TrainingOrigin.Difference(earlier, origin) is { } conflict) throw new FederatedException(conflict);
     }
 
-    /// <summary>Returns whether the run began before devices held rows out, and marks a new state as one that did not.</summary>
-    public static async Task<bool> HasEarlierRulesAsync(CoordinatorStore store) =>
-        !await MarkIfNewAsync(store, RulesName, "3"u8.ToArray()).ConfigureAwait(false);
-
-    /// <summary>Returns whether the run counts groups, as every run does that began after release d7e8ddf9.</summary>
-    public static Task<bool> CountsGroupsAsync(CoordinatorStore store) => MarkIfNewAsync(store, GroupsName, "1"u8.ToArray());
-
-    /// <summary>Returns whether the run began before the defaults of data rules 5, which came with the counting of groups.</summary>
-    public static async Task<bool> HasEarlierDefaultsAsync(CoordinatorStore store) => !await CountsGroupsAsync(store).ConfigureAwait(false);
-
-    /// <summary>Returns the defaults with which the run began, or null if a release began it. A new state takes the given ones.</summary>
+    /// <summary>Returns the defaults with which the run began, or null if it stores none. A new state takes the given ones.</summary>
     public static async Task<string?> KeepDefaultsAsync(CoordinatorStore store, string resolved)
     {
         if (await HasBegunAsync(store).ConfigureAwait(false))
@@ -105,11 +95,4 @@ internal static class StartChecks
     public static async Task<bool> HasBegunAsync(CoordinatorStore store) =>
         await store.ReadAsync(StatisticsName).ConfigureAwait(false) is not null
         || await store.ReadAsync(SignatureName).ConfigureAwait(false) is not null;
-
-    // Returns whether the state has the mark. It is written first and read last, because several processes may start on a new state.
-    private static async Task<bool> MarkIfNewAsync(CoordinatorStore store, string name, byte[] mark)
-    {
-        if (!await HasBegunAsync(store).ConfigureAwait(false)) await store.AddAsync(name, mark).ConfigureAwait(false);
-        return await store.ReadAsync(name).ConfigureAwait(false) is not null;
-    }
 }

@@ -74,7 +74,7 @@ internal static class AuditCommand
         return ExitCodes.Failed;
     }
 
-    // Older ledgers do not record seeded noise, but their runs' configuration does.
+    // A ledger may not record seeded noise, but its run's configuration does.
     private static bool HasSeed(string directory)
     {
         string path = Path.Combine(directory, RunFiles.Configuration);

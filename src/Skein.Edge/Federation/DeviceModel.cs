@@ -113,7 +113,7 @@ internal sealed partial class DeviceModel(string folder, long largest, ILogger l
         origin = next;
     }
 
-    /// <summary>Both are null for a model that an earlier release has saved or trained.</summary>
+    /// <summary>Both are null for a model whose origin is not recorded.</summary>
     private sealed record Origin(PublishedModel? Published = null, int? ProvisionalRun = null);
 
     [JsonSourceGenerationOptions(PropertyNamingPolicy = JsonKnownNamingPolicy.SnakeCaseLower)]

@@ -87,7 +87,7 @@ internal sealed partial class RecordLog : IDisposable
     {
         lock (access)
         {
-            // Earlier releases stored no times. Their records are no younger than the first one with a time, or than the last write.
+            // A record without a time is no younger than the first one with a time, or than the last write.
             IEnumerable<DateTimeOffset?> times = ReadLines(0).Select(static line => FindTime(line.Record));
             DateTimeOffset undated = times.FirstOrDefault(static time => time is not null) ?? File.GetLastWriteTimeUtc(Path);
             DateTimeOffset now = clock.GetUtcNow();

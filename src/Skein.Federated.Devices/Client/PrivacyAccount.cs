@@ -131,7 +131,7 @@ internal sealed record Release(PrivacyScope Scope, double SamplingRate, double N
     [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingDefault)]
     public bool IsByGroup { get; init; }
 
-    /// <summary>Whether the device had no maximum epsilon then. Earlier versions recorded no such release.</summary>
+    /// <summary>Whether the device had no maximum epsilon then.</summary>
     [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingDefault)]
     public bool IsUnlimited { get; init; }
 

@@ -12,7 +12,7 @@ internal static class PrivacyTerms
 {
     /// <summary>Returns whether starting with these settings would change the stored budget.</summary>
     public static bool Change(TrainingState state, TrainingOrigin asked) => asked.Budget != state.Budget
-        // Older states record that their budget is spent, but not what it was.
+        // A state may record that its budget is spent, but not what it was.
         && (asked.ChangesBudget || (asked.Budget is not null && state is not { Budget: null, IsSpent: true }));
 
     /// <summary>Returns why the budget cannot be changed as asked; null if it can, or stays the same.</summary>
@@ -57,22 +57,6 @@ internal static class PrivacyTerms
         long steps = RoundPrivacy.AccountedSteps(next.Scope, next.Steps);
         return state.Completed + Bisection.FindLargest(
             options.Rounds - state.Completed, rounds => accountant.CostWith(mechanism, steps * rounds, privacy.Delta).Epsilon <= budget);
-    }
-
-    /// <summary>Corrects rounds that an older version accounted at half the sensitivity of <see cref="PrivacyScope.Updates"/>.</summary>
-    public static TrainingState WithCorrectEpsilons(TrainingState state)
-    {
-        // Archived rounds were corrected before.
-        if (state.Archived > 0) return state;
-        RoundPrivacy[] stored =
-            [.. state.Recent.Select(static record => record.Round.Privacy).Append(state.Open?.Privacy).OfType<RoundPrivacy>()];
-        if (stored is not [{ Scope: PrivacyScope.Updates }, ..]) return state;
-        IReadOnlyList<RoundPrivacy> correct = RoundPrivacy.Recompute(stored);
-        return state with
-        {
-            Recent = [.. state.Recent.Zip(correct, static (one, privacy) => one with { Round = one.Round with { Privacy = privacy } })],
-            Open = state.Open is null ? null : state.Open with { Privacy = correct[^1] },
-        };
     }
 
     /// <summary>Warns whenever the connected devices outgrow the population by which sums are divided, or fall below half.</summary>

@@ -14,7 +14,7 @@ internal sealed partial class TrainingGrain
         published = await publisher.ReadLatestAsync();
         if (state.Review is not null) return;
 
-        // A training that an earlier release has finished stays finished, unless it is now asked to publish.
+        // A finished training whose state has no review stays finished, unless it is now asked to publish.
         bool isFinal = IsFinished && options.PublishEvery is null;
         state = state with { Review = new(Count: 0, state.Completed, isFinal, Objection: null) };
     }

@@ -83,7 +83,7 @@ internal sealed partial class TrainingGrain(
         // Another process may have been faster to build the model from the column statistics.
         await model.Filled.WaitAsync(cancellationToken);
         TrainingOrigin origin = model.Value.Origin;
-        state = PrivacyTerms.WithCorrectEpsilons(stored.State);
+        state = HalvedSensitivity.WithCorrectEpsilons(stored.State);
         deadline.ExpectsAbsence = options.RoundInterval is not null;
         await ResumePublishingAsync();
         // Another silo may have gone in the middle of a round. One with other settings is about to be refused, and must not end it.

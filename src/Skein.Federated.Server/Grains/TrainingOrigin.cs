@@ -20,11 +20,8 @@ internal sealed record TrainingOrigin(string Text)
     /// <summary>True if <see cref="Budget"/> is to replace the stored one.</summary>
     public bool ChangesBudget { get; init; }
 
-    /// <summary>
-    /// The text that an older version stored for the same budget: for <see cref="PrivacyScope.Updates"/> it derived half as much noise.
-    /// Such a run resumes with the corrected noise. Null for other runs.
-    /// </summary>
-    public string? OlderText { get; init; }
+    /// <summary>The text with the noise of <see cref="HalvedSensitivity"/>, which a stored run may have instead; null for none.</summary>
+    public string? TextWithHalvedNoise { get; init; }
 
     /// <summary>Returns the settings of a run that starts from these parameters, with this preprocessing if it has one.</summary>
     /// <param name="initial">The trainable parameters.</param>
@@ -48,7 +45,7 @@ internal sealed record TrainingOrigin(string Text)
         FederatedStrategy strategy = options.CreateStrategy();
         DifferentialPrivacy? privacy = options.CreatePrivacy?.Invoke();
         var clients = privacy as ClientPrivacy;
-        // Later settings extend a line only when they are used, so that the texts of older runs still match.
+        // A new setting extends a line only when it is used, so that stored texts still match.
         string optimizer = options.Local.Optimizer == LocalTraining.Sgd ? "" : $" for {options.Local.Optimizer}";
         string statistics = privacy?.StatisticsNoiseMultiplier is { } multiplier ? Invariant($", and statistics noise {multiplier}") : "";
         if (options.ScoreNoise is { } score) statistics += Invariant($", and score noise {score.Multiplier} (from --statistics-noise)");
@@ -63,7 +60,7 @@ internal sealed record TrainingOrigin(string Text)
         {
             Budget = budget,
             ChangesBudget = options.ChangesBudget,
-            OlderText = budget is not null && clients is { IsLocal: true } ? TextWith(clients.NoiseMultiplier / 2) : null,
+            TextWithHalvedNoise = HalvedSensitivity.FindNoise(privacy) is { } halved ? TextWith(halved) : null,
         };
 
         string TextWith(double? noise)
@@ -109,7 +106,7 @@ internal sealed record TrainingOrigin(string Text)
 
     /// <summary>Returns why the stored run cannot be resumed with these settings; null if it can.</summary>
     public string? ConflictWith(TrainingState state) =>
-        state.Budget is null && OlderText is not null && Difference(state.Origin, OlderText) is null
+        state.Budget is null && TextWithHalvedNoise is not null && Difference(state.Origin, TextWithHalvedNoise) is null
             ? null
             : Difference(state.Origin, Text);
 

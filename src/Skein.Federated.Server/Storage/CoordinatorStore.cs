@@ -61,7 +61,7 @@ internal abstract class CoordinatorStore : IDisposable
         Format.Check($"{StoredFormat.MarkerName} of the coordinator's state ({Folder})", marker);
     }
 
-    /// <summary>Records the version of the state's format, so that earlier releases refuse it.</summary>
+    /// <summary>Records the version of the state's format, which <see cref="CheckFormatAsync"/> reads.</summary>
     public Task MarkFormatAsync() => WriteAsync(StoredFormat.MarkerName, Format.Marker());
 
     /// <summary>Sets up a silo's membership and grain storage; by default, for a single process.</summary>

@@ -17,7 +17,7 @@ public sealed record LedgerEntry(
     RoundPrivacy? Privacy, string Model)
 {
     /// <summary>
-    /// The too-low ε recorded in the ledger file by an older Skein version, which used half the true sensitivity for
+    /// The too-low ε that the ledger file records, if it was computed with half the true sensitivity for
     /// <see cref="PrivacyScope.Updates"/>; null if the entry is unaffected. <see cref="Privacy"/> holds the corrected ε.
     /// </summary>
     [JsonIgnore]

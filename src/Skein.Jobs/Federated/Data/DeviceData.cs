@@ -99,7 +99,7 @@ internal sealed record DeviceData(
         int run = job.Options.Run ?? 0;
         var split = SiteSplit.Read(job, task, files, history.FindRules(run));
 
-        // An earlier release may have begun this training on all rows.
+        // A training that has begun on all rows must not hold any of them out.
         bool hasFittedAll = run == history.Run && history.Sides is [_, 0, 0];
         SiteSplit? hashed = hasFittedAll ? null : HashedTestRows.Divide(job, task, split);
         split = hashed ?? split;

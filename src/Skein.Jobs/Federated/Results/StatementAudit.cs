@@ -15,7 +15,7 @@ internal static class StatementAudit
     public static double? ComputeServerEpsilon(IReadOnlyList<LedgerEntry> entries) => PrivacyStatements.ComputeServerEpsilon(
         [.. entries.Select(static entry => entry.Privacy).OfType<RoundPrivacy>()], entries.All(static entry => entry.IsSecure));
 
-    /// <summary>Checks the statements of a finished run's summary and final model. Those of earlier releases have none.</summary>
+    /// <summary>Checks the statements of a finished run's summary and final model. They may have none.</summary>
     /// <exception cref="InvalidDataException">One claims more than the ledger supports.</exception>
     public static void Check(string run, IReadOnlyList<LedgerEntry> entries)
     {

@@ -20,7 +20,7 @@ internal sealed class RecordedRows
         int vanished = keys.Except(rows.SelectMany(static own => own)).Count();
         long[] groups = [.. today.All.Where(row => rows[row].Any(keys.Contains)).Select(HashGroup).OfType<long>()];
 
-        // Release d7e8ddf9 recorded groups without the mark.
+        // A history may have groups without the mark.
         bool areIdentified = today.HasGroups && (hadGroups || groups.Any(keys.Contains));
 
         // The earlier training may have had no groups, and a group counts as a whole.

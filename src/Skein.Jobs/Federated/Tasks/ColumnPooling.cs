@@ -118,7 +118,7 @@ internal static class ColumnPooling
         ColumnEncoder[] encoders = [.. schema.Inputs.Select(column => Summarize(column, pooled, mayBeSkewed).ToEncoder())];
         return new(encoders, FitTarget(pooled, mayBeSkewed))
         {
-            // A network's federation without histograms may be a release's, whose state pins the text of this preprocessing.
+            // A network's stored federation pins the text of this preprocessing, which lacks the field if there are no histograms.
             Quantiles = quantiles.Count > 0 || growsTrees ? quantiles : null,
         };
     }

@@ -35,9 +35,7 @@ internal abstract class FederatedTask
     /// <summary>The adapters that clients train and exchange; null if they train the whole model.</summary>
     public LoraOptions? Lora { get; private set; }
 
-    /// <summary>
-    /// Whether thresholds and DP-SGD count declared groups, and the model omits extremes. A training that a release began does neither.
-    /// </summary>
+    /// <summary>Whether thresholds and DP-SGD count declared groups, and the model omits extremes. The stored training decides.</summary>
     public bool CountsGroups { get; set; }
 
     /// <summary>The column statistics that the model depends on; null for none.</summary>

@@ -151,7 +151,7 @@ internal sealed class SchemaFederation : FederatedTask
         task.CheckWeights(job);
         if (task.Learner is null) return task;
 
-        // The defaults are published as options, so that sites of every release grow the same trees.
+        // The defaults are published as options, so that a stored training keeps them.
         sites = sites with { Trees = job.Trees ?? task.recipe.DefaultTrees };
         IReadOnlyList<string> defaults = task.recipe.DefaultTreeOptions;
         if (defaults is not []) sites = sites with { TreeOptions = [.. defaults, .. job.TreeOptions ?? []] };

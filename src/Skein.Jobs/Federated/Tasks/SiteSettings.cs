@@ -38,7 +38,7 @@ internal sealed record SiteSettings(
     [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
     public PixelScaling? Pixels { get; init; }
 
-    /// <summary>The layers of an initial detector, which differ between releases; otherwise null.</summary>
+    /// <summary>The layers of an initial detector; otherwise null.</summary>
     [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
     public ModelArchitecture? Architecture { get; init; }
 

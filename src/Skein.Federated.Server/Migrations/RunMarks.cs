@@ -1,0 +1,29 @@
+using Skein.Federated.Server.Storage;
+
+namespace Skein.Federated.Server;
+
+/// <summary>
+/// Recognizes the stored trainings of early releases by the marks that they lack. Such a training keeps its sites' split, its privacy unit
+/// and its defaults until it ends. A new state gets each mark when it is first asked for.
+/// </summary>
+internal static class RunMarks
+{
+    private const string RulesName = "data-rules", GroupsName = "counts-groups";
+
+    /// <summary>Returns whether the run began before devices held rows out.</summary>
+    public static async Task<bool> HasEarlierRulesAsync(CoordinatorStore store) =>
+        !await MarkIfNewAsync(store, RulesName, "3"u8.ToArray()).ConfigureAwait(false);
+
+    /// <summary>Returns whether the run counts groups, as every run does that began after release d7e8ddf9.</summary>
+    public static Task<bool> CountsGroupsAsync(CoordinatorStore store) => MarkIfNewAsync(store, GroupsName, "1"u8.ToArray());
+
+    /// <summary>Returns whether the run began before the defaults of data rules 5, which came with the counting of groups.</summary>
+    public static async Task<bool> HasEarlierDefaultsAsync(CoordinatorStore store) => !await CountsGroupsAsync(store).ConfigureAwait(false);
+
+    // Returns whether the state has the mark. It is written first and read last, because several processes may start on a new state.
+    private static async Task<bool> MarkIfNewAsync(CoordinatorStore store, string name, byte[] mark)
+    {
+        if (!await StartChecks.HasBegunAsync(store).ConfigureAwait(false)) await store.AddAsync(name, mark).ConfigureAwait(false);
+        return await store.ReadAsync(name).ConfigureAwait(false) is not null;
+    }
+}
