@@ -29,6 +29,8 @@ internal static class ExportCommand
         "--format", "NAME", "onnx, huggingface (merged weights), peft (the LoRA adapter) or gguf (for llama.cpp) [default: onnx]");
     private static readonly Option<string?> CalibrationData = NewOption.Text(
         "--calibration-data", "DATA", "Data on which to calibrate, verify and measure the export [default: the run's own data]");
+    private static readonly Option<string?> DataEncoding = NewOption.Text(
+        "--encoding", "NAME", "Encoding of that data, such as windows-1250 [default: utf-8, or the run's for its own data]");
     private static readonly Option<string?> Quantize = NewOption.Text(
         "--quantize", "FORMAT", "Make the file smaller: int8, int8-dynamic (needs no calibration) or fp16; for gguf, int8 (Q8_0)");
     private static readonly Option<double> Prune = NewOption.Number<double>(
@@ -46,8 +48,8 @@ internal static class ExportCommand
     public static Command Create() => NewCommand.Of(
         "export", "Write a trained model as an ONNX or GGUF file, a Hugging Face folder or a peft adapter",
         [
-            Model, Output, Format, FolderExport.Dtype, Quantize, Prune, FineTuneSteps, CalibrationData, PredictCommands.Threshold,
-            PredictCommands.MaxBoxes, CheckpointPlace.Endpoint,
+            Model, Output, Format, FolderExport.Dtype, Quantize, Prune, FineTuneSteps, CalibrationData, DataEncoding,
+            PredictCommands.Threshold, PredictCommands.MaxBoxes, CheckpointPlace.Endpoint,
         ],
         RunAsync);
 
@@ -65,6 +67,11 @@ internal static class ExportCommand
         if (prune is not (>= 0 and < 1)) throw new UsageException($"--prune is {prune}, but must be at least 0 and below 1, such as 0.5");
         if (steps is not null && prune == 0) throw new UsageException("--fine-tune-steps needs --prune FRACTION");
         Usage.AtLeast("--fine-tune-steps", steps ?? 0, 0);
+        if (parsed.GetValue(DataEncoding) is { } encoding && Core.TextDecoding.FindEncoding(encoding) is null)
+        {
+            throw new UsageException(Core.TextDecoding.DescribeUnknown(encoding));
+        }
+
         // Wrong paths are reported before LibTorch is downloaded or loaded.
         ModelExporter.CheckPath(output);
         ModelFolder.Describe(model);
@@ -74,6 +81,7 @@ internal static class ExportCommand
         ModelExportResult result = await ModelExporter.ExportAsync(model, output, new ModelExportOptions
         {
             CalibrationData = parsed.GetValue(CalibrationData),
+            Encoding = parsed.GetValue(DataEncoding),
             Threshold = parsed.GetValue(PredictCommands.Threshold),
             MaxBoxes = parsed.GetValue(PredictCommands.MaxBoxes),
             Quantization = format,
@@ -104,7 +112,7 @@ internal static class ExportCommand
             throw new UsageException($"--quantize applies to ONNX and GGUF files only, not to --format {kind}");
         }
 
-        Option[] ofOnnx = [Prune, FineTuneSteps, CalibrationData, PredictCommands.Threshold, PredictCommands.MaxBoxes];
+        Option[] ofOnnx = [Prune, FineTuneSteps, CalibrationData, DataEncoding, PredictCommands.Threshold, PredictCommands.MaxBoxes];
         if (kind != Onnx && Array.Find(ofOnnx, parsed.IsWritten) is { } other)
         {
             throw new UsageException($"{other.Name} applies to ONNX files only, not to --format {kind}");

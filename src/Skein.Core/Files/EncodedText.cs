@@ -41,7 +41,7 @@ internal sealed class EncodedText
         hasMark = marked is not null;
         MarkBytes = marked is UTF8Encoding ? marked.Preamble.Length : 0;
         encoding = marked ?? (decoding.Name is null ? Utf8 : TextDecoding.FindEncoding(decoding.Name))
-            ?? throw new ArgumentException($"'{decoding.Name}' is not the name of an encoding");
+            ?? throw new ArgumentException(TextDecoding.DescribeUnknown(decoding.Name!));
     }
 
     /// <summary>The position at which the text starts in a stream that can seek.</summary>

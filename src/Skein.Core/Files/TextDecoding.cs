@@ -40,6 +40,10 @@ internal sealed record TextDecoding(string? Name)
         }
     }
 
+    /// <summary>Returns the error message for a name that <see cref="FindEncoding"/> does not know.</summary>
+    public static string DescribeUnknown(string name) =>
+        $"--encoding must be a name such as utf-8, windows-1251, shift_jis or gbk, but is '{name}'";
+
     /// <summary>Returns the remedy for bytes that are invalid in this encoding.</summary>
     public string AdviseOnBytes()
     {

@@ -233,7 +233,7 @@ public sealed record TableOptions
         };
 
         static string CheckEncoding(string name) => Core.TextDecoding.FindEncoding(name) is null
-            ? throw new FormatException($"--encoding must be a name such as utf-8, windows-1251, shift_jis or gbk, but is '{name}'")
+            ? throw new FormatException(Core.TextDecoding.DescribeUnknown(name))
             : name;
     }
 

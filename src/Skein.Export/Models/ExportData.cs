@@ -60,14 +60,21 @@ internal sealed record ExportData(IReadOnlyList<Batch> Real, Batch Synthetic, IR
     /// would hold out some that the model was trained on.
     /// </summary>
     /// <exception cref="InvalidDataException">The run's split cannot be repeated.</exception>
-    public static TaskOptions RunOf(TrainedModel model, bool isTraining = false)
+    public static TaskOptions RunOf(TrainedModel model, ModelExportOptions options, bool isTraining = false)
     {
         // A refitted run is measured on the rows that its score came from.
-        TaskOptions run = TaskOptions.OfRun(model.Folder) with { Refit = false };
+        TaskOptions run = ReadRun(model, options) with { Refit = false };
         if (run.Data is "" || run.TestData is not null) return run;
         if (run.LocalData && !isTraining) throw new InvalidDataException("--local-data drew it from the files of all hosts");
         LakeTables.Pin(run.Data, ReadingGroup.Alone, () => ReadSummary(model)?.DataVersion);
         return run;
+    }
+
+    /// <summary>Returns the options of a model's run, with the export's encoding unless that is meant for the calibration data.</summary>
+    public static TaskOptions ReadRun(TrainedModel model, ModelExportOptions options)
+    {
+        var run = TaskOptions.OfRun(model.Folder);
+        return options is { CalibrationData: null, Encoding: { } encoding } ? run with { Encoding = encoding } : run;
     }
 
     private static RunSummary? ReadSummary(TrainedModel model)
@@ -89,7 +96,7 @@ internal sealed record ExportData(IReadOnlyList<Batch> Real, Batch Synthetic, IR
     }
 
     private static RunSplit SplitOf(TrainedModel model, ModelExportOptions options, bool isTraining) => new(
-        RunOf(model, isTraining) with { ImageProgress = options.Progress },
+        RunOf(model, options, isTraining) with { ImageProgress = options.Progress },
         (options.Workload ?? Workload.Find(model.Description.Architecture.Workload))?.AsIn(model.Description), isTraining);
 
     public static bool IsUnreadable(Exception error) =>
@@ -106,7 +113,7 @@ internal sealed record ExportData(IReadOnlyList<Batch> Real, Batch Synthetic, IR
         Batch synthetic = format.Synthesize((int)Math.Clamp(MaxValues / 64 / format.Width, 2, SyntheticRows));
         if (options.CalibrationData is { } data)
         {
-            List<Batch> given = await format.ReadAsync(data, limit, options.CancellationToken).ConfigureAwait(false);
+            List<Batch> given = await format.ReadAsync(data, options.Encoding, limit, options.CancellationToken).ConfigureAwait(false);
             return given.Count == 0
                 ? throw new InvalidDataException($"the calibration data {data} has no usable rows: pass data like the training data")
                 : new(given, synthetic, given[0].Truth is null ? [$"{data} has no labels, so there are no metrics"] : []);

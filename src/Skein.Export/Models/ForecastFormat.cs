@@ -67,11 +67,15 @@ internal sealed class ForecastFormat(ModelDescription description) : TaskFormat
 
     private static Backtest? BacktestOf(TrainedModel model, ForecastPredictor predictor, ModelExportOptions options, List<string> notices)
     {
-        if (options.CalibrationData is { } given) return predictor.BacktestOf([given], new()).Backtest;
+        if (options.CalibrationData is { } given)
+        {
+            return predictor.BacktestOf([given], new() { Table = new() { Encoding = options.Encoding } }).Backtest;
+        }
+
         Exception? failure = null;
         try
         {
-            var run = TaskOptions.OfRun(model.Folder);
+            TaskOptions run = ExportData.ReadRun(model, options);
             string[] data = run.TestData is { } test ? [run.Data, test] : [run.Data];
             if (run.Data is not "") return predictor.BacktestOf(data, new PredictionOptions { Table = run.Reading }).Backtest;
         }

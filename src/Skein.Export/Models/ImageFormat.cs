@@ -48,7 +48,7 @@ internal sealed class ImageFormat(ModelDescription description, ImagePreprocessi
     // Verification goes to several times the example's size, which is slow for images.
     public override Tensor Example(Batch synthetic) => synthetic.Features().narrow(0, 0, 2);
 
-    public override Task<List<Batch>> ReadAsync(string data, int limit, CancellationToken cancellationToken)
+    public override Task<List<Batch>> ReadAsync(string data, string? encoding, int limit, CancellationToken cancellationToken)
     {
         IReadOnlyList<ImageEntry> all = ImageTable.IsOne(data)
             ? new ImageTable(new(), Description.ReadTarget().Name).Read(data, preprocessing.Reading, notice: null).Images

@@ -96,7 +96,7 @@ internal abstract class InputFormat
 
     /// <summary>Reads at most <paramref name="limit"/> rows of the user's data.</summary>
     /// <exception cref="InvalidDataException">The data does not fit the model.</exception>
-    public abstract Task<List<Batch>> ReadAsync(string data, int limit, CancellationToken cancellationToken);
+    public abstract Task<List<Batch>> ReadAsync(string data, string? encoding, int limit, CancellationToken cancellationToken);
 
     /// <summary>Reads at most <paramref name="limit"/> rows of one of the run's splits; none if they are unknown.</summary>
     public abstract Task<List<Batch>> ReadSplitAsync(RunSplit split, int limit, CancellationToken cancellationToken);

@@ -86,7 +86,7 @@ internal sealed class RecommenderFormat(ModelDescription description) : TaskForm
         (TaskScore? before, TaskScore? after, string[] notices) = (null, null, []);
         try
         {
-            InteractionLog log = OpenData(model, original, options.CalibrationData);
+            InteractionLog log = OpenData(model, original, options);
             var split = new RankingScore(log.Summary, log.Shard, isTest: log.Test is not null) { Popular = original };
             var running = new PredictionOptions { CancellationToken = options.CancellationToken };
             (before, after) = (split.Of(original, running), split.Of(exported, running));
@@ -136,16 +136,16 @@ internal sealed class RecommenderFormat(ModelDescription description) : TaskForm
         return system;
     }
 
-    private InteractionLog OpenData(TrainedModel model, Ranker ranker, string? data)
+    private InteractionLog OpenData(TrainedModel model, Ranker ranker, ModelExportOptions options)
     {
-        if (data is null)
+        if (options.CalibrationData is not { } data)
         {
-            TaskOptions run = ExportData.RunOf(model);
+            TaskOptions run = ExportData.RunOf(model, options);
             return run.Data.Length > 0 ? RecommendTask.Open(run).Log : throw new FileNotFoundException("the model is outside its run");
         }
 
         using var predictor = new RecommendPredictor(description, ranker, null);
-        return predictor.OpenSplit(data, new());
+        return predictor.OpenSplit(data, new() { Table = new() { Encoding = options.Encoding } });
     }
 
     private Cell[][] Synthesize(int items)

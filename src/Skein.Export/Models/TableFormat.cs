@@ -58,8 +58,11 @@ internal sealed class TableFormat : InputFormat
         return ToBatch([.. preprocessor.Columns.Select(column => SyntheticColumns.Create(column, rows, random))], truth: null);
     }
 
-    public override Task<List<Batch>> ReadAsync(string data, int limit, CancellationToken cancellationToken) =>
-        Task.FromResult(Read(Table.Open(data, new() { Trained = preprocessor.Reading }), limit, static _ => true, cancellationToken));
+    public override Task<List<Batch>> ReadAsync(string data, string? encoding, int limit, CancellationToken cancellationToken)
+    {
+        var table = Table.Open(data, new() { Encoding = encoding, Trained = preprocessor.Reading });
+        return Task.FromResult(Read(table, limit, static _ => true, cancellationToken));
+    }
 
     public override Task<List<Batch>> ReadSplitAsync(RunSplit split, int limit, CancellationToken cancellationToken)
     {

@@ -53,7 +53,7 @@ internal class TensorFormat : InputFormat
         return ToBatch(RandomFeatures(rows, new Generator((ulong)rows)), truth: null);
     }
 
-    public override Task<List<Batch>> ReadAsync(string data, int limit, CancellationToken cancellationToken) =>
+    public override Task<List<Batch>> ReadAsync(string data, string? encoding, int limit, CancellationToken cancellationToken) =>
         throw new InvalidDataException(
         $"a model of the workload '{Description.Architecture.Workload}' reads no data files, so it cannot use {data}: omit it, and the "
         + "workload's test split is used");

@@ -57,9 +57,9 @@ internal sealed class TextFormat(ModelDescription description, string? folder) :
         return stack([ids, zeros_like(ids), ones_like(ids)], 1);
     }
 
-    public override Task<List<Batch>> ReadAsync(string data, int limit, CancellationToken cancellationToken)
+    public override Task<List<Batch>> ReadAsync(string data, string? encoding, int limit, CancellationToken cancellationToken)
     {
-        Table table = Table.Open(data, new() { Trained = preprocessing.Reading });
+        Table table = Table.Open(data, new() { Encoding = encoding, Trained = preprocessing.Reading });
         TargetReader? targets = table.FindColumn(target.Name) is null ? null : new(target);
         List<LabeledText> rows = [];
         var text = new ColumnSpec(preprocessing.Column, ColumnKind.Text);

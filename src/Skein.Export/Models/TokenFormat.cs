@@ -34,8 +34,11 @@ internal sealed class TokenFormat(ModelDescription description, string? folder) 
 
     public override Tensor Example(Batch synthetic) => synthetic.Features().narrow(1, 0, Math.Min(Context, TracedLength));
 
-    public override Task<List<Batch>> ReadAsync(string data, int limit, CancellationToken cancellationToken) =>
-        ReadSplitAsync(new(new() { Data = data }, Workload.Find(Description.Architecture.Workload)), limit, cancellationToken);
+    public override Task<List<Batch>> ReadAsync(string data, string? encoding, int limit, CancellationToken cancellationToken)
+    {
+        var split = new RunSplit(new() { Data = data, Encoding = encoding }, Workload.Find(Description.Architecture.Workload));
+        return ReadSplitAsync(split, limit, cancellationToken);
+    }
 
     public override Task<List<Batch>> ReadSplitAsync(RunSplit split, int limit, CancellationToken cancellationToken)
     {

@@ -13,6 +13,12 @@ public sealed record ModelExportOptions
     public string? CalibrationData { get; init; }
 
     /// <summary>
+    /// The encoding of <see cref="CalibrationData"/>, or without it of the run's own data, such as <c>windows-1250</c>. Default null: UTF-8
+    /// for the former, and the run's encoding for the latter. A byte order mark overrides it.
+    /// </summary>
+    public string? Encoding { get; init; }
+
+    /// <summary>
     /// The probability from which the file predicts the positive class of two: above 0 and below 1. Default null: the model's threshold.
     /// </summary>
     public float? Threshold { get; init; }

@@ -69,7 +69,8 @@ internal static class FederatedTraining
             throw new UsageException($"{useless} applies only to your own data, and not together with --schema");
         }
 
-        if (data is null && TableOptions.Flags.Concat(["--skip-bad-rows", "--data-rules"]).FirstOrDefault(spec.Has) is { } flag)
+        IEnumerable<string> ofTables = TableOptions.Flags.Where(name => spec.Text is null || name != "--encoding");
+        if (data is null && ofTables.Concat(["--skip-bad-rows", "--data-rules"]).FirstOrDefault(spec.Has) is { } flag)
         {
             throw new UsageException($"{flag} applies only to your own data: name a file, such as ./data.csv");
         }

@@ -24,8 +24,6 @@ internal sealed record ConfigNode(long Line)
     /// <exception cref="UsageException">The text is neither JSON nor YAML, or exceeds a limit.</exception>
     public static ConfigNode Parse(string text, string source)
     {
-        text = text.TrimStart('\uFEFF');
-        if (text.Contains('\0', StringComparison.Ordinal)) throw new UsageException($"{source} is not UTF-8 text: save it as UTF-8");
         bool isYaml = Path.GetExtension(source).ToUpperInvariant() is ".YAML" or ".YML";
         return !isYaml && text.AsSpan().TrimStart() is ['{' or '/', ..] ? ParseJson(text, source) : ParseYaml(text, source);
     }

@@ -1,4 +1,3 @@
-using System.Text;
 using Skein.Collectives.Files;
 using Skein.Core.Runs;
 
@@ -17,19 +16,13 @@ internal sealed class JobFile(string source)
         try
         {
             if (Directory.Exists(path)) throw new UsageException($"{path} is a folder: pass a file, such as a run's {RunFiles.Job}");
-            using var reader = new StreamReader(
-                new MemoryStream(BoundedFile.ReadAllBytes(path, SizeLimit)), new UTF8Encoding(false, throwOnInvalidBytes: true));
-            string text = reader.ReadToEnd();
+            string text = BoundedFile.ReadText(path, SizeLimit);
             JobSpec spec = Parse(text, path);
             return ReleasedJobFile.Complete(spec, path, namesFormat: text.Contains(JobSpec.FormatName, StringComparison.Ordinal));
         }
         catch (Exception error) when (error is FileNotFoundException or DirectoryNotFoundException)
         {
             throw new UsageException($"the job specification {path} does not exist");
-        }
-        catch (DecoderFallbackException)
-        {
-            throw new UsageException($"{path} is not UTF-8 text: save it as UTF-8");
         }
         catch (Exception error) when (error is IOException or UnauthorizedAccessException or InvalidDataException or ArgumentException)
         {

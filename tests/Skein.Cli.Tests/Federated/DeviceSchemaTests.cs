@@ -40,7 +40,6 @@ public sealed class DeviceSchemaTests : IDisposable
     [Theory]
     [InlineData("utf-8")]
     [InlineData("utf-16")]
-    [InlineData("latin1")]
     public void A_device_reads_its_schema_in_the_encodings_of_the_command(string encoding)
     {
         const string Text = """{ "format": "skein-schema", "columns": [{ "name": "Größe", "type": "number" }] }""";

@@ -26,7 +26,7 @@ internal sealed record DecidingRow(ColumnType Type, string Usual, string Odd, st
         ["date order"] = new(ColumnType.DateTime, "01/02/2024", "01/25/2024", "--date-order"),
         ["declared order"] = new(ColumnType.DateTime, "01/02/2024", "25/01/2024") { Options = new() { DayFirst = false } },
         ["text among codes"] = new(ColumnType.Category, "007", "seven"),
-        ["encoding"] = new(ColumnType.Category, "\u00C2\u00B5", "\u00E9", "--encoding") { Formats = "csv tsv jsonl" },
+        ["encoding"] = new(ColumnType.Category, "\u00C2\u00B5", "\u00E9", "--encoding") { Formats = "csv tsv jsonl json" },
         ["quoted word"] = new(ColumnType.Category, "NA", "\"NA\"") { Formats = "csv tsv" },
         ["escape"] = new(ColumnType.Category, @"""a\\b""", @"""c\""d""") { Formats = "csv tsv" },
         ["stray quotes"] = new(ColumnType.Category, "\"a\"", "5\" by 6\" by 7\"") { Formats = "tsv", Rows = 2 },

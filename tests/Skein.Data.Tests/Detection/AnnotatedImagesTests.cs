@@ -80,15 +80,39 @@ public sealed class AnnotatedImagesTests : IDisposable
     }
 
     [Fact]
-    public void Class_names_are_read_in_Windows_1252()
+    public void Class_names_are_Unicode_unless_their_XML_declares_another_encoding()
     {
         Write("a.png", "a.txt=0 .5 .5 1 1\n1 .5 .5 1 1");
         File.WriteAllText(Path.Combine(root, "classes.txt"), "Bär\nBör", System.Text.Encoding.Latin1);
+        string refusal = Assert.Throws<InvalidDataException>(() => Open(root)).Message;
+        Assert.EndsWith("classes.txt is not UTF-8: line 1 has the byte 0xE4; save it as UTF-8", refusal, StringComparison.Ordinal);
+
+        File.WriteAllText(Path.Combine(root, "classes.txt"), "Bär\nBör", System.Text.Encoding.Unicode);
+        File.WriteAllText(Path.Combine(root, "README.txt"), "Über Bären", System.Text.Encoding.Latin1);
+        File.WriteAllText(Path.Combine(root, "other.yaml"), "für: [", System.Text.Encoding.Latin1);
         Assert.Equal(["Bär", "Bör"], Open(root)[0].Boxes.Select(static box => box.Label));
 
         string xml = Voc(40, 20, 10, 5, 30, 10).Replace("cat", "Bär", StringComparison.Ordinal);
         File.WriteAllText(Path.Combine(root, "a.xml"), $"<?xml version='1.0' encoding='windows-1252'?>{xml}", System.Text.Encoding.Latin1);
         Assert.Equal("Bär 10 5 30 10", Describe(Open(root)[0]));
+    }
+
+    [Theory]
+    [InlineData("names: &all\n  - dog\n  - >-\n    cat\nother: *all")]
+    [InlineData("{\"nc\": 2, \"names\": [\"dog\", \"cat\"]}")]
+    [InlineData("---\nnames: [cow]\ndownload: |\n  names: [a, b]\nnames: {0: dog, '1': !!str cat}")]
+    public void Any_spelling_of_YAML_names_the_classes(string yaml) =>
+        Assert.Equal(Cat, Describe(Assert.Single(Open(Write("a.png", "a.txt", $"data.yaml={yaml}")))));
+
+    [Theory]
+    [InlineData("nc: 2\nnames: [dog, 'cat]\n", "line 2")]
+    [InlineData("names:\n  0: dog\n  one: cat\n", "line 3: invalid YAML: the keys of 'names' must be numbers")]
+    [InlineData("names:\n- dog\n- [cat]\n", "line 3: invalid YAML: 'names' must hold plain values")]
+    [InlineData("names: [dog, cat]\nx: [[[[[[[[[[[[[[[[[[[[[[[[[[[[[[[[[[[[[[[[", "line 2")]
+    public void Invalid_YAML_is_refused_with_its_line(string yaml, string expected)
+    {
+        Write("a.png", "a.txt", $"data.yaml={yaml}");
+        Assert.Contains($"data.yaml, {expected}", Assert.Throws<InvalidDataException>(() => Open(root)).Message, StringComparison.Ordinal);
     }
 
     [Fact]

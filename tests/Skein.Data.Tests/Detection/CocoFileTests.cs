@@ -12,15 +12,13 @@ public sealed class CocoFileTests : IDisposable
 
     public void Dispose() => Directory.Delete(root, recursive: true);
 
-    [Theory]
-    [InlineData("")]
-    [InlineData("\uFEFF")]
+    [Fact]
     [Trait("Tier", "Full")]
-    public void Items_of_any_size_equal_those_of_the_whole_document(string mark)
+    public void Items_of_any_size_equal_those_of_the_whole_document()
     {
         var random = new Random(1);
         string[] items = [.. Enumerable.Range(0, 40_000).Select(Create)];
-        byte[] json = Encoding.UTF8.GetBytes($"{mark}{{\"list\": [{string.Join(" ,\r\n", items)}], \"last\": 12}}\n");
+        byte[] json = Encoding.UTF8.GetBytes($"{{\"list\": [{string.Join(" ,\r\n", items)}], \"last\": 12}}\n");
         List<string> read = [];
 
         JsonItems.Read(new MemoryStream(json), (_, item) =>

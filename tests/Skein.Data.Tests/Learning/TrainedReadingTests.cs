@@ -122,7 +122,10 @@ public sealed class TrainedReadingTests : TableTest
         var options = new TableOptions { Encoding = "cp1251", Separator = ':', Missing = ["-999"] };
         TablePreprocessor model = Fit(Table.Open(Write(cyrillic.GetBytes("city:n:y\n" + rows)), options), "y");
 
-        Assert.Equal(["Москва|"], ReadFile(model, Write(cyrillic.GetBytes("city:n\nМосква:-999.0\n"))));
+        string legacy = Write(cyrillic.GetBytes("city:n\nМосква:-999.0\n"));
+        string refusal = Assert.Throws<InvalidDataException>(() => ReadFile(model, legacy)).Message;
+        Assert.Contains("--encoding (cp1251 for the training data)", refusal, StringComparison.Ordinal);
+        Assert.Equal(["Москва|"], Read(model, "city:n\nМосква:-999.0\n"));
         Assert.Equal(["Москва|3"], Read(model, "city,n\nМосква,3\n"));
     }
 

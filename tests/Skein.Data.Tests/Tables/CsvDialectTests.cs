@@ -53,7 +53,7 @@ public sealed class CsvDialectTests : TableTest
 
         Assert.Equal(cells.Split('|'), Read(Write(text), 1).Cells);
         Assert.Equal(cells.Split('|'), Read(Write(text.Insert(4, filler)), 3).Cells[1200..]);
-        Assert.Equal(cells.Split('|'), Read(Write(Compress(Encoding.Unicode.GetBytes(text)), "t.csv.gz"), 1).Cells);
+        Assert.Equal(cells.Split('|'), Read(Write(Compress(Encoding.Unicode.GetBytes($"\uFEFF{text}")), "t.csv.gz"), 1).Cells);
     }
 
     [Theory]

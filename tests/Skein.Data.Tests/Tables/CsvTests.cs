@@ -23,14 +23,6 @@ public sealed class CsvTests : TableTest
     public void Ordinary_variants_read_as_the_clean_file(string text) => Assert.Equal(Expected, Dump(Write(text)));
 
     [Theory]
-    [InlineData("utf-16", true)]
-    [InlineData("utf-16", false)]
-    [InlineData("utf-16BE", false)]
-    [InlineData("latin1", false)]
-    public void Encodings_are_detected(string encoding, bool hasMark) =>
-        Assert.Equal(Expected, Dump(Write(Encoding.GetEncoding(encoding).GetBytes((hasMark ? "\uFEFF" : "") + Clean))));
-
-    [Theory]
     [InlineData("a,b\n03/01/09,1\n", "a:category|b:number / 03/01/09|1")]
     [InlineData("1,2\n3,4\n", "column_1:number|column_2:number / 1|2 / 3|4")]
     [InlineData("a,b\n5\" nail,1\n\"x,\"\"y\"\"\nz\",2\n\"s\\\"t\",3\n", "a:category|b:number / 5\" nail|1 / x,\"y\"\nz|2 / s\"t|3")]

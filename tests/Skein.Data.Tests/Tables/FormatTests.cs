@@ -125,10 +125,23 @@ public sealed class FormatTests : TableTest
         Assert.Equal(Dump(Write(string.Join('\n', rows), "t.jsonl")), Dump(Write(array, "t.json")));
     }
 
+    [Fact]
+    public void A_JSON_array_may_have_the_NaN_of_Python_in_any_block()
+    {
+        string rows = string.Concat(Enumerable.Repeat("""{"a": NaN, "b": "x, NaN"}, """, 30_000));
+        string expected = $"a:number|b:category{string.Concat(Enumerable.Repeat(" / |x, NaN", 30_000))} / 1.5|y";
+        Assert.Equal(expected, Dump(Write($$"""[{{rows}}{"a": 1.5, "b": "y"}]""", "t.json")));
+    }
+
+    [Fact]
+    public void An_element_of_a_JSON_array_is_limited_like_a_row() =>
+        AssertRefused(Write($$"""[{"a": "{{new string('x', 9 << 20)}}"}]""", "t.json"), "exceeds 8388608 bytes");
+
     [Theory]
     [InlineData("""[{"a": 1}, {"a": 2}""", "truncated")]
     [InlineData("""[{"a": 1}] [{"a": 2}]""", "text after")]
     [InlineData("""[{"a": 1}, 2]""", "row 2")]
+    [InlineData("[{\"a\": 1},\n{\"a\": 2}\n{\"a\": 3}]", "line 3 is not valid JSON")]
     public void A_bad_JSON_array_is_refused(string text, string named) => AssertRefused(Write(text, "t.json"), named);
 
     [Fact]

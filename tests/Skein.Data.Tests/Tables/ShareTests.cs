@@ -34,7 +34,8 @@ public sealed class ShareTests : TableTest
         }
 
         string path = Write(Encoding.GetEncoding(encoding).GetBytes($"{text}Total,,{2 * expected.Count}{end}Source: a test{end}"));
-        Assert.Equal(expected, AssertLikeWhole(path, Deferred, 2, random.Next(3, 9)).SelectMany(static rows => rows));
+        TableOptions options = Deferred with { Encoding = encoding };
+        Assert.Equal(expected, AssertLikeWhole(path, options, 2, random.Next(3, 9)).SelectMany(static rows => rows));
     }
 
     [Fact]

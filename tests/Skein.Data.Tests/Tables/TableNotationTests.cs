@@ -156,7 +156,7 @@ public sealed class TableNotationTests : TableTest
     {
         System.Text.Encoding latin = System.Text.Encoding.Latin1;
         foreach ((int at, string row) in rows.Index()) Write(latin.GetBytes($"{header}{row}\n"), $"cut/{at}.csv");
-        Assert.Equal(Dump(Write(header + string.Join('\n', rows))), Dump(Path.Combine(Folder, "cut")));
+        Assert.Equal(Dump(Write(header + string.Join('\n', rows))), Dump(Path.Combine(Folder, "cut"), new() { Encoding = "latin1" }));
     }
 
     [Theory]

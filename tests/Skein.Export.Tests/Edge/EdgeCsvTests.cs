@@ -22,6 +22,17 @@ public sealed class EdgeCsvTests : IDisposable
         Assert.Contains(place, Assert.Throws<InvalidDataException>(() => Read(first, second)).Message, StringComparison.Ordinal);
 
     [Fact]
+    public void A_code_page_is_refused_until_it_is_named()
+    {
+        File.WriteAllBytes(file, [.. "town,rent\n"u8, 0xA3, 0xF3, 0x64, 0x9F, .. ",1\n"u8]);
+
+        string refusal = Assert.Throws<InvalidDataException>(() => Rows.ReadCsv(file, null, 1).Any()).Message;
+
+        Assert.Matches("line 2 .* property Encoding .* --encoding", refusal);
+        Assert.Equal(["Łódź"], Rows.ReadCsv(file, "windows-1250", 1).SelectMany(static rows => RawInputs.Texts(rows, "town")));
+    }
+
+    [Fact]
     public void A_row_of_totals_is_skipped_with_a_notice()
     {
         File.WriteAllLines(file, ["shop,sold", "a,1", "b,2", "a,4", "Total,7"]);

@@ -56,7 +56,13 @@ public sealed class TokenizerTests : IDisposable
 
         await File.WriteAllTextAsync(file, $"one\ntwo\n{text}", Encoding.Latin1);
         var error = Assert.Throws<InvalidDataException>(() => TextWindows.Load(language));
-        MessageAssert.Names("not UTF-8…line 3…0xDC", error.Message);
+        MessageAssert.Names("not UTF-8…line 3…0xDC…--encoding", error.Message);
+        using WorkloadData named = TextWindows.Load(language with { Encoding = "windows-1252" });
+        Assert.Equal([0xC3L, 0x9C], named.Train.Features[0, 8..10].data<long>().ToArray());
+
+        // These bytes are valid UTF-8, and hardly any is zero.
+        await File.WriteAllBytesAsync(file, Encoding.Unicode.GetBytes($"\n{new string('ก', 9000)}"));
+        MessageAssert.Names("UTF-16…--encoding", Assert.Throws<InvalidDataException>(() => TextWindows.Load(language)).Message);
     }
 
     [Theory]
