@@ -15,14 +15,14 @@ internal static class DetectorPlan
     public static TablePlan From(TablePlan plan, bool learnsContext)
     {
         DataRuleSet rules = plan.Rules;
-        TableStage[] windowCounters = rules.FindsCountersBySeries ? [new WindowCounterStage()] : [];
+        TableStage[] windowCounters = rules.ModelsSeriesContext ? [new WindowCounterStage()] : [];
         TableStage[] context = learnsContext ? [new ContextStage()] : [];
-        TableStage counters = rules.FindsCountersBySeries ? new CounterStage() : new RisingColumnStage();
+        TableStage counters = rules.ModelsSeriesContext ? new CounterStage() : new RisingColumnStage();
         TableStage[] rowNames = rules.LeavesOutRowNames ? [new RowNameStage()] : [];
         return WithoutTarget(plan) with
         {
             Stages = ListStages([.. windowCounters, new WindowStage(), .. context], [new UnscoredColumnStage(), .. rowNames, counters]),
-            WindowStatistics = rules.ScoresOnlyFullWindows
+            WindowStatistics = rules.ModelsSeriesContext
                 ? [WindowStatistic.FullMean, WindowStatistic.FullStd]
                 : [WindowStatistic.Mean, WindowStatistic.Std],
         };

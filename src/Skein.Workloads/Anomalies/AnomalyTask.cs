@@ -46,7 +46,7 @@ internal sealed class AnomalyTask : DetectorTask
     public override TablePlan PlanTable(TaskOptions options)
     {
         // An initial model keeps its context under any rules.
-        bool learnsContext = options.Rules.LearnsUsualLevels || options.Initial is not null;
+        bool learnsContext = options.Rules.ModelsSeriesContext || options.Initial is not null;
         return DetectorPlan.From(PlanRawRows(options), learnsContext);
     }
 

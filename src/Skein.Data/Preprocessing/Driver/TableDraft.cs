@@ -15,10 +15,10 @@ internal sealed class TableDraft(TablePlan plan, OpenedTables files, Table share
     public OpenedTables Files { get; set; } = files;
 
     /// <summary>This rank's training and validation rows. Stages look up its columns, and leave reading it to the driver.</summary>
-    public Table Table { get => Types.Table; set => Types = new(value, plan.Rules.InfersTimeSpellings); }
+    public Table Table { get => Types.Table; set => Types = new(value, plan.Rules.ReadsFormatsAlike); }
 
     /// <summary>The statistics of <see cref="TablePass.Types"/>.</summary>
-    public TypeSurvey Types { get; private set; } = new(share, plan.Rules.InfersTimeSpellings);
+    public TypeSurvey Types { get; private set; } = new(share, plan.Rules.ReadsFormatsAlike);
 
     /// <summary>This rank's rows of the test data, read like the training data; or null.</summary>
     public Table? Test { get; set; }

@@ -1,8 +1,9 @@
 namespace Skein.Data;
 
 /// <summary>
-/// The behaviours that <c>--data-rules</c> selects. A run resumes only under the rules that it began with, so a change to how data is
-/// split or preprocessed gets a name here and the next version. A default needs none: runs store theirs. No other code compares versions.
+/// How an earlier release read, split and preprocessed data. Its unfinished runs did not store their rows or features, so a resume computes
+/// them again under the same rules. Only the migration of a stored run selects any but <see cref="Latest"/>. New runs always get today's
+/// behaviour and store their decisions, so no rule or version will ever be added.
 /// </summary>
 /// <param name="Version">From 1 to <see cref="LatestVersion"/>.</param>
 internal sealed record DataRuleSet(int Version)
@@ -44,17 +45,15 @@ internal sealed record DataRuleSet(int Version)
     public bool KeepsDeclaredStrings => Since(3);
     public bool KeepsOpeningQuotes => Since(3);
     public bool KeepsStringsApart => Since(4);
-    public bool TypesPartitionValues => Since(5);
     public bool DetectsCsvDialect => Since(4);
     public bool ReadsFormatsAlike => Since(5);
     public bool ReadsUnsignedVectors => Since(7);
-    public bool InfersTimeSpellings => Since(5);
     public bool InfersUnits => Since(6);
     public bool ReadsDashedCents => Since(6);
     public bool SettlesNotationPerTable => Since(7);
     public bool InfersKeysFromValues => Since(7);
 
-    // The split of images and texts. The earlier draws are in the Compatibility folders.
+    // The split of images and texts. The earlier draws are in the Migrations folders.
     public bool SharesHoldOut => Since(6);
 
     // A corpus includes its Zstandard, bzip2 and WikiExtractor files, whose markup is not learned.
@@ -90,9 +89,7 @@ internal sealed record DataRuleSet(int Version)
     public bool SpreadsBatchesOverManyRanks => Since(5);
 
     // Anomalies
-    public bool LearnsUsualLevels => Since(3);
-    public bool FindsCountersBySeries => Since(3);
-    public bool ScoresOnlyFullWindows => Since(3);
+    public bool ModelsSeriesContext => Since(3);
     public bool StoresNeighborRows => Since(3);
     public bool LeavesOutRowNames => Since(4);
 
