@@ -9,9 +9,6 @@ namespace Skein.Collectives;
 // Turns the arguments of the public methods into calls, checks them, and executes them when their turn has come.
 public sealed unsafe partial class ProcessGroup
 {
-    /// <summary>Makes all groups of this job round as an earlier release did. All ranks call it between the same collectives.</summary>
-    internal void KeepAlgorithms(AlgorithmRules rules) => communicator.Rules = rules;
-
     private void Run(CollectiveCall call, string file, int line)
     {
         (call.File, call.Line) = (file, line);
@@ -79,7 +76,7 @@ public sealed unsafe partial class ProcessGroup
             outputLength, EvenParts.Length(inputLength, WorldSize, Rank), "the output of a reduce-scatter",
             "this rank's part of the input");
         CollectiveCall call = NewCall(CollectiveCode.ReduceScatter, ElementTypes.Of<T>(), input, output, inputLength, operation);
-        if (connections is { Direct: null }) algorithms.ChooseReduceScatter(call, communicator.Rules);
+        if (connections is { Direct: null }) algorithms.ChooseReduceScatter(call);
         return call;
     }
 
@@ -293,7 +290,7 @@ public sealed unsafe partial class ProcessGroup
 
     private void ChooseAllReduce(CollectiveCall call)
     {
-        algorithms.ChooseAllReduce(call, communicator.Rules);
+        algorithms.ChooseAllReduce(call);
         if (call.Algorithm != AllReduceAlgorithm.Direct || connections!.Direct is not null) return;
         throw new InvalidOperationException(
             $"the direct algorithm needs shared memory between all ranks, but this group uses {TransportName}; choose ring, "

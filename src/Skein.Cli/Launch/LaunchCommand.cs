@@ -267,8 +267,6 @@ internal static class LaunchCommand
         };
         return options.ToLaunch(ThisCommand.Prefix(), settings, coordinator =>
         {
-            // The recipes of skein train already suit the servers.
-            if (!NodeCommand.RunsTraining(program) && ServerSyntax.DescribeStepRule(parsed, settings) is { } note) Messages.Inform(note);
             if (!settings.Elastic || !canBeJoined) return;
             Console.Error.WriteLine(
                 $"to add workers, start them with the same SKEIN_JOB_SECRET and {CoordinatorClient.AddressVariable}={coordinator}");

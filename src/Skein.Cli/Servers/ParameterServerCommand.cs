@@ -96,7 +96,6 @@ internal static class ParameterServerCommand
             Settings = settings.ToJson(),
         }, secret, listen, interruption.Token);
         await Console.Error.WriteLineAsync($"coordinator at {coordinator.Endpoint}");
-        if (ServerSyntax.DescribeStepRule(parsed, settings) is { } note) Messages.Inform(note);
         return await coordinator.Finished.WaitAsync(interruption.Token) is { } failure ? throw new ParameterServerException(failure) : 0;
     }
 

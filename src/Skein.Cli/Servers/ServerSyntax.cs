@@ -1,5 +1,4 @@
 using System.CommandLine;
-using Skein.ParameterServer;
 
 namespace Skein.Cli.Servers;
 
@@ -22,12 +21,4 @@ internal static class ServerSyntax
     /// <summary>Returns the options as they were written, unchecked.</summary>
     public static ShardServerOptions Read(ParseResult parsed) =>
         ShardServerOptions.Of(JobFlags.Read(parsed)) with { StepsEveryPush = parsed.GetValue(StepEveryPush) };
-
-    /// <summary>Returns a note for programs that were written when servers stepped on every push; null if they are unaffected.</summary>
-    public static string? DescribeStepRule(ParseResult parsed, JobSettings job)
-    {
-        if (parsed.IsWritten(StepEveryPush) || job.Workers == 1 || Consistency.Parse(job.Consistency).Synchronous) return null;
-        return $"note: the servers step once per {job.Workers} pushes, so use one process's learning rate; if your program divides it by "
-            + $"the workers, pass {StepEveryPush.Name} ({StepEveryPush.Name} false hides this note)";
-    }
 }

@@ -8,7 +8,6 @@ internal sealed class AlgorithmChoice
 {
     private readonly AllReduceAlgorithm requested;
     private readonly AlgorithmTable table;
-    private readonly AlgorithmTable ringTable;
     private readonly HostLayout layout;
     private readonly bool isCalibrated;
     private readonly int ranks;
@@ -22,35 +21,33 @@ internal sealed class AlgorithmChoice
         // This follows from the options, not from the transport in use, which differs on a rank that is alone on its host.
         bool hasSharedHostsAndNetwork = options.Transport == TransportKind.Auto && !layout.IsFlat;
         table = calibrated ?? AlgorithmTable.Default(sharesMemory, hasSharedHostsAndNetwork, layout);
-        ringTable = calibrated ?? AlgorithmTable.CreateRingTable(sharesMemory, hasSharedHostsAndNetwork);
     }
 
     /// <summary>Sets the algorithm that the user requested, or under <c>auto</c> the algorithm for the buffer's size.</summary>
-    public void ChooseAllReduce(CollectiveCall call, AlgorithmRules rules)
+    public void ChooseAllReduce(CollectiveCall call)
     {
         call.Algorithm = requested;
         if (requested != AllReduceAlgorithm.Auto) return;
-        AlgorithmTable chosen = rules == AlgorithmRules.Rings ? ringTable : table;
-        call.Algorithm = chosen.Choose(call.Count * call.ElementSize);
-        if (call.Algorithm == AllReduceAlgorithm.Bruck && !isCalibrated) PreferHostRing(call, rules);
+        call.Algorithm = table.Choose(call.Count * call.ElementSize);
+        if (call.Algorithm == AllReduceAlgorithm.Bruck && !isCalibrated) PreferHostRing(call);
     }
 
     /// <summary>Sets the algorithm of a reduce-scatter over a network. It stays <c>auto</c> for a plain ring of all ranks.</summary>
-    public void ChooseReduceScatter(CollectiveCall call, AlgorithmRules rules)
+    public void ChooseReduceScatter(CollectiveCall call)
     {
-        bool isDefault = requested == AllReduceAlgorithm.Auto && rules != AlgorithmRules.Rings && ranks > AlgorithmTable.LargestRing;
+        bool isDefault = requested == AllReduceAlgorithm.Auto && ranks > AlgorithmTable.LargestRing;
         if (!isDefault && requested != AllReduceAlgorithm.Bruck) return;
         // If ranks share hosts, the ring sends half as many bytes. But it rounds the sum at every rank, which is too lossy for 16-bit
         // types.
         bool isSmall = call.Count * call.ElementSize <= ranks * Bruck.MaxSmallPartBytes;
         bool usesBruck = layout.IsFlat || isSmall || call.Type is ElementType.Float16 or ElementType.BFloat16;
         if (usesBruck) call.Algorithm = AllReduceAlgorithm.Bruck;
-        if (isDefault && layout.IsFlat) PreferHostRing(call, rules);
+        if (isDefault && layout.IsFlat) PreferHostRing(call);
     }
 
-    private void PreferHostRing(CollectiveCall call, AlgorithmRules rules)
+    private void PreferHostRing(CollectiveCall call)
     {
-        call.UsesHostRing = rules == AlgorithmRules.Current && layout.Ring.Reduces(call);
+        call.UsesHostRing = layout.Ring.Reduces(call);
         if (call.UsesHostRing) call.Algorithm = layout.IsFlat ? AllReduceAlgorithm.Ring : AllReduceAlgorithm.Hierarchical;
     }
 }

@@ -63,11 +63,8 @@ public sealed class AlgorithmTable
         ]);
     }
 
-    /// <summary>
-    /// Returns the default table for up to four ranks. Runs of releases up to 0.3.0 use it on any number of ranks, and depend on its
-    /// rounding.
-    /// </summary>
-    internal static AlgorithmTable CreateRingTable(bool sharedMemory, bool severalRanksOnSeveralHosts)
+    /// <summary>Returns the default table for up to four ranks.</summary>
+    private static AlgorithmTable CreateRingTable(bool sharedMemory, bool severalRanksOnSeveralHosts)
     {
         if (sharedMemory) return new([(long.MaxValue, AllReduceAlgorithm.Direct)]);
         return severalRanksOnSeveralHosts

@@ -50,9 +50,6 @@ internal sealed partial class Communicator : IAsyncDisposable
 
     public ProcessGroupOptions Options => membership.Options;
 
-    /// <summary>The rules by which all groups choose their algorithms.</summary>
-    public AlgorithmRules Rules { get; set; }
-
     /// <summary>The backend of the <see cref="Options"/>, unless all ranks have switched to NCCL after a trial.</summary>
     public CollectiveBackend Backend { get => chosenBackend ?? Options.Backend; set => chosenBackend = value; }
 

@@ -160,7 +160,7 @@ public sealed class SimulatedCluster
                 call.Reset(CollectiveCode.AllReduce, ElementType.Float32);
                 call.Output = buffer;
                 call.Count = bytes / sizeof(float);
-                choice.ChooseAllReduce(call, AlgorithmRules.Current);
+                choice.ChooseAllReduce(call);
                 links.Begin(CallSignature.Of(0, number, call));
                 Algorithms.AllReduce.Run(links, call, all, places, layout);
             }

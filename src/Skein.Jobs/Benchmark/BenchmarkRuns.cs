@@ -64,6 +64,7 @@ internal sealed class BenchmarkRuns(IsolatedRun run, long seed, CancellationToke
         Device = setup.Device,
         Workers = setup.Workers,
         Precision = setup.Precision,
+        Unfused = !setup.FusesOperators,
         Resolved = setup.Resolved,
         Seed = seed,
         Grace = GraceSeconds,

@@ -22,12 +22,8 @@ internal sealed record BenchmarkSetup(int Workers, int Gpus = 0, string Precisio
     public bool AvoidsOverflow { get; init; }
 
     /// <summary>The job's <see cref="JobSpec.Resolved"/>, or null.</summary>
-    public string? Resolved => this switch
-    {
-        { FusesOperators: false } => "fused-operators=False",
-        { AvoidsOverflow: true, Precision: PrecisionSettings.MixedFloat16 } => $"{PrecisionSettings.LossScaleName}=1024",
-        _ => null,
-    };
+    public string? Resolved =>
+        AvoidsOverflow && Precision == PrecisionSettings.MixedFloat16 ? $"{PrecisionSettings.LossScaleName}=1024" : null;
 
     /// <summary>The reason why several workers on GPUs do not use NCCL, or null.</summary>
     public string? WhyNotNccl { get; private init; }

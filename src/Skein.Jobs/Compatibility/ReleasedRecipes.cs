@@ -1,5 +1,4 @@
 using Skein.Training.Compression;
-using Skein.Workloads;
 using Skein.Workloads.Tasks;
 
 namespace Skein.Jobs;
@@ -37,18 +36,5 @@ internal static class ReleasedRecipes
         CompressionSpec? strong = job.Compression?.Rules.Specs.FirstOrDefault(static method => !MildCompressions.Contains(method.Name));
         if (strong is not null) return $"--compression {strong}";
         return ClassicOptions.FirstOrDefault(spec.Has);
-    }
-
-    /// <summary>Returns whether version 0.3.0 has stored a classic recipe's rate after scaling it to this <c>--batch-size</c>.</summary>
-    public static bool HasRateOfGivenBatch(ResolvedValues values, string?[] conditions, JobSpec spec) =>
-        spec.BatchSize is { } given && values.HasStored("rate", [.. conditions, $"{given}"]);
-
-    /// <summary>Returns the recipe of the releases whose parameter servers had neither AdamW nor clipping.</summary>
-    public static RecipeChoice ReduceForServers(RecipeChoice choice, JobSpec spec)
-    {
-        Hyperparameters settings = choice.Recipe.Settings with { MaxGradientNorm = null };
-        bool usesAdam = choice.FollowsData && settings.Optimizer == "adamw" && spec is { Optimizer: null, ServerOptimizer: null };
-        if (usesAdam) settings = settings with { Optimizer = "adam", WeightDecay = 0 };
-        return choice with { Recipe = choice.Recipe with { Settings = settings } };
     }
 }

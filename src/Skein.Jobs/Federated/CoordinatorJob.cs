@@ -220,7 +220,7 @@ public sealed record CoordinatorJob : FederatedJob
 
     private CoordinatorJob WithDefaultsOf(EarlierDefaultsException training)
     {
-        JobSpec spec = Spec with { Resolved = training.Resolved ?? ResolvedValues.OfEarlierRelease };
+        JobSpec spec = Spec with { Resolved = training.Resolved ?? EarlierPlans.Unrecorded };
         if (training.LacksLaterDefaults)
         {
             Messages.Inform("the training in --state keeps the defaults of the release that began it; --new-run takes today's");

@@ -211,7 +211,7 @@ public abstract record FederatedJob
     {
         ResolvedJob.Check(job.Spec);
         var values = new ResolvedValues();
-        values.Follow(string.Join(',', ResolvedJob.FindValuesOfRules(job.Spec.DataRules), job.Spec.Resolved));
+        values.Follow(string.Join(',', ValuesOfRules.Find(job.Spec.DataRules), job.Spec.Resolved));
         FederatedTask task = job.CreateTask();
         T following = job with
         {
@@ -331,7 +331,7 @@ public abstract record FederatedJob
     private protected Target? ChooseCompactTarget(FederatedTask task, FederatedStrategy strategy)
     {
         if (OnlyScores || strategy.Personalization is not null || !task.ScoresCompactly) return null;
-        return Usage.Of(() => OpenFederation().Choose("compact-score", true, earlier: false)) ? Schema!.ToTarget() : null;
+        return Usage.Of(() => OpenFederation().Choose("compact-score", true)) ? Schema!.ToTarget() : null;
     }
 
     /// <summary>Adds the noisy sums of a threshold or a score to a run, with the public sizes that decide whether they are paid.</summary>
@@ -346,9 +346,9 @@ public abstract record FederatedJob
         if (Privacy.Scope is null) return run;
         bool protectsSamples = Privacy.Scope == PrivacyScope.Samples;
 
-        // A stored training's noise follows from this choice, which earlier releases made only for a declared number of whole clients.
+        // A training's noise follows from this choice, so its run stores it, unless a declared number of whole clients decides it.
         bool isAlwaysSized = !protectsSamples && this is not CoordinatorJob { Clients: null };
-        if (!isAlwaysSized && !Usage.Of(() => OpenFederation().Choose("sized-score", true, earlier: false))) return run;
+        if (!isAlwaysSized && !Usage.Of(() => OpenFederation().Choose("sized-score", true))) return run;
         double units = protectsSamples ? samples * (target.Width > 2 ? 1 : ShareInSmallestSum) : 1;
         return run with { Scored = (clients, units) };
     }

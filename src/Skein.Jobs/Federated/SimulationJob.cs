@@ -202,7 +202,7 @@ public sealed record SimulationJob : FederatedJob
             Privacy = privacy,
             SamplesPerClient = samples,
             Groups = privacy is null ? null : data.Groups.Train,
-            ClipsInBatches = ChooseBatchedClipping(task),
+            ClipsInBatches = Privacy.Scope == PrivacyScope.Samples && task.HasLossOfRows,
             StepCompleted = new RoundProgress().Advance,
             ThreatModel = Privacy.ThreatModel,
             SecureAggregation = Privacy.SecureAggregation,
@@ -215,10 +215,6 @@ public sealed record SimulationJob : FederatedJob
             ModelCompression = ModelCodec,
         };
     }
-
-    // It rounds differently, and a stored run with seeded noise repeats its bits.
-    private bool ChooseBatchedClipping(FederatedTask task) => Privacy.Scope == PrivacyScope.Samples && task.HasLossOfRows
-        && Usage.Of(() => OpenFederation().Choose("batched-clipping", true, earlier: false));
 
     private (FederatedTask Task, ClientSplit Split, LocalTraining Local) Resolve()
     {

@@ -14,9 +14,9 @@ internal static class ValuesOfRules
     /// <summary>Returns the text of the values; null for a run that stores its own.</summary>
     public static string? Find(int? rules) => rules switch
     {
-        <= 2 => $"{ResolvedValues.OfEarlierRelease},{UpToRules4},{UpToRules2}",
-        <= 4 => $"{ResolvedValues.OfEarlierRelease},{UpToRules4}",
-        5 => ResolvedValues.OfEarlierRelease,
+        <= 2 => $"{EarlierPlans.Unrecorded},{UpToRules4},{UpToRules2}",
+        <= 4 => $"{EarlierPlans.Unrecorded},{UpToRules4}",
+        5 => EarlierPlans.Unrecorded,
         _ => null,
     };
 }

@@ -55,7 +55,7 @@ public sealed class JobReplay
         (string[] command, threads) = ReadConfiguration(Path.Combine(run, RunFiles.Configuration));
         string file = Path.Combine(run, RunFiles.Job);
         JobSpec spec = File.Exists(file) || parseCommand is null ? JobSpec.Load(file) : parseCommand(command);
-        spec = spec with { RunDirectory = this.directory, Resolved = spec.Resolved ?? ResolvedValues.OfEarlierRelease };
+        spec = spec with { RunDirectory = this.directory, Resolved = spec.Resolved ?? EarlierPlans.Unrecorded };
         if (DataChoice.NamesData(spec)) spec = spec with { DataRules = spec.DataRules ?? DataRuleSet.OfUnmarkedRun.Version };
         string? endpoint = DataChoice.UsesEndpoint(spec) ? spec.S3Endpoint : null;
         spec = spec.Without(JobOption.Of(HelpGroup.Checkpoints)) with { CheckpointEvery = null, Resume = false, S3Endpoint = endpoint };

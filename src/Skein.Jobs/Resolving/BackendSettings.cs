@@ -33,7 +33,7 @@ internal static class BackendSettings
     /// <summary>Returns and records the backend of a job on GPUs. One worker has none, and records the one that more would try.</summary>
     public static GpuChoice? Choose(PreparedJob job, ResolvedGroup resolved)
     {
-        string usual = resolved.Choose(Name, Nccl, earlier: Host);
+        string usual = resolved.Choose(Name, Nccl);
         string? obstacle = job.WorldSize == 1 ? null : FindDefaultObstacle(job);
         GpuChoice choice = FindGiven(job.Spec) is { } given ? new(given, PlanBuilder.Option)
             : usual != Nccl ? new(Host, PlanBuilder.Stored)

@@ -35,7 +35,7 @@ internal static class CompressionSettings
     {
         bool hasQsgd = job.Compression?.Rules.Specs.Any(static method => method.Name == "qsgd") == true;
         bool mayUseQsgd = job.Strategy is AutoTraining || (job.Strategy is DataParallelTraining && hasQsgd);
-        return mayUseQsgd && job.Plan.Optimizer == OptimizerChoice.MuonName && resolved.Choose(QsgdFeedback, true, earlier: false);
+        return mayUseQsgd && job.Plan.Optimizer == OptimizerChoice.MuonName && resolved.Choose(QsgdFeedback, true);
     }
 
     /// <summary>Returns whether a stored job's workers have kept errors of its <c>--compression</c> for later steps.</summary>

@@ -10,11 +10,5 @@ namespace Skein.Jobs;
 internal static class DataDivision
 {
     /// <summary>Returns the reason why each of a job's workers needs all samples, with the remedy; null if it needs its share.</summary>
-    public static string? FindObstacle(ValidatedJob job)
-    {
-        if (job.Strategy.WhyUndivided is { } reason) return reason;
-        // The result of a lossy strategy depends on which worker computes a sample.
-        bool keepsSlices = job.Resolved.IsOfEarlierRelease && !job.Strategy.Traits.IsExact;
-        return keepsSlices ? $"--strategy {job.Strategy.Name} did not divide data under this run's data rules: start a new run" : null;
-    }
+    public static string? FindObstacle(ValidatedJob job) => job.Strategy.WhyUndivided;
 }

@@ -26,12 +26,7 @@ internal static class GpuSettings
         ResolvedGroup resolved = job.Data.Options.Resolved;
         if (job.Device != "cpu")
         {
-            job = job with
-            {
-                GpuPrecision = PrecisionSettings.Choose(job, resolved),
-                GpuBackend = BackendSettings.Choose(job, resolved),
-                RoundsBase = job.Lora is not null && resolved.Choose("rounded-base", true, earlier: false),
-            };
+            job = job with { GpuPrecision = PrecisionSettings.Choose(job, resolved), GpuBackend = BackendSettings.Choose(job, resolved) };
         }
 
         return job with { MixedPrecision = PrecisionSettings.ChooseMixed(job, resolved) };

@@ -142,22 +142,13 @@ internal static class JobResolver
     public static PreparedJob Plan(PreparedJob job) => Usage.Of(() =>
     {
         if (job.Data.Options.Fold is null) ResolvedJob.Follow(job, job.Data);
-        ResolvedGroup ofModel = job.Data.Options.Resolved;
-        job = job with { KeepsRings = ofModel.Choose("ring-collectives", false, earlier: true) };
-        job = job with { KeepsBruck = !ofModel.Choose("host-rings", true, earlier: false) };
         if (job.Data.Network is not { } network) return job;
-        job = WithNetwork(job, network) with
-        {
-            StacksMuon = ofModel.Choose("stacked-muon", true, earlier: false),
-            ThreadsMuon = ofModel.Choose("threaded-muon", true, earlier: false),
-            Fusion = ChooseFusion(job, ofModel),
-        };
-        job = GpuSettings.Choose(job);
+        job = GpuSettings.Choose(WithNetwork(job, network));
         var choice = RecipeChoice.Choose(job, job.Resolved);
         PlanChecks.CheckRecipe(job, choice.Recipe.Settings);
         // The data has decided whether the job follows the strategy's stored values.
         job = Apply(choice, ReadStrategy(job));
-        return job with { CorrectsQsgd = CompressionSettings.ChooseQsgdFeedback(job, ofModel) };
+        return job with { CorrectsQsgd = CompressionSettings.ChooseQsgdFeedback(job, job.Data.Options.Resolved) };
     });
 
     /// <summary>Completes the plan with the loaded data. It keeps its recipe, unless only those data decide it.</summary>
@@ -177,13 +168,6 @@ internal static class JobResolver
 
     /// <summary>Recomputes the strategy for the workers' decision on a process group.</summary>
     public static ValidatedJob Regroup(ValidatedJob job, OptionalGroup group) => FollowWorkers(job with { DataGroup = group });
-
-    private static Fusion ChooseFusion(PreparedJob job, ResolvedGroup resolved)
-    {
-        if (!resolved.Choose("fused-operators", true, earlier: false)) return Fusion.None;
-        bool isMixedOnCpu = job is { Device: "cpu", Precision: PrecisionSettings.MixedBFloat16 };
-        return isMixedOnCpu && resolved.Choose("fused-bf16", true, earlier: false) ? Fusion.MixedBFloat16 : Fusion.Float32;
-    }
 
     private static TJob FollowWorkers<TJob>(TJob job)
         where TJob : ValidatedJob

@@ -97,8 +97,7 @@ public static class OptimizerChoice
     /// <summary>Returns the name of the optimizer that runs after the compressor.</summary>
     internal static string NameLocal(PreparedJob job) => job.CompressorHasMomentum ? "sgd" : job.Plan.Optimizer;
 
-    private static MuonOptions ConfigureMuon(PreparedJob job) =>
-        ConfigureMuon(job.Plan.WeightDecay) with { StacksOnGpus = job.StacksMuon, GivesThreadsMatrices = job.ThreadsMuon };
+    private static MuonOptions ConfigureMuon(PreparedJob job) => ConfigureMuon(job.Plan.WeightDecay) with { GivesThreadsMatrices = true };
 
     private static MuonOptions ConfigureMuon(double? decay) =>
         new() { Momentum = Momentum, Beta2 = MuonBeta2, WeightDecay = decay ?? DecoupledDecay };

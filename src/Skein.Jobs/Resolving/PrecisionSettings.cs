@@ -35,7 +35,7 @@ internal static class PrecisionSettings
     {
         if (job.Spec.Precision is not null) return new(Read(job.Spec), PlanBuilder.Option);
         if (!PrefersBFloat16(job)) return new(Float32, PlanBuilder.Default);
-        string usual = resolved.Choose(Name, MixedBFloat16, earlier: Float32);
+        string usual = resolved.Choose(Name, MixedBFloat16);
         GpuChoice choice = usual != MixedBFloat16 ? new(Float32, PlanBuilder.Stored)
             : job.GpuLimits.WhyNotBFloat16 is { } obstacle ? new(Float32, obstacle)
             : new(MixedBFloat16, PlanBuilder.Default);

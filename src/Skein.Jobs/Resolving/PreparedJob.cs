@@ -48,29 +48,7 @@ internal sealed record PreparedJob : ValidatedJob
     /// <summary>Whether the compressor applies the plan's momentum, so that the optimizer must not.</summary>
     public bool CompressorHasMomentum { get; init; }
 
-    /// <summary>Whether <c>--algorithm auto</c> has the algorithms of an earlier release.</summary>
-    public bool KeepsRings { get; init; }
-
-    /// <summary>Whether <c>--algorithm auto</c> sums large parts with Bruck's algorithm too, as an earlier release did.</summary>
-    public bool KeepsBruck { get; init; }
-
-    /// <summary>
-    /// Whether Muon stacks its matrices on GPUs and follows the precision; the resolved value <c>stacked-muon</c>. A run of 0.3.0 resumes
-    /// and replays without it: one matrix at a time, and in bfloat16 if both sides exceed 256. It has no effect on CPUs.
-    /// </summary>
-    public bool StacksMuon { get; init; }
-
-    /// <summary>
-    /// Whether Muon gives each of a CPU's threads whole matrices of up to a million elements, where that is faster than dividing each
-    /// product; the resolved value <c>threaded-muon</c>. Only the rounding changes. A run of 0.4.0 or earlier resumes and replays without
-    /// it.
-    /// </summary>
-    public bool ThreadsMuon { get; init; }
-
-    /// <summary>The passes in which the network trains with fused operators.</summary>
-    public Fusion Fusion { get; init; }
-
-    /// <summary>Whether data parallel adds error feedback to QSGD, unlike in earlier releases and with other optimizers.</summary>
+    /// <summary>Whether data parallel adds error feedback to QSGD, which it does only with Muon.</summary>
     public bool CorrectsQsgd { get; init; }
 
     /// <summary>The trainer's mixed precision; null for none.</summary>
@@ -87,8 +65,8 @@ internal sealed record PreparedJob : ValidatedJob
 
     public override string Precision => GpuPrecision?.Value ?? base.Precision;
 
-    /// <summary>Whether mixed precision would hold a frozen LoRA base in the type of its products, unlike in earlier releases.</summary>
-    public bool RoundsBase { get; init; }
+    /// <summary>Whether mixed precision would hold a frozen LoRA base in the type of its products.</summary>
+    public bool RoundsBase => Device != "cpu" && Lora is not null;
 
     /// <summary>The type of the <see cref="RoundedBase"/>; null if there is none.</summary>
     public ScalarType? RoundedBaseType => RoundsBase ? MixedPrecision?.Type : null;

@@ -1,4 +1,3 @@
-using Skein.Data;
 using Skein.Workloads.Language;
 using Skein.Workloads.Tasks;
 
@@ -38,13 +37,10 @@ internal static class ResolvedJob
     /// <param name="data">Its data; null if that is about to be prepared.</param>
     public static void Follow(ValidatedJob job, TaskData? data)
     {
-        string? ofRules = FindValuesOfRules(DataRules.Of(job.Spec));
+        string? ofRules = ValuesOfRules.Find(DataRules.Of(job.Spec));
         string? ofRun = job.Resumed?.AppliesTo(data) == true ? job.Resumed.Values : null;
         job.Resolved.Follow(string.Join(',', ofRules, job.Spec.Resolved, ofRun));
     }
-
-    /// <summary>Returns the values that data rules imply; null for none.</summary>
-    public static string? FindValuesOfRules(int? rules) => ValuesOfRules.Find(rules);
 
     /// <summary>Returns the name of a job's network: the given one, the one that its run chose, or the workload's first.</summary>
     public static string ChooseModel(ValidatedJob job)

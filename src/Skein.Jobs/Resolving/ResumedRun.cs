@@ -30,7 +30,7 @@ internal sealed record ResumedRun(string Values, long Step, uint? RowChecksum)
         bool comparesRows = index is { Order.Preprocessing: not null } or { IsAutomatic: true, Order: not null };
         bool yieldsToNewRows = job.HasOwnData && comparesRows
             && (RepeatedCall.YieldsToRows(job, index) || checkpoints.RepeatsFinishedRun(job, index));
-        return new(index.Resolved ?? ResolvedValues.OfEarlierRelease, index.Step, yieldsToNewRows ? index.Order!.Fingerprint : null)
+        return new(index.Resolved ?? EarlierPlans.Unrecorded, index.Step, yieldsToNewRows ? index.Order!.Fingerprint : null)
         {
             SkipSteps = checkpoints.FindSkippedSteps(job.RunDirectory, index),
             ChangedOptions = ResumeRules.ListChangedOptions(job.Spec, index),

@@ -18,7 +18,7 @@ internal sealed class JobFile(string source)
             if (Directory.Exists(path)) throw new UsageException($"{path} is a folder: pass a file, such as a run's {RunFiles.Job}");
             string text = BoundedFile.ReadText(path, SizeLimit);
             JobSpec spec = Parse(text, path);
-            return ReleasedJobFile.Complete(spec, path, namesFormat: text.Contains(JobSpec.FormatName, StringComparison.Ordinal));
+            return ReleasedJobFile.Complete(spec, path);
         }
         catch (Exception error) when (error is FileNotFoundException or DirectoryNotFoundException)
         {

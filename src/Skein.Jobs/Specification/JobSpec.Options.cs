@@ -141,6 +141,11 @@ public sealed partial record JobSpec
         Locality = Locality.Host)]
     public bool Deterministic { get; init; }
 
+    /// <summary>Trains Skein's layers with LibTorch's ordinary operators, which are slower but have second derivatives.</summary>
+    [JobOption(
+        HelpGroup.Training, Effect.Layout, "--unfused", "Train without Skein's fused operators, for a loss that needs second derivatives")]
+    public bool Unfused { get; init; }
+
     /// <summary>Device to train on: cpu or cuda.</summary>
     [JobOption(
         HelpGroup.Training, Effect.Placement, "--device", "D", "Device to train on: cpu or cuda [default: cpu]", Choices = ["cpu", "cuda"],

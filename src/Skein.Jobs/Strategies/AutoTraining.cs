@@ -93,9 +93,8 @@ internal sealed class AutoTraining() : TrainStrategy(Auto)
             throw new UsageException("--strategy auto may take local steps, after which the replicas differ: remove --verify-replicas");
         }
 
-        bool adaptsAdam = ResolvedJob.OpenStrategy(asked).Choose("adapts-adam", true, earlier: false);
         // --elastic-batch has its own rule for the rate, whose result a replay passes as an option.
         bool hasDefaultRate = spec is { LearningRate: null, ElasticBatch: null };
-        return new() { RaisesAdamRate = adaptsAdam && hasDefaultRate };
+        return new() { RaisesAdamRate = hasDefaultRate };
     }
 }

@@ -69,12 +69,8 @@ internal class GossipTraining(string mode, GossipOptions options, DataPartition?
         };
         DataPartition? partition = spec.Partition is { } text ? DataPartition.Parse(text) : null;
         // Compression and skewed data already keep the workers further apart.
-        bool raisesRate = resolved.Choose("adapts-adam", true, earlier: false) && asked.Compression is null && partition is null;
-        if (pushes)
-        {
-            bool validates = resolved.Choose("validates", true, earlier: false);
-            return new PushTraining(options, partition, spec.Restarts ?? 0, validates, asked) { RaisesAdamRate = raisesRate };
-        }
+        bool raisesRate = asked.Compression is null && partition is null;
+        if (pushes) return new PushTraining(options, partition, spec.Restarts ?? 0, asked) { RaisesAdamRate = raisesRate };
 
         if (spec.Restarts is not (null or 0))
         {

@@ -35,9 +35,7 @@ internal sealed record LocalSgdRecipe(LocalSgdOptions Options, bool RaisesAdamRa
         JobSpec spec, ResolvedGroup resolved, int ranks, CompressionOptions? compression, string? optimizer)
     {
         var usual = new LocalSgdOptions();
-        // The run stores the rule instead of its results, because the number of workers may change.
-        bool adaptsAdam = resolved.Choose("adapts-adam", true, earlier: false);
-        bool shortensRounds = adaptsAdam && optimizer is not null && OptimizerChoice.NormalizesGradients(optimizer);
+        bool shortensRounds = optimizer is not null && OptimizerChoice.NormalizesGradients(optimizer);
         int steps = resolved.Choose("local-steps", usual.LocalSteps);
         int fragments = resolved.Choose("fragments", usual.Fragments);
         long synchronousSteps = resolved.Choose("synchronous-steps", usual.SynchronousSteps);
@@ -56,7 +54,7 @@ internal sealed record LocalSgdRecipe(LocalSgdOptions Options, bool RaisesAdamRa
             Compression = compression,
         };
         options.Validate();
-        return new(options, adaptsAdam && isTunedHere);
+        return new(options, isTunedHere);
     }
 
     private static LocalSgdOptions ChooseOuter(JobSpec spec, ResolvedGroup resolved, int steps, bool isTunedHere)
@@ -71,7 +69,7 @@ internal sealed record LocalSgdRecipe(LocalSgdOptions Options, bool RaisesAdamRa
         LocalSgdOptions published = isDiLoCo ? LocalSgdOptions.DiLoCo(steps) : new() { LocalSteps = steps };
         double usualMomentum = isDiLoCo && isTunedHere ? ShortRoundMomentum : published.OuterMomentum;
         double rate = resolved.Choose("outer-learning-rate", published.OuterLearningRate);
-        double momentum = resolved.Choose("outer-momentum", usualMomentum, earlier: published.OuterMomentum);
+        double momentum = resolved.Choose("outer-momentum", usualMomentum);
         return published with { OuterLearningRate = spec.OuterLearningRate ?? rate, OuterMomentum = spec.OuterMomentum ?? momentum };
     }
 }

@@ -28,11 +28,10 @@ namespace Skein.Jobs;
 internal sealed class PushTraining : GossipTraining
 {
     private readonly int restarts;
-    private readonly bool validates;
     private readonly OptionalGroup dataGroup;
 
     /// <exception cref="UsageException">Something does not go with it.</exception>
-    public PushTraining(GossipOptions options, DataPartition? partition, int restarts, bool validates, ValidatedJob asked)
+    public PushTraining(GossipOptions options, DataPartition? partition, int restarts, ValidatedJob asked)
         : base(Push, options, partition)
     {
         if (asked.Compression is { Rules: var rules })
@@ -54,7 +53,6 @@ internal sealed class PushTraining : GossipTraining
 
         options.Validate(asked.WorldSize);
         this.restarts = restarts;
-        this.validates = validates;
         dataGroup = asked.DataGroup;
     }
 
@@ -63,7 +61,6 @@ internal sealed class PushTraining : GossipTraining
         HasGroup = DividesRows,
         NeedsEveryWorker = DividesRows,
         MayFormGroup = Partition is null,
-        CanValidate = validates,
     };
 
     public override string SelectingOption => "--gossip push";

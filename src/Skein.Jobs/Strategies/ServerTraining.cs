@@ -39,7 +39,6 @@ internal sealed class ServerTraining(ShardServerOptions server, JobSettings sett
     {
         ServerOptimizer = NameOptimizer(asked.Spec),
         ServerWeightDecay = SetsWeightDecay(asked.Spec) ? settings.Optimizer.WeightDecay : null,
-        HasReleasedServers = !KeepsBest,
     };
 
     public override TrainStrategy Follow(ValidatedJob job, TrainingPlan plan) => Read(job, plan);
@@ -109,7 +108,6 @@ internal sealed class ServerTraining(ShardServerOptions server, JobSettings sett
                     $"--redundancy is {redundancy}, but a parameter server can have only one backup: use 1");
         }
 
-        bool hasWholeRecipe = resolved.Choose("whole-recipe", true, earlier: false);
         if (spec.WeightDecay is not null && SetsWeightDecay(spec))
         {
             throw new UsageException($"--weight-decay and --server-optimizer {spec.ServerOptimizer} both set the weight decay: keep one");
@@ -130,8 +128,7 @@ internal sealed class ServerTraining(ShardServerOptions server, JobSettings sett
         string optimizer = plan?.Optimizer ?? NameOptimizer(spec) ?? "sgd";
         double decay = plan?.WeightDecay ?? ServerOptimizerOptions.Parse(optimizer).WeightDecay;
         JobSettings settings = server.ToSettings(asked.WorldSize, optimizer, decay, asked.Seed, ShardServerOptions.ReadTimeout());
-        settings = settings with { StepsEveryPush = resolved.Choose("step-every-push", false, earlier: true) };
-        return new(server, settings, asked) { KeepsBest = hasWholeRecipe };
+        return new(server, settings, asked);
     }
 
     private static string? NameOptimizer(JobSpec spec) => spec.ServerOptimizer?.Split(',')[0];

@@ -48,9 +48,6 @@ internal abstract class TrainStrategy(string name)
     /// <summary>Adds to the options of the launched job; <paramref name="command"/> starts <c>skein</c>.</summary>
     public virtual LaunchOptions Launch(IReadOnlyList<string> command, LaunchOptions launch) => launch;
 
-    /// <summary>False when the job keeps its last weights, even if the workload asks for the best ones.</summary>
-    public bool KeepsBest { get; init; } = true;
-
     /// <summary>True when each worker needs only its share of large data.</summary>
     public bool DividesRows => WhyUndivided is null;
 

@@ -98,7 +98,7 @@ internal sealed class NetworkFit : WorkerFit
             Callbacks = [.. callbacks.OfType<ITrainerCallback>()],
         };
         Trainer.Core.Budget = budget;
-        Trainer.Core.Fusion = options.Fusion;
+        Trainer.Core.FusesOperators = !options.Spec.Unfused;
         Trainer.Core.Replicas.NothingToCompare = _ => NoticeLog.Raise(
             NoticeCode.OptionEffect, $"--verify-replicas has no effect: --strategy {options.Strategy.Name} keeps no identical replicas");
         Recording.StopsEarly = Trainer.Validation?.Patience is not null;
@@ -165,7 +165,6 @@ internal sealed class NetworkFit : WorkerFit
         if (validation is not null) validation = validation with { Patience = options.Plan.Choice!.Recipe.Patience };
         if (validation is { IncludesEnds: true }) validation = ValidationPace.Apply(validation, options, data.Train.Count);
         if (validation is not null && data.Validations is { } count) validation = ValidationPace.Spread(validation, options, count);
-        if (validation is not null && !options.Strategy.KeepsBest) validation = validation with { KeepBest = false };
         if (validation is { KeepBest: true } && ModuleTree.OfType<RemoteEmbedding>(model).Any())
         {
             validation = validation with { KeepBest = false };

@@ -158,8 +158,6 @@ internal sealed class WorkerJob : IAsyncDisposable
     {
         ProcessGroup? group = supervisor.Group;
         PreparedJob job = await data.EnterAsync(group, Token);
-        if (job.KeepsRings) supervisor.KeepRings();
-        else if (job.KeepsBruck) supervisor.KeepBruck();
         HandleSignals();
         supervisor.Control.ReadPause = () => watch.HasLostRank || group?.HasNewcomers == true ? ControlRequests.Resize : default;
         var worker = new Worker(job, place, group, device)

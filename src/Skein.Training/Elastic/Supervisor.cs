@@ -69,12 +69,6 @@ internal sealed partial class Supervisor : IAsyncDisposable
     [MemberNotNullWhen(true, nameof(Log))]
     private bool IsElastic => Log is not null;
 
-    /// <inheritdoc cref="AlgorithmRules.Rings"/>
-    public void KeepRings() => Group?.KeepAlgorithms(AlgorithmRules.Rings);
-
-    /// <inheritdoc cref="AlgorithmRules.Bruck"/>
-    public void KeepBruck() => Group?.KeepAlgorithms(AlgorithmRules.Bruck);
-
     /// <summary>Runs generations until one completes the job.</summary>
     /// <param name="runGeneration">Calls <see cref="FitAsync"/> and does the final work. Returns false if the ranks have paused.</param>
     /// <param name="cancellationToken">Stops the job, after saving if the control says so.</param>

@@ -198,7 +198,7 @@ internal sealed class FitRunner<TBatch>(Trainer<TBatch> trainer, BatchSource<TBa
         {
             MaxGradientNorm = trainer.MaxGradientNorm,
             MaxGradientValue = trainer.MaxGradientValue,
-            Fusion = state.Fusion,
+            FusesOperators = state.FusesOperators,
             OneDnn = state.Device.type == TorchSharp.DeviceType.CPU ? OneDnnMatmul.For(state.Model) : null,
             Failures = batch.Anomalies is { } anomalies ? [.. failures, anomalies.Failure] : [.. failures],
             BeforeUpdate = state.Membership is { } membership ? membership.BeforeUpdate : null,

@@ -60,8 +60,8 @@ internal sealed class OptimizerStep<TBatch>
     /// <summary>Routes matrix products to oneDNN during each step; null to leave them to MKL.</summary>
     public OneDnnMatmul.Switch? OneDnn { get; init; }
 
-    /// <summary>The passes in which each step enables <see cref="FusedOperator"/>.</summary>
-    public Fusion Fusion { get; init; }
+    /// <summary>Whether each step enables <see cref="FusedOperator"/>.</summary>
+    public bool FusesOperators { get; init; }
 
     /// <summary>The last step's gradient norm before clipping, if it was measured.</summary>
     public double? GradientNorm { get; private set; }
@@ -92,7 +92,7 @@ internal sealed class OptimizerStep<TBatch>
             AdjustGradients = AdjustGradients,
         };
         using OneDnnMatmul.Scope? products = OneDnn?.TurnOn();
-        using FusedOperator.Scope? fused = Fusion == Fusion.None ? null : FusedOperator.Enable(Fusion);
+        using FusedOperator.Scope? fused = FusesOperators ? FusedOperator.Enable() : null;
         Batch.BeginStep(strategy);
         StepOutcome outcome = strategy.Run(step);
         foreach (BackwardFailure failure in Failures) failure.ThrowIfAny();

@@ -51,8 +51,8 @@ internal sealed class TrainerState
     /// <summary>Whether the model and the loss call collectives; null if a fit has to find out.</summary>
     public bool? CallsCollectives { get; set; }
 
-    /// <summary>The passes in which the steps enable <see cref="FusedOperator"/>.</summary>
-    public Fusion Fusion { get; set; }
+    /// <summary>Whether the steps enable <see cref="FusedOperator"/>.</summary>
+    public bool FusesOperators { get; set; }
 
     /// <inheritdoc cref="StepBatch.LossRead"/>
     public Action<double>? LossRead { get; set; }

@@ -96,7 +96,7 @@ internal readonly record struct MatrixThreads(long LargestCost)
 
     private sealed class Shares(int[] indices, long[] costs, Action<int> work) : IParallelBody
     {
-        private readonly Fusion fusion = FusedOperator.Current;
+        private readonly bool isFused = FusedOperator.IsEnabled;
         private readonly int[] owners = Deal(costs, get_num_threads()).Owners;
 
         /// <summary>The error of any thread.</summary>
@@ -104,7 +104,7 @@ internal readonly record struct MatrixThreads(long LargestCost)
 
         public void Run(int thread, int threads)
         {
-            using FusedOperator.Scope fused = FusedOperator.Enable(fusion);
+            using FusedOperator.Scope fused = FusedOperator.Enable(isFused);
             try
             {
                 // Where LibTorch exports no parallel loop, one thread takes all shares.

@@ -11,7 +11,7 @@ namespace Skein.Training.Optimizers;
 internal sealed class MuonKernels(MuonOptions options, bool trainsInBFloat16)
 {
     /// <summary>Returns whether operators take many matrices at once on a tensor's device.</summary>
-    public bool IsBatched(Tensor tensor) => tensor.device_type == DeviceType.CUDA && options.StacksOnGpus;
+    public static bool IsBatched(Tensor tensor) => tensor.device_type == DeviceType.CUDA;
 
     /// <summary>Groups one or more whole matrices of one type and device.</summary>
     public MatrixStack[] Stack(MatrixUpdate[] updates, int ranks) =>
@@ -104,7 +104,7 @@ internal sealed class MuonKernels(MuonOptions options, bool trainsInBFloat16)
     private ScalarType ChooseType(Tensor directions, MatrixShape shape)
     {
         if (directions.dtype == float64) return float64;
-        bool allowsBFloat16 = trainsInBFloat16 || directions.dtype == bfloat16 || !options.StacksOnGpus;
+        bool allowsBFloat16 = trainsInBFloat16 || directions.dtype == bfloat16;
         bool isLargeOnGpu = directions.device_type == DeviceType.CUDA && shape.Shorter > NewtonSchulz.LargestCheapSide;
         return allowsBFloat16 && isLargeOnGpu ? bfloat16 : float32;
     }

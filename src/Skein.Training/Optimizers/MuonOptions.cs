@@ -37,10 +37,7 @@ public sealed record MuonOptions
     /// <summary>AdamW's decay of the gradient's mean square, from 0 to below 1. Default 0.999.</summary>
     public double Beta2 { get; init; } = 0.999;
 
-    /// <summary>False repeats the GPU runs of 0.3.0: one matrix at a time, and large ones in bfloat16 whatever the precision.</summary>
-    internal bool StacksOnGpus { get; init; } = true;
-
-    /// <summary>Whether a CPU uses <see cref="MatrixThreads"/>. It may change the rounding, so only jobs that record it do.</summary>
+    /// <summary>Whether a CPU uses <see cref="MatrixThreads"/>. Jobs do, because they own the threads.</summary>
     internal bool GivesThreadsMatrices { get; init; }
 
     /// <exception cref="ArgumentOutOfRangeException">A setting is out of range.</exception>

@@ -37,7 +37,7 @@ internal sealed record BlendRecipe(Candidate[] Candidates, FitSize Size)
     public Candidate Configure(Candidate candidate, TablePreprocessor preprocessor, FitSize actual)
     {
         bool hasSettings = actual.IsFold == Size.IsFold;
-        return hasSettings ? candidate : candidate.Resolve(ResolvedGroup.CreateReleased(), preprocessor, actual);
+        return hasSettings ? candidate : candidate.Resolve(ResolvedGroup.CreateEmpty(), preprocessor, actual);
     }
 
     // With other values of these, a stored recipe is that of another problem.

@@ -90,7 +90,7 @@ internal sealed class NetworkCandidate(bool isLinear, JsonObject? sizes = null)
     // Its layers read only the scaled features, which come first in a row.
     public override nn.Module<Tensor, Tensor> Create(TablePreprocessor preprocessor)
     {
-        ModelDescription released = TableModels.Describe(preprocessor.With(NumberFeatures.Scaled), Model, ResolvedGroup.CreateReleased());
+        ModelDescription released = TableModels.Describe(preprocessor.With(NumberFeatures.Scaled), Model, ResolvedGroup.CreateEmpty());
         JsonObject? options = Sizes ?? released.Architecture.Options;
         return TableModels.Create(released with { Architecture = released.Architecture with { Options = options } });
     }

@@ -6,39 +6,25 @@ using static TorchSharp.torch;
 namespace Skein.Workloads.Detection;
 
 /// <summary>Draws random changes of images, and applies them to pixels and boxes.</summary>
-internal sealed class DetectionAugmentation
+/// <remarks>
+/// Datasets differ in whether they annotate an object that the border cuts. An object that augmentation cuts is therefore neither right nor
+/// wrong, and some images keep their own border.
+/// </remarks>
+internal static class DetectionAugmentation
 {
     // The largest changes: shifts are shares of the side, zoom, stretch and contrast are logarithms of factors, and brightness and tint
     // are in standard deviations.
-    private const float MaxShift = 0.125f, MaxStillShift = 0.015f, MaxStretch = 0.05f;
+    private const float MaxShift = 0.125f, MaxStillShift = 0.015f, MaxZoom = 0.3f, MaxStretch = 0.05f, MaxLight = 0.3f, MaxTint = 0.1f;
 
     // A square frame shrinks to fit a landscape input. Where the zoom does not reach that scale, this share of the images gets it.
     private const double ShrunkShare = 0.2;
     private const float MinScale = 0.5f;
 
-    /// <summary>
-    /// Datasets differ in whether they annotate an object that the border cuts. An object that augmentation cuts is therefore neither
-    /// right nor wrong, and some images keep their own border.
-    /// </summary>
-    public static DetectionAugmentation Usual { get; } =
-        new() { MaxZoom = 0.3f, MaxLight = 0.3f, MaxTint = 0.1f, StillShare = 0.3, MinVisible = 0.75f, IgnoresCutObjects = true };
-
-    /// <summary>The augmentation with which the runs of earlier releases resume.</summary>
-    public static DetectionAugmentation Released { get; } = new() { MaxZoom = 0.2f, MaxLight = 0.15f, MinVisible = 0.3f };
-
-    private float MaxZoom { get; init; }
-
-    private float MaxLight { get; init; }
-
-    private float MaxTint { get; init; }
-
     // The share of the images that are not zoomed, and hardly shifted.
-    private double StillShare { get; init; }
+    private const double StillShare = 0.3;
 
     // An object of which less remains in view is not learned.
-    private float MinVisible { get; init; }
-
-    private bool IgnoresCutObjects { get; init; }
+    private const float MinVisible = 0.75f;
 
     /// <summary>Applies one change to each of the standardized images [n, 3, height, width].</summary>
     public static Tensor Apply(Change[] changes, Tensor features)
@@ -57,21 +43,21 @@ internal sealed class DetectionAugmentation
     }
 
     /// <summary>Returns the boxes of a changed image, in which an ignored object is a crowd.</summary>
-    public IReadOnlyList<Box> Apply(Change change, Box[] boxes)
+    public static IReadOnlyList<Box> Apply(Change change, Box[] boxes)
     {
         List<Box> kept = [];
         foreach (Box moved in boxes.Select(change.Move))
         {
             Box visible = moved.Clip();
             if (visible.Area >= MinVisible * moved.Area) kept.Add(visible);
-            else if (IgnoresCutObjects && visible.Area > 0) kept.Add(visible with { IsCrowd = true });
+            else if (visible.Area > 0) kept.Add(visible with { IsCrowd = true });
         }
 
         return kept;
     }
 
     // Stored runs depend on the order of the draws.
-    public Change Draw(SplitMix64 random, bool mayMirror, InputCanvas canvas)
+    public static Change Draw(SplitMix64 random, bool mayMirror, InputCanvas canvas)
     {
         float zoom = Within(MaxZoom), stretch = Within(MaxStretch);
         int mirror = mayMirror && random.Next(2) == 1 ? -1 : 1;

@@ -62,8 +62,8 @@ internal sealed class DetectionDataset(
         for (int i = 0, length = rows * columns * DetectionLoss.Targets; i < count; i++)
         {
             Box[] placed = images[samples[i]].PlaceBoxes(shape);
-            if (epochSeed is { } seed) changes[i] = all.Changes.Draw(new(seed, samples[i]), mayMirror, shape.Canvas);
-            IReadOnlyList<Box> boxes = epochSeed is null ? placed : all.Changes.Apply(changes[i], placed);
+            if (epochSeed is { } seed) changes[i] = DetectionAugmentation.Draw(new(seed, samples[i]), mayMirror, shape.Canvas);
+            IReadOnlyList<Box> boxes = epochSeed is null ? placed : DetectionAugmentation.Apply(changes[i], placed);
             loss.Assign(boxes, rows, columns, MemoryMarshal.Cast<byte, float>(targets.bytes).Slice(i * length, length));
         }
 
@@ -98,6 +98,5 @@ internal sealed class DetectionDataset(
     /// <summary>What all splits of a set have in common; <see cref="PreparedDetection"/> describes the members.</summary>
     internal sealed record Layout(ImagePreprocessing Input, bool IsLarge = false, ReadingGroup? Owners = null)
     {
-        public DetectionAugmentation Changes { get; init; } = DetectionAugmentation.Usual;
     }
 }

@@ -84,11 +84,10 @@ internal sealed class DetectionTask : LearningTask
         Workload outline = Check(options);
         InitialModel? initial = options.Initial;
         DetectorArchitecture model = initial is null
-            ? new(backbone, options.Resolved.Choose("group-norm", false, earlier: true))
+            ? new(backbone, options.Resolved.Choose("group-norm", false))
             : DetectorArchitecture.Read(initial.Description);
         PreparedDetection images = PrepareImages(options);
-        bool choosesThreshold = options.Resolved.Choose("chooses-threshold", true, earlier: false);
-        DetectorSpec spec = images.Spec with { Threshold = choosesThreshold ? BoxSelection.Threshold : null };
+        DetectorSpec spec = images.Spec with { Threshold = BoxSelection.Threshold };
         var loss = new DetectionLoss(spec, images.Training.SelectMany(static image => image.Boxes));
         ImageShape shape = spec.Input.Shape;
         var footprint = new ImageFootprint(shape, images.Training.Length, images.Validation.Length + images.Test.Length)
@@ -109,12 +108,10 @@ internal sealed class DetectionTask : LearningTask
         };
         string usual = options.Resolved.Choose("augment", "shift");
         var augmentation = Enum.Parse<ImageAugmentation>(options.Augment ?? usual, ignoreCase: true);
-        bool ignoresCutObjects = options.Resolved.Choose("ignores-cut-objects", true, earlier: false);
-        DetectionAugmentation changes = ignoresCutObjects ? DetectionAugmentation.Usual : DetectionAugmentation.Released;
         DataReport report = Report(images).With(Mirroring.Check(augmentation, spec.Labels));
         return new NetworkData(this, options, network.WithData(report, _ =>
         {
-            var layout = new DetectionDataset.Layout(spec.Input, images.IsLarge, images.Owners) { Changes = changes };
+            var layout = new DetectionDataset.Layout(spec.Input, images.IsLarge, images.Owners);
             var validation = new DetectionDataset(layout, images.Validation, loss);
             var sides = new SplitSides<AnnotatedImage>(images.Training, images.Validation, images.Test);
             var training = new DetectionDataset(layout, images.Training, loss, augmentation)
@@ -203,10 +200,9 @@ internal sealed class DetectionTask : LearningTask
         DetectorSpec? initial = options.Initial is null ? null : SpecOf(options.Initial.Description);
         ImageTask settings = SettingsOf(options);
         // Dividing a set changes the order of its epochs.
-        bool divides = options.Resolved.Choose("divides-images", true, earlier: false);
+        bool divides = options.Resolved.Choose("divides-images", true);
         if (divides) settings = settings with { Large = (ImageClassificationTask.LargeImages, ImageClassificationTask.LargeBytes) };
-        int objectPixels =
-            options.Resolved.Choose("object-pixels", DetectorSizing.ClearObjectPixels, earlier: DetectorSizing.SmallObjectPixels);
+        int objectPixels = options.Resolved.Choose("object-pixels", DetectorSizing.ClearObjectPixels);
         var sizing = new DetectorSizing(objectPixels, options.Rules.PadsDetectorImages);
         var images = new PreparedDetection(options.Data, settings, initial, sizing);
         if (!settings.OrientsBoxesBySize) return images;

@@ -33,12 +33,6 @@ public sealed record FineTuningOptions
     /// <summary>The values that the run stores; null outside a job.</summary>
     internal Tasks.ResolvedGroup? Resolved { get; init; }
 
-    /// <summary>
-    /// Whether tensor parallelism all-reduces the input gradient of a gated MLP once. False for a run that was stored without
-    /// <c>mlp-region</c>: its gate and its up projection each all-reduce their part, which rounds differently.
-    /// </summary>
-    internal bool HasMlpRegion { get; init; } = true;
-
     /// <summary>The default of <see cref="Context"/> that the run began with.</summary>
     internal int UsualContext { get; init; } = DefaultContext;
 

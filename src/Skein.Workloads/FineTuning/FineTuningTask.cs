@@ -112,9 +112,6 @@ internal abstract class FineTuningTask : LearningTask
             : WeightDtype.AsStored,
     };
 
-    /// <summary>Returns <see cref="FineTuningOptions.HasMlpRegion"/> for a job, and records it.</summary>
-    protected static bool ChooseMlpRegion(TaskOptions options) => options.Resolved.Choose("mlp-region", true, earlier: false);
-
     private static nn.Module<Tensor, Tensor>? Load(string folder, ModelDescription description, bool deferWeights)
     {
         if (FineTunedModel.BaseOf(description) is null) return null;

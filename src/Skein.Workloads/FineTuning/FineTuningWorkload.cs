@@ -76,7 +76,6 @@ public static class FineTuningWorkload
                 return continued?.Continue(lora, model) ?? lora;
             },
         };
-        bool mayUseOneDnn = ProductLibrary.ChooseOneDnn(model, options);
         return outline.FittedBy(() =>
         {
             var prepared = PreparedSequences.Prepare(model, data, options);
@@ -109,7 +108,7 @@ public static class FineTuningWorkload
             // Each example of a packed row attends alone.
             double usual = data.IsPacked ? (double)prepared.Training.Tokens / prepared.Training.Sequences : training.MeanLength;
             bool gains = ProductLibrary.GainsFromOneDnn(model.Config.Shape, LanguageBatch, usual, length ?? longest);
-            if (mayUseOneDnn && gains) fitted = ProductLibrary.PreferOneDnn(fitted);
+            if (gains && !model.IsUntrained) fitted = ProductLibrary.PreferOneDnn(fitted);
             List<string> lines = [.. prepared.Report.Lines];
             if (data.IsPacked) lines.Add($"  {"packing",-11} {training.Count:N0} rows, {training.MeanLength / context:P0} full");
             List<Notice> notices = [.. prepared.Report.Notices, .. UntrainedTokens.Notes(untrained, model)];
@@ -166,8 +165,7 @@ public static class FineTuningWorkload
             ConfigureLora = lora =>
                 WithOwnNames(model, lora with { Trainable = [.. lora.Trainable.Union([.. NewPooler(model), "classifier"])] }),
         };
-        bool mayUseOneDnn = ProductLibrary.ChooseOneDnn(model, options);
-        return outline.FittedBy(() => FitClassifier(outline, model, prepare(), options, mayUseOneDnn));
+        return outline.FittedBy(() => FitClassifier(outline, model, prepare(), options));
     }
 
     internal static int ContextOf(PretrainedModel model, FineTuningOptions options) => options.Context switch
@@ -178,7 +176,7 @@ public static class FineTuningWorkload
     };
 
     private static Workload FitClassifier(
-        Workload outline, PretrainedModel model, TextSource source, FineTuningOptions options, bool mayUseOneDnn)
+        Workload outline, PretrainedModel model, TextSource source, FineTuningOptions options)
     {
         int context = ContextOf(model, options);
         (TextTable table, Target target) = (source.Table, source.Table.Target);
@@ -203,7 +201,7 @@ public static class FineTuningWorkload
         var data = new TrainingData(training, table.HasTest ? Open(splits[2], length) : validation ?? training);
         double meanTokens = (double)splits.Sum(static split => split.Tokens) / splits.Sum(static split => split.Sequences);
         bool gains = ProductLibrary.GainsFromOneDnn(model.Config.Shape, ClassifierBatch, meanTokens, length ?? longest);
-        if (mayUseOneDnn && gains) fitted = ProductLibrary.PreferOneDnn(fitted);
+        if (gains && !model.IsUntrained) fitted = ProductLibrary.PreferOneDnn(fitted);
         DataReport report = DataReport
             .Of(table, texts.Rows, $"{model.Folder} ({model.ModelType})", meanTokens, texts.Truncated, context, model.Context)
             .With([.. texts.Notices, .. HeadLabels.Notes(model, target.Labels)])
@@ -293,7 +291,7 @@ public static class FineTuningWorkload
         {
             Name = Name,
             Description = $"fine-tunes {model.Folder}",
-            Models = [new(model.Folder, _ => create(), TensorPlan: _ => PretrainedFamily.Plan(model.Config.Shape, options.HasMlpRegion))],
+            Models = [new(model.Folder, _ => create(), TensorPlan: _ => PretrainedFamily.Plan(model.Config.Shape))],
             Defaults = defaults with { MaxGradientNorm = 1 },
             LearningRateSchedule = Recipe.DecayLinearly,
         };

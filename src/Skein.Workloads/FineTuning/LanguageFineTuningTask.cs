@@ -45,7 +45,7 @@ internal sealed class LanguageFineTuningTask : FineTuningTask
 
     public override Workload Check(TaskOptions options)
     {
-        FineTuningOptions settings = SettingsOf(options) with { HasMlpRegion = ChooseMlpRegion(options) };
+        FineTuningOptions settings = SettingsOf(options);
         settings = settings with { Context = settings.Context ?? (int?)options.Initial?.Description.Input?.Shape[0] };
         return FineTuningWorkload.ForLanguageModel(Open(options), DescribeData(options), settings);
     }

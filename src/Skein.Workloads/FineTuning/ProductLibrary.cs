@@ -1,6 +1,5 @@
 using Skein.Training;
 using Skein.Workloads.Language;
-using Skein.Workloads.Pretrained;
 
 namespace Skein.Workloads.FineTuning;
 
@@ -8,16 +7,11 @@ namespace Skein.Workloads.FineTuning;
 /// <remarks>
 /// On an AMD processor with AVX-512, a fine-tune uses oneDNN unless its layers are small, or it needs flash attention on fewer than 768
 /// tokens. So decoders on up to 256 tokens use it, as do models with attention dropout, such as BERT.
-/// <c>benchmarks/training/cpu_products.py</c>
-/// measures the gain. A run records <c>fine-tune-onednn=True</c>, and a run of 0.4.0 or earlier keeps MKL.
+/// <c>benchmarks/training/cpu_products.py</c> measures the gain. A model with random weights decides for itself.
 /// </remarks>
 internal static class ProductLibrary
 {
     private const double FewestMultiplications = 1e7;
-
-    /// <summary>Returns whether a run may use oneDNN, and records that. A model with random weights decides for itself.</summary>
-    public static bool ChooseOneDnn(PretrainedModel model, FineTuningOptions options) =>
-        !model.IsUntrained && (options.Resolved?.Choose("fine-tune-onednn", true, earlier: false) ?? true);
 
     /// <summary>Returns whether a model's products are large enough.</summary>
     /// <param name="shape">The model.</param>

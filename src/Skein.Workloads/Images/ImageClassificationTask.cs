@@ -72,7 +72,7 @@ internal sealed class ImageClassificationTask : LearningTask
         var augmentation = Enum.Parse<ImageAugmentation>(options.Augment ?? usual, ignoreCase: true);
         ResNetWeights? start = options is { Initial: null, Pretrained: { } weights } ? ResNetWeights.Open(weights) : null;
         // A ResNet computes most of its convolutions as large matrix products: see Conv3x3.
-        bool prefersOneDnn = TrainsResNet(options) && options.Resolved.Choose("resnet-onednn", true, earlier: false);
+        bool prefersOneDnn = TrainsResNet(options);
         return ImageWorkload.Deferred(
             () => ImageData.Open(options.Data, SettingsOf(options), augmentation), start, options.Initial, prefersOneDnn);
     }

@@ -18,7 +18,7 @@ internal static class ImageSettings
         SkipBadImages = options.SkipBadRows,
         Seed = options.Seed,
         Rules = options.Rules,
-        HoldsOutVaFolders = () => options.Resolved.Choose("va-folders", "held-out", earlier: "trained") == "held-out",
+        HoldsOutVaFolders = () => options.Resolved.Choose("va-folders", "held-out") == "held-out",
         NeedsAllImages = options.NeedsAllRows,
         CacheBytes = ImageFootprint.ReadCacheBytes(),
         Progress = options.Group.Rank == 0 ? options.ImageProgress : null,

@@ -41,7 +41,7 @@ internal sealed record LlamaSize(int Width, int Layers, int InnerWidth, bool Tie
         stored.Choose("inner-width", InnerWidth),
         stored.Choose("tied-embeddings", TiesEmbeddings))
     {
-        IsLarge = IsLarge && stored.Choose("wide-heads", true, earlier: false),
+        IsLarge = IsLarge && stored.Choose("wide-heads", true),
     };
 
     /// <summary>Returns the content of <c>config.json</c>, without the fields that follow from the tokenizer.</summary>

@@ -50,8 +50,7 @@ internal sealed class NewModel(TaskOptions job, PretrainingRequest request, List
             : job.Group.Together(() => NewTokenizer.Read(job.Tokenizer!, notices));
         int embeddings = CountEmbeddings(tokenizer);
         // A sample of the corpus yields fewer tokens, but must give the plan of the real model.
-        bool isPadded = isFullSize || stored.Find("embeddings") is not null;
-        if (isPadded) embeddings = Math.Max(embeddings, stored.Choose("embeddings", vocabulary ?? embeddings, earlier: embeddings));
+        embeddings = Math.Max(embeddings, stored.Choose("embeddings", isFullSize ? vocabulary ?? 0 : 0));
         JsonObject config = request.Config?.Fields.DeepClone().AsObject() ?? ChooseSize(parameters, embeddings).ToConfig(context);
         config["vocab_size"] = embeddings;
         config["bos_token_id"] = tokenizer.Start?.Id;

@@ -98,7 +98,6 @@ internal sealed class PretrainingTask : FineTuningTask
         {
             Context = context,
             Corpus = settings.Corpus with { MaxScoredTokens = MaxScoredTokens },
-            HasMlpRegion = ChooseMlpRegion(options),
         };
     }
 

@@ -16,14 +16,6 @@ internal sealed class ResolvedGroup(ResolvedValues values, string key, string di
     /// <summary>Returns a group outside any job, in which every choice is the default.</summary>
     public static ResolvedGroup CreateEmpty() => new(new(), key: "", digest: "");
 
-    /// <summary>Returns a group outside any job, in which every choice is that of the releases that stored none.</summary>
-    public static ResolvedGroup CreateReleased()
-    {
-        var released = new ResolvedValues();
-        released.Follow(ResolvedValues.OfEarlierRelease);
-        return new(released, key: "", digest: "");
-    }
-
     /// <summary>Opens a group whose values also depend on further conditions; see <see cref="ResolvedValues.Open"/>.</summary>
     public ResolvedGroup Open(string name, IEnumerable<string> conditions) => values.Open(name, [digest, .. conditions]);
 
@@ -35,15 +27,10 @@ internal sealed class ResolvedGroup(ResolvedValues values, string key, string di
 
     /// <summary>Returns the stored value or else the default, and records it. Call it even if an option overrides the result.</summary>
     /// <exception cref="ArgumentException">The stored value has another type.</exception>
-    public T Choose<T>(string name, T usual) => Choose(name, usual, earlier: usual);
-
-    /// <summary>The same for a default that has changed: a stored run that lacks the name gets <paramref name="earlier"/>.</summary>
-    public T Choose<T>(string name, T usual, T earlier)
+    public T Choose<T>(string name, T usual)
     {
-        bool repeatsRun = values.IsOfEarlierRelease || values.FindStored(key) == digest;
-        T value = repeatsRun ? earlier : usual;
         string? text = Find(name);
-        if (text is not null) value = Parse<T>(name, text);
+        T value = text is null ? usual : Parse<T>(name, text);
         values.Record(name, text ?? Format(value), bindsFolds: Format(value) != Format(usual));
         return value;
     }

@@ -10,7 +10,7 @@ namespace Skein.Workloads.Tasks;
 /// </summary>
 /// <remarks>
 /// <c>GROUP-for</c> is a digest of the options for which a group was chosen. A group is chosen again when they change:
-/// <c>model</c> (sizes, preprocessing, a learner's settings and the collectives' algorithms) depends on <c>--model</c>.
+/// <c>model</c> (sizes, preprocessing and a learner's settings) depends on <c>--model</c>.
 /// <c>blend</c> (its members and their settings) depends on the target, the columns, and whether the table is small enough for folds.
 /// <c>federation</c> (model, rounds, algorithm and simulated clients) depends on the workload and the kind of data.
 /// <c>lora</c> (alpha and targets) depends on the rank, and <c>privacy</c> (clipping norm and delta) on <c>--privacy</c>.
@@ -23,24 +23,16 @@ namespace Skein.Workloads.Tasks;
 /// </remarks>
 internal sealed class ResolvedValues
 {
-    /// <summary>Stands for the values of a run from a release that stored none.</summary>
-    /// <remarks>
-    /// Releases up to 0.2d stored no defaults. Their checkpoints, run directories, studies and coordinators' states count as if they had
-    /// stored <c>defaults=released</c>. A job with <c>--data-rules</c> of 5 or lower gets the same old defaults.
-    /// </remarks>
-    public const string OfEarlierRelease = $"{DefaultsName}={Released}";
+    /// <summary>Follows a group's name in the name of its digest.</summary>
+    public const string GroupSuffix = "-for";
 
-    private const string DefaultsName = "defaults", Released = "released", GroupSuffix = "-for";
     private const int DigestBytes = 4;
 
     private readonly ConcurrentDictionary<string, (string Text, bool BindsFolds)> own = [];
     private volatile Dictionary<string, string> stored = [];
 
-    /// <summary>Whether the job has the defaults of the releases that stored none.</summary>
-    public bool IsOfEarlierRelease => FindStored(DefaultsName) == Released;
-
     /// <summary>Whether the stored values are those of a whole run or plan, rather than a few that the user has set.</summary>
-    public bool FollowsRun => IsOfEarlierRelease || stored.Keys.Any(static name => name.EndsWith(GroupSuffix, StringComparison.Ordinal));
+    public bool FollowsRun => stored.Keys.Any(static name => name.EndsWith(GroupSuffix, StringComparison.Ordinal));
 
     /// <summary>Whether a fit has begun, and its run has stored the values. They cannot change until an elastic job's workers do.</summary>
     public bool IsRecorded { get; set; }
@@ -61,11 +53,7 @@ internal sealed class ResolvedValues
     }
 
     /// <summary>Sets the stored values, which later choices repeat.</summary>
-    public void Follow(string? text)
-    {
-        stored = Parse(text);
-        if (IsOfEarlierRelease) Record(DefaultsName, Released);
-    }
+    public void Follow(string? text) => stored = EarlierPlans.Complete(Parse(text));
 
     /// <summary>Opens a group of values. Its stored ones apply only if they were chosen under the same conditions.</summary>
     /// <param name="name">The group's name.</param>
@@ -90,9 +78,6 @@ internal sealed class ResolvedValues
     public string? Peek(string group, IEnumerable<string?> conditions, string name) =>
         new ResolvedGroup(this, group + GroupSuffix, ComputeDigest(conditions)).Find(name);
 
-    /// <summary>Returns whether a group was stored under exactly these conditions.</summary>
-    public bool HasStored(string group, IEnumerable<string?> conditions) => FindStored(group + GroupSuffix) == ComputeDigest(conditions);
-
     public string? FindStored(string name) => stored.GetValueOrDefault(name);
 
     /// <summary>Returns the names of the values in a text that the job has not taken.</summary>
@@ -100,6 +85,7 @@ internal sealed class ResolvedValues
     [
         .. from value in Parse(text)
            where !value.Key.EndsWith(GroupSuffix, StringComparison.Ordinal) && own.GetValueOrDefault(value.Key).Text != value.Value
+           where !EarlierPlans.IsDropped(value.Key)
            select value.Key,
     ];
 

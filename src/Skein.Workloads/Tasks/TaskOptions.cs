@@ -220,7 +220,7 @@ internal sealed record TaskOptions
     }
 
     /// <summary>Returns whether a model of a target that was never negative predicts at least 0. A stored run keeps its choice.</summary>
-    public bool ChooseFloor() => Resolved.Choose("floor-at-zero", true, earlier: false);
+    public bool ChooseFloor() => Resolved.Choose("floor-at-zero", true);
 
     /// <summary>Opens the files of a plan, with this job's progress and threads.</summary>
     public OpenedTables OpenTables(TablePlan plan) => SplitFiles.Open(plan, Progress, prefetches: HasSpareCore());

@@ -53,7 +53,7 @@ public sealed class EmptyCellTests : IDisposable
     public async Task A_released_run_keeps_its_features()
     {
         SimulationJob job = Simulate("ward") with { Model = "linear", Rounds = 1 };
-        job = job with { Spec = job.Spec with { Resolved = Workloads.Tasks.ResolvedValues.OfEarlierRelease } };
+        job = job with { Spec = job.Spec with { Resolved = Workloads.Tasks.EarlierPlans.Unrecorded } };
 
         string run = (await job.RunAsync()).Summary.RunDirectory;
 

@@ -286,7 +286,9 @@ public sealed class FederatedImageTests : IDisposable
 
     private static SchemaFederation JoinReleased(CoordinatorJob job)
     {
-        var released = ResolvedGroup.CreateReleased();
+        var values = new ResolvedValues();
+        values.Follow(EarlierPlans.Unrecorded);
+        ResolvedGroup released = values.Open("model");
         SiteSettings sites = SharedPixelRange.Choose(SiteSettings.Of(job).WithImageDefaults(released), job, released);
         return SchemaFederation.Of(Schema.ToJson(), model: null, sites, own: null);
     }

@@ -246,26 +246,39 @@ public sealed class ResolvedJobTests : IDisposable
         Assert.True(Choose(stored: null, "gpt"));
         Assert.False(Choose(run.Format(), "gpt"));
         Assert.True(Choose(run.Format(), "another"));
-        Assert.False(Choose(ResolvedValues.OfEarlierRelease, "gpt"));
+        Assert.False(Choose(EarlierPlans.Unrecorded, "gpt"));
 
         static bool Choose(string? stored, string model)
         {
             var values = new ResolvedValues();
             values.Follow(stored);
-            return values.Open("model", model).Choose("qk-norm", true, earlier: false);
+            return values.Open("model", model).Choose("floor-at-zero", true);
         }
     }
 
-    [Theory]
-    [InlineData(null, false)]
-    [InlineData("model-for=384cee53", true)]
-    public void A_planned_job_keeps_the_rounding_of_an_earlier_release_only_if_it_repeats_one(string? stored, bool keepsRings)
+    [Fact]
+    public async Task The_dropped_values_of_an_earlier_job_file_change_nothing_and_raise_no_note()
     {
-        JobSpec planned = new JobPlanner(CreateTableJob() with { Resolved = stored }).Spec;
-        Assert.Equal(keepsRings, Planned.Resolve(planned).KeepsRings);
-        Assert.Equal(!keepsRings, Planned.Resolve(planned).StacksMuon);
-        Assert.Equal(!keepsRings, Planned.Resolve(planned).ThreadsMuon);
-        Assert.Equal(!keepsRings, Planned.Resolve(planned).Fusion != Training.Fusion.None);
+        string first = await TrainAsync(CreateTableJob(), "first");
+        JobSpec earlier = ReadJob("first").With("resolved", "ring-collectives=True,fused-operators=False,fits-warmup=False");
+
+        TrainSummary again = await NewTaskTests.TrainAsync(earlier with { RunDirectory = PathOf("again") });
+
+        Assert.Equal(first, again.ParameterChecksum);
+        Assert.DoesNotContain(again.Notices, static notice => notice.Code == "unused-option");
+        Assert.Equal(ReadJob("first").Resolved, ReadJob("again").Resolved);
+    }
+
+    [Fact]
+    public void A_run_that_stored_nothing_gets_its_recipe_written_into_its_plan()
+    {
+        var job = new JobSpec { Workload = "fashion-mnist" };
+        string migrated = Planned.Resolve(job with { Resolved = EarlierPlans.Unrecorded }).Resolved.Format();
+
+        TrainingPlan plan = Planned.Resolve(job with { Resolved = migrated }).Plan;
+
+        Assert.DoesNotContain(EarlierPlans.Unrecorded, migrated, StringComparison.Ordinal);
+        Assert.Equal(("momentum", 0.04, 96), (plan.Optimizer, plan.LearningRate, plan.BatchSize));
     }
 
     // Stored runs would silently lose their values if a digest changed.

@@ -42,7 +42,7 @@ public sealed class GpuPlanTests : IDisposable
     }
 
     [Fact]
-    public void Run_that_recorded_neither_choice_keeps_float32_host_memory_and_its_base()
+    public void Run_keeps_its_recorded_precision_and_backend()
     {
         JobSpec job = Language with
         {
@@ -51,12 +51,11 @@ public sealed class GpuPlanTests : IDisposable
             Lora = 2,
         };
         PreparedJob today = Prepare(job);
-        string earlier = today.Resolved.Format(static name => name is not ("precision" or "backend" or "rounded-base"));
+        JobSpec onOldCards = job with { Resolved = $"{today.Resolved.Format()},precision=fp32,backend=host" };
 
         Assert.Equal(("bf16-mixed", "nccl", true), Describe(Prepare(job with { Resolved = today.Resolved.Format() })));
-        Assert.Equal(("fp32", "host", false), Describe(Prepare(job with { Resolved = earlier })));
-        Assert.Equal(("bf16-mixed", "host", false), Describe(Prepare(job with { Resolved = earlier, Precision = "bf16-mixed" })));
-        Assert.Equal(("fp32", "host", false), Describe(Prepare(job with { Resolved = ResolvedValues.OfEarlierRelease })));
+        Assert.Equal(("fp32", "host", false), Describe(Prepare(onOldCards)));
+        Assert.Equal(("bf16-mixed", "host", true), Describe(Prepare(onOldCards with { Precision = "bf16-mixed" })));
 
         static string Document(int number) => $$"""{"text": "the lazy dog {{number}}"}""";
 

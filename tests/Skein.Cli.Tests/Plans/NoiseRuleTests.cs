@@ -128,12 +128,12 @@ public sealed partial class NoiseRuleTests : IDisposable
         Assert.False(PaysForScore());
 
         JobSpec stored = JobSpec.Load(federation.PathOf("run/job.json"));
-        string[] released = [.. stored.Resolved!.Split(',').Except(["sized-score=True", "batched-clipping=True"])];
+        string[] released = [.. stored.Resolved!.Split(',').Except(["sized-score=True"])];
         (stored with { Resolved = string.Join(',', released) }).Save(config);
         await InProcess.SucceedsAsync("train", "--config", config, "--run-dir", federation.PathOf("run"));
 
         Assert.True(PaysForScore());
-        Assert.Contains("batched-clipping=False", JobSpec.Load(federation.PathOf("run/job.json")).Resolved);
+        Assert.Contains("sized-score=False", JobSpec.Load(federation.PathOf("run/job.json")).Resolved);
     }
 
     private bool PaysForScore() => RoundLedger.Verify(federation.PathOf("run/ledger.jsonl"), out _)[0].Privacy!.ScoreNoiseMultiplier > 0;

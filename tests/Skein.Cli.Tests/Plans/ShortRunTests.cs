@@ -12,18 +12,6 @@ public sealed class ShortRunTests
     [InlineData("--epochs 5", 400)]
     [InlineData("--warmup-steps 400", 400)]
     [InlineData("--lr-schedule cosine --decay-steps 50", 5)]
-    [InlineData("resolved defaults=released", 400)]
     public void A_default_that_would_outlast_the_run_takes_a_tenth_of_it(string options, int expected) =>
         Assert.Equal(expected, Planned.Resolve(Job.WithOptions(options)).Plan.WarmupSteps);
-
-    [Fact]
-    public void A_stored_run_keeps_the_warm_up_that_it_began_with()
-    {
-        Workloads.Tasks.ResolvedValues values = Planned.Resolve(Job).Resolved;
-        JobSpec ofThisRelease = Job with { Resolved = values.Format() };
-        JobSpec ofEarlierRelease = Job with { Resolved = values.Format(static name => name != "fits-warmup") };
-
-        Assert.Equal(10, Planned.Resolve(ofThisRelease).Plan.WarmupSteps);
-        Assert.Equal(400, Planned.Resolve(ofEarlierRelease).Plan.WarmupSteps);
-    }
 }

@@ -104,17 +104,4 @@ public sealed class LargeHostTests
         Assert.Null(BFloat16Advice.Judge(Planned.Resolve(spec with { MaxSteps = 2 }), Flops, "AMX"));
         Assert.Null(BFloat16Advice.Judge(Planned.Resolve(spec with { Precision = "bf16-mixed" }), Flops, "AMX"));
     }
-
-    [Fact]
-    public void Only_a_new_run_fuses_operators_in_mixed_precision()
-    {
-        var spec = new JobSpec { Workload = "digits", Precision = "bf16-mixed" };
-        PreparedJob job = Planned.Resolve(spec);
-        string recorded = job.Resolved.Format()!;
-        string earlier = string.Join(',', recorded.Split(',').Where(static value => value != "fused-bf16=True"));
-
-        Assert.Equal(Fusion.MixedBFloat16, job.Fusion);
-        Assert.Equal(Fusion.MixedBFloat16, Planned.Resolve(spec with { Resolved = recorded }).Fusion);
-        Assert.Equal(Fusion.Float32, Planned.Resolve(spec with { Resolved = earlier }).Fusion);
-    }
 }

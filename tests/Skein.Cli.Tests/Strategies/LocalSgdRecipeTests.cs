@@ -27,17 +27,12 @@ public sealed class LocalSgdRecipeTests
         Assert.Equal((12, 0.002, 0.3), Resolve(Job with { Fragments = 12 }));
     }
 
-    [Fact]
-    public void A_run_of_an_earlier_release_keeps_its_defaults() =>
-        Assert.Equal((16, 0.001, 0.9), Resolve(Job with { Resolved = "defaults=released" }));
-
     [Theory]
-    [InlineData(null, null, true)]
-    [InlineData(0.001, null, false)]
-    [InlineData(null, "defaults=released", false)]
-    public void Auto_raises_only_the_default_rate_of_a_new_run(double? rate, string? resolved, bool raises)
+    [InlineData(null, true)]
+    [InlineData(0.001, false)]
+    public void Auto_raises_only_the_default_rate(double? rate, bool raises)
     {
-        JobSpec spec = Job with { Strategy = "auto", Outer = null, LearningRate = rate, Resolved = resolved };
+        JobSpec spec = Job with { Strategy = "auto", Outer = null, LearningRate = rate };
         Assert.Equal(raises, Assert.IsType<AutoTraining>(JobResolver.Validate(spec, 4).Strategy).RaisesAdamRate);
     }
 

@@ -87,19 +87,15 @@ public sealed class ParameterServerUsageTests
     }
 
     [Theory]
-    [InlineData("-n 4 --consistency async", false, true)]
-    [InlineData("-n 4 --consistency ssp:2 --step-every-push", true, false)]
-    [InlineData("-n 4 --consistency async --step-every-push false", false, false)]
-    [InlineData("-n 1 --consistency async", false, false)]
-    [InlineData("-n 4", false, false)]
-    public void A_launched_program_is_told_of_the_step_rule_unless_it_chooses_one(string options, bool stepsEveryPush, bool isTold)
+    [InlineData("-n 4 --consistency async", false)]
+    [InlineData("-n 4 --consistency ssp:2 --step-every-push", true)]
+    public void A_launched_program_chooses_its_step_rule(string options, bool stepsEveryPush)
     {
         ParseResult parsed = InProcess.Root.Parse($"launch --servers 1 {options} -- program");
 
         JobSettings settings = LaunchCommand.ReadOptions(parsed).Servers!.Settings;
 
         Assert.Equal(stepsEveryPush, settings.StepsEveryPush);
-        Assert.Equal(isTold, ServerSyntax.DescribeStepRule(parsed, settings) is not null);
     }
 
     [Fact]

@@ -152,8 +152,9 @@ public sealed class DetectionTests : IDisposable
             File.WriteAllText($"{folder}/{image}.txt", "0 0.5 0.5 0.0625 0.25");
         }
 
-        ResolvedGroup resolved = isReleased ? ResolvedGroup.CreateReleased() : ResolvedGroup.CreateEmpty();
-        using TaskData data = new DetectionTask().Prepare(new() { Data = folder, Resolved = resolved });
+        var values = new ResolvedValues();
+        values.Follow(isReleased ? EarlierPlans.Unrecorded : null);
+        using TaskData data = new DetectionTask().Prepare(new() { Data = folder, Resolved = values.Open("model") });
 
         Assert.Equal(expected, data.Describe("cnn").Input!.Shape[2]);
     }
@@ -193,7 +194,7 @@ public sealed class DetectionTests : IDisposable
     {
         var canvas = new InputCanvas(height, 384, keepsProportions);
 
-        var scales = Enumerable.Range(0, 1000).Select(sample => DetectionAugmentation.Usual.Draw(new(1, sample), false, canvas).ScaleY);
+        var scales = Enumerable.Range(0, 1000).Select(sample => DetectionAugmentation.Draw(new(1, sample), false, canvas).ScaleY);
 
         Assert.Equal(firstDecile, scales.Order().ElementAt(100), 0.05);
     }
@@ -218,7 +219,7 @@ public sealed class DetectionTests : IDisposable
     {
         Box[] boxes = [new("whole", 0, 0, 0.25f, 1), new("cut", 0.5f, 0, 1, 1), new("gone", 0.875f, 0, 1, 1)];
 
-        IReadOnlyList<Box> shifted = DetectionAugmentation.Usual.Apply(new(1, 1, ShiftX: 0.25f, 0, 1, []), boxes);
+        IReadOnlyList<Box> shifted = DetectionAugmentation.Apply(new(1, 1, ShiftX: 0.25f, 0, 1, []), boxes);
 
         Assert.Equal([new("whole", 0.25f, 0, 0.5f, 1), new("cut", 0.75f, 0, 1, 1) { IsCrowd = true }], shifted);
     }

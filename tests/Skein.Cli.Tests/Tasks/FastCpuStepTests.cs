@@ -35,8 +35,8 @@ public sealed class FastCpuStepTests : IDisposable
     {
         JobSpec job = CreateLlamaJob(vocabulary: 300) with { BatchSize = 4, Optimizer = "adamw", Strategy = strategy };
         JobSpec mixed = job with { Precision = "bf16-mixed", ActivationCheckpointing = recomputes };
-        TrainSummary exact = await TrainOnTwoRanksAsync(job with { Resolved = "fused-operators=False" });
-        TrainSummary composed = await TrainOnTwoRanksAsync(mixed with { Resolved = "fused-bf16=False" });
+        TrainSummary exact = await TrainOnTwoRanksAsync(job with { Unfused = true });
+        TrainSummary composed = await TrainOnTwoRanksAsync(mixed with { Unfused = true });
 
         TrainSummary fused = await TrainOnTwoRanksAsync(mixed);
 
@@ -46,7 +46,7 @@ public sealed class FastCpuStepTests : IDisposable
 
     [Fact]
     [Trait("Duration", "Long")]
-    public async Task A_new_fine_tune_prefers_oneDNN_where_its_products_are_large()
+    public async Task A_fine_tune_prefers_oneDNN_where_its_products_are_large()
     {
         string llama = """
             {"model_type": "llama", "hidden_size": 128, "intermediate_size": 128, "num_hidden_layers": 1, "num_attention_heads": 4,
@@ -55,23 +55,19 @@ public sealed class FastCpuStepTests : IDisposable
         JobSpec pretraining = CreateLlamaJob(vocabulary: 300) with { BatchSize = 1, MaxSteps = 1 };
         await NewTaskTests.TrainAsync(pretraining with { Model = TaskSamples.Lines(directory.FullPath, "wide.json", [llama]) });
         var job = new JobSpec { Workload = pretraining.Workload, Model = Run, Context = 128 };
-        string stored = Planned.Resolve(job).Resolved.Format()!.Replace("fine-tune-onednn=True,", "", StringComparison.Ordinal);
 
         Assert.True(Prefers(job));
         Assert.True(Prefers(job with { Context = 1024 }));
         Assert.False(Prefers(job with { Context = 512 }));
         Assert.False(Prefers(job with { Context = 16 }));
-        Assert.False(Prefers(job with { Resolved = stored }));
     }
 
     [Fact]
-    public void A_new_ResNet_prefers_oneDNN_and_a_stored_one_keeps_MKL()
+    public void Only_a_ResNet_prefers_oneDNN()
     {
         var job = new JobSpec { Workload = TaskSamples.Images(directory.FullPath, 30, "dark", "red"), Model = "resnet18" };
-        string stored = Planned.Resolve(job).Resolved.Format()!.Replace("resnet-onednn=True,", "", StringComparison.Ordinal);
 
         Assert.True(Prefers(job));
-        Assert.False(Prefers(job with { Resolved = stored }));
         Assert.False(Prefers(job with { Model = "cnn" }));
     }
 
@@ -83,37 +79,12 @@ public sealed class FastCpuStepTests : IDisposable
         string images = TaskSamples.Images(directory.FullPath, 30, "dark", "red");
         // The second loss reflects the gradients. By the third, AdamW has amplified any change in rounding to as much as 0.3%.
         JobSpec job = new() { Workload = images, Model = "resnet18", ImageSize = 96, BatchSize = 8, MaxSteps = 2, Strategy = strategy };
-        string stored = Planned.Resolve(job).Resolved.Format()!.Replace("resnet-onednn=True,", "", StringComparison.Ordinal);
-        TrainSummary mkl = await TrainInTwoProcessesAsync(job with { Resolved = stored }, "mkl");
+        TrainSummary mkl = await TrainInTwoProcessesAsync(job, oneDnn: "off");
 
-        TrainSummary oneDnn = await TrainInTwoProcessesAsync(job, "onednn");
+        TrainSummary oneDnn = await TrainInTwoProcessesAsync(job, oneDnn: "auto");
 
         Assert.Equal(mkl.LossHistory, oneDnn.LossHistory, static (a, b) => Math.Abs(a - b) < 1e-3 * a);
         Assert.Equal(Training.OneDnnMatmul.IsNeeded, mkl.ParameterChecksum != oneDnn.ParameterChecksum);
-    }
-
-    [Fact]
-    [Trait("Duration", "Long")]
-    public async Task A_run_stored_without_the_mlp_region_keeps_its_tensor_parallel_plan()
-    {
-        JobSpec pretraining = CreateLlamaJob(vocabulary: 300) with { BatchSize = 1, MaxSteps = 1 };
-        AssertRegionOnlyInNewRuns(pretraining);
-        await NewTaskTests.TrainAsync(pretraining);
-        AssertRegionOnlyInNewRuns(new JobSpec { Workload = pretraining.Workload, Model = Run });
-
-        static void AssertRegionOnlyInNewRuns(JobSpec job)
-        {
-            string stored = Planned.Resolve(job).Resolved.Format()!;
-            Assert.True(HasRegion(job with { Resolved = stored }));
-            Assert.False(HasRegion(job with { Resolved = stored.Replace("mlp-region=True,", "", StringComparison.Ordinal) }));
-        }
-
-        static bool HasRegion(JobSpec spec)
-        {
-            PreparedJob prepared = Planned.Resolve(spec);
-            using var model = prepared.Data.CreateModel(prepared.Model);
-            return prepared.Workload.Choice(prepared.Model).TensorPlan!(model).Rules.Any(static rule => rule.Pattern == "mlp");
-        }
     }
 
     [Theory]
@@ -150,7 +121,7 @@ public sealed class FastCpuStepTests : IDisposable
 
     private async Task AssertEqualLossesAsync(JobSpec job, string strategy)
     {
-        TrainSummary composed = await TrainOnTwoRanksAsync(job with { Strategy = strategy, Resolved = "fused-operators=False" });
+        TrainSummary composed = await TrainOnTwoRanksAsync(job with { Strategy = strategy, Unfused = true });
         TrainSummary fused = await TrainOnTwoRanksAsync(job with { Strategy = strategy });
 
         Assert.Equal(composed.LossHistory, fused.LossHistory, static (a, b) => Math.Abs(a - b) < 1e-4 * a);
@@ -166,10 +137,11 @@ public sealed class FastCpuStepTests : IDisposable
     }
 
     // Only a worker process switches to oneDNN.
-    private async Task<TrainSummary> TrainInTwoProcessesAsync(JobSpec job, string name)
+    private async Task<TrainSummary> TrainInTwoProcessesAsync(JobSpec job, string oneDnn)
     {
-        JobSpec placed = job with { Workers = 2, RunDirectory = directory.PathOf(name) };
-        JobResult result = await NewTaskTests.Runner.RunIsolatedAsync(placed, null, TestContext.Current.CancellationToken);
+        JobSpec placed = job with { Workers = 2, RunDirectory = directory.PathOf(oneDnn) };
+        var environment = new Dictionary<string, string> { ["SKEIN_ONEDNN"] = oneDnn };
+        JobResult result = await NewTaskTests.Runner.RunIsolatedAsync(placed, environment, TestContext.Current.CancellationToken);
         Assert.True(result.ExitCode == 0, result.Failure);
         return TrainSummary.Read(placed.RunDirectory)!;
     }

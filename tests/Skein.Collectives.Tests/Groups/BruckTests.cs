@@ -63,13 +63,12 @@ public sealed class BruckTests
 
     [Theory]
     [InlineData(3)]
-    [InlineData(6)]
-    public void Kept_rings_sum_each_part_in_ring_order(int ranks) => Ranks.Run(ranks, TransportKind.Tcp, group =>
+    [InlineData(4)]
+    public void Up_to_four_ranks_sum_each_part_in_ring_order(int ranks) => Ranks.Run(ranks, TransportKind.Tcp, group =>
     {
         const int Length = 60_000;
         float[] buffer = [.. Enumerable.Range(0, Length).Select(i => Value(group.Rank, i))];
         var part = new float[Length / ranks];
-        group.KeepAlgorithms(AlgorithmRules.Rings);
 
         group.ReduceScatter<float>(buffer, part);
         group.AllReduce(buffer.AsSpan());

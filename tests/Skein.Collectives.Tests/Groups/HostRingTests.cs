@@ -68,24 +68,6 @@ public sealed class HostRingTests
     });
 
     [Fact]
-    public void A_stored_run_keeps_the_pairwise_sums_of_Brucks_algorithm() => Ranks.Run(Hosts, TransportKind.Tcp, static group =>
-    {
-        const int PartLength = 20_000;
-        float[] buffer = [.. Enumerable.Range(0, Hosts * PartLength).Select(i => Value(group.Rank, i))];
-        group.KeepAlgorithms(AlgorithmRules.Bruck);
-
-        group.AllReduce(buffer.AsSpan());
-
-        Assert.Equal(Enumerable.Range(0, buffer.Length).Select(Sum), buffer);
-
-        static float Sum(int i)
-        {
-            float[] v = [.. Enumerable.Range(i / PartLength, Hosts).Select(rank => Value(rank % Hosts, i))];
-            return (v[0] + v[4] + v[2]) + (v[1] + v[5] + v[3]);
-        }
-    });
-
-    [Fact]
     public void A_rank_that_names_the_ring_does_not_match_the_default() => Ranks.Run(
         Hosts, TransportKind.Tcp,
         static group => Assert.Throws<CollectiveMismatchException>(() => group.AllReduce(new float[120_000].AsSpan())),

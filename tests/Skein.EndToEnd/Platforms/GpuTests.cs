@@ -247,7 +247,6 @@ public sealed class GpuTests : IDisposable
     [InlineData("--precision fp32", "baddbmm Float")]
     [InlineData("--precision bf16-mixed", "baddbmm BFloat16")]
     [InlineData("--precision bf16", "baddbmm BFloat16")]
-    [InlineData("--resolved stacked-muon=False", "mm BFloat16")]
     public async Task Muon_orthogonalizes_a_wide_model_in_the_precision_of_its_job(string options, string products)
     {
         SkipUnlessSimulated();

@@ -156,10 +156,9 @@ public sealed class GpuMuonTests : IDisposable
     }, StandInNccl.Options);
 
     [Theory]
-    [InlineData(false, true, 0, 1e-4)]
-    [InlineData(true, true, 1e-3, 0.05)]
-    [InlineData(false, false, 1e-3, 0.05)]
-    public void A_wide_matrix_is_rounded_only_in_bfloat16_or_for_an_earlier_release(bool isBFloat16, bool stacks, double min, double max)
+    [InlineData(false, 0, 1e-4)]
+    [InlineData(true, 1e-3, 0.05)]
+    public void A_wide_matrix_is_rounded_only_in_bfloat16(bool isBFloat16, double min, double max)
     {
         using DisposeScope scope = NewDisposeScope();
         Tensor exact = Step(CPU);
@@ -169,7 +168,7 @@ public sealed class GpuMuonTests : IDisposable
         {
             var weight = new Parameter(zeros(520, 260, device: device));
             weight.grad = MuonTests.CreateValues(weight.shape, 1).to(device);
-            using var optimizer = new Muon([weight], [], Rate, new MuonOptions { StacksOnGpus = stacks });
+            using var optimizer = new Muon([weight], [], Rate);
             optimizer.StepWith(null, null, isBFloat16);
             return weight.detach().cpu();
         }

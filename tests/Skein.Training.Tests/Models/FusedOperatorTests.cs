@@ -108,13 +108,12 @@ public class FusedOperatorTests
     }
 
     [Theory]
-    [InlineData(false, ScalarType.BFloat16, false)]
-    [InlineData(true, ScalarType.BFloat16, true)]
-    [InlineData(true, ScalarType.Float16, false)]
-    public void Under_autocast_only_bfloat16_is_fused_and_never_by_Winograd(bool isMixed, ScalarType type, bool isFused)
+    [InlineData(ScalarType.BFloat16, true)]
+    [InlineData(ScalarType.Float16, false)]
+    public void Under_autocast_only_bfloat16_is_fused_and_never_by_Winograd(ScalarType type, bool isFused)
     {
         using var scope = NewDisposeScope();
-        using FusedOperator.Scope fused = FusedOperator.Enable(isMixed ? Fusion.MixedBFloat16 : Fusion.Float32);
+        using FusedOperator.Scope fused = FusedOperator.Enable();
         using var autocast = new Autocast(type);
         Tensor heads = empty([1, 2, 80, 16], type);
 

@@ -33,8 +33,7 @@ internal sealed record SizedRecipe(string Model, Hyperparameters Local, Federati
             PrivacyScope.Samples => isSmall && job.Size.Samples is not null,
             _ => true,
         };
-        bool predatesChoice = values.FollowsRun && values.FindStored(StoredName) is null;
-        bool isChosen = resolved.Choose(StoredName, suits && option is null && !predatesChoice);
+        bool isChosen = resolved.Choose(StoredName, suits && option is null);
         return isChosen ? TableRecipes.Create(job, model, isSmall) : null;
     }
 

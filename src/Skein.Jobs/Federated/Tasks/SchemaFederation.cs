@@ -145,7 +145,7 @@ internal sealed class SchemaFederation : FederatedTask
         if (schema.Image is not null && options.Rules.TrainsFederatedImagesLikePooled) sites = sites.WithImageDefaults(options.Resolved);
         sites = SharedPixelRange.Choose(sites, job, options.Resolved);
         sites = SharedProportions.Choose(sites, job, options);
-        bool findsEmptyCells = schema.Image is null && Usage.Of(() => options.Resolved.Choose("empty-cells", true, earlier: false));
+        bool findsEmptyCells = schema.Image is null && Usage.Of(() => options.Resolved.Choose("empty-cells", true));
         bool floorsAtZero = schema.Target.Minimum >= 0 && options.ChooseFloor();
         var task = new SchemaFederation(schema.ToJson(), "the schema", options, sites, findsEmptyCells) { FloorsAtZero = floorsAtZero };
         task.CheckWeights(job);

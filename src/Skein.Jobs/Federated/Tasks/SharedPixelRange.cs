@@ -16,7 +16,7 @@ internal static class SharedPixelRange
     public static SiteSettings Choose(SiteSettings sites, FederatedJob job, ResolvedGroup resolved)
     {
         if (job.Schema?.Image is not { } image) return sites;
-        if (!job.OnlyScores && !resolved.Choose("shared-pixel-range", true, earlier: false)) return sites;
+        if (!job.OnlyScores && !resolved.Choose("shared-pixel-range", true)) return sites;
         PixelRange? range = job.Spec.InitFrom is { } model ? ReadRange(model) : null;
         if (!job.OnlyScores) range ??= image.Range ?? PixelRange.OwnPercentiles;
         if (range is null) sites = sites with { FitsWhiteLevel = false };

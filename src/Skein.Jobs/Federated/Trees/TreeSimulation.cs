@@ -67,7 +67,7 @@ internal sealed class TreeSimulation(SimulationJob job, FederatedTask task, Simu
                 MinimumGroups = task.CountsGroups ? job.Schema!.MinimumCount : null,
                 Threads = Math.Clamp(job.Workers / count, 1, get_num_threads()),
             };
-            foreach (LearnerRound round in phase.Learner.Fit(model, own, earlier: []))
+            foreach (LearnerRound round in phase.Learner.Fit(model, own, []))
             {
                 if (site > 0) continue;
                 ((long trips, long bytes), threads.Traffic) = (threads.Traffic, default);

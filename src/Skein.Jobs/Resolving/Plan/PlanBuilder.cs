@@ -41,10 +41,9 @@ internal sealed class PlanBuilder
     /// <summary>Applies the user's options to a recipe, and adjusts the result to the workers.</summary>
     public static TrainingPlan Build(RecipeChoice choice, JobSize size, JobSpec spec, PlanLayout layout)
     {
-        RecipeChoice applied = layout.HasReleasedServers ? ReleasedRecipes.ReduceForServers(choice, spec) : choice;
-        TrainingPlan plan = new PlanBuilder(applied, size, spec, layout).Derive();
+        TrainingPlan plan = new PlanBuilder(choice, size, spec, layout).Derive();
         // The options of an elastic job are those for its most workers.
-        TrainingPlan full = new PlanBuilder(applied, size, spec, layout with { ElasticShare = 1 }).Derive();
+        TrainingPlan full = new PlanBuilder(choice, size, spec, layout with { ElasticShare = 1 }).Derive();
         return plan with { Choice = choice, Arguments = PlanArguments.List(full with { Choice = choice }, spec, layout) };
     }
 

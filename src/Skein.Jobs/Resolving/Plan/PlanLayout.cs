@@ -25,9 +25,6 @@ internal sealed record PlanLayout(int DataWorkers)
     /// <summary>The weight decay in <c>--server-optimizer</c>, or null.</summary>
     public double? ServerWeightDecay { get; init; }
 
-    /// <summary>Whether the job continues a run of the releases whose servers had neither AdamW nor clipping.</summary>
-    public bool HasReleasedServers { get; init; }
-
     /// <summary>Returns the number of samples of the worker that has the most of a batch.</summary>
     public int CountLargestShare(int batchSize) => ((batchSize - 1) / DataWorkers) + 1;
 }

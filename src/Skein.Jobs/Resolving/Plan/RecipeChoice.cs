@@ -31,10 +31,10 @@ internal sealed record RecipeChoice(ModelRecipes Offered, Recipe Usual, Recipe R
     /// <summary>Chooses a job's recipe, and records it in <paramref name="values"/>.</summary>
     public static RecipeChoice Choose(ValidatedJob job, ResolvedValues values)
     {
-        ModelRecipes offered = ListRecipes(job);
+        ModelRecipes offered = EarlierPlans.LimitRecipes(ListRecipes(job), job.Resolved);
         bool takesMuon = TakesMuon(job, offered, out string? whyClassic);
         Recipe usual = takesMuon ? offered.Muon! with { SmallestScaledBatch = 1 } : offered.Classic;
-        if (offered.Growth is { } growth && !job.Resolved.IsOfEarlierRelease)
+        if (offered.Growth is { } growth)
         {
             // The rate and the weight decay must not be those of a larger batch than the job takes.
             int largest = Math.Min(growth.LargestBatch, job.Spec.BatchSize ?? int.MaxValue);
@@ -43,7 +43,7 @@ internal sealed record RecipeChoice(ModelRecipes Offered, Recipe Usual, Recipe R
 
         var stored = new StoredRecipe(job, values, takesMuon);
         int factor = (job as PreparedJob)?.BatchFactor ?? 1;
-        Recipe recipe = stored.Resolve(usual.Enlarge(factor));
+        Recipe recipe = stored.Resolve(usual.Enlarge(factor)) with { FitsWarmup = !job.HasCustomWorkload };
         bool needsFirstBatch = takesMuon || job.Spec.LrSchedule is RateSchedule.Linear or RateSchedule.Cosine;
         return new(offered, usual, recipe, stored)
         {
@@ -73,7 +73,7 @@ internal sealed record RecipeChoice(ModelRecipes Offered, Recipe Usual, Recipe R
     private static bool TakesMuon(ValidatedJob job, ModelRecipes offered, out string? whyNot)
     {
         whyNot = null;
-        if (offered.Muon is not { } muon || job.Spec.InitFrom is not null || job.Resolved.IsOfEarlierRelease) return false;
+        if (offered.Muon is not { } muon || job.Spec.InitFrom is not null) return false;
         // The checkpoint holds the state of its optimizer, whatever the other options are now.
         if (StoredRecipe.FindResumedOptimizer(job) is { } resumed) return resumed == OptimizerChoice.MuonName;
         bool repeatsClassic = StoredRecipe.RepeatsClassic(job);

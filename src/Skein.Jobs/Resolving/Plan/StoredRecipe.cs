@@ -7,8 +7,6 @@ namespace Skein.Jobs;
 /// <summary>Keeps a recipe in a job's <see cref="ResolvedValues"/>, so that its run resumes and repeats after a default changes.</summary>
 internal sealed class StoredRecipe
 {
-    public const string FitsWarmup = "fits-warmup";
-
     private const string Group = "recipe", Optimizer = "optimizer";
 
     // A schedule in the user's code, which a run cannot store.
@@ -26,9 +24,6 @@ internal sealed class StoredRecipe
 
     private readonly ResolvedGroup stored;
     private readonly bool hasBudget;
-    private readonly bool hasFinalRate;
-    private readonly bool isBuiltIn;
-    private readonly bool isOfEarlierRelease;
 
     public StoredRecipe(ValidatedJob job, ResolvedValues values, bool isMuon)
     {
@@ -38,9 +33,6 @@ internal sealed class StoredRecipe
         bool continues = job.Resumed is not null && job.Task.Traits.Options.Contains("--tokens") && hadMuon == isMuon;
         stored = continues ? values.Continue(Group, conditions) : values.Open(Group, conditions);
         hasBudget = job.Spec.Tokens is not null;
-        hasFinalRate = !isMuon && ReleasedRecipes.HasRateOfGivenBatch(values, conditions, job.Spec);
-        isBuiltIn = !job.HasCustomWorkload;
-        isOfEarlierRelease = values.IsOfEarlierRelease;
     }
 
     /// <summary>Returns the optimizer of the run that a job resumes, unless the job names one; or null.</summary>
@@ -65,17 +57,13 @@ internal sealed class StoredRecipe
     /// <summary>Returns a recipe with the stored values in place of its own, and records the result.</summary>
     public Recipe Resolve(Recipe usual)
     {
-        int? scaledFrom = usual.SmallestScaledBatch;
-        if (scaledFrom is not null) scaledFrom = stored.Choose("scaled-from", scaledFrom, earlier: hasFinalRate ? null : scaledFrom);
         return usual with
         {
             Settings = ResolveSettings(usual.Settings),
             Decay = ResolveDecay(usual.Decay),
             SampleBudget = usual.SampleBudget is null ? null : stored.Choose("sample-budget", usual.SampleBudget),
-            SmallestScaledBatch = scaledFrom,
-            // Version 0.3.0 stored the rate after lowering it.
-            ContinuesModel = usual.ContinuesModel && stored.Choose("lowers-rate", true, earlier: isOfEarlierRelease),
-            FitsWarmup = isBuiltIn && stored.Choose(FitsWarmup, true, earlier: false),
+            SmallestScaledBatch = usual.SmallestScaledBatch is null ? null : stored.Choose("scaled-from", usual.SmallestScaledBatch),
+            ContinuesModel = usual.ContinuesModel && stored.Choose("lowers-rate", true),
         };
     }
 

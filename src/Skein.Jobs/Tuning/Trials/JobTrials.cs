@@ -62,7 +62,7 @@ internal abstract class JobTrials(JobTuner tuner, Study study, JobSpec spec, Tun
         // Release e6fa931b recorded none. An older study may have trials of either rules, which resume under their own.
         DataRuleSet rules = (int?)journal.Header[StudyHeader.DataRulesKey] is { } version ? new(version) : DataRuleSet.OfUnmarkedStudy;
         if (Id is not null && rules.IsOlderThanLatest && DataChoice.NamesData(spec)) earlierRules = rules.Version;
-        Resolved = (string?)journal.Header[StudyHeader.ResolvedKey] ?? ResolvedValues.OfEarlierRelease;
+        Resolved = (string?)journal.Header[StudyHeader.ResolvedKey] ?? EarlierPlans.Unrecorded;
         if (journal.Trials.Count == 0) return;
         foreach (string path in data.Unverifiable(journal.Header[StudyHeader.DataKey] as JsonObject))
         {

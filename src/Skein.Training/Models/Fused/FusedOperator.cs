@@ -9,34 +9,29 @@ namespace Skein.Training;
 /// computes in float32, also under autocast.
 /// </summary>
 /// <remarks>
-/// Only the training steps of jobs use these operators. A tracer cannot see inside them, they have no second derivative, and they round
-/// differently from the runs of earlier releases.
+/// Only the training steps of jobs use these operators. A tracer cannot see inside them, and they have no second derivative.
 /// <para>
 /// They replace short causal attention, SwiGLU, rotary embeddings, the loss's softmax, the large 3×3 convolutions of ResNet-18 and the
 /// U-Net, and Muon's symmetric products. On GPUs, jobs use LibTorch's fused RMSNorm. Validation, predictions and exports use the ordinary
-/// operators. A run records <c>fused-operators=True</c>, and a run of 0.3.0 or earlier resumes and replays with <c>False</c>.
+/// operators.
 /// </para>
 /// <para>
-/// Under <c>bf16-mixed</c>, all but Winograd's convolution stay fused, and round only their results. A run records <c>fused-bf16=True</c>,
-/// and a run of 0.4.0 or earlier resumes and replays with <c>False</c>.
+/// Under <c>bf16-mixed</c>, all but Winograd's convolution stay fused, and round only their results.
 /// </para>
 /// </remarks>
 internal abstract class FusedOperator
 {
     [ThreadStatic]
-    private static Fusion current;
-
-    /// <summary>This thread's setting.</summary>
-    public static Fusion Current => current;
+    private static bool current;
 
     /// <summary>Whether this thread may fuse operators, also with LibTorch's own kernels for GPUs.</summary>
-    public static bool IsEnabled => current != Fusion.None;
+    public static bool IsEnabled => current;
 
     /// <summary>Changes this thread's setting until the result is disposed.</summary>
-    public static Scope Enable(Fusion fusion = Fusion.MixedBFloat16)
+    public static Scope Enable(bool isEnabled = true)
     {
         var scope = new Scope(current);
-        current = fusion;
+        current = isEnabled;
         return scope;
     }
 
@@ -46,7 +41,7 @@ internal abstract class FusedOperator
 
     /// <summary>Returns whether the operators are enabled, and this tensor belongs to a CPU's pass under autocast to bfloat16.</summary>
     public static bool AcceptsMixed(Tensor tensor) =>
-        current == Fusion.MixedBFloat16 && Autocast.Current is { Type: ScalarType.BFloat16 }
+        IsEnabled && Autocast.Current is { Type: ScalarType.BFloat16 }
         && tensor is { dtype: ScalarType.Float32 or ScalarType.BFloat16, device_type: DeviceType.CPU, NumberOfElements: > 0 };
 
     /// <summary>Returns the output, and adds to a list the tensors that the backward pass needs.</summary>
@@ -67,7 +62,7 @@ internal abstract class FusedOperator
     }
 
     /// <summary>The time during which the operators are enabled.</summary>
-    public readonly struct Scope(Fusion before) : IDisposable
+    public readonly struct Scope(bool before) : IDisposable
     {
         public void Dispose() => current = before;
     }
@@ -103,7 +98,7 @@ internal abstract class FusedOperator
             var call = (Call)ctx.get_data(nameof(Call));
             try
             {
-                if (is_grad_enabled()) throw new NotSupportedException("second derivatives need --resolved fused-operators=False");
+                if (is_grad_enabled()) throw new NotSupportedException("second derivatives need --unfused");
                 handedOver = call.Operator.Backward(grad_output, ctx.get_saved_variables());
             }
             catch (Exception error) when (error is ExternalException or NotSupportedException)

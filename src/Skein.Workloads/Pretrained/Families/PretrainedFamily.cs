@@ -36,9 +36,7 @@ internal sealed record PretrainedFamily(
     public bool IsUnused(string weight) => Regex.IsMatch(weight, UnusedWeights, RegexOptions.CultureInvariant);
 
     /// <summary>Returns the plan for tensor parallelism.</summary>
-    /// <param name="shape">The model.</param>
-    /// <param name="hasMlpRegion">See <see cref="FineTuning.FineTuningOptions.HasMlpRegion"/>.</param>
-    public static TensorParallelPlan Plan(GptConfiguration shape, bool hasMlpRegion = true)
+    public static TensorParallelPlan Plan(GptConfiguration shape)
     {
         List<TensorParallelRule> own =
         [
@@ -48,7 +46,7 @@ internal sealed record PretrainedFamily(
             new("mlp.gate", TensorParallelKind.Column),
             new("starts", TensorParallelKind.Positions),
         ];
-        if (shape.IsGated && hasMlpRegion) own.Add(new("mlp", TensorParallelKind.Region));
+        if (shape.IsGated) own.Add(new("mlp", TensorParallelKind.Region));
         return new([.. own.Select(static rule => rule with { Optional = true }), .. TensorParallelPlan.Transformer(shape.Heads).Rules]);
     }
 }
