@@ -1,5 +1,6 @@
 using Skein.Core.Runs;
 using Skein.Data;
+using Skein.Workloads;
 using Skein.Workloads.Tasks;
 
 namespace Skein.Jobs;

@@ -132,7 +132,7 @@ internal static class JobResolver
             options = options with { Resolved = ResolvedJob.OpenModel(job) };
             // A fold that learns the same on any team is sized for one worker, and lets its team divide the rows.
             bool hasStrategy = fold is null || job.WorldSize > 1;
-            options = options with { NeedsAllRows = hasStrategy && DataDivision.FindObstacle(job) is not null };
+            options = options with { NeedsAllRows = hasStrategy && !job.Strategy.DividesRows };
             options = options with { ReadResumedChecksum = () => job.Checkpoints.FindResumed(job.RunDirectory)?.Order?.Fingerprint };
             return Plan(PreparedJob.Of(job, DefaultRefit.Prepare(job, Pinned(options, job))));
         });

@@ -32,7 +32,7 @@ internal sealed record OptionalGroup(string? Obstacle)
         if (place is not { StoreHostedByLauncher: true, RedisStore: null }) return job;
 
         ValidatedJob together = JobResolver.Regroup(job, Formed);
-        string? objection = DataDivision.FindObstacle(together) ?? FindObjection(job.Spec, path);
+        string? objection = together.Strategy.WhyUndivided ?? FindObjection(job.Spec, path);
         string? obstacle = await ReadingVote.FindObstacleAsync(place, objection);
         return obstacle is null ? together : JobResolver.Regroup(job, new(obstacle));
     }

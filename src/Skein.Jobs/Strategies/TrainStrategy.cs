@@ -52,6 +52,12 @@ internal abstract class TrainStrategy(string name)
     public bool DividesRows => WhyUndivided is null;
 
     /// <summary>The reason why every worker needs all samples, and the remedy; null if it does not.</summary>
+    /// <remarks>
+    /// Under <c>ddp</c>, <c>sharded</c> and synchronous parameter servers, each worker trains on and scores an equal range of every split.
+    /// Under local SGD, synchronous gossip and compression, the rows are mixed once among the workers in the cache's folder, so the table
+    /// may be sorted. Pipelines, tensor parallelism, backup workers and asynchronous workers fetch each batch's rows from their owners.
+    /// With <c>--partition</c> or functions, every worker needs all rows.
+    /// </remarks>
     public virtual string? WhyUndivided => this switch
     {
         { Traits.HasGroup: false } => $"asynchronous workers of --strategy {Name} may train any sample: to divide it, use --strategy auto",

@@ -52,7 +52,7 @@ internal sealed class WorkerShare : IDisposable
     public static void NoteUndivided(Worker worker)
     {
         if (worker.Options.WorldSize == 1 || worker.Data is not { IsLarge: true, RowPartition: null }) return;
-        string? reason = DataDivision.FindObstacle(worker.Options);
+        string? reason = worker.Options.Strategy.WhyUndivided;
         if (worker.Data is TokenDataset && worker.Options.Data.Options.Group.Size > 1)
         {
             reason ??= "a sharded or cross-validated classifier cannot divide its texts: use --strategy ddp without --folds";

@@ -37,7 +37,7 @@ internal sealed class ShardOrthogonalizer(ProcessGroup group, IReadOnlyList<Shar
         ShardedMatrix[] matrices = ListMatricesOfAllRanks(updates);
         if (matrices.Length == 0) return;
         foreach (ShardedMatrix matrix in matrices) matrix.Local?.Shape = matrix.Shape;
-        bool isBatched = kernels.IsBatched(matrices[0].Unit.Shard.Flat);
+        bool isBatched = MuonKernels.IsBatched(matrices[0].Unit.Shard.Flat);
         MatrixStack[] stacks = MatrixStack.Group(matrices.Select(static matrix => matrix.Shape), group.WorldSize, isBatched);
         foreach (OwnedStack[] round in OwnedStack.Schedule(stacks, group.WorldSize)) RunRound(round, matrices, kernels);
     }
