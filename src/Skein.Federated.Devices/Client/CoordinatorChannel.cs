@@ -4,6 +4,7 @@ using System.Security.Authentication;
 using Grpc.Core;
 using Grpc.Net.Client;
 using Microsoft.Extensions.Logging;
+using Skein.Collectives.Files;
 using Skein.Core;
 
 namespace Skein.Federated.Devices;
@@ -163,9 +164,9 @@ internal sealed class CoordinatorChannel : IDisposable
     {
         try
         {
-            return File.ReadAllText(path);
+            return BoundedFile.ReadText(path, Array.MaxLength);
         }
-        catch (Exception error) when (error is IOException or UnauthorizedAccessException)
+        catch (Exception error) when (error is IOException or UnauthorizedAccessException or InvalidDataException)
         {
             throw new FederatedException($"the {what} cannot be read: {error.Message}", error);
         }

@@ -121,7 +121,7 @@ public sealed class FormatTests : TableTest
     {
         string[] rows =
             [.. Enumerable.Range(0, 9000).Select(static row => $$"""{"a": {{row}}, "b": "],\\\"{ {{row % 3}}\\"}"""), """{"c": [1]}"""];
-        string array = $"\uFEFF [\r\n{string.Join(",\n", rows).Replace(": ", ":\n ")}\n]\n";
+        string array = $"\uFEFF// An export.\n [\r\n{string.Join(",\n", rows).Replace(": ", ":\n ")}\n]\n";
         Assert.Equal(Dump(Write(string.Join('\n', rows), "t.jsonl")), Dump(Write(array, "t.json")));
     }
 

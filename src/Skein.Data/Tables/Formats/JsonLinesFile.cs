@@ -116,8 +116,19 @@ internal sealed partial class JsonLinesFile : FileReader
 
     private static bool HoldsArray(DataFile file, TableOptions options)
     {
-        using var blocks = new TextBlocks(file.Open(), file.Name, options.ToDecoding());
-        return blocks.Peek().TrimStart(" \t\r\n"u8) is [(byte)'[', ..];
+        using Stream stream = TextInput.Open(file.Open(), file.Name, options.ToDecoding()).OpenBytes();
+        Span<byte> start = stackalloc byte[4 << 10];
+        start = start[..stream.ReadAtLeast(start, start.Length, throwOnEndOfStream: false)];
+        try
+        {
+            var json = new Utf8JsonReader(start, isFinalBlock: false, new(Syntax));
+            // The reader of lines explains zero bytes.
+            return !start.Contains((byte)0) && json.Read() && json.TokenType == JsonTokenType.StartArray;
+        }
+        catch (JsonException)
+        {
+            return false;
+        }
     }
 
     private static bool MayHavePythonWords(ReadOnlySpan<byte> json) => json.IndexOf("NaN"u8) >= 0 || json.IndexOf("Infinity"u8) >= 0;
