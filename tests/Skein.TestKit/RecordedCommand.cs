@@ -13,12 +13,24 @@ public sealed record RecordedCommand(string Host, string Same, string Command, i
     // Another processor rounds differently.
     private const double Tolerance = 1e-4;
 
-    /// <summary>Returns the arguments that repeat the command.</summary>
-    public string[] Arguments() => Command.Split(" -- ", 2) is [var own, var program]
-        ? [.. own.Split(' '), "--json", "--", .. program.Split(' ')]
-        : [.. Command.Split(' '), "--json"];
+    // Training magnifies other rounding, such as that of another collective or of a fused operator.
+    private const double TrainingTolerance = 1e-3;
+
+    private static readonly string[] TrainingCommands = ["train", "tune", "replay", "federated server", "federated simulate"];
+
+    private bool Trains => Host is "program" or "device" or "published" || TrainingCommands.Any(start => Command.StartsWith($"{start} "));
+
+    /// <summary>Returns the arguments that repeat the command, without the flags that have been removed since.</summary>
+    public string[] Arguments()
+    {
+        string[] parts = Command.Split(" -- ", 2);
+        List<string> arguments = [.. parts[0].Split(' '), "--json"];
+        foreach (string flag in ReleaseChanges.RemovedFlags.Where(arguments.Contains)) arguments.RemoveRange(arguments.IndexOf(flag), 2);
+        return parts is [_, var program] ? [.. arguments, "--", .. program.Split(' ')] : [.. arguments];
+    }
 
     /// <summary>Lists each recorded field that this JSON lacks, has with another type, or must reproduce and does not.</summary>
+    /// <remarks>An epsilon must never be lower than it was, even if it is not among the fields to reproduce.</remarks>
     public IReadOnlyList<string> Differences(string json)
     {
         if (Output.ValueKind == JsonValueKind.Null) return [];
@@ -28,7 +40,11 @@ public sealed record RecordedCommand(string Host, string Same, string Command, i
         var differences = new List<string>();
         foreach ((string path, JsonElement then) in Flatten(Output, ""))
         {
-            if (Same == "*" || (path.Split('.', '[') is [_, var field, ..] && field != "" && Same.Split(' ').Contains(field)))
+            if (IsEpsilon(path, then) && HasFallen(then, now.GetValueOrDefault(path)))
+            {
+                differences.Add($"{path} was {then} and has fallen to {now.GetValueOrDefault(path)}");
+            }
+            else if (Same == "*" || (path.Split('.', '[') is [_, var field, ..] && field != "" && Same.Split(' ').Contains(field)))
             {
                 if (!now.TryGetValue(path, out JsonElement value)) differences.Add($"{path} is missing");
                 else if (!IsSame(then, value)) differences.Add($"{path} was {then} and is {value}");
@@ -48,15 +64,29 @@ public sealed record RecordedCommand(string Host, string Same, string Command, i
         return [.. differences.Distinct().Select(difference => $"{Command}: {difference}")];
     }
 
-    private static bool IsSame(JsonElement then, JsonElement now) => then.ValueKind == JsonValueKind.Null
+    private static bool IsEpsilon(string path, JsonElement value) =>
+        value.ValueKind == JsonValueKind.Number && path.Split('.')[^1].StartsWith("epsilon", StringComparison.OrdinalIgnoreCase);
+
+    // The accountant computes in double precision, and no training affects it.
+    private static bool HasFallen(JsonElement then, JsonElement now) =>
+        now.ValueKind != JsonValueKind.Number || now.GetDouble() < then.GetDouble() * (1 - 1e-9);
+
+    private bool IsSame(JsonElement then, JsonElement now) => then.ValueKind == JsonValueKind.Null
         || (then.ValueKind == now.ValueKind && then.ValueKind switch
         {
-            JsonValueKind.Number => Math.Abs(then.GetDouble() - now.GetDouble()) <= Tolerance * Math.Abs(then.GetDouble()),
+            JsonValueKind.Number => IsClose(then, now),
             JsonValueKind.Array => then.GetArrayLength() == now.GetArrayLength(),
             // Paths differ from run to run, and sentences may be reworded.
             JsonValueKind.String => then.GetString() is { } text && (IsPathOrSentence(text) || text == now.GetString()),
             _ => true,
         });
+
+    private bool IsClose(JsonElement then, JsonElement now)
+    {
+        if (then.TryGetInt64(out long count) && now.TryGetInt64(out long other)) return count == other;
+        double tolerance = Trains ? TrainingTolerance : Tolerance;
+        return Math.Abs(then.GetDouble() - now.GetDouble()) <= tolerance * Math.Abs(then.GetDouble());
+    }
 
     private static bool IsPathOrSentence(string text) => text.Contains('/') || (text.Contains(' ') && text.Any(char.IsLetter));
 

@@ -1,6 +1,7 @@
 using System.Formats.Tar;
 using System.IO.Compression;
 using System.Text.Json;
+using System.Text.Json.Nodes;
 using System.Text.RegularExpressions;
 
 namespace Skein.TestKit;
@@ -36,9 +37,12 @@ public sealed partial class ReleaseScenario : IDisposable
     public IReadOnlyList<RecordedCommand> Commands { get; }
 
     /// <summary>Returns the names of all releases' scenarios that have a command for this <see cref="RecordedCommand.Host"/>.</summary>
-    public static IEnumerable<string> With(string host) => Directory.GetDirectories(Root)
+    public static IEnumerable<string> With(string host) => With(command => command.Host == host);
+
+    /// <summary>Returns the names of all releases' scenarios that have such a command.</summary>
+    public static IEnumerable<string> With(Func<RecordedCommand, bool> isWanted) => Directory.GetDirectories(Root)
         .SelectMany(static release => Directory.GetFiles(release, "*.jsonl"))
-        .Where(path => Transcript(path).Any(command => command.Host == host))
+        .Where(path => Transcript(path).Any(isWanted))
         .Select(static path => Path.ChangeExtension(Path.GetRelativePath(Root, path), null).Replace('\\', '/'))
         .Order(StringComparer.Ordinal);
 
@@ -48,6 +52,15 @@ public sealed partial class ReleaseScenario : IDisposable
     /// <summary>Lists how the status files that the commands have left differ from the release's.</summary>
     public IEnumerable<string> CompareStatus() =>
         For("status").SelectMany(status => status.Differences(File.ReadAllText(PathOf(status.Command))));
+
+    /// <summary>Returns the epsilon after each round of the coordinator's ledger; none for a training without privacy.</summary>
+    public double[] ReadEpsilons()
+    {
+        string ledger = PathOf("server/ledger.jsonl");
+        if (!File.Exists(ledger)) return [];
+        IEnumerable<JsonNode?> spent = File.ReadLines(ledger).Select(static line => JsonNode.Parse(line)!["privacy"]);
+        return [.. spent.OfType<JsonNode>().Select(static round => (double)round["epsilon"]!)];
+    }
 
     /// <summary>Returns the path of an unpacked file.</summary>
     public string PathOf(string path) => Path.Combine(Folder, path);

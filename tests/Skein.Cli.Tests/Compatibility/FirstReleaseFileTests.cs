@@ -160,6 +160,43 @@ public sealed class FirstReleaseFileTests : IDisposable
             strategy.State(model).Single(part => part.Name == $"strategy.compression.residual.{name}").Value.data<float>().ToArray();
     });
 
+    // The release saved each method's state after 10 steps, took two more, and printed the first weights.
+    [Theory]
+    [InlineData("topk:0.25")]
+    [InlineData("randomk:0.25")]
+    [InlineData("powersgd:2")]
+    [InlineData("int8")]
+    [InlineData("signsgd")]
+    [InlineData("qsgd:4")]
+    [InlineData("bf16")]
+    public void Training_continues_from_compression_state_as_it_did_in_the_release(string method) =>
+        Ranks.Run(2, TransportKind.Tcp, group =>
+        {
+            string saved = $"{Stored}/compression/{method.Split(':')[0]}";
+            using var model = nn.Sequential(nn.Linear(16, 16), nn.Tanh(), nn.Linear(16, 16));
+            using var optimizer = optim.SGD(model.parameters(), 0.5);
+            var compression = new CompressionOptions { Rules = CompressionRules.Parse(method) };
+            using var strategy = new DataParallel(group, new DataParallelOptions { Compression = compression });
+            strategy.Attach(model);
+            model.load($"{saved}.dat");
+            using FileStream state = File.OpenRead($"{saved}-{group.Rank}.bin");
+            strategy.LoadCompression(state);
+
+            for (int step = 10; step < 12; step++)
+            {
+                using var scope = NewDisposeScope();
+                Tensor features = (arange(128, float32).reshape(8, 16) * (1 + step + (0.37 * group.Rank))).sin();
+                optimizer.zero_grad();
+                nn.functional.mse_loss(model.call(features), features.flip(1)).backward();
+                strategy.Step(optimizer);
+            }
+
+            string line = File.ReadLines($"{Stored}/compression/continued.txt").Single(printed => printed.StartsWith($"{method} "));
+            float[] released = Array.ConvertAll(line.Split(' ')[1..], float.Parse);
+            IEnumerable<float> weights = model.parameters().First().data<float>().Take(released.Length);
+            Assert.Equal(released, weights, static (then, now) => Math.Abs(then - now) < 1e-5);
+        });
+
     [Theory]
     [InlineData("topk:0.1")]
     [InlineData("int8")]

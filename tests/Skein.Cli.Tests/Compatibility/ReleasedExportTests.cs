@@ -18,6 +18,7 @@ public sealed class ReleasedExportTests
     [InlineData("d7e8ddf9/large-table")]
     [InlineData("d7e8ddf9/refit")]
     [InlineData("347dc2e8/awkward-cells")]
+    [InlineData("583eea65/floor")]
     public void A_regressor_predicts_the_released_numbers(string name)
     {
         using var files = new ReleaseScenario(name);
@@ -31,6 +32,7 @@ public sealed class ReleasedExportTests
     [InlineData("d7e8ddf9/small-table")]
     [InlineData("347dc2e8/small-table")]
     [InlineData("de4c4759/small-table")]
+    [InlineData("583eea65/calibration")]
     public void A_classifier_predicts_the_released_labels_and_probabilities(string name)
     {
         using var files = new ReleaseScenario(name);

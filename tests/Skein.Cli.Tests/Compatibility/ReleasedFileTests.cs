@@ -91,6 +91,18 @@ public sealed class ReleasedFileTests : IDisposable
         Assert.Equal(differences, recorded.Differences(now).Count);
     }
 
+    [Theory]
+    [InlineData("""{"epsilon":3.1,"loss":0.5004,"steps":2000}""", 0)]
+    [InlineData("""{"epsilon":2.9999,"loss":0.5,"steps":2000}""", 1)]
+    [InlineData("""{"epsilon":null,"loss":0.5,"steps":2000}""", 1)]
+    [InlineData("""{"epsilon":3,"loss":0.501,"steps":2001}""", 2)]
+    public void A_training_may_round_otherwise_but_keeps_its_counts_and_its_epsilon(string now, int differences)
+    {
+        var recorded = new RecordedCommand(
+            "test", "loss steps", "train digits", 0, JsonElement.Parse("""{"epsilon":3,"loss":0.5,"steps":2000}"""));
+        Assert.Equal(differences, recorded.Differences(now).Count);
+    }
+
     // Later releases may add columns.
     internal static void AssertSamePredictions(string expected, IEnumerable<string> predicted)
     {

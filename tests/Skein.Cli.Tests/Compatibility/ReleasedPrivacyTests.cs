@@ -13,7 +13,13 @@ public sealed class ReleasedPrivacyTests
     {
         using var files = new ReleaseScenario("83a15663/private-sites");
         var privacy = new PrivacySettings { Scope = PrivacyScope.Samples, DeviceSamples = 150, NoiseMultiplier = 2 };
+        double[] spent = files.ReadEpsilons();
+
         await AssertContinuesAsync(files, job => job with { Rounds = 4, Privacy = privacy });
+
+        double[] epsilons = files.ReadEpsilons();
+        Assert.Equal(spent, epsilons[..^2]);
+        Assert.Equal(epsilons.Distinct().Order(), epsilons);
     }
 
     [Fact]

@@ -57,6 +57,7 @@ public sealed class ReleasedRunTests
         using var scenario = new ReleaseScenario(name);
         Dictionary<string, string[]> sent = Directory.GetFiles(scenario.Folder, "sent.jsonl", SearchOption.AllDirectories)
             .ToDictionary(static path => path, File.ReadAllLines);
+        double[] spent = scenario.ReadEpsilons();
         RecordedCommand coordinate = scenario.For("coordinator").Single();
         await using SkeinProcess coordinator = Start(scenario, coordinate);
         string address = $"https://{await coordinator.AddressAsync()}";
@@ -80,6 +81,9 @@ public sealed class ReleasedRunTests
         }
 
         foreach ((string path, string[] released) in sent) AssertContinued(released, File.ReadAllLines(path));
+        double[] epsilons = scenario.ReadEpsilons();
+        Assert.Equal(spent, epsilons.Take(spent.Length));
+        Assert.Equal(epsilons.Distinct().Order(), epsilons);
     }
 
     // A site's log of sent messages only grows, and its new lines have the released fields.

@@ -1,0 +1,66 @@
+using System.Text.Json;
+using Skein.TestKit;
+
+namespace Skein.Cli.Tests.Compatibility;
+
+/// <summary>A half-trained run of any release resumes on the rows that it began with, and with the same features.</summary>
+[Trait("Tier", "Full")]
+public sealed class ReleasedRowTests : IDisposable
+{
+    private readonly string before = Environment.CurrentDirectory;
+    private ReleaseScenario? scenario;
+
+    public static TheoryData<string> Scenarios => [.. ResumedRows.Scenarios];
+
+    public void Dispose()
+    {
+        Environment.CurrentDirectory = before;
+        scenario?.Dispose();
+    }
+
+    [Theory]
+    [MemberData(nameof(Scenarios))]
+    public async Task A_resumed_run_trains_on_its_released_rows_and_on_no_held_out_one(string name)
+    {
+        ObservedRows[] observed = await ResumedRows.ObserveAsync(name, Enter(name));
+
+        ReleasedRows[] now = Array.ConvertAll(observed, ReleasedRows.Of);
+        if (!File.Exists(PathOfRows(name))) OfferToFreeze(name, now);
+        ReleasedRows[] released = ReadReleasedRows(name);
+        Assert.Equal(released.Length, observed.Length);
+        Assert.All(released.Zip(observed), static fit => fit.First.AssertSame(fit.Second));
+    }
+
+    // Today's rules split these otherwise, and neither scales its features by the training rows.
+    [Theory]
+    [InlineData("e6fa931b/detection", "squares --task detection --image-size 32")]
+    [InlineData("347dc2e8/streamed-images", "shards")]
+    [InlineData("347dc2e8/fine-tuning-on-texts", "texts --model llama2 --context 32")]
+    [InlineData("e6fa931b/trees", "claims.csv --target cost --column note:text --model trees --seed 1")]
+    [InlineData("e6fa931b/recommendation", "purchases.csv --task recommend --user-column user --item-column item --target count --seed 1")]
+    public async Task A_new_run_on_the_same_files_is_seen_to_train_on_held_out_rows(string name, string job)
+    {
+        Enter(name);
+        ObservedRows observed = await ResumedRows.ObserveAsync($"train {job} --run-dir new-run".Split(' '));
+        Assert.NotEqual(0, ReadReleasedRows(name).Single().CountLeaks(observed));
+    }
+
+    private static string PathOfRows(string name) => Path.Combine(ReleaseScenario.Root, $"{name}.rows.json");
+
+    private static ReleasedRows[] ReadReleasedRows(string name) =>
+        JsonSerializer.Deserialize<ReleasedRows[]>(File.ReadAllText(PathOfRows(name)), ReleasedRows.Json)!;
+
+    private static void OfferToFreeze(string name, ReleasedRows[] rows)
+    {
+        string file = Path.Combine(AppContext.BaseDirectory, Path.GetFileName(PathOfRows(name)));
+        File.WriteAllText(file, JsonSerializer.Serialize(rows, ReleasedRows.Json) + "\n");
+        Assert.Fail($"{PathOfRows(name)} is missing: if this checkout is that release, copy {file} there");
+    }
+
+    private ReleaseScenario Enter(string name)
+    {
+        scenario = new ReleaseScenario(name);
+        Environment.CurrentDirectory = scenario.Folder;
+        return scenario;
+    }
+}
