@@ -25,11 +25,8 @@ internal static class FashionMnist
         new(Epochs: 1, BatchSize: 384, Optimizer: "muon", LearningRate: 0.018, WarmupSteps: 5), Recipe.TaperedTrapezoid, Patience: null);
 
     // Orthogonalizing its wide layers takes as long as 3,000 images do, so Muon pays only with few, large steps.
-    private static readonly Recipe MlpRecipe = CnnRecipe with
-    {
-        Settings = CnnRecipe.Settings with { BatchSize = 1536, LearningRate = 0.016 },
-        SmallestBatch = 768,
-    };
+    private static readonly Recipe MlpRecipe =
+        CnnRecipe with { Settings = CnnRecipe.Settings with { BatchSize = 1536, LearningRate = 0.016 } };
 
     internal static Workload Workload { get; } = new()
     {

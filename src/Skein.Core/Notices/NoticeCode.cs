@@ -144,7 +144,7 @@ internal enum NoticeCode
 
     /// <summary>
     /// An option works differently than you might expect. It has no effect, is replaced by another option, is inherited from the initial
-    /// model, or changes another default. For example, <c>--learning-rate</c> can select the <see href="recipes.md">classic recipe</see>.
+    /// model, or changes another default. For example, <c>--sparsity</c> can select the <see href="recipes.md">classic recipe</see>.
     /// The message names any option to add or remove. The note also appears when the balancing of slow workers has stopped for lack of disk
     /// space.
     /// </summary>

@@ -58,7 +58,7 @@ internal static class OutcomeChecks
     /// <summary>Returns the remedy for a loss that has grown or become NaN.</summary>
     public static string AdviseOnInstability(RunRecord run)
     {
-        string remedy = $"lower the learning rate{(run.Methods.HasMuon ? " and pass --optimizer muon" : "")}, or clip gradients";
+        string remedy = "lower the learning rate, or clip gradients";
         return run.Methods.AdviseOnLossyMethods() is { } lossy ? $"{remedy}; {Otherwise} {lossy}" : remedy;
     }
 }

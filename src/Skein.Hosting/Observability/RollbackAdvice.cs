@@ -71,11 +71,8 @@ internal static class RollbackAdvice
         return string.Join(' ', words.Select(static word => ShellWord.Quote(word)));
     }
 
-    private static string DescribeLowerRate(RunRecord run)
-    {
-        string options = run.Methods.HasMuon ? "--optimizer muon --learning-rate" : "--learning-rate";
-        return HalveRate(run) is { } rate ? $"add {options} {rate} to halve the rate" : $"add {options} to lower the rate";
-    }
+    private static string DescribeLowerRate(RunRecord run) =>
+        HalveRate(run) is { } rate ? $"add --learning-rate {rate} to halve the rate" : "add --learning-rate to lower the rate";
 
     private static string? HalveRate(RunRecord run) =>
         run.Configuration.Number("learning_rate") is { } rate ? FormattableString.Invariant($"{rate / 2:g3}") : null;

@@ -20,9 +20,6 @@ internal sealed class RunMethods(JsonElement configuration)
         ? rules
         : null;
 
-    /// <summary>Whether a job trains with Muon, which <c>--learning-rate</c> alone would replace in a new run.</summary>
-    public bool HasMuon => configuration.Text("optimizer") == "muon";
-
     private bool HasLossyChoice { get; init; }
 
     private JsonElement Servers => configuration.Object("servers");

@@ -178,7 +178,10 @@ public abstract record FederatedJob
     /// <summary>The recipe that <see cref="Follow"/> has chosen; null for the classic one.</summary>
     internal SizedRecipe? Sized { get; private init; }
 
-    private FederationDefaults Defaults { get; init; } = FederationDefaults.Usual;
+    /// <summary>The <see cref="LearningRate"/> if it is that of the server's optimizer; otherwise null.</summary>
+    internal double? ServerRate => Sized is { StepsOnServer: true } ? LearningRate : null;
+
+    internal FederationDefaults Defaults { get; init; } = FederationDefaults.Usual;
 
     /// <summary>Runs the job to its end, and writes the run directory.</summary>
     /// <exception cref="UsageException">A setting or the data is invalid. No file has changed.</exception>
@@ -231,6 +234,7 @@ public abstract record FederatedJob
         // A detector ends with one layer for boxes and one for classes.
         int headLayers = job.Schema is { HasBoxes: true } ? 2 : 1;
         var defaults = FederationDefaults.Choose(following.OpenFederation(), job.givenStrategy, usual, headLayers);
+        if (following.ServerRate is { } rate) defaults = defaults with { Parameter = rate };
         return following with { Defaults = defaults };
     });
 

@@ -55,17 +55,17 @@ public sealed partial record JobSpec
     /// <summary>Learning rate after warm-up.</summary>
     [JobOption(
         HelpGroup.Common, Effect.Training, "--learning-rate", "LR",
-        "Peak learning rate of a network, reached after the warm-up. If the model's default optimizer is Muon, this option selects the "
-        + "classic recipe with AdamW or SGD, unless you also pass --optimizer muon. For trees, use --tree-option learning_rate=R "
+        "Peak learning rate of a network, reached after the warm-up. For trees, use --tree-option learning_rate=R "
         + "[default: chosen for the model, and printed in the run's plan. If --optimizer names another kind than the model's: 0.001 for "
         + "adam and adamw, 0.005 or three times adamw's rate for muon, and otherwise 0.01]", Above = 0, AtMost = 1e30, For = Strategies.All,
-        FederatedHelp = "Learning rate of local training [default: set by the model and the optimizer]")]
+        FederatedHelp = "Learning rate of local training, or of the server in the recipes whose clients send one gradient [default: set by "
+        + "the model and the optimizer]")]
     public double? LearningRate { get; init; }
 
     /// <summary>Optimizer: sgd, momentum, adam, adamw or muon.</summary>
     [JobOption(
         HelpGroup.Common, Effect.Training, "--optimizer", "O",
-        "Optimizer: sgd, momentum, adam, adamw or muon [default: chosen for the model; not muon if --learning-rate is set]",
+        "Optimizer: sgd, momentum, adam, adamw or muon [default: chosen for the model]",
         Choices = ["sgd", "momentum", "adam", "adamw", "muon"], For = Strategies.All,
         FederatedHelp = "Optimizer of local training, restarted in each round: sgd, momentum, adam, adamw, or muon for an object detector "
         + "[default: sgd; adam for a table; adamw for BERT and images; muon for an object detector]")]

@@ -161,15 +161,7 @@ public sealed record JobTuner
     {
         if (jobs.Any(static job => job.Network is null)) return jobs.All(job => job.Task == first.Task) ? first.Resolved.Format() : null;
         // A searched option must not select the recipe of the other trials, or of the run with the defaults.
-        JobSpec unsearched = first.Spec with
-        {
-            Optimizer = shared.Optimizer,
-            LearningRate = shared.LearningRate,
-            LrSchedule = shared.LrSchedule,
-            WarmupSteps = shared.WarmupSteps,
-            Epochs = shared.Epochs,
-            BatchSize = shared.BatchSize,
-        };
+        JobSpec unsearched = first.Spec with { Optimizer = shared.Optimizer, Epochs = shared.Epochs, BatchSize = shared.BatchSize };
         return StoredRecipe.Format(first with { Spec = unsearched });
     }
 

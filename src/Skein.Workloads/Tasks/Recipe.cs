@@ -38,9 +38,6 @@ internal sealed record Recipe(Hyperparameters Settings, Func<long, long, double>
     /// <summary>The most <c>--epochs</c> for which jobs prefer this recipe; null for any number.</summary>
     public int? MaxEpochs { get; init; }
 
-    /// <summary>The smallest <c>--batch-size</c> for which jobs prefer this recipe; null for any size.</summary>
-    public int? SmallestBatch { get; init; }
-
     /// <summary>Creates the model with initial weights that suit this recipe, deferred if the argument says so; or null.</summary>
     public Func<bool, nn.Module<Tensor, Tensor>>? CreateModel { get; init; }
 

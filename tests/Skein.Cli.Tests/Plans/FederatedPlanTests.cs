@@ -56,10 +56,34 @@ public sealed class FederatedPlanTests : IDisposable
     [Fact]
     public async Task An_option_of_the_classic_recipe_selects_it_with_a_warning()
     {
-        TrainSummary run = (await (CreateFleet(devices: 20) with { Rounds = 1, LearningRate = 0.01 }).RunAsync()).Summary;
+        TrainSummary run = (await (CreateFleet(devices: 20) with { Rounds = 1, LocalEpochs = 3 }).RunAsync()).Summary;
 
-        Assert.Equal(("adam", 0.01, "fedavg"), (run.TrainingPlan!.Optimizer, run.TrainingPlan.LearningRate, run.TrainingPlan.Strategy));
-        Assert.Contains("without LearningRate", Assert.Single(run.Notices, static notice => notice.Code == "small-devices").Text);
+        Assert.Equal(("adam", 3, "fedavg"), (run.TrainingPlan!.Optimizer, run.TrainingPlan.Epochs, run.TrainingPlan.Strategy));
+        Assert.Contains("without LocalEpochs", Assert.Single(run.Notices, static notice => notice.Code == "small-devices").Text);
+    }
+
+    [Fact]
+    public async Task A_learning_rate_alone_is_that_of_the_server_of_small_devices()
+    {
+        SimulationJob job = CreateFleet(devices: 20) with { Rounds = 2 };
+
+        TrainSummary ofRate = (await (job with { LearningRate = 0.003 }).RunAsync()).Summary;
+
+        TrainSummary ofStrategy = (await (job with { Strategy = "fedadam:0.003" }).RunAsync()).Summary;
+        Assert.Equal(("sgd", "fedadam:0.003"), (ofRate.TrainingPlan!.Optimizer, ofRate.TrainingPlan.Strategy));
+        Assert.Equal(ofStrategy.ParameterChecksum, ofRate.ParameterChecksum);
+    }
+
+    [Fact]
+    public async Task A_learning_rate_alone_keeps_the_recipe_of_private_samples()
+    {
+        SimulationJob job = CreateSampledFleet(PrivacyScope.Samples) with { Rounds = 1 };
+        TrainingPlan usual = (await job.RunAsync()).Summary.TrainingPlan!;
+
+        TrainingPlan plan = (await (job with { LearningRate = 0.003 }).RunAsync()).Summary.TrainingPlan!;
+
+        Assert.Equal((usual.Optimizer, usual.BatchSize, usual.Epochs), (plan.Optimizer, plan.BatchSize, plan.Epochs));
+        Assert.Equal(0.003, plan.LearningRate);
     }
 
     [Fact]

@@ -18,7 +18,7 @@ public sealed class PlanGridTests : IDisposable
     {
         string manual = File.ReadAllText(Repository.PathOf("docs/reference/recipes.md"));
 
-        Assert.All(ReleasedRecipes.ClassicOptions, option => Assert.Contains($"`{option}`", manual));
+        Assert.All(MuonObstacles.Options, option => Assert.Contains($"`{option}`", manual));
     }
 
     [Fact]
@@ -40,19 +40,13 @@ public sealed class PlanGridTests : IDisposable
         });
 
     [Fact]
-    public void A_value_of_the_plan_leaves_it_unchanged_as_an_option_or_else_a_note_names_Muon() =>
+    public void A_value_of_the_plan_leaves_it_unchanged_as_an_option() =>
         Assert.All(PlanGrid.List(folder), static usual =>
         {
             foreach ((string option, object? value) in ListValues(usual.Plan).Where(static pair => pair.Value is not null))
             {
                 JobSpec given = usual.Spec.With(option, Convert.ToString(value, CultureInfo.InvariantCulture)!);
                 PreparedJob job = (usual with { Spec = JobResolver.Validate(given, worldSize: 5).Spec }).WithSize(usual.Workload.Size);
-                if (usual.Plan.Optimizer == "muon" && option is "--learning-rate" or "--warmup-steps")
-                {
-                    MessageAssert.Names($"{job.Plan.Optimizer}…{option}…--optimizer muon", Assert.Single(PlanNotices.List(job)).Text);
-                    job = (usual with { Spec = given with { Optimizer = "muon" } }).WithSize(usual.Workload.Size);
-                }
-
                 Assert.Equal(ListValues(usual.Plan), ListValues(job.Plan));
             }
         });

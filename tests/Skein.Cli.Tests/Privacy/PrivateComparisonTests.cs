@@ -20,7 +20,7 @@ public sealed class PrivateComparisonTests : IDisposable
     public async Task A_site_compares_without_test_data_whether_or_not_the_run_has_a_score(int declaredSamples)
     {
         CoordinatorJob job = PatientTable.Coordinate(sites: 1) with { Rounds = 1 };
-        job = job with { Privacy = job.Privacy with { DeviceSamples = declaredSamples } };
+        job = job with { Optimizer = "adam", Privacy = job.Privacy with { DeviceSamples = declaredSamples } };
 
         (TrainSummary summary, DeviceResult[] sites) =
             await federation.RunAsync(job, _ => federation.Device("site", PatientTable.Write(federation, 0, 2000)) with { Compare = true });
@@ -116,7 +116,7 @@ public sealed class PrivateComparisonTests : IDisposable
     {
         // Either run learns from the larger sites, but the coordinator warns that a single row at each site drowns.
         CoordinatorJob job = PatientTable.Coordinate(sites: 3) with { Rounds = 5, BatchSize = declaredSamples, LearningRate = 0.1 };
-        job = job with { Privacy = job.Privacy with { DeviceSamples = declaredSamples, NoiseMultiplier = 0.2 } };
+        job = job with { Optimizer = "adam", Privacy = job.Privacy with { DeviceSamples = declaredSamples, NoiseMultiplier = 0.2 } };
 
         (_, DeviceResult[] sites) = await federation.RunAsync(job, number => federation.Device(
             $"{number}", PatientTable.Write(federation, 2000 * number, number == 0 ? 300 : 2000, isInverted: number == 0)));

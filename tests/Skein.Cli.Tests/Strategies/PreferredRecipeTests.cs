@@ -20,11 +20,11 @@ public sealed class PreferredRecipeTests : IDisposable
     [InlineData("batch-size 6000", "muon", 0.018, 6000, 3)]
     [InlineData("optimizer muon learning-rate 0.1", "muon", 0.1, 384, 1)]
     [InlineData("model mlp", "muon", 0.016, 1536, 1)]
-    [InlineData("model mlp batch-size 96", "momentum", 0.04, 96, 3)]
+    [InlineData("model mlp batch-size 96", "muon", 0.004, 96, 1)]
     [InlineData("model mlp resolved defaults=released", "momentum", 0.04, 96, 3)]
-    [InlineData("learning-rate 0.1", "momentum", 0.1, 96, 3)]
-    [InlineData("warmup-steps 400", "momentum", 0.04, 96, 3)]
-    [InlineData("lr-schedule cosine decay-steps 1875", "momentum", 0.04, 96, 3)]
+    [InlineData("learning-rate 0.1", "muon", 0.1, 384, 1)]
+    [InlineData("warmup-steps 40", "muon", 0.018, 384, 1)]
+    [InlineData("lr-schedule cosine decay-steps 1875", "muon", 0.018, 384, 1)]
     [InlineData("optimizer muon lr-schedule cosine", "muon", 0.018, 384, 1)]
     [InlineData("optimizer momentum", "momentum", 0.04, 96, 3)]
     [InlineData("optimizer adamw", "adamw", 0.001, 96, 3)]
@@ -103,10 +103,34 @@ public sealed class PreferredRecipeTests : IDisposable
     }
 
     [Theory]
-    [InlineData("", "use --optimizer muon with a --learning-rate below 0.018, such as 0.006")]
-    [InlineData("learning-rate 0.1", "use a --learning-rate below 0.1, such as 0.033")]
-    public void Advice_on_the_rate_keeps_the_optimizer(string options, string advice) =>
+    [InlineData("", "use a --learning-rate below 0.018, such as 0.006")]
+    [InlineData("learning-rate 0.1", "use a --learning-rate below 0.1, such as 0.018")]
+    public void Advice_names_a_lower_rate(string options, string advice) =>
         Assert.Equal(advice, PlanNotices.AdviseLowerRate(Resolve("fashion-mnist", options)));
+
+    [Theory]
+    [InlineData("learning-rate 0.0003", true)]
+    [InlineData("learning-rate 0.003", false)]
+    [InlineData("learning-rate 0.0003 optimizer muon", false)]
+    [InlineData("learning-rate 0.0003 optimizer adamw", false)]
+    public void A_rate_far_below_that_of_a_default_Muon_is_named(string options, bool isNamed)
+    {
+        IEnumerable<string> texts = PlanNotices.List(Resolve("fashion-mnist", options)).Select(static notice => notice.Text);
+
+        Assert.Equal(isNamed, texts.Any(static text => text.Contains("tuned for 0.018", StringComparison.Ordinal)));
+    }
+
+    [Fact]
+    public void A_run_that_a_rate_gave_the_classic_recipe_repeats_and_resumes_with_it()
+    {
+        string stored = Resolve("fashion-mnist", "optimizer momentum").Resolved.Format();
+        var job = new JobSpec { Workload = "fashion-mnist", LearningRate = 0.1 };
+        ValidatedJob resumed = JobResolver.Validate(job, worldSize: 1) with { Resumed = new(stored, Step: 5, RowChecksum: null) };
+
+        TrainingPlan[] plans = [Planned.Resolve(job with { Resolved = stored }).Plan, JobResolver.PrepareData(resumed).Plan];
+
+        Assert.All(plans, static plan => Assert.Equal(("momentum", 0.1, 96), (plan.Optimizer, plan.LearningRate, plan.BatchSize)));
+    }
 
     [Fact]
     public void A_copy_of_a_built_in_workload_keeps_its_own_defaults()

@@ -39,10 +39,10 @@ public sealed class ImageRecipeTests : IDisposable
     [Theory]
     [Trait("Tier", "Full")]
     [InlineData(null, 96)]
-    [InlineData(0.002, 48, Traits = ["Duration", "Long"])]
-    public async Task A_folder_trains_with_muon_unless_the_rate_is_set_and_resumes_on_two_workers(double? rate, int batch)
+    [InlineData("adamw", 48, Traits = ["Duration", "Long"])]
+    public async Task A_folder_trains_with_muon_by_default_and_resumes_on_two_workers(string? optimizer, int batch)
     {
-        var job = new JobSpec { Workload = WriteStripes(), LearningRate = rate, Epochs = 4, Seed = 1 };
+        var job = new JobSpec { Workload = WriteStripes(), Optimizer = optimizer, Epochs = 4, Seed = 1 };
         TrainSummary whole = (await new JobRunner().RunAsync(job with { RunDirectory = Path.Combine(folder, "whole") })).Summary!;
         job = job with { RunDirectory = Path.Combine(folder, "paused") };
         await new JobRunner().RunAsync(job with { PauseAt = 0.5 });

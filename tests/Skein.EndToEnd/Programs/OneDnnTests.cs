@@ -39,7 +39,7 @@ public sealed class OneDnnTests(TrainingRuns runs) : IDisposable
     private SkeinProcess Start(string? setting) => SkeinProcess.Start(
         [("SKEIN_ONEDNN", setting), ("ONEDNN_VERBOSE", "profile_exec")],
         "train", "language-model", "--text", runs.Text, "--context", "8", "--batch-size", "12", "--max-steps", "5",
-        "--learning-rate", "0.01", "--json", "--run-dir", Path.Combine(folder, setting ?? "default"));
+        "--optimizer", "adamw", "--learning-rate", "0.01", "--json", "--run-dir", Path.Combine(folder, setting ?? "default"));
 
     private async Task<(double[] Losses, int Products)> TrainAsync(string? setting)
     {

@@ -19,8 +19,12 @@ public sealed class TrainingRuns : IDisposable
 
     // Its steps are dear, and digits have the fifty. Twelve samples divide by every number of data-parallel workers that is tried, but not
     // into five micro-batches.
+    // Every strategy runs AdamW, which also does not magnify rounding errors as Muon does.
     private static readonly string[] TenOfLanguage =
-        ["language-model", "--context", $"{Context}", "--batch-size", "12", "--max-steps", "10", "--learning-rate", "0.01"];
+    [
+        "language-model", "--context", $"{Context}", "--batch-size", "12", "--max-steps", "10", "--optimizer", "adamw",
+        "--learning-rate", "0.01",
+    ];
 
     // These have a store that outlives rank 0.
     private static readonly string[] NeedingALauncher = ["push", "federated", "--elastic", "--chaos"];

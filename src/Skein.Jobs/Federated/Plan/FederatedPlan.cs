@@ -10,17 +10,18 @@ internal static class FederatedPlan
     public static TrainingPlan Build(FederatedJob job, FederatedTask task)
     {
         var size = new JobSize((long)Math.Ceiling(job.Size.Samples ?? 0));
-        JobSpec ofClient = job.Spec with { Epochs = job.LocalEpochs };
+        JobSpec ofClient = job.Spec with { Epochs = job.LocalEpochs, LearningRate = job.ServerRate is null ? job.LearningRate : null };
         TrainingPlan local = PlanBuilder.Build(ClientRecipe.Choose(job, task), size, ofClient, new PlanLayout(DataWorkers: 1));
 
         FederationDefaults usual = FederationDefaults.FindUsual(job, task);
+        bool isStrategyGiven = job.GivenStrategy is not null || job.ServerRate is not null;
         var sources = new OrderedDictionary<string, string>(local.Sources)
         {
             ["rounds"] = PlanBuilder.NameSource(job.Spec.Rounds is not null, job.Rounds == usual.Rounds),
-            ["strategy"] = PlanBuilder.NameSource(job.GivenStrategy is not null, job.Strategy == usual.Strategy),
+            ["strategy"] = PlanBuilder.NameSource(isStrategyGiven, job.Strategy == usual.Strategy),
         };
         if (job.Sized is { } sized) sources["optimizer"] = $"{sized.Reason}, with the model {task.Model}";
-        // Any of these options would replace a sized recipe by the classic one.
+        // --optimizer would replace a sized recipe by the classic one.
         string[] arguments = job.Sized is null ? PlanArguments.ListForClients(local, job.Spec) : [];
         return local with { Rounds = job.Rounds, Strategy = job.StrategyWithParameter, Sources = sources, Arguments = arguments };
     }

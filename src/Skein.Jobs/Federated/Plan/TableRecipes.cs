@@ -70,7 +70,8 @@ internal static class TableRecipes
         string strategy = isLinear ? LinearStrategy : NetworkStrategy;
         var defaults = new FederationDefaults(ChooseRounds(job.Privacy), strategy, AdjustRate(job, rate));
         string assumption = job.Size.Samples is null ? " (assumed without --device-samples)" : "";
-        return new(model, local, defaults, isPrivate ? "the private recipe" : $"the recipe for small devices{assumption}");
+        string reason = isPrivate ? "the private recipe" : $"the recipe for small devices{assumption}";
+        return new(model, local, defaults, reason) { StepsOnServer = true };
     }
 
     /// <summary>DP-SGD with large batches. The less noise there is, the further its steps may lead in all.</summary>

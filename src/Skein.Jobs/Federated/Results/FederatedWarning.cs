@@ -75,7 +75,8 @@ internal static class FederatedWarning
         }
 
         if (defaults is not null) return defaults;
-        if (isUnstable && !job.GrowsTrees) return $"use a --learning-rate below {run.TrainingPlan?.LearningRate:G6}";
+        double? rate = job.Sized is { StepsOnServer: true } ? job.Defaults.Parameter : run.TrainingPlan?.LearningRate;
+        if (isUnstable && !job.GrowsTrees) return $"use a --learning-rate below {rate:G6}";
         return (job.Schema is null ? null : AdviseNetwork(job.Spec)) ?? CheckInputs;
     }
 }

@@ -1,8 +1,8 @@
 namespace Skein.Jobs;
 
 /// <summary>
-/// Writes a plan's defaults as options. One option alone may move others: a rate selects the classic recipe, and a batch size scales the
-/// rate. Together they leave no such default, so editing one changes only its own value.
+/// Writes a plan's defaults as options. Some defaults follow an option, as the rate follows the batch size. Together the options leave
+/// no such default, so editing one changes only its own value.
 /// </summary>
 /// <remarks>
 /// The decay has no such option: it belongs to the recipe that <c>--optimizer</c> selects. With <c>--folds</c> or <c>--refit</c>, the

@@ -12,24 +12,25 @@ internal static class PlanNotices
     // A rate that is only a little lower diverges again.
     private const int RateDivisor = 3;
 
+    // Muon's recipes are short, so at a tenth of their rate they end long before the model has converged.
+    private const double LowRateShare = 0.1;
+
     /// <summary>Returns the notices about a job that has a plan.</summary>
     public static IEnumerable<Notice> List(PreparedJob job)
     {
         Notice?[] notices =
         [
-            NoteClassic(job), NoteServerOptimizer(job), NoteEarlyEnd(job), NoteSmallShares(job), NoteMicroBatches(job),
+            NoteClassic(job), NoteLowRate(job), NoteServerOptimizer(job), NoteEarlyEnd(job), NoteSmallShares(job), NoteMicroBatches(job),
             NoteReplacedAccumulation(job), NoteUnfinishedPruning(job), NoteLargerBatch(job), WarnOfZeroRate(job), WarnOfMisfit(job),
         ];
         return notices.OfType<Notice>();
     }
 
-    /// <summary>Advises a lower learning rate. It names a default Muon, because a rate alone would select the classic recipe.</summary>
+    /// <summary>Advises a lower learning rate.</summary>
     public static string AdviseLowerRate(PreparedJob job)
     {
-        bool hasDefaultMuon = job is { Plan.Optimizer: OptimizerChoice.MuonName, Spec.Optimizer: null };
         double lower = Math.Min(FindDefaultRate(job), job.Plan.LearningRate / RateDivisor);
-        return $"use {(hasDefaultMuon ? "--optimizer muon with " : "")}a --learning-rate below {job.Plan.LearningRate:G6}, "
-            + $"such as {lower:G2}";
+        return $"use a --learning-rate below {job.Plan.LearningRate:G6}, such as {lower:G2}";
     }
 
     /// <summary>Returns the rate that a job's optimizer would get without <c>--learning-rate</c>.</summary>
@@ -43,6 +44,17 @@ internal static class PlanNotices
             ? $"it has {reason}: add --optimizer muon to keep the default recipe"
             : $"Muon does not work with {reason}; expect a higher loss from the same number of samples";
         return new(NoticeCode.OptionEffect, $"this job uses the classic recipe of --optimizer {classic}, because {cause}");
+    }
+
+    // A user who has not asked for Muon may have brought the rate from a run with AdamW.
+    private static Notice? NoteLowRate(PreparedJob job)
+    {
+        if (job is not { Spec: { Optimizer: null, LearningRate: { } given }, Plan.Choice.IsMuon: true, Continued: null }) return null;
+        double usual = FindDefaultRate(job);
+        if (given >= LowRateShare * usual) return null;
+        return new(NoticeCode.OptionEffect,
+            $"--learning-rate is {given:G6}, but this model trains with Muon, whose few steps are tuned for {usual:G2}, so it will learn "
+            + "less: raise the rate, or add --optimizer adamw if the rate is meant for AdamW");
     }
 
     private static Notice? NoteServerOptimizer(PreparedJob job)
@@ -103,7 +115,6 @@ internal static class PlanNotices
             ? $"--tokens {Math.Ceiling(samples * job.Size.TokensPerSample!.Value / 1000)}K"
             : $"--epochs {Math.Ceiling(samples / job.Size.Samples)}";
         string options = $"{length} --batch-size {plan.BatchSize}";
-        if (job.Spec.Optimizer is null) options += $" --optimizer {plan.Optimizer}";
         options += string.Create(CultureInfo.InvariantCulture, $" --learning-rate {plan.LearningRate:g3}");
         bool needsDecay = job.Spec.WeightDecay is null && plan.WeightDecay is not null;
         return needsDecay ? string.Create(CultureInfo.InvariantCulture, $"{options} --weight-decay {plan.WeightDecay:g3}") : options;

@@ -78,7 +78,7 @@ internal sealed record RecipeChoice(ModelRecipes Offered, Recipe Usual, Recipe R
         if (StoredRecipe.FindResumedOptimizer(job) is { } resumed) return resumed == OptimizerChoice.MuonName;
         bool repeatsClassic = StoredRecipe.RepeatsClassic(job);
         if (job.Spec.Optimizer is { } named) return named == OptimizerChoice.MuonName && !repeatsClassic;
-        whyNot = job.Strategy.Traits.ObstacleToMuon ?? ReleasedRecipes.FindClassicOption(job, muon);
+        whyNot = MuonObstacles.Find(job, muon);
         return whyNot is null && !repeatsClassic;
     }
 }
