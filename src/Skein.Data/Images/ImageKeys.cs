@@ -26,11 +26,16 @@ internal static class ImageKeys
     /// <param name="request">The options.</param>
     public static RowRole[] Assign(SampleKeys training, SampleKeys? validation, bool hasTest, SplitRequest request)
     {
-        if (validation is not null) return Splitter.Assign(training, shares: default, request, hasTest ? validation : null);
-        double share = HoldOut.Of(request.Share, request.Seed, hasTest).Share;
-        RowRole[] roles = Splitter.Assign(training, hasTest ? new(Test: null, share) : new(share, Validation: null), request);
-        roles.AsSpan().Replace(RowRole.Test, RowRole.Validation);
-        return roles;
+        return request.FindOrDraw(training, validation, hasTest, Draw);
+
+        RowRole[] Draw()
+        {
+            if (validation is not null) return Splitter.Assign(training, shares: default, request, hasTest ? validation : null);
+            double share = HoldOut.Of(request.Share, request.Seed, hasTest).Share;
+            RowRole[] roles = Splitter.Assign(training, hasTest ? new(Test: null, share) : new(share, Validation: null), request);
+            roles.AsSpan().Replace(RowRole.Test, RowRole.Validation);
+            return roles;
+        }
     }
 
     /// <summary>Applies <see cref="Assign"/> to images of which every rank has the keys.</summary>

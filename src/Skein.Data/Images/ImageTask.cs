@@ -66,6 +66,9 @@ public sealed record ImageTask
     /// <summary>The images of an elastic worker's earlier generations, or null.</summary>
     internal KeptImages? Kept { get; init; }
 
+    /// <inheritdoc cref="SplitRequest.Decisions"/>
+    internal RunDecisions? Decisions { get; init; }
+
     /// <summary>Whether every rank must be able to read every image. Otherwise the ranks divide a large set.</summary>
     internal bool NeedsAllImages { get; init; } = true;
 
@@ -107,7 +110,7 @@ public sealed record ImageTask
 
     /// <summary>Returns the options of the split, for a process that has the keys of all images.</summary>
     internal SplitRequest PlanSplit(List<Notice> notices) =>
-        new("image", notices) { Share = ValidationSplit, Seed = Seed, GroupColumn = GroupColumn, Rules = Rules };
+        new("image", notices) { Share = ValidationSplit, Seed = Seed, GroupColumn = GroupColumn, Rules = Rules, Decisions = Decisions };
 
     internal bool IsLarge(long images, ImageShape shape) => images >= Large?.Images && images * shape.Length >= Large?.Bytes;
 

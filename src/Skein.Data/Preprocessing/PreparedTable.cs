@@ -27,6 +27,7 @@ public sealed class PreparedTable
         Columns = draft.Columns;
         Preprocessor = draft.Preprocessor;
         Findings = draft.Notices;
+        Decisions = draft.Find<TableDecisions>();
         split = draft.Split;
         int[] ownRows = [split.CountOwn(RowRole.Training), split.CountOwn(RowRole.Validation), split.CountOwn(RowRole.Test)];
         Fitted = new(Table, draft.Test, Columns, Preprocessor, Split, ownRows)
@@ -71,6 +72,9 @@ public sealed class PreparedTable
 
     internal DataRuleSet Rules { get; }
 
+    /// <summary>What a run stores of this table; null if it was not prepared for one.</summary>
+    internal TableDecisions? Decisions { get; }
+
     internal FittedTable Fitted { get; }
 
     /// <summary>Whether a <see cref="RowBlock"/> can be encoded by itself. The rows of a window depend on earlier ones.</summary>
@@ -85,9 +89,9 @@ public sealed class PreparedTable
     /// <summary>Reads and encodes the training and validation rows in order, each with whether it is a validation row.</summary>
     public IEnumerable<(EncodedRows Rows, bool[] IsHeldOut)> Read() => Fitted.Read(begin: null);
 
-    /// <summary>Runs all stages of a plan, and returns this rank's share of the table. Collective.</summary>
-    internal static PreparedTable Prepare(TablePlan plan, OpenedTables files, ReadingGroup group) =>
-        new(TablePreparation.Run(plan, files, plan.Stages.All, group));
+    /// <summary>Runs all stages of a plan, or follows a run's decisions, and returns this rank's share of the table. Collective.</summary>
+    internal static PreparedTable Prepare(TablePlan plan, OpenedTables files, ReadingGroup group, RunDecisions? decisions = null) =>
+        new(DecidedTables.Prepare(plan, files, plan.Stages.All, group, decisions));
 
     // A program's processes only share the work. Afterwards each can read all rows.
     private static TableDraft PrepareWhole(Table table, TableTask task)

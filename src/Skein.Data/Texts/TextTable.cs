@@ -35,9 +35,15 @@ internal sealed class TextTable(TableDraft draft)
     /// <param name="group">The ranks.</param>
     /// <param name="initialColumn">The column that an initial model reads, or null.</param>
     /// <param name="budget">Bounds the held-out rows of a large corpus; or null.</param>
+    /// <param name="decisions">Those of the run, which this table follows or joins; or null.</param>
     public static TextTable Prepare(
-        TablePlan plan, OpenedTables files, ReadingGroup group, string? initialColumn = null, ScoringBudget? budget = null) =>
-        new(TablePreparation.Run(plan, files, ListStages(initialColumn, budget), group));
+        TablePlan plan, OpenedTables files, ReadingGroup group, string? initialColumn = null, ScoringBudget? budget = null,
+        RunDecisions? decisions = null)
+    {
+        TableDraft draft = DecidedTables.Prepare(plan, files, ListStages(initialColumn, budget), group, decisions);
+        decisions?.Set(TableDecisions.Name, draft.Get<TableDecisions>());
+        return new(draft);
+    }
 
     /// <summary>Passes on this rank's usable rows in batches, and then those of any test data. Collective.</summary>
     public void Read(Action<TextRow[]> take)

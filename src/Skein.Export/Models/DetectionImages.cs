@@ -23,7 +23,7 @@ internal sealed record DetectionImages(AnnotatedImage[] Scored, AnnotatedImage[]
 
         try
         {
-            var run = TaskOptions.OfRun(folder) with { ImageProgress = options.Progress };
+            TaskOptions run = ExportData.ReadRun(folder) with { ImageProgress = options.Progress };
             if (run.Data == "") return new([], [], ExportData.NoticeOfMissingData(null));
             var data = new PreparedDetection(run.Data, DetectionTask.SettingsOf(run) with { CacheBytes = 0 }, spec);
             return new(Sample(data.Test.Length > 0 ? data.Test : data.Validation, MaxScored), Sample(data.Training, MaxCalibrating));

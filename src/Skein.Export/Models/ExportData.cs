@@ -1,6 +1,8 @@
 using System.Text.Json;
+using Skein.Collectives.Files;
 using Skein.Core.Runs;
 using Skein.Data;
+using Skein.Data.Preprocessing;
 using Skein.Workloads;
 using Skein.Workloads.Tasks;
 
@@ -73,9 +75,24 @@ internal sealed record ExportData(IReadOnlyList<Batch> Real, Batch Synthetic, IR
     /// <summary>Returns the options of a model's run, with the export's encoding unless that is meant for the calibration data.</summary>
     public static TaskOptions ReadRun(TrainedModel model, ModelExportOptions options)
     {
-        var run = TaskOptions.OfRun(model.Folder);
+        TaskOptions run = ReadRun(model.Folder);
         return options is { CalibrationData: null, Encoding: { } encoding } ? run with { Encoding = encoding } : run;
     }
+
+    /// <summary>Returns the options of a model's run, with the decisions that it has stored about its data.</summary>
+    /// <exception cref="InvalidDataException">Their file is damaged.</exception>
+    public static TaskOptions ReadRun(string modelFolder)
+    {
+        var run = TaskOptions.OfRun(modelFolder);
+        string file = Path.GetFullPath(Path.Combine(modelFolder, "..", RunDecisions.FileName));
+        // A federation stores none, so the file would be that of an earlier run in its directory.
+        if (run.Data is "" || IsFederated(run) || !File.Exists(file)) return run;
+        var decisions = new RunDecisions();
+        decisions.Load(BoundedFile.ReadAllBytes(file, RunDecisions.LargestFile), file);
+        return run with { Decisions = decisions };
+    }
+
+    public static bool IsFederated(TaskOptions run) => run.Strategy?.Split(':')[0] == "federated";
 
     private static RunSummary? ReadSummary(TrainedModel model)
     {

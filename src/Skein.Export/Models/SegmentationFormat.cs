@@ -94,7 +94,7 @@ internal sealed class SegmentationFormat(ModelDescription description) : TaskFor
         if (options.CalibrationData is { } given) return (MaskedImages.ListScored(given, skipBad: false, static _ => { }, spec), null);
         try
         {
-            var run = TaskOptions.OfRun(model.Folder) with { ImageProgress = options.Progress };
+            TaskOptions run = ExportData.ReadRun(model.Folder) with { ImageProgress = options.Progress };
             if (run.Data == "") return ([], ExportData.NoticeOfMissingData(null));
             var data = PreparedSegmentation.Open(run.Data, ImageSettings.Of(run), spec);
             if (data.Spec.Classes.Count != spec.Classes.Count) throw new InvalidDataException($"{run.Data} has changed since the training");

@@ -71,7 +71,7 @@ internal sealed class TableFormat : InputFormat
         TableOptions reading = run.Reading with { Trained = preprocessor.Reading };
         if (whole is not null) return Task.FromResult(Read(Table.Open(whole, reading), limit, static _ => true, cancellationToken));
         if (run.Data is "") return Task.FromResult<List<Batch>>([]);
-        bool isSplitByKeys = IsFederated(run) ? run.Rules.SplitsSitesLikeTraining : run.Rules.KeepsDuplicatesTogether;
+        bool isSplitByKeys = ExportData.IsFederated(run) ? run.Rules.SplitsSitesLikeTraining : run.Rules.KeepsDuplicatesTogether;
         if (isSplitByKeys) return Task.FromResult(ReadPrepared(run, split.IsTraining, limit, cancellationToken));
 
         // Such a run was split by the labels alone.
@@ -160,15 +160,14 @@ internal sealed class TableFormat : InputFormat
     private Batch ToBatch(Column[] columns, double[]? truth) =>
         new(Feed(columns), () => tensor(preprocessor.Encode(columns), [columns[0].Length, preprocessor.Width]), truth);
 
-    private static bool IsFederated(TaskOptions run) => run.Strategy?.Split(':')[0] == "federated";
-
     private List<Batch> ReadPrepared(TaskOptions run, bool isTraining, int limit, CancellationToken cancellationToken)
     {
         TableDraft draft = RepeatSplit(run with { Progress = _ => cancellationToken.ThrowIfCancellationRequested() });
+        ValidationSplit sides = DecidedTables.FindScoredSplit(draft);
         if (!isTraining && draft.Files.Test is { } test) return Read(test, limit, static _ => true, cancellationToken);
         // After cross-validation no rows are held out, but real rows still verify the export, without metrics.
-        RowRole role = isTraining || draft.Split.Sides.ValidationRows == 0 ? RowRole.Training : RowRole.Validation;
-        Func<double, RowRole> roleOf = draft.Split.Sides.StartRoles(run.Data);
+        RowRole role = isTraining || sides.ValidationRows == 0 ? RowRole.Training : RowRole.Validation;
+        Func<double, RowRole> roleOf = sides.StartRoles(run.Data);
         List<Batch> batches = Read(draft.Table, limit, truth => roleOf(truth) == role, cancellationToken);
         return isTraining || role == RowRole.Validation ? batches : batches.ConvertAll(static batch => batch with { Truth = null });
     }
@@ -177,7 +176,14 @@ internal sealed class TableFormat : InputFormat
     {
         TablePlan plan = TaskRegistry.PlanTable(run with { Target = preprocessor.Target.Name });
         OpenedTables files = run.OpenTables(plan);
-        if (IsFederated(run))
+        TableDecisions? stored = run.Decisions?.Find<TableDecisions>(TableDecisions.Name);
+        if (stored is not null && DecidedTables.Follow(stored, plan, files, plan.Stages.Splitting, ReadingGroup.Alone) is { } followed)
+        {
+            followed.Release();
+            return followed;
+        }
+
+        if (ExportData.IsFederated(run))
         {
             // A federation's job names its columns only in its schema.
             IEnumerable<(string, ColumnType)> inputs = preprocessor.Columns.Select(static column => (column.Name, column.Type));

@@ -17,7 +17,7 @@ internal sealed class BucketResults(string directory, Bucket storage)
     private static readonly string[] History =
     [
         StoredFormat.MarkerName, RunFiles.Configuration, RunFiles.Metrics, RunFiles.Membership, RunFiles.CheckpointLog, RunFiles.Choices,
-        RunFiles.Folds, TrainedSamples.FileName,
+        RunFiles.Folds, TrainedSamples.FileName, Data.Preprocessing.RunDecisions.FileName,
     ];
 
     private readonly Lock gate = new();

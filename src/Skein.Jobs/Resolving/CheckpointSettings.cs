@@ -204,7 +204,7 @@ internal sealed record CheckpointSettings(CheckpointStorage? Storage, bool Resum
                 if (result.Step is not null) Messages.Inform($"{result}");
                 else if (!HasResumedFolds && !IsResumeImplied) Messages.Warn(NoticeCode.NothingToResume, $"{result}");
             },
-            Completed = index => Record(runDirectory, index),
+            Completed = index => Record(runDirectory, index, options),
         };
 
     // These are known before the job's strategy and data are.
@@ -218,10 +218,11 @@ internal sealed record CheckpointSettings(CheckpointStorage? Storage, bool Resum
 
     private ResumeChoice OpenChoice(string? runDirectory) => new(ToResumeOptions(RunOf(runDirectory) ?? ""));
 
-    private void Record(string runDirectory, CheckpointIndex index)
+    private void Record(string runDirectory, CheckpointIndex index, ValidatedJob job)
     {
         try
         {
+            StoredDecisions.Record(job, StorageOf(runDirectory));
             DataListing.Record(StorageOf(runDirectory));
             using var writer = new RunWriter(runDirectory);
             writer.AddCheckpoint(index.Step, index.Bytes, Storage?.Name);

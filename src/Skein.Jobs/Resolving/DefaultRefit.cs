@@ -1,3 +1,4 @@
+using Skein.Data.Preprocessing;
 using Skein.Workloads;
 using Skein.Workloads.Tasks;
 
@@ -5,7 +6,7 @@ namespace Skein.Jobs;
 
 /// <summary>
 /// Applies <see cref="JobSpec.Refit"/> where the split would keep frequent inputs from the saved model. The choice follows from the data
-/// and the options, so all ranks make the same one, as does a run that resumes with the same options.
+/// and the options, so all ranks make the same one. A run stores it among its decisions.
 /// </summary>
 /// <remarks>
 /// Studies, federations, asynchronous workers, <c>--validation-split</c> and <c>--validation-metrics</c> get a note instead of the refit. A
@@ -23,15 +24,22 @@ internal static class DefaultRefit
         if (options.Fold is not null) return job.Task.Prepare(refitting);
         if (!IsAllowed(job, options)) return job.Task.Prepare(options);
 
-        // The rows that an elastic job has kept are already split for the choice of its first generation.
-        bool isChosen = job.Elastic is not null && options.Group.Concat(job is PreparedJob { Data.Options.Refit: true }).Contains(true);
-        if (!isChosen)
+        // A run keeps its choice while its rows are the same. Those that an elastic job has kept are already split for it.
+        if (job.Decisions.Find<TableDecisions>(TableDecisions.Name) is { Refit: true } stored)
         {
-            TaskData heldOut = job.Task.Prepare(options);
-            if (DataReport.NoticesIn(heldOut.Report).All(static notice => notice.Kind != NoticeCode.FrequentInputs)) return heldOut;
-            heldOut.Dispose();
+            TaskData repeated = PrepareRefit(job, refitting);
+            if (job.Decisions.FindDigest(TableDecisions.Name) == stored.Digest) return repeated;
+            repeated.Dispose();
         }
 
+        TaskData heldOut = job.Task.Prepare(options);
+        if (DataReport.NoticesIn(heldOut.Report).All(static notice => notice.Kind != NoticeCode.FrequentInputs)) return heldOut;
+        heldOut.Dispose();
+        return PrepareRefit(job, refitting);
+    }
+
+    private static TaskData PrepareRefit(ValidatedJob job, TaskOptions refitting)
+    {
         TaskData data = job.Task.Prepare(refitting);
         data.Report = ((DataReport)data.Report).With([new(NoticeCode.FrequentInputs, Reason)]);
         return data;

@@ -129,7 +129,8 @@ internal static class JobResolver
             DataListing.Pin(job, options.Group, mayResume: isResumeAsked || group?.Generation > 0);
             if (fold is not null) options = options with { Fold = fold, Workers = (options.Workers.Local, 1), DefersWeights = false };
             job = fold is null ? ResolveModel(job) : job with { Resolved = job.Resolved.CreateForFold() };
-            options = options with { Resolved = ResolvedJob.OpenModel(job) };
+            StoredDecisions.Load(job, options.Group);
+            options = options with { Resolved = ResolvedJob.OpenModel(job), Decisions = job.Decisions };
             // A fold that learns the same on any team is sized for one worker, and lets its team divide the rows.
             bool hasStrategy = fold is null || job.WorldSize > 1;
             options = options with { NeedsAllRows = hasStrategy && !job.Strategy.DividesRows };

@@ -1,6 +1,7 @@
 using Skein.Collectives;
 using Skein.Collectives.Chaos;
 using Skein.Collectives.Recording;
+using Skein.Data.Preprocessing;
 using Skein.Hosting;
 using Skein.Training;
 using Skein.Training.Compression;
@@ -20,6 +21,9 @@ internal record ValidatedJob
 
     /// <summary>The values that Skein has chosen so far. All copies of the job share them, except those of a fold.</summary>
     public ResolvedValues Resolved { get; init; } = new();
+
+    /// <summary>What the run has decided about its data so far. All copies of the job share it, except those of a fold.</summary>
+    public RunDecisions Decisions { get; init; } = new();
 
     /// <summary>The stored values of the run that the job resumes; null for a new run.</summary>
     public ResumedRun? Resumed { get; init; }

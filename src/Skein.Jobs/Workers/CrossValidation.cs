@@ -1,6 +1,7 @@
 using System.Collections.Concurrent;
 using System.Text.Json;
 using Skein.Collectives;
+using Skein.Data.Preprocessing;
 using Skein.Training;
 using Skein.Workloads.Scheduling;
 using Skein.Workloads.Tasks;
@@ -232,7 +233,8 @@ internal sealed class CrossValidation(FitControl control, CancellationToken canc
         var foldControl = new FitControl { Parent = control, IsTerminated = SavesWhenStopped };
         // A fold on some of the ranks continues while new ones join.
         if (hasAllRanks) foldControl.ReadPause = () => control.ReadPause() == 0 ? 0 : ControlRequests.Resize | ControlRequests.Save;
-        var fit = new FoldFit(fold, store!.OpenCheckpoints(fold), IsShown: worker.Group is not { Rank: > 0 });
+        RunDecisions decisions = store!.OpenDecisions(fold);
+        var fit = new FoldFit(fold, store.OpenCheckpoints(fold, decisions), decisions, IsShown: worker.Group is not { Rank: > 0 });
         try
         {
             FoldResult result = fit.RunAsync(worker, team, foldControl, interval, slot.Stopping).Block() ?? throw new PausedException();

@@ -1,5 +1,6 @@
 using Skein.Collectives;
 using Skein.Core;
+using Skein.Data.Preprocessing;
 using Skein.Training;
 using Skein.Training.Checkpointing;
 using Skein.Training.Elastic;
@@ -12,8 +13,9 @@ namespace Skein.Jobs;
 /// <summary>One of the fits that precede the final one: a fold, or the fit that gives a refitted job its score.</summary>
 /// <param name="Index">Its number, from 0.</param>
 /// <param name="Saving">Its own checkpoints.</param>
+/// <param name="Decisions">Its own decisions about the data.</param>
 /// <param name="IsShown">Whether this rank prints its progress.</param>
-internal sealed record FoldFit(int Index, CheckpointOptions Saving, bool IsShown)
+internal sealed record FoldFit(int Index, CheckpointOptions Saving, RunDecisions Decisions, bool IsShown)
 {
     /// <summary>
     /// Returns whether a job's folds need all its workers and its strategy, because these shape the model. Any other fold learns the same
@@ -76,7 +78,8 @@ internal sealed record FoldFit(int Index, CheckpointOptions Saving, bool IsShown
     {
         bool keepsStrategy = NeedsAllWorkers(job);
         PreparedJob options = (keepsStrategy ? job : WithoutStrategy(job)) with { Context = job.Context with { Phases = new() } };
-        options = await WorkerData.LoadAsync(JobResolver.PrepareData(options, group, Index), cancellationToken);
+        options = JobResolver.PrepareData(options with { Decisions = Decisions }, group, Index);
+        options = await WorkerData.LoadAsync(options, cancellationToken);
         if (!keepsStrategy && group is not null) options = options with { Strategy = new DataParallelTraining(options, backups: 0) };
         // To the job, all of a fold's time is part of the fit. Pauses, faults and timings concern the final fit.
         JobSpec spec = options.Spec with { PauseAt = null, Where = false };

@@ -61,8 +61,16 @@ internal sealed class FoldStore(PreparedJob job, string run, string key)
     public static string DescribeOptions(JobSpec spec) =>
         string.Join('\n', JobChanges.Describe(spec.ToRepeatable(), Effect.Result, static option => option.Declared.IsKeptByRun).Values);
 
+    /// <summary>Returns the decisions that this host has beside a fold's checkpoint; none for a fold that has not saved.</summary>
+    public RunDecisions OpenDecisions(int fold)
+    {
+        var decisions = new RunDecisions { OfJob = job.Decisions };
+        Usage.OfData(() => StoredDecisions.Read(decisions, OpenFolder(NameOf(fold))));
+        return decisions;
+    }
+
     /// <summary>Returns the checkpoint options of one fold, which saves as often as its job does.</summary>
-    public CheckpointOptions OpenCheckpoints(int fold) => saving with
+    public CheckpointOptions OpenCheckpoints(int fold, RunDecisions decisions) => saving with
     {
         Storage = OpenFolder(NameOf(fold)),
         Resume = true,
@@ -74,7 +82,11 @@ internal sealed class FoldStore(PreparedJob job, string run, string key)
         SavesLastStep = false,
         UsesLock = false,
         Job = null,
-        Completed = _ => Try("the job's files and resolved values could not be recorded", () => RecordJob(fold)),
+        Completed = _ => Try("the job's files, decisions and resolved values could not be recorded", () =>
+        {
+            StoredDecisions.Write(decisions, OpenFolder(NameOf(fold)));
+            RecordJob(fold);
+        }),
         Resumed = result =>
         {
             if (result.Step is null) return;
@@ -134,6 +146,7 @@ internal sealed class FoldStore(PreparedJob job, string run, string key)
             foreach (string folder in folders) DeleteFolder(folder);
             if (files.Length > 0) saving.Storage.Delete("", files);
             if (!new CheckpointFolder(saving.Storage).HasWork()) DataListing.Forget(saving.Storage);
+            StoredDecisions.ForgetIfUnused(saving.Storage);
         });
         return hasWork;
 
@@ -179,6 +192,7 @@ internal sealed class FoldStore(PreparedJob job, string run, string key)
 
     private void RecordJob(int fold)
     {
+        StoredDecisions.Record(job, saving.Storage);
         DataListing.Record(saving.Storage);
         ResumedRun.WriteBesideFolds(job, saving.Storage, NameOf(fold));
     }

@@ -93,7 +93,7 @@ internal sealed class GenerationData(ValidatedJob options, ProcessGroupOptions p
     /// <summary>Prepares the data with another host's options, only to see which rows they give. Collective.</summary>
     private async Task<string> IdentifyRowsAsync(RankOptions host, ProcessGroup group)
     {
-        PreparedJob trial = JobResolver.PrepareData(host.CopyTo(Options) with { Resolved = new() }, group);
+        PreparedJob trial = JobResolver.PrepareData(host.CopyTo(Options) with { Resolved = new(), Decisions = new() }, group);
         using TaskData data = trial.Data;
         await WorkerData.LoadAsync(trial, CancellationToken.None);
         return RankOptions.IdentifyRows(data);

@@ -26,6 +26,7 @@ internal sealed class RunResult(WorkerFit fit, string checksum, RankUsage[] usag
     public async Task<TrainSummary> CommitAsync(ScoredModel model, CancellationToken cancellationToken)
     {
         model.Samples?.Write(directory);
+        StoredDecisions.WriteToRun(Options, directory);
         TrainSummary summary = await SummarizeAsync(model.Saved, cancellationToken);
         if (model.Saved.Test is { Loss: { } loss } test) fit.Recording.Add(new(loss, summary.TestAccuracy, test.Rows), fit.Report!.Steps);
         fit.Recording.Finish(usage, summary);
@@ -92,6 +93,7 @@ internal sealed class RunResult(WorkerFit fit, string checksum, RankUsage[] usag
             if (saving.ResumeFrom is null) folder.DeleteSuperseded();
             if (ShouldKeepHistory(saving, folder)) ReportHistory(folder);
             else if (mayDelete && fit.HasUnaskedCheckpoints()) folder.DeleteAll();
+            StoredDecisions.ForgetIfUnused(saving.Storage);
         }
         catch (Exception error) when (error is IOException or UnauthorizedAccessException)
         {

@@ -60,7 +60,7 @@ internal static partial class UnrecognizedFiles
 
     // Hidden files and lost+found belong to the file system, trainer-N to a launched program's later trainers, and fold-N to folds.
     [GeneratedRegex(
-        @"^(latest|(data-files|rollbacks)\.json|trainer-\d+/|(fold|rank-state)-\d+-.*|probe-\w+/"
+        @"^(latest|(data-files|decisions|rollbacks)\.json|trainer-\d+/|(fold|rank-state)-\d+-.*|probe-\w+/"
         + @"|checkpoints\.lock.*|\..*|lost\+found/|.*\.tmp)$")]
     private static partial Regex KnownTopLevelName();
 

@@ -36,7 +36,8 @@ internal sealed class BlendLearner : ILearner
         preprocessor = blend.Preprocessor;
         budget = blend.Budget.Take(BlendModel.FittingShare);
         candidates = blend.Recipe!.Candidates;
-        splits = new(context.Splits, preprocessor.Width, context.Options.Seed, context.Options.ValidationMetrics, peers);
+        TaskOptions options = context.Options;
+        splits = new(context.Splits, preprocessor.Width, options.Seed, options.ValidationMetrics, peers, options.Decisions);
         fits = new(context, preprocessor, blend.Recipe, splits);
         try
         {

@@ -37,7 +37,8 @@ internal sealed class BlendSplits : IDisposable
     /// <param name="seed">Draws the splits.</param>
     /// <param name="keepsValidation">Whether the job reports on its validation rows, so that no model may be trained on them.</param>
     /// <param name="peers">The ranks.</param>
-    public BlendSplits(TrainingData data, int width, long seed, bool keepsValidation, ReadingGroup peers)
+    /// <param name="decisions">Those of the run, which stores the splits; or null.</param>
+    public BlendSplits(TrainingData data, int width, long seed, bool keepsValidation, ReadingGroup peers, RunDecisions? decisions = null)
     {
         (target, this.peers) = (data.Target!, peers);
         var spare = data.Validation?.Data == data.Test || keepsValidation ? null : data.Validation?.Data;
@@ -47,7 +48,7 @@ internal sealed class BlendSplits : IDisposable
             && Math.Min(all.Units?.Distinct().Count() ?? count, Folds) is > 1 and var parts)
         {
             pooled = Join(spare is null ? [data.Train] : [data.Train, spare]);
-            int[] folds = all.Folds(parts, seed);
+            int[] folds = InnerSplits.AssignFolds(all, parts, seed, decisions);
             All = [.. Enumerable.Range(0, parts).Select(fold => Divide(pooled, row => folds[row] == fold))];
             scored = [.. All.Select(static split => split.Validation)];
             Rows = ReadLabels();
@@ -57,7 +58,7 @@ internal sealed class BlendSplits : IDisposable
 
         if (spare is null)
         {
-            RowRole[] roles = keys.HoldOutForStopping(seed);
+            RowRole[] roles = InnerSplits.HoldOutForStopping(keys, seed, decisions);
             All = [Divide(data.Train, row => roles[row] != RowRole.Training)];
         }
         else

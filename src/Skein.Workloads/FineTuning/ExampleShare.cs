@@ -32,7 +32,9 @@ internal sealed record ExampleShare(TokenCorpus Corpus, SampleKeys Keys, RowRole
         if (!request.Rules.SharesHoldOut) return this with { Roles = new ReleasedExampleSplit(Keys, request).Assign(shares) };
         long rows = request.Ranks.Total(Keys.Count);
         if (Math.Round(rows * (1 - (shares.Test ?? 0))) < FewestToValidate) shares = shares with { Validation = null };
-        return this with { Roles = Splitter.Assign(Keys, shares, request, validation) };
+        bool hasTest = shares.Test is null;
+        RowRole[] roles = request.FindOrDraw(Keys, validation, hasTest, () => Splitter.Assign(Keys, shares, request, validation));
+        return this with { Roles = roles };
     }
 
     /// <summary>Audits these rows against separate test rows, or else against their own. Collective.</summary>

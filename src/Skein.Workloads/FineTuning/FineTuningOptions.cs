@@ -1,4 +1,5 @@
 using Skein.Data;
+using Skein.Data.Preprocessing;
 using Skein.Workloads.Language;
 using Skein.Workloads.Pretrained;
 
@@ -35,6 +36,9 @@ public sealed record FineTuningOptions
 
     /// <summary>The default of <see cref="Context"/> that the run began with.</summary>
     internal int UsualContext { get; init; } = DefaultContext;
+
+    /// <inheritdoc cref="SplitRequest.Decisions"/>
+    internal RunDecisions? Decisions { get; init; }
 
     /// <summary>The ranks that tokenize the data together.</summary>
     internal CorpusOptions Corpus { get; init; } = new();

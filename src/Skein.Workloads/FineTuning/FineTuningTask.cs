@@ -105,6 +105,7 @@ internal abstract class FineTuningTask : LearningTask
         HasFixedLength = options.NeedsFixedShapes,
         DefersWeights = options.DefersWeights,
         Rules = options.Rules,
+        Decisions = options.Decisions,
         Resolved = options.Resolved,
         Corpus = CorpusOptions.Of(options),
         WeightDtype = options.Precision == "bf16" ? WeightDtype.BFloat16

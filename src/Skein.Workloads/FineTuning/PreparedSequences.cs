@@ -95,6 +95,7 @@ internal sealed record PreparedSequences(
             GroupColumn = data.GroupColumn,
             IsCorpus = true,
             Ranks = Group,
+            Decisions = options.Decisions,
             Rules = options.Rules,
         };
 

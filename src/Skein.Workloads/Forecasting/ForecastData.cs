@@ -26,7 +26,7 @@ internal sealed record ForecastData(ForecastPlan Plan, SeriesOutline Outline, Ti
     // The fields of a kept series. Its columns follow.
     private const int NameField = 0, ValuesField = 1, TimesField = 2;
 
-    /// <summary>Prepares the series, unless an elastic job's ranks have kept them. Collective.</summary>
+    /// <summary>Prepares the series or follows the run's decisions, unless an elastic job has kept the series. Collective.</summary>
     /// <exception cref="InvalidDataException">The data is bad, irregular or too short.</exception>
     /// <exception cref="ArgumentException">A column has two purposes.</exception>
     public static ForecastData Open(TaskOptions options)
@@ -38,7 +38,8 @@ internal sealed record ForecastData(ForecastPlan Plan, SeriesOutline Outline, Ti
             return new(plan, outline, Array.ConvertAll(records, record => Unpack(record, plan)));
         }
 
-        ForecastData data = new ForecastPreparation(options).Finish();
+        ForecastDecisions? stored = options.Decisions?.Find<ForecastDecisions>(ForecastDecisions.Name);
+        ForecastData data = stored?.Follow(options) ?? new ForecastPreparation(options).Finish();
         kept?.Keep(data.Outline, data.Pack(options.Group), options);
         return data;
     }

@@ -28,6 +28,8 @@ internal sealed class ForecastPreparation
     private readonly TableReading? reading;
     private readonly PeriodSums? sums;
     private readonly List<string> unhelpful = [];
+    private readonly string digest;
+    private IReadOnlyList<ForecastColumn> candidates = [];
 
     /// <exception cref="InvalidDataException">The data is bad, irregular or too short.</exception>
     /// <exception cref="ArgumentException">A column has two purposes.</exception>
@@ -46,6 +48,7 @@ internal sealed class ForecastPreparation
             // No later retraining could bring back a column that this one removed.
             Plan = Plan with { Columns = [.. Plan.Columns.Select(static column => column with { IsProvisional = false })] };
             (rows, sums) = (SeriesFiles.ReadRows(Plan, tables, notices.Add), Plan.Sums);
+            candidates = Plan.Columns;
             PlanBacktest(rows, Plan.Horizon);
         }
         else
@@ -55,6 +58,7 @@ internal sealed class ForecastPreparation
         }
 
         table.Release();
+        digest = ForecastDecisions.ComputeDigest(table, rows);
         Series = [.. SeriesFiles.Divide(Plan, rows, notices.Add).OrderBy(static series => series.Name, StringComparer.Ordinal)];
         if (options.Initial is not null) return;
         var lengths =
@@ -90,22 +94,24 @@ internal sealed class ForecastPreparation
 
     private double TestFrom { get; set; }
 
-    /// <summary>Lists the files of the job's table, and of any test data.</summary>
-    public static Table[] OpenTables(TaskOptions options)
+    /// <summary>Lists the files of the job's table, and of any test data. Without a reading, that of any initial model applies.</summary>
+    public static Table[] OpenTables(TaskOptions options, TableReading? trained = null)
     {
-        TableReading? trained = TableReading.Of(options.Initial?.Description.Preprocessing);
+        trained ??= TableReading.Of(options.Initial?.Description.Preprocessing);
         TableOptions opening = options.Reading with { Trained = trained, DefersOpening = true };
         var table = Table.Open(options.Data, opening with { Progress = options.Progress });
         return options.TestData is { } test ? [table, Table.Open(test, opening)] : [table];
     }
 
-    /// <summary>Returns the result. Collective.</summary>
+    /// <summary>Returns the result, and adds it to the run's decisions. Collective.</summary>
     public ForecastData Finish()
     {
         uint checksum = Group.Concat(OwnChecksum()).Aggregate(0u, static (sum, own) => Crc32C.Join(sum, own.Sum, own.Bytes));
         string[] lines = Describe();
         JsonObject preprocessing = ForecastColumns.CreatePreprocessing(Plan, reading);
-        return new(Plan, new(preprocessing, StoppingFrom, TestFrom, checksum, lines, [.. notices], SortColumns()), Series);
+        var outline = new SeriesOutline(preprocessing, StoppingFrom, TestFrom, checksum, lines, [.. notices], SortColumns());
+        options.Decisions?.Set(ForecastDecisions.Name, new ForecastDecisions(outline, candidates) { Digest = digest });
+        return new(Plan, outline, Series);
     }
 
     private ColumnUsage SortColumns()
@@ -327,6 +333,7 @@ internal sealed class ForecastPreparation
                    && column.Distinct <= ColumnScreening.MaxMarks && 2 * column.Missing > profile.Rows
                select new ForecastColumn(column.Name, ColumnUse.Past, column.Type == ColumnType.Number && !marksEvents ? null : []),
         ];
+        candidates = read;
         OwnedSeries rows = SeriesFiles.Read(tables, group, time, targetColumn, options.PerPeriod, read);
         notices.AddRange([.. table.GatherFindings().Except(notices)]);
         if (rows.Skipped > profile.SkippedRows) notices.Add(NoticeCode.BadRows, $"skipped {Plural.Count(rows.Skipped, "bad row")} in all");

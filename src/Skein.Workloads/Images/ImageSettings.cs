@@ -13,6 +13,7 @@ internal static class ImageSettings
         GroupColumn = options.GroupColumn,
         Group = options.Group,
         Kept = options.Kept as KeptImages,
+        Decisions = options.Decisions,
         Size = options.ImageSize,
         PixelRange = options.PixelRange,
         SkipBadImages = options.SkipBadRows,

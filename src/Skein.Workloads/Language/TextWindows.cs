@@ -186,6 +186,7 @@ internal sealed class TextWindows(LanguageOptions language, TaskOptions job, Cor
         Share = job.ValidationSplit,
         Seed = job.Seed,
         IsCorpus = true,
+        Decisions = job.Decisions,
         Rules = Rules,
     };
 

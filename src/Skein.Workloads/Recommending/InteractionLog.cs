@@ -24,9 +24,11 @@ internal sealed class InteractionLog
     /// <param name="holdOut">The part of <paramref name="data"/> to hold out, or null.</param>
     /// <param name="knownItems">Items that belong to the catalog even if the data lacks them.</param>
     /// <param name="learnedUntil">The latest time that a model has learned. If any pairs are later, no others are held out.</param>
+    /// <param name="decisions">Those of the run, which stores the split; or null.</param>
     /// <exception cref="InvalidDataException">A row is bad, or there are too few to split.</exception>
     public InteractionLog(
-        InteractionTable data, InteractionTable? test, HoldOut? holdOut, IEnumerable<string> knownItems, double? learnedUntil = null)
+        InteractionTable data, InteractionTable? test, HoldOut? holdOut, IEnumerable<string> knownItems, double? learnedUntil = null,
+        RunDecisions? decisions = null)
     {
         (Data, Test, this.holdOut) = (data, test, holdOut);
         ReadingGroup group = data.Table.Group;
@@ -41,15 +43,7 @@ internal sealed class InteractionLog
         missingWord = Array.Find(MissingWords, exchange.Has);
         respelledUser = exchange.FindRespelledUser();
         Latest = data.Columns.Time is null ? null : own.Latest;
-        if (holdOut is not null)
-        {
-            double[] keys = [.. own.Sample.Select(pair => KeyOf(pair.Hash, pair.Time)).Order()];
-            cutoff = (Latest is null ? holdOut.Hashed(keys) : holdOut.Latest(keys)) ?? throw new InvalidDataException(keys.Length < 2
-                ? $"{Data.Table.Name} has {Plural.Count(keys.Length, "pair")} of a user and an item, too few to hold out any: "
-                    + "add interactions"
-                : $"--time-column '{Data.Columns.Time}' has one value in {Data.Table.Name}, so no interaction is later: remove the option");
-        }
-
+        if (holdOut is not null) cutoff = FindCutoff(own, holdOut, decisions);
         HoldsOutOnlyNewer = holdOut is not null && Latest is not null && own.Sample.Any(pair => pair.Time > learnedUntil);
         if (HoldsOutOnlyNewer && cutoff <= learnedUntil) (cutoff, IsShareReduced) = (Math.BitIncrement(learnedUntil.Value), true);
         float[] weights =
@@ -140,6 +134,25 @@ internal sealed class InteractionLog
         if (NumberSpellings.Find(Items, known) is { } items) yield return NumberSpellings.Warn(Data.Columns.Item, items);
     }
 
+    private double FindCutoff(InteractionCensus census, HoldOut planned, RunDecisions? decisions)
+    {
+        const string Name = "interactions";
+        string digest = $"{Rows}:{Checksum:x16}";
+        string key = Latest is null ? "pair-hash" : "time";
+        if (decisions?.Find<StoredCutoff>(Name, digest) is { } stored && stored.Key == key) return stored.Cutoff;
+
+        double[] keys = [.. census.Sample.Select(pair => KeyOf(pair.Hash, pair.Time)).Order()];
+        double found = (Latest is null ? planned.Hashed(keys) : planned.Latest(keys)) ?? throw new InvalidDataException(keys.Length < 2
+            ? $"{Data.Table.Name} has {Plural.Count(keys.Length, "pair")} of a user and an item, too few to hold out any: add interactions"
+            : $"--time-column '{Data.Columns.Time}' has one value in {Data.Table.Name}, so no interaction is later: remove the option");
+        decisions?.Set(Name, new StoredCutoff(key, found) { Digest = digest });
+        return found;
+    }
+
     // The rows with the largest keys are held out.
     private double KeyOf(ulong pair, double time) => Data.Columns.Time is not null ? time : HoldOut.Draw(pair, holdOut?.Seed ?? 0);
+
+    /// <param name="Key">Names the function of <see cref="KeyOf"/>. Another function needs another name.</param>
+    /// <param name="Cutoff">The least key that is held out.</param>
+    private sealed record StoredCutoff(string Key, double Cutoff) : Decision;
 }

@@ -55,7 +55,7 @@ internal sealed class RecommendTask : LearningTask
             : new(separate, columns with { Weight = columns.Weight is null ? null : separate.FindColumn(columns.Weight), Time = null });
         bool holdsOut = test is null || options.ValidationMetrics;
         string[] known = initial?.ReadCatalog(options.Initial!.Folder) ?? [];
-        var log = new InteractionLog(data, test, holdsOut ? holdOut : null, known, initial?.LearnedUntilIn(data));
+        var log = new InteractionLog(data, test, holdsOut ? holdOut : null, known, initial?.LearnedUntilIn(data), options.Decisions);
         if (holdsOut || options.ValidationSplit is null) return (log, files.Notices);
         Notice unused = new(NoticeCode.OptionEffect, "--validation-split holds nothing out: with test data, a recommender learns all rows");
         return (log, [.. files.Notices, unused]);

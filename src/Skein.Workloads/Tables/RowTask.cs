@@ -65,6 +65,7 @@ internal abstract class RowTask : LearningTask
         ReadingGroup group = options.Group;
         // The model's other options are not in the plan, so all trials of a study share the rows.
         string digest = PlanDigest.Compute(plan);
+        string decided = TableDecisions.DescribeForCache(options.Decisions, digest);
         var streaming = new TableStreaming
         {
             Group = group,
@@ -72,10 +73,14 @@ internal abstract class RowTask : LearningTask
             MayDivide = plan.Rules.DividesLargeTables && !options.NeedsAllRows,
             IsShared = options.Workers.Total > 1 && group.Size == 1,
             Kept = (KeptRows?)options.Kept,
-            Identify = () => $"{digest} {group.HasLocalData}\n{plan.Source!.ReadVersion()}",
+            Identify = () => $"{digest}{decided} {group.HasLocalData}\n{plan.Source!.ReadVersion()}",
         };
-        return EncodedTable.Recover(OpenFiles, streaming)
-            ?? EncodedTable.Open(() => PreparedTable.Prepare(plan, OpenFiles(), group), streaming, OpenFiles);
+        EncodedTable table = EncodedTable.Recover(OpenFiles, streaming) ?? EncodedTable.Open(Prepare, streaming, OpenFiles);
+        options.Decisions?.Set(TableDecisions.Name, table.Decisions!);
+        return table;
+
+        // A run may later find these rows in the cache, and needs their decisions.
+        PreparedTable Prepare() => PreparedTable.Prepare(plan, OpenFiles(), group, options.Decisions ?? new());
 
         OpenedTables OpenFiles() => options.OpenTables(plan);
     }

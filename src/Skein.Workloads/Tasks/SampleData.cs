@@ -108,9 +108,10 @@ internal abstract class SampleData(LearningTask task, TaskOptions options) : Tas
     private long[] FindScoredRows()
     {
         RowKeys keys = Splits!.Split!.TrainingKeys();
-        return Options.Folds is { } folds
-            ? keys.ListTestRows(keys.TestFolds(folds, Options.Seed, Enumerable.Range(0, folds)))
-            : keys.ListTestRows([keys.HoldOutForScoring(Options.ValidationSplit, Options.Seed)]);
+        PackedRoles[] stored = Options.Decisions?.Find<TableDecisions>(TableDecisions.Name)?.Folds ?? [];
+        return keys.ListTestRows(stored is []
+            ? keys.DrawScoredSplits(Options.Folds, Options.ValidationSplit, Options.Seed)
+            : stored.Select(fold => fold.Read(keys.Count, keys.Group)!));
     }
 
     private static TrainingData WithValidation(TrainingData data)

@@ -104,6 +104,10 @@ internal sealed record TaskOptions
     [JsonIgnore]
     public ResolvedGroup Resolved { get; init; } = ResolvedGroup.CreateEmpty();
 
+    /// <summary>What the run has decided about its data, which the task follows and adds to; null outside a run.</summary>
+    [JsonIgnore]
+    public RunDecisions? Decisions { get; init; }
+
     /// <summary>The version at which <see cref="Data"/> is pinned, if it is a Delta Lake table.</summary>
     public long? DataVersion { get; init; }
 

@@ -96,11 +96,12 @@ internal sealed class TextClassificationTask : FineTuningTask
         plan = plan with { Source = plan.Source! with { Reading = plan.Source.Reading with { KeptBytes = ParsedBytes } } };
         bool isBounded = plan.Rules.SharesHoldOut && files[0].Bytes > corpus.MaxSmallBytes;
         ScoringBudget? budget = isBounded ? new(corpus.MaxScoredTokens, context) : null;
-        string settings = $"{PlanDigest.Compute(plan)} {budget}";
+        string digest = PlanDigest.Compute(plan);
+        string settings = $"{digest} {budget}{TableDecisions.DescribeForCache(options.Decisions, digest)}";
         OpenedTables tables = options.OpenTables(plan);
         TextPreprocessing? kept = options.Initial is { } initial ? TextPreprocessing.Of(initial.Description) : null;
         if (kept is not null) tables = tables with { Training = tables.Training.As(kept.Reading) };
-        var table = TextTable.Prepare(plan, tables, options.Group, kept?.Column, budget);
+        var table = TextTable.Prepare(plan, tables, options.Group, kept?.Column, budget, options.Decisions);
 
         // One declared group may be far more than was planned.
         bool mayHoldOutTooMuch = options.ValidationSplit is null && (budget is null || plan.Roles.Group is not null);

@@ -126,7 +126,7 @@ internal sealed class TreeTask : TableLearnerTask
     {
         TreeSettings settings = SettingsOf(context.Options);
         TrainingData data = context.Splits;
-        (TreeRows training, TreeRows? stopping) = Divide(data, settings, context.Options.Seed, SharedReading.Of(context.Group));
+        (TreeRows training, TreeRows? stopping) = Divide(data, settings, context.Options, SharedReading.Of(context.Group));
         bool weightsClasses = context.Options.Rules.WeightsClassesWhenStopping;
         if (stopping is not null && !weightsClasses) stopping = stopping with { TakesClassWeights = false };
         if (stopping is null && data is { Validation: not null, Target.Metric: { } metric } && context.Group.Rank == 0)
@@ -203,14 +203,15 @@ internal sealed class TreeTask : TableLearnerTask
     }
 
     // The rows that report the score must not choose the number of trees.
-    private static (TreeRows Training, TreeRows? Stopping) Divide(TrainingData data, TreeSettings settings, long seed, ReadingGroup peers)
+    private static (TreeRows Training, TreeRows? Stopping) Divide(
+        TrainingData data, TreeSettings settings, TaskOptions options, ReadingGroup peers)
     {
         var all = new TreeRows(data.Train);
         if (settings.Patience == 0 || data.Validation?.Data is not { } validation) return (all, null);
         int fewest = FewestToStopBy(settings);
         if (validation != data.Test) return (all, validation.Count < fewest ? null : new(validation));
         if (all.Count / 10 < fewest) return (all, null);
-        RowRole[] roles = data.Split!.TrainingKeys().HoldOutForStopping(seed);
+        RowRole[] roles = InnerSplits.HoldOutForStopping(data.Split!.TrainingKeys(), options.Seed, options.Decisions);
         return (With(RowRole.Training), With(RowRole.Validation) is { Count: > 0 } stopping ? stopping : null);
 
         TreeRows With(RowRole role) => all.Where(row => roles[row] == role, peers);

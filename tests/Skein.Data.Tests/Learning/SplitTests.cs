@@ -38,7 +38,7 @@ public sealed class SplitTests : TableTest
         Assert.Equal(groups.Distinct().Count(), byGroup.Sum(fold => fold.DistinctBy(row => groups[row]).Count()));
         Assert.InRange(Imbalance(byGroup), 0, 1.5 * Imbalance(expected[2]));
 
-        static int[][] FoldsOf(RowKeys keys) => [.. Enumerable.Range(0, 4).Select(fold => RowsOf(keys.Fold(fold, 4, 0), RowRole.Test))];
+        static int[][] FoldsOf(RowKeys keys) => [.. keys.DrawScoredSplits(4, share: null, 0).Select(fold => RowsOf(fold, RowRole.Test))];
         int[][] CountsOf(int[][] folds) =>
             [.. Enumerable.Range(0, 3).Select(label => Array.ConvertAll(folds, fold => fold.Count(row => labels[row] == label)))];
         double Imbalance(int[][] folds) => CountsOf(folds).Sum(static counts => (counts.Max() - counts.Min()) / counts.Average());

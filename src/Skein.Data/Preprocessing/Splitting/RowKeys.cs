@@ -98,13 +98,10 @@ internal sealed record RowKeys(short[] Labels, int[]? Units = null, double[]? Ti
         ? UnitSplit.Parts(this, [.. Enumerable.Repeat(1.0 / count, count)], seed)
         : throw TooFew(rows, count);
 
-    /// <summary>
-    /// Returns one fold as test rows, and a tenth of the others as validation rows. With times, the rows are cut into one more block than
-    /// there are folds, and a fold trains only on the blocks before its own.
-    /// </summary>
+    /// <summary>Returns the training and test rows of each fold, or without folds those of a refit's scored fit.</summary>
     /// <exception cref="InvalidDataException">There are too few rows, groups or times.</exception>
-    public RowRole[] Fold(int index, int count, long seed) =>
-        Divide(TestFolds(count, seed, [index]).Single(), rest => rest.HoldOutForStopping(seed));
+    public IEnumerable<RowRole[]> DrawScoredSplits(int? folds, double? share, long seed) =>
+        folds is { } count ? TestFolds(count, seed, Enumerable.Range(0, count)) : [HoldOutForScoring(share, seed)];
 
     /// <summary>Returns the rows that a plain job holds out as test rows, and the others as training rows.</summary>
     /// <exception cref="InvalidDataException">There are too few rows, groups or times.</exception>
@@ -122,7 +119,10 @@ internal sealed record RowKeys(short[] Labels, int[]? Units = null, double[]? Ti
         return [.. from roles in splits from row in Enumerable.Range(0, Count) where roles[row] == RowRole.Test select first + row];
     }
 
-    /// <summary>Returns the training and test rows of the chosen folds. By time, the earliest rows are tested in none.</summary>
+    /// <summary>
+    /// Returns the training and test rows of the chosen folds. With times, the rows are cut into one more block than there are folds, and a
+    /// fold trains only on the blocks before its own.
+    /// </summary>
     /// <exception cref="InvalidDataException">There are too few rows, groups or times.</exception>
     public IEnumerable<RowRole[]> TestFolds(int count, long seed, IEnumerable<int> chosen)
     {

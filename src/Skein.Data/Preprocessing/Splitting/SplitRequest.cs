@@ -24,8 +24,25 @@ internal sealed record SplitRequest(string Unit, List<Notice> Notices)
 
     public DataRuleSet Rules { get; init; } = DataRuleSet.Latest;
 
+    /// <summary>Those of the run whose samples are split; null if no run stores the split.</summary>
+    public RunDecisions? Decisions { get; init; }
+
     /// <summary>The checks of the declared groups; null if there are none.</summary>
     public DeclaredGroups? Groups => GroupColumn is null ? null : new(GroupColumn, Unit, Ranks, Notices);
+
+    /// <summary>Returns the roles that the run has stored for these samples, or else draws and stores them. Collective.</summary>
+    /// <param name="samples">The samples of the training files.</param>
+    /// <param name="validation">Those of the validation files, or null.</param>
+    /// <param name="hasTest">Whether separate samples give the score.</param>
+    /// <param name="draw">Decides the roles.</param>
+    public RowRole[] FindOrDraw(SampleKeys samples, SampleKeys? validation, bool hasTest, Func<RowRole[]> draw)
+    {
+        if (Decisions is null) return draw();
+        ulong[] labels = Array.ConvertAll(samples.Labels, static label => (ulong)label);
+        ulong[] origins = samples.Origins ?? new ulong[samples.Count];
+        string digest = RowDigest.Compute(Ranks, samples.Contents, labels, samples.Groups, origins, validation?.Contents ?? []);
+        return Decisions.Assign("samples", hasTest ? $"{digest} test" : digest, samples.Count, Ranks, Notices, draw);
+    }
 }
 
 /// <summary>How much the <see cref="Splitter"/> draws. A null share is not drawn.</summary>

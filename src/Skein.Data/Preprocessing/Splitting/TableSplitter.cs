@@ -45,7 +45,9 @@ internal sealed class TableSplitter(TableDraft draft, ScannedTables scanned)
         if (keys.Times is not null && scanned.Test?.Times is { } testTimes) WarnOfEarlyTestRows(keys, testTimes);
 
         long unusable = Count(RowRole.LeftOut);
-        Assign(keys, share);
+        RowRole[]? stored = draft.Find<TableDecisions>()?.Split?.Read(roles.Length, ranks);
+        if (stored is null) Assign(keys, share);
+        else stored.CopyTo(roles, 0);
         long straddling = Count(RowRole.LeftOut) - unusable;
         if (straddling > 0)
         {
@@ -144,7 +146,7 @@ internal sealed class TableSplitter(TableDraft draft, ScannedTables scanned)
         }
 
         bool mayHaveFrequentInputs = FrequentInputs.ArePossible(draft, keys);
-        keys.Divide(roles, usable => usable.HoldOutForScoring(plan.ValidationSplit, plan.Seed));
+        keys.Divide(roles, usable => ReadFold(usable) ?? usable.HoldOutForScoring(plan.ValidationSplit, plan.Seed));
         if (mayHaveFrequentInputs) keys.Divide(roles, rest => FrequentInputs.HoldOutForStopping(rest, plan.Seed));
         else keys.Divide(roles, rest => rest.HoldOutForStopping(plan.Seed));
     }
@@ -153,13 +155,16 @@ internal sealed class TableSplitter(TableDraft draft, ScannedTables scanned)
     {
         if (plan.Fold is { } fold)
         {
-            keys.Divide(roles, usable => usable.Fold(fold, folds, plan.Seed));
+            keys.Divide(roles, usable => ReadFold(usable) ?? usable.TestFolds(folds, plan.Seed, [fold]).Single());
+            keys.Divide(roles, rest => rest.HoldOutForStopping(plan.Seed));
             return;
         }
 
         IEnumerable<int> planned = Enumerable.Range(0, keys.Times is null ? 1 : folds);
         _ = keys.Of(roles, RowRole.Training).TestFolds(folds, plan.Seed, planned).ToList();
     }
+
+    private RowRole[]? ReadFold(RowKeys usable) => draft.Find<FoldRows>()?.Roles.Read(usable.Count, ranks);
 
     private void HoldOutFiles(RowKeys keys)
     {

@@ -77,6 +77,10 @@ public sealed class TableProfile
         };
     }
 
+    /// <summary>Returns the profile that a run has stored.</summary>
+    internal static TableProfile Restore(long rows, IEnumerable<ColumnProfile> columns, TableReading reading) =>
+        new(rows, skippedRows: 0, [.. columns], notices: []) { Reading = reading };
+
     /// <summary>Returns this profile with one column replaced.</summary>
     internal TableProfile With(ColumnProfile column) =>
         new(Rows, SkippedRows, [.. Columns.Select(other => other.Name == column.Name ? column : other)], [.. Findings])

@@ -25,34 +25,50 @@ internal sealed record TextSides(TextSelection Training, TextSelection? Validati
         if (!request.Rules.SharesHoldOut) return ReleasedCorpusSplit.HoldOutEnd(corpus, shares);
         if (shares == default) return new(TextSelection.OfAll(corpus), Validation: null, Test: null);
 
+        const string Name = "passages";
+        string digest = $"{corpus.Length}:{corpus.ComputeChecksum():x8} {shares.Validation is not null} {shares.Test is not null}";
+        StoredSides? sides = request.Decisions?.Find<StoredSides>(Name, digest);
+        if (sides is null)
+        {
+            sides = Draw(text, shares, min, request, digest);
+            request.Decisions?.Set(Name, sides);
+        }
+
+        request.Notices.AddRange(sides.Notices);
+        TokenRange[] heldOut = [.. sides.Validation ?? [], .. sides.Test ?? []];
+        return new(Select(heldOut)!.Invert(), Select(sides.Validation), Select(sides.Test));
+
+        TextSelection? Select(TokenRange[]? ranges) => ranges is null
+            ? null
+            : new(corpus, ranges.OrderBy(static range => range.Start).Select(static range => (range.Start, range.End)));
+    }
+
+    /// <summary>Adapts a request to passages, of which every rank has the same, and which have no groups.</summary>
+    public static SplitRequest ForPassages(SplitRequest request) =>
+        request with { Unit = "passage", Ranks = ReadingGroup.Alone, GroupColumn = null };
+
+    private static StoredSides Draw(PlainText text, HeldOutShares shares, int min, SplitRequest request, string digest)
+    {
         Passage[] passages = text.Whole?.ListPassages() ?? SampleCandidates(text, (shares.Test ?? 0) + (shares.Validation ?? 0));
-        double sampled = text.Whole is null ? (double)passages.Length / corpus.Records : 1;
+        double sampled = text.Whole is null ? (double)passages.Length / text.Corpus.Records : 1;
         SampleKeys keys = Passage.CollectKeys(sampled < 1 ? $"a sample of {text.Name}" : text.Name, passages);
         shares = new(shares.Test / sampled, shares.Validation / sampled);
         while (true)
         {
             List<Notice> notices = [];
             RowRole[] roles = Splitter.Assign(keys, shares, ForPassages(request) with { Notices = notices });
-            TextSelection? test = shares.Test is null ? null : Select(RowRole.Test);
-            TextSelection? validation = shares.Validation is null ? null : Select(RowRole.Validation);
+            TokenRange[]? test = shares.Test is null ? null : Select(RowRole.Test);
+            TokenRange[]? validation = shares.Validation is null ? null : Select(RowRole.Validation);
             var grown = new HeldOutShares(Grow(shares.Test, test), Grow(shares.Validation, validation));
-            if (grown == shares)
-            {
-                request.Notices.AddRange(notices);
-                return new(Select(RowRole.Validation, RowRole.Test).Invert(), validation, test);
-            }
-
+            if (grown == shares) return new(validation, test, [.. notices]) { Digest = digest };
             shares = grown;
 
-            TextSelection Select(params RowRole[] sides) => TextSelection.Of(corpus, passages.Where((_, at) => sides.Contains(roles[at])));
+            TokenRange[] Select(RowRole side) => [.. passages.Where((_, at) => roles[at] == side).Select(static passage => passage.Range)];
         }
 
-        double? Grow(double? share, TextSelection? side) => side?.Length < min && share < LargestGrownShare ? share * Growth : share;
+        double? Grow(double? share, TokenRange[]? side) =>
+            side?.Sum(static range => (long)range.Length) < min && share < LargestGrownShare ? share * Growth : share;
     }
-
-    /// <summary>Adapts a request to passages, of which every rank has the same, and which have no groups.</summary>
-    public static SplitRequest ForPassages(SplitRequest request) =>
-        request with { Unit = "passage", Ranks = ReadingGroup.Alone, GroupColumn = null };
 
     // A sample by content has either all copies of a passage, or none.
     private static Passage[] SampleCandidates(PlainText text, double heldOut)
@@ -69,4 +85,7 @@ internal sealed record TextSides(TextSelection Training, TextSelection? Validati
 
         bool IsSampled(Passage passage) => HoldOut.Draw(passage.Hash, seed: 0) < share;
     }
+
+    /// <summary>The held-out passages, as a run stores them.</summary>
+    private sealed record StoredSides(TokenRange[]? Validation, TokenRange[]? Test, Notice[] Notices) : Decision;
 }

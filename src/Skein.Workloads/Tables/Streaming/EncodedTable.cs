@@ -53,6 +53,9 @@ internal sealed class EncodedTable
     /// <inheritdoc cref="RowSource.Rules"/>
     public DataRuleSet Rules => source.Rules;
 
+    /// <inheritdoc cref="RowSource.Decisions"/>
+    public TableDecisions? Decisions => source.Decisions;
+
     /// <inheritdoc cref="RowSource.DistinctValues"/>
     public IReadOnlyDictionary<string, long> DistinctValues => source.DistinctValues;
 

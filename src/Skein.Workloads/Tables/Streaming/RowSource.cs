@@ -19,6 +19,9 @@ internal sealed record RowSource(
     /// <summary>The rules that prepared the rows. They also choose the order in which an epoch reads them.</summary>
     public required DataRuleSet Rules { get; init; }
 
+    /// <inheritdoc cref="PreparedTable.Decisions"/>
+    public TableDecisions? Decisions { get; init; }
+
     /// <summary>Where the rows are stored, once <see cref="CopyTo"/> has run; null unless lost rows may be read again.</summary>
     public RowIndex? Index { get; init; }
 
@@ -45,6 +48,7 @@ internal sealed record RowSource(
         return new(table.Preprocessor, splits, table.IsLarge, report, keys, PlanEncoding(table.Fitted, splits, index, isUnchanged))
         {
             Rules = table.Rules,
+            Decisions = table.Decisions,
             Index = index,
             DistinctValues = table.Profile.Columns.ToDictionary(static column => column.Name, static column => column.Distinct),
             ParsedBytes = group.Size * (table.Table.ParsedBytes + (table.TestData?.ParsedBytes ?? 0)),

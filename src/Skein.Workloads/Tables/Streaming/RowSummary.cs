@@ -1,3 +1,4 @@
+using System.Text.Json;
 using System.Text.Json.Nodes;
 using Skein.Data.Preprocessing;
 
@@ -6,11 +7,11 @@ namespace Skein.Workloads.Tables;
 /// <summary>A <see cref="RowSource"/> without its rows and their keys. Serializable.</summary>
 internal sealed record RowSummary(
     JsonObject Preprocessing, RowPlacement[] Splits, bool IsLarge, string[] Lines, Notice[] Notices, ColumnUsage? Columns, int DataRules,
-    RowIndex? Index, Dictionary<string, long> DistinctValues)
+    RowIndex? Index, Dictionary<string, long> DistinctValues, JsonElement Decisions)
 {
     public static RowSummary Of(RowSource source) => new(
         source.Preprocessor.ToJson(), source.Splits, source.IsLarge, source.Report.Lines, source.Report.Notices, source.Report.Columns,
-        source.Rules.Version, source.Index, source.DistinctValues);
+        source.Rules.Version, source.Index, source.DistinctValues, JsonSerializer.SerializeToElement(source.Decisions, RunDecisions.Json));
 
     public TablePreprocessor ReadPreprocessor() => TablePreprocessor.FromJson(Preprocessing);
 
@@ -18,6 +19,7 @@ internal sealed record RowSummary(
         new(preprocessor, Splits, IsLarge, new(Lines, Notices) { Columns = Columns }, keys, copyTo)
         {
             Rules = new(DataRules),
+            Decisions = Decisions.Deserialize<TableDecisions>(RunDecisions.Json),
             Index = Index,
             DistinctValues = DistinctValues,
         };
