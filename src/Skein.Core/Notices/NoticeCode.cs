@@ -559,8 +559,8 @@ internal enum NoticeCode
 
     /// <summary>
     /// A photo has an EXIF rotation, and its boxes fit both the stored image and the upright one. The boxes may therefore be misplaced.
-    /// Check them with <c>skein report</c>, or save the images as your annotation tool showed them. If an older <c>--data-rules</c> is the
-    /// cause, start a new run without that option.
+    /// Check them with <c>skein report</c>, or save the images as your annotation tool showed them. If the message blames the
+    /// resumed run, start a new one.
     /// </summary>
     [Warning] AssumedOrientation,
 
@@ -849,13 +849,6 @@ internal enum NoticeCode
     [Note] UnusedNccl,
 
     // Warnings about mapping a table
-
-    /// <summary>
-    /// A <see href="../tasks/features.md">map</see> has changed some values, because a member of your record type cannot hold them exactly.
-    /// The message names up to 20 such members. Set <c>MapOptions.AllowRounding</c> to <c>true</c> to accept the rounding, or to
-    /// <c>false</c> to require exact values.
-    /// </summary>
-    [Warning(IsOperational = true)] RoundedValues,
 
     /// <summary>
     /// A <see href="../tasks/features.md">map</see> writes files that are held out by their names, such as <c>test.csv</c>, into one output

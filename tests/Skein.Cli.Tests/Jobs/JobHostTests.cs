@@ -43,27 +43,6 @@ public sealed class JobHostTests : IDisposable
     [Trait("Duration", "Long")]
     public Task Launched_workers_report_to_the_host_and_not_to_the_console() => ReportsAsync(workers: 2);
 
-    [Theory]
-    [InlineData(null, 1)]
-    [InlineData(true, 0)]
-    public async Task A_map_without_a_logger_warns_once_of_rounding_before_a_resume(bool? allowsRounding, int warnings)
-    {
-        string input = Path.Combine(folder, "rows.csv");
-        await File.WriteAllTextAsync(input, "item1\n1\n2\n30\n", TestContext.Current.CancellationToken);
-        await Assert.ThrowsAsync<JobFailedException>(() => MapAsync(failsAt: 30));
-
-        await MapAsync(failsAt: 0);
-
-        string[] lines = [.. console.ToString().Split('\n').Where(static line => line.Contains("AllowRounding", StringComparison.Ordinal))];
-        Assert.Equal(warnings, lines.Length);
-        Assert.All(lines, static line => MessageAssert.Names("'Third'…'Time'", line));
-
-        Task MapAsync(int failsAt) => new JobRunner().MapAsync(
-            input, Path.Combine(folder, "mapped"),
-            (Tuple<int> row) => row.Item1 == failsAt ? null! : new[] { new { Third = row.Item1 / 3m, Time = new TimeSpan(row.Item1) } },
-            new() { AllowRounding = allowsRounding }, TestContext.Current.CancellationToken);
-    }
-
     [Fact]
     public async Task A_map_without_a_logger_names_a_joined_split_and_a_column_that_may_be_misread()
     {

@@ -50,7 +50,7 @@ public sealed partial class MappedTypeTests
         {
             string written = await WriteAsync(values.Select(static value =>
                 new { Inherited = value, Private = value, Init = value, GetOnly = value, Backed = value, Field = value }));
-            List<Entity<T>> rows = await ReadAsync<Entity<T>>(written, Exact);
+            List<Entity<T>> rows = await ReadAsync<Entity<T>>(written);
             Assert.Equal(values.SelectMany(static value => Enumerable.Repeat(value, 6)), rows.SelectMany(static row => row.ListAll()));
             expected[await WriteAsync(rows)] = stored;
         }
@@ -71,7 +71,7 @@ public sealed partial class MappedTypeTests
         {
             string csv = Path.Combine(folder, $"{Guid.NewGuid():N}.csv");
             await File.WriteAllTextAsync(csv, $"value,other\n{cell},1\n", Token);
-            return Assert.Single(await ReadAsync<Cell<T>>(csv, Exact)).Value;
+            return Assert.Single(await ReadAsync<Cell<T>>(csv)).Value;
         }
     }
 

@@ -43,7 +43,7 @@ internal sealed partial class MemberCells
     private long ToTicks<T>(int row, long nanoseconds)
     {
         (long ticks, long rest) = Math.DivRem(nanoseconds, TimeSpan.NanosecondsPerTick);
-        if (rest == 0 || typeof(T) == typeof(DateOnly) || TryAccept(ValueLoss.Nanoseconds)) return rest < 0 ? ticks - 1 : ticks;
+        if (rest == 0 || typeof(T) == typeof(DateOnly) || Accepts(ValueLoss.Nanoseconds)) return rest < 0 ? ticks - 1 : ticks;
         throw new UnstorableValueException(
             $"column '{column.Name}' has nanoseconds at {CellText.Quote(stored.TextOf(FindStored(row)))}, which {typeof(T).Name} cannot "
             + "hold: set MapOptions.AllowRounding to true");

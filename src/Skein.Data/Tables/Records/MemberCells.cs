@@ -13,8 +13,8 @@ internal sealed class MisfitException(string message) : Exception(message);
 /// <param name="column">The converted cells.</param>
 /// <param name="stored">The stored cells, which have the offsets and digits that a float64 lacks.</param>
 /// <param name="storedRows">Each row's index among the stored cells; null if no row was skipped.</param>
-/// <param name="rounding">Decides about a value that would change.</param>
-internal sealed partial class MemberCells(Column column, Cells stored, int[]? storedRows, Rounding rounding)
+/// <param name="rounding">The accepted changes of a value.</param>
+internal sealed partial class MemberCells(Column column, Cells stored, int[]? storedRows, ValueLoss rounding)
 {
     private const double LargestExact = 1e15, LargestDecimal = 7.9e28, SmallestDecimal = 1e-28;
 
@@ -53,7 +53,7 @@ internal sealed partial class MemberCells(Column column, Cells stored, int[]? st
     {
         if (!IsMissing(row)) return false;
         bool isNaN = FindSource(row) is { IsNull: false, Data.DataType: FloatingPointType };
-        return !isNaN || TryAccept(ValueLoss.NaN);
+        return !isNaN || Accepts(ValueLoss.NaN);
     }
 
     public double ReadNumber(int row) => numbers[row];
@@ -64,7 +64,7 @@ internal sealed partial class MemberCells(Column column, Cells stored, int[]? st
     {
         if (texts[row] is { } text) return text;
         bool isEmpty = stored.Typed is null && !FindSource(row).IsNull;
-        return isEmpty && !TryAccept(ValueLoss.EmptyString) ? "" : null;
+        return isEmpty && !Accepts(ValueLoss.EmptyString) ? "" : null;
     }
 
     public bool ReadBoolean(int row) => Require<bool>(row) != 0;
@@ -118,7 +118,7 @@ internal sealed partial class MemberCells(Column column, Cells stored, int[]? st
         return fits ? (T)value! : throw Misfit(row, typeof(T));
     }
 
-    private bool TryAccept(ValueLoss loss) => rounding.TryAccept(column.Name, loss);
+    private bool Accepts(ValueLoss loss) => rounding.HasFlag(loss);
 
     private int FindStored(int row) => storedRows?[row] ?? row;
 
@@ -148,7 +148,7 @@ internal sealed partial class MemberCells(Column column, Cells stored, int[]? st
         if (Math.Abs(number) > LargestDecimal) throw Misfit(row, typeof(T));
         if (Math.Abs(number) is > 0 and < SmallestDecimal)
         {
-            return typeof(T) == typeof(decimal) && TryAccept(ValueLoss.DecimalPlaces) ? 0 : throw Misfit(row, typeof(T));
+            return typeof(T) == typeof(decimal) && Accepts(ValueLoss.DecimalPlaces) ? 0 : throw Misfit(row, typeof(T));
         }
 
         if (stored.Typed?.Kind == ColumnKind.WholeNumber) return stored.Typed.Integers[FindStored(row)]!.Value;

@@ -17,10 +17,10 @@ internal sealed class RecordColumns<T>
     private readonly ParameterExpression record = Expression.Parameter(typeof(T));
     private readonly Type[] cellTypes;
 
-    /// <param name="allowsRounding">The value of <c>MapOptions.AllowRounding</c>.</param>
-    /// <param name="hasExactTypes">False to continue a map of release 0.3.0, which stores all lists as float64 and NaN as null.</param>
+    /// <param name="rounding">The accepted changes of a value.</param>
+    /// <param name="hasExactTypes">False to continue a map that stores all lists as float64, and NaN as null.</param>
     /// <exception cref="InvalidDataException">The type is not a record, or one of its members cannot be a column.</exception>
-    public RecordColumns(bool? allowsRounding, bool hasExactTypes)
+    public RecordColumns(ValueLoss rounding, bool hasExactTypes)
     {
         if (typeof(T).GetMethod(nameof(Task.GetAwaiter), Type.EmptyTypes) is not null)
         {
@@ -35,7 +35,7 @@ internal sealed class RecordColumns<T>
                 + "MapOptions.KeepColumns adds the input's columns to them");
         }
 
-        Rounding = new(allowsRounding, hasExactTypes);
+        Rounding = rounding;
         RecordMember<T>[] members = RecordType<T>.Shared.Bind(declared.Select(RecordMember.ColumnOf));
         Columns = Array.ConvertAll(members, Describe);
         Signature = string.Join(", ", members.Select(static member => $"{RecordMember.Describe(member.PlainType)} {member.Name}"));
@@ -67,7 +67,7 @@ internal sealed class RecordColumns<T>
 
     public ColumnSpec[] Columns { get; }
 
-    public Rounding Rounding { get; }
+    public ValueLoss Rounding { get; }
 
     /// <summary>The members' types and names.</summary>
     public string Signature { get; }

@@ -13,7 +13,7 @@ internal sealed class UnstorableValueException(string message) : Exception(messa
 /// A list of integers or floating-point numbers keeps the type of its elements, and any other list of numbers becomes float64. NaN and null
 /// stay distinct, although training takes both as missing. The <c>Kind</c> of a <c>DateTime</c> is not stored.
 /// </remarks>
-internal sealed class StoredValues(string column, Rounding rounding)
+internal sealed class StoredValues(string column, ValueLoss rounding)
 {
     /// <summary>The decimal places of a stored decimal. Spark gives the same precision and scale to a program's decimals.</summary>
     public const int DecimalScale = 18;
@@ -28,7 +28,7 @@ internal sealed class StoredValues(string column, Rounding rounding)
     {
         bool hasSurrogates = text.AsSpan().ContainsAnyInRange('\uD800', '\uDFFF');
         bool isValid = !hasSurrogates || Encoding.UTF8.GetString(Encoding.UTF8.GetBytes(text!)) == text;
-        if (isValid || rounding.TryAccept(column, ValueLoss.Surrogate)) return text;
+        if (isValid || rounding.HasFlag(ValueLoss.Surrogate)) return text;
         throw Refuse("has half of a surrogate pair, which UTF-8 cannot hold: cut strings between characters");
     }
 
@@ -42,7 +42,7 @@ internal sealed class StoredValues(string column, Rounding rounding)
         }
 
         decimal rounded = decimal.Round(value, DecimalScale);
-        if (rounded == value || rounding.TryAccept(column, ValueLoss.DecimalPlaces)) return rounded.ToString(CultureInfo.InvariantCulture);
+        if (rounded == value || rounding.HasFlag(ValueLoss.DecimalPlaces)) return rounded.ToString(CultureInfo.InvariantCulture);
         throw Refuse($"is {RecordValues.TextOf(value)}, but {DecimalScale} decimal places are stored: round it");
     }
 
@@ -67,7 +67,7 @@ internal sealed class StoredValues(string column, Rounding rounding)
         {
             if (elements[at] is not { } element) continue;
             if (RecordValues.TryConvert(numbers[at], element.GetType(), out object? back) && element.Equals(back)) continue;
-            if (rounding.TryAccept(column, ValueLoss.ListDigits)) break;
+            if (rounding.HasFlag(ValueLoss.ListDigits)) break;
             throw Refuse($"has the element {RecordValues.TextOf(element)}, but such a list is stored as float64: use long or double");
         }
 
@@ -81,7 +81,7 @@ internal sealed class StoredValues(string column, Rounding rounding)
         if (ticks is null) return null;
         (long whole, long rest) = Math.DivRem(ticks.Value, TimeSpan.TicksPerMicrosecond);
         if (rest == 0) return whole;
-        if (!rounding.TryAccept(column, ValueLoss.Ticks))
+        if (!rounding.HasFlag(ValueLoss.Ticks))
         {
             throw Refuse("has a fraction of a microsecond, but whole microseconds are stored: return its Ticks");
         }

@@ -166,7 +166,6 @@ internal sealed class MapJob(string input, string output, IRecordFunction functi
             else NoticeLog.Raise(notice);
         }
 
-        MapWarnings.WarnOfLosses(output, parts);
         Messages.Inform($"mapped {Plural.Count(result.Rows, "row")} to {Plural.Count(result.Records, "record")} in {output}");
         return result;
     }

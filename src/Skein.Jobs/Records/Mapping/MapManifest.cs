@@ -32,8 +32,11 @@ internal sealed record MapManifest(MappedFile[] Files, string Reading, string Co
     /// <summary>The cuts of each file in a <see cref="ByteCutMap"/>.</summary>
     public FileSurvey[][] Cuts { get; init; } = [];
 
-    /// <summary>False for a map that release 0.3.0 began, whose parts have rounded values and only lists of float64.</summary>
+    /// <summary>False for a map whose parts have rounded values and only lists of float64.</summary>
     public bool ExactTypes { get; init; }
+
+    /// <summary>False for a <see cref="RoundingMap"/>.</summary>
+    public bool ExactValues { get; init; }
 
     /// <summary>The columns of <see cref="MapOptions.KeepColumns"/>.</summary>
     public KeptType[] KeptTypes { get; init; } = [];
@@ -114,9 +117,6 @@ internal sealed record PartReceipt(Guid Build)
 {
     /// <summary>The <see cref="RowDigest"/> of the part's rows; null if a <see cref="ByteCutMap"/> wrote it.</summary>
     public string? Input { get; set; }
-
-    /// <summary>The <see cref="Rounding.ListLosses"/> of the process so far, for the warning of the call that finishes the map.</summary>
-    public string[] Losses { get; set; } = [];
 
     /// <summary>The <see cref="MapManifest.TypeRevision"/> with which the part was written.</summary>
     public int TypeRevision { get; init; }

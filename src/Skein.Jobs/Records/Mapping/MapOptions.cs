@@ -26,9 +26,8 @@ public sealed partial record MapOptions
     public bool KeepColumns { get; init; }
 
     /// <summary>
-    /// Whether a value may change between a column and a member. Default null: decimals are rounded to 18 places and times to
-    /// microseconds, and empty strings and NaN are read as null, with one warning; any other loss stops the map. True accepts all losses
-    /// without a warning. False keeps each value exactly, or stops the map.
+    /// Whether a value may change between a column and a member. By default, a map keeps each value exactly, or stops. True rounds
+    /// decimals to 18 places, times to microseconds and lists to float64, and reads empty strings and NaN as null.
     /// </summary>
     public bool? AllowRounding { get; init; }
 

@@ -35,7 +35,8 @@ internal sealed class MapPlanner(MapFolder folder, IRecordFunction function, Map
         int workers = int.CreateSaturating(ranks.Total(options.Workers));
         string place = LocalPath.HidePasswords(new FileListing(table.Name).Place);
         wanted = wanted with { Indexes = input.Indexes, Workers = workers, Place = place };
-        wanted = wanted with { ExactTypes = stored?.ExactTypes ?? true, KeptTypes = function.KeptTypes };
+        wanted = wanted with { ExactTypes = stored?.ExactTypes ?? true, ExactValues = stored?.ExactValues ?? true };
+        wanted = wanted with { KeptTypes = function.KeptTypes };
         if (stored is null) return new(input, wanted with { Parts = new PartCuts(wanted).Fill([]) }, null, [], null);
 
         string? retyped = KeptColumns.FindChange(stored.KeptTypes, wanted.KeptTypes, function.Outputs);

@@ -1,6 +1,5 @@
 using Skein.Data;
 using Skein.Data.Preprocessing;
-using Skein.Data.Records;
 
 namespace Skein.Jobs;
 
@@ -14,15 +13,6 @@ internal static class MapWarnings
         JobHost.RaiseAlways(new(NoticeCode.ReusedOutput,
             $"{output} keeps an earlier run's results for {Plural.Count(rows, "row")}: if a captured value, a file or a service that the "
             + "function uses has changed, delete the folder"));
-    }
-
-    public static void WarnOfLosses(string output, PartReceipt[] parts)
-    {
-        string[] losses = [.. parts.SelectMany(static part => part.Losses).Distinct().Order(StringComparer.Ordinal)];
-        if (losses is []) return;
-        JobHost.RaiseAlways(new(NoticeCode.RoundedValues,
-            $"in the map to {output}, {string.Join(", ", losses.Take(Rounding.MaxNamed))}: set MapOptions.AllowRounding to true to accept "
-            + "this, or to false to require exact values"));
     }
 
     public static void WarnOfSplits(string output, DataFile[] files)

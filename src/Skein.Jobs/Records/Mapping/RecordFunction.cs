@@ -19,7 +19,7 @@ internal sealed partial class RecordFunction<TRow, TResult>(
 
     private readonly Func<TRow, IEnumerable<TResult>>? call = function as Func<TRow, IEnumerable<TResult>>;
     private RecordReader<TRow> reader = null!;
-    private RecordColumns<TResult> writer = new(options.AllowRounding, hasExactTypes: true);
+    private RecordColumns<TResult> writer = new(ValueLoss.None, hasExactTypes: true);
     private ColumnSpec[] kept = [];
 
     public IReadOnlyList<ColumnSpec> Inputs { get; private set; } = [];
@@ -35,7 +35,14 @@ internal sealed partial class RecordFunction<TRow, TResult>(
 
     public void Bind(Table table, MapManifest? stored, CancellationToken token)
     {
-        if (stored is { ExactTypes: false }) writer = new(options.AllowRounding, hasExactTypes: false);
+        ValueLoss rounding = options.AllowRounding switch
+        {
+            true => ValueLoss.All,
+            false => ValueLoss.None,
+            null => RoundingMap.FindAccepted(stored),
+        };
+        bool hasExactTypes = stored?.ExactTypes ?? true;
+        if (rounding != writer.Rounding || !hasExactTypes) writer = new(rounding, hasExactTypes);
         reader = new(column => table.FindColumn(column) is not null);
         List<Notice> notices = [];
         if (reader.Unread is not [])
@@ -76,7 +83,6 @@ internal sealed partial class RecordFunction<TRow, TResult>(
 
         // A function that catches its cancellation may have returned a fallback for the last row.
         token.ThrowIfCancellationRequested();
-        receipt.Losses = writer.Rounding.ListLosses();
         if (cursor.Stored > 0) yield return Take(cursor, [], receipt);
     }
 
