@@ -1,6 +1,7 @@
 using System.CommandLine;
 using System.Globalization;
 using Skein.Collectives.Files;
+using Skein.Core;
 using Skein.Core.Runs;
 using Skein.Training.Checkpointing;
 
@@ -62,7 +63,24 @@ internal static class LaunchCheckpointSyntax
         };
         if (BucketService.Of(directory) is { } service) variables[service.AssemblyVariable] = storage.GetType().Assembly.Location;
         if (checksDirectory) Check(new CheckpointOptions(storage) { Resume = resumes });
+        if (resumes && FindResumedData(storage) is { } prepared) variables[ResumedData.Variable] = prepared;
         return variables;
+    }
+
+    // The program prepares its data before it reads the checkpoint.
+    private static string? FindResumedData(CheckpointStorage storage)
+    {
+        if (ResumedData.IsGiven) return ResumedData.Value;
+        try
+        {
+            CheckpointIndex? latest = new ResumeChoice(new(storage) { Resume = true }).FindResumed();
+            return latest is null ? null : ProgramCheckpoints.FindValue(latest);
+        }
+        catch (Exception error) when (error is InvalidDataException or IOException or UnauthorizedAccessException)
+        {
+            // The program reports what is wrong with the checkpoint.
+            return null;
+        }
     }
 
     /// <summary>

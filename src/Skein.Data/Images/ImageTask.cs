@@ -97,13 +97,13 @@ public sealed record ImageTask
     internal ImageTable? Table { get; init; }
 
     /// <summary>The rules that the run began with.</summary>
-    internal DataRuleSet Rules { get; init; } = DataRuleSet.OfPrograms;
+    internal DataRuleSet Rules { get => field ?? ProgramRules.Find(); init; }
 
     /// <summary>Whether boxes refer to a photo's stored pixels only if it is sideways and its annotation states their size.</summary>
     internal bool OrientsBoxesBySize { get; init; }
 
     /// <summary>Returns whether <c>imagesVa</c> is a split. It is called only for such data, because a run stores the answer.</summary>
-    internal Func<bool> HoldsOutVaFolders { get; init; } = static () => false;
+    internal Func<bool> HoldsOutVaFolders { get; init; } = static () => true;
 
     /// <summary>Whether the images are private, so that none may decide how another is read, or whether it is used.</summary>
     internal bool IsolatesImages { get; init; }

@@ -31,7 +31,7 @@ internal sealed record DataRuleSet(int Version)
     /// <summary>The rules by which a named workload splits its text. Its runs record no rules, so these stay.</summary>
     public static DataRuleSet OfNamedWorkloads { get; } = new(5);
 
-    /// <summary>The rules of a program that prepares data itself and names none. Its checkpoints record no rules, so these stay.</summary>
+    /// <summary>The rules of a program up to 0.6.0 that prepared data itself and named none; see <see cref="ProgramRules"/>.</summary>
     public static DataRuleSet OfPrograms { get; } = new(2) { TrainsOnTestedRows = true };
 
     /// <summary>The rules by which a language model is evaluated if it learned instructions, and has no template for them.</summary>

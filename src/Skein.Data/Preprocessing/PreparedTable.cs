@@ -15,9 +15,9 @@ public sealed class PreparedTable
     /// <exception cref="InvalidDataException">
     /// The data is bad: a column is absent, a target is missing or constant, no column is usable, or a cell cannot be read.
     /// </exception>
-    /// <exception cref="ArgumentException">The validation split or the data rules are out of range, or the target is ignored.</exception>
+    /// <exception cref="ArgumentException">The validation split is out of range, or the target is ignored.</exception>
     public PreparedTable(Table table, TableTask task)
-        : this(PrepareWhole(table, task)) => TestData = task.TestData;
+        : this(ProgramRules.Prepare(table, task, PrepareWhole)) => TestData = task.TestData;
 
     private PreparedTable(TableDraft draft)
     {

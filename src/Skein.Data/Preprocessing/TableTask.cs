@@ -2,7 +2,7 @@ using System.ComponentModel;
 
 namespace Skein.Data.Preprocessing;
 
-/// <summary>Says what to learn from a table. Immutable.</summary>
+/// <summary>Says what to learn from a table, which is split and preprocessed as by <c>skein train</c>. Immutable.</summary>
 /// <param name="Target">The column to predict. Letter case, spaces, hyphens and underscores need not match.</param>
 public sealed record TableTask(string Target)
 {
@@ -47,27 +47,18 @@ public sealed record TableTask(string Target)
     /// <summary>Selects the validation rows.</summary>
     public long Seed { get; init; }
 
-    /// <summary>
-    /// The version of the split and the preprocessing, as in <c>--data-rules</c>: from 1 to 7, where 7 is that of <c>skein train</c>. A
-    /// checkpoint resumes only under the rules that wrote it. Null selects version 2, except that rows which the test data repeats are
-    /// trained on, decimals of more than 15 digits stay apart as groups and categories, and a category matches with any padding.
-    /// </summary>
-    public int? DataRules { get; init; }
-
     /// <summary>The processes that divide the rows for type inference, the split and statistics. Each can then read all rows.</summary>
     [EditorBrowsable(EditorBrowsableState.Never)]
     public ReadingGroup Group { get; init; } = ReadingGroup.Alone;
 
-    /// <summary>Returns a table as the <see cref="DataRules"/> read it.</summary>
-    internal Table ApplyRules(Table table) => DataRules is { } version ? table.Under(new(version)) : table;
+    /// <summary>The rules of the run that the program resumes; null for today's.</summary>
+    internal DataRuleSet? Rules { get; init; }
+
+    /// <summary>Returns a table as the <see cref="Rules"/> read it.</summary>
+    internal Table ApplyRules(Table table) => ProgramRules.Read(table, Rules ?? DataRuleSet.Latest);
 
     internal TablePlan ToPlan()
     {
-        if (DataRules is < 1 or > DataRuleSet.LatestVersion)
-        {
-            throw new ArgumentException($"DataRules is {DataRules}: expected a version from 1 to {DataRuleSet.LatestVersion}");
-        }
-
         var roles = new ColumnRoles(Target)
         {
             IsClassification = IsClassification,
@@ -78,7 +69,7 @@ public sealed record TableTask(string Target)
         };
         return new(roles)
         {
-            Rules = DataRules is { } version ? new(version) : DataRuleSet.OfPrograms,
+            Rules = Rules ?? DataRuleSet.Latest,
             ValidationSplit = ValidationSplit,
             Seed = Seed,
             PositiveLabel = PositiveLabel,

@@ -69,8 +69,10 @@ public sealed class PreparedTexts
     {
         ArgumentNullException.ThrowIfNull(table);
         ArgumentNullException.ThrowIfNull(task);
+        task = task with { Rules = task.Rules ?? ProgramRules.FindForTable() };
         // Of a table's preprocessing, only the target applies to texts.
         TablePlan plan = task.ToPlan() with { Initial = null, InitialTarget = task.Initial?.Target };
-        return TextTable.Prepare(plan, new(table, task.TestData), ReadingGroup.Alone);
+        Table? test = task.TestData is null ? null : task.ApplyRules(task.TestData);
+        return TextTable.Prepare(plan, new(task.ApplyRules(table), test), ReadingGroup.Alone);
     }
 }

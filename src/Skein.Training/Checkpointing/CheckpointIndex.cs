@@ -93,6 +93,12 @@ public sealed partial record CheckpointIndex
     [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
     internal int? DataRules { get; init; }
 
+    /// <summary>The <see cref="Core.ResumedData.Value"/> of a run without <see cref="DataRules"/>; null if it is not recorded.</summary>
+    [JsonInclude]
+    [JsonPropertyName("prepared_data")]
+    [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
+    internal string? PreparedData { get; init; }
+
     /// <summary>The version of the Delta Lake table that the job read (<see cref="CheckpointNote.DataVersion"/>).</summary>
     [JsonInclude]
     [JsonPropertyName("data_version")]

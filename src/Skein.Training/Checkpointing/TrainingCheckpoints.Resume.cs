@@ -41,6 +41,7 @@ public sealed partial class TrainingCheckpoints
         if (isInRunStorage) lastSavedStep = resumedStepInStorage = ResumedFrom;
 
         // Check that this job has the data and the options that the checkpoint was trained with. Order describes this job's samples.
+        ProgramCheckpoints.CheckData(resumedCheckpoint, Order, isJob: options.Job is not null);
         Order?.CheckPreprocessing(resumedCheckpoint);
         // Naming another run's checkpoint is a way to continue training on other rows, so that only gets a warning.
         if (resumedStepInStorage is not null) Order?.CheckRows(resumedCheckpoint);

@@ -210,6 +210,7 @@ public sealed partial class TrainingCheckpoints : IDisposable
         ModelOutline = options.Note.ModelOutline?.Value,
         Command = options.Note.Command,
         DataRules = options.Note.DataRules,
+        PreparedData = options.Note.DataRules is null ? Core.ResumedData.Value : null,
         DataVersion = options.Note.DataVersion,
         Order = Order,
         CustomLoop = loopNote,

@@ -29,7 +29,7 @@ public sealed record FineTuningOptions
     public WeightDtype WeightDtype { get; init; }
 
     /// <summary>The rules that the run began with, which decide the rows that its checkpoints have.</summary>
-    internal DataRuleSet Rules { get; init; } = DataRuleSet.OfPrograms;
+    internal DataRuleSet Rules { get => field ?? ProgramRules.Find(); init; }
 
     /// <summary>The values that the run stores; null outside a job.</summary>
     internal Tasks.ResolvedGroup? Resolved { get; init; }

@@ -1,3 +1,5 @@
+using Skein.Core;
+using Skein.Data;
 using Skein.Data.Preprocessing;
 using Skein.Workloads.Tasks;
 using static TorchSharp.torch;
@@ -82,6 +84,9 @@ public static class TableWorkload
 
     private static Workload CreateForProgram(Func<PreparedTable> prepare, TableStreaming streaming)
     {
+        // The cache must not return the rows that other rules have split.
+        ProgramRules.FindForTable();
+        if (streaming.Identify is { } identify) streaming = streaming with { Identify = () => $"{identify()}\n{ResumedData.Value}" };
         var table = EncodedTable.Open(prepare, streaming);
         return Create(table, new TaskOptions { DataRules = table.Rules.Version });
     }

@@ -1,10 +1,10 @@
-using System.Security.Cryptography;
 using System.Text.Json;
 using System.Text.Json.Nodes;
 using System.Text.Json.Serialization;
 using Skein.Collectives.Files;
 using Skein.Core;
 using Skein.Data.Prediction;
+using Skein.Data.Preprocessing;
 using Skein.Training;
 using Skein.Training.Checkpointing;
 using static TorchSharp.torch;
@@ -153,20 +153,8 @@ public sealed record ModelDescription
 
     internal JsonObject ToFields() => JsonSerializer.SerializeToNode(this, Json)!.AsObject();
 
-    /// <summary>Returns a digest of what the weights depend on in the preprocessing: the features, the classes and the scale.</summary>
-    internal string DigestPreprocessing()
-    {
-        JsonObject fitted = Preprocessing?.DeepClone().AsObject() ?? [];
-        Target target = ReadTarget();
-        fitted["target"] = JsonSerializer.SerializeToNode<object[]>([target.Labels, target.Center, target.Spread, target.IsSkewed]);
-        fitted.Remove("reading");
-        fitted.Remove("quantiles");
-        // A fine-tune's outcome, which changes no input.
-        fitted.Remove("unchanged");
-        // A checkpoint's best value so far is one of this metric.
-        if (target.Metric is { } metric) fitted["metric"] = metric;
-        return Convert.ToHexStringLower(SHA256.HashData(JsonSerializer.SerializeToUtf8Bytes(fitted)));
-    }
+    /// <inheritdoc cref="PreprocessingDigest"/>
+    internal string DigestPreprocessing() => PreprocessingDigest.Of(Preprocessing, ReadTarget());
 
     /// <summary>Reads the description in a model folder.</summary>
     internal static ModelDescription Read(string folder)

@@ -88,7 +88,8 @@ public sealed partial class MappedTypeTests
         await MapAsync();
         string path = Path.Combine(output, "_skein", "map.json");
         JsonObject manifest = JsonNode.Parse(await File.ReadAllTextAsync(path, Token))!.AsObject();
-        manifest.Remove(manifest.Single(static field => field.Key.StartsWith("exact", StringComparison.OrdinalIgnoreCase)).Key);
+        RemoveField(manifest, "types");
+        RemoveField(manifest, "values");
         await File.WriteAllTextAsync(path, manifest.ToJsonString(), Token);
         string part = Directory.GetFiles(output)[0];
         await File.WriteAllTextAsync(part, "truncated", Token);
@@ -102,6 +103,27 @@ public sealed partial class MappedTypeTests
     }
 
     [Fact]
+    public async Task A_map_that_began_with_rounding_finishes_with_it()
+    {
+        string csv = WriteCsv("value\n1\n2\n");
+        string output = Path.Combine(folder, "mapped");
+        await MapAsync(new() { AllowRounding = true });
+        await File.WriteAllTextAsync(Directory.GetFiles(output)[0], "truncated", Token);
+        await AssertRefusedAsync("AllowRounding", MapAsync(null));
+        string path = Path.Combine(output, "_skein", "map.json");
+        JsonObject manifest = JsonNode.Parse(await File.ReadAllTextAsync(path, Token))!.AsObject();
+        RemoveField(manifest, "values");
+        await File.WriteAllTextAsync(path, manifest.ToJsonString(), Token);
+
+        await MapAsync(null);
+
+        Assert.Equal([new(0.333333333333333333m), new(0.666666666666666667m)], await ReadAsync<Cell<decimal>>(output));
+
+        Task MapAsync(MapOptions? options) =>
+            new JobRunner().MapAsync<Cell<int>, Cell<decimal>>(csv, output, static row => [new(row.Value / 3m)], options, Token);
+    }
+
+    [Fact]
     public async Task Row_groups_of_embeddings_are_limited_by_bytes()
     {
         string mapped = await WriteAsync(Enumerable.Repeat(new Cell<float[]>(new float[768]), 10_000));
@@ -109,6 +131,9 @@ public sealed partial class MappedTypeTests
         using var file = new ParquetSharp.ParquetFileReader(Assert.Single(Directory.GetFiles(mapped)));
         Assert.Equal(5, file.FileMetaData.NumRowGroups);
     }
+
+    private static void RemoveField(JsonObject manifest, string exact) =>
+        manifest.Remove(manifest.Single(field => field.Key.Replace("_", "").Equals($"exact{exact}", StringComparison.OrdinalIgnoreCase)).Key);
 
     private static async Task AssertRefusedAsync(string message, Task map) =>
         MessageAssert.Names(message, (await Assert.ThrowsAsync<UsageException>(() => map)).Message);

@@ -121,6 +121,10 @@ internal static class EnvironmentPage
                 The launcher's [checkpoint options](../operate/failures.md). They apply to `skein train`, and to a `Trainer` or
                 `DistributedLoop` that has no checkpoint options of its own. `SKEIN_RESUME=1` resumes.
                 """),
+            new("SKEIN_RESUMED_DATA", """
+                How the run that a program resumes has split its data. `skein launch --resume` sets it from the checkpoint. Set it yourself
+                only if a refused resume says so.
+                """),
             new("SKEIN_GRACE_SECONDS", "The launcher's `--grace`: the time that a worker has to save after SIGTERM."),
             new("SKEIN_ELASTIC", "The minimum and the maximum number of ranks of an elastic job, such as `1:3`."),
             new("SKEIN_RESTARTS", "The number of times that this rank has been restarted."),

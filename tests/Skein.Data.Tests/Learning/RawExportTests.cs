@@ -112,7 +112,7 @@ public sealed class RawExportTests : TableTest
     {
         string path = WriteRows("x;y", 40, row => $"{row % 7};{(row == 9 ? odd : usual.Replace("#", $"{row}", StringComparison.Ordinal))}");
         string message = Assert.Throws<InvalidDataException>(
-            () => new PreparedTable(Table.Open(path), new("y") { IsClassification = false, DataRules = 6 })).Message;
+            () => new PreparedTable(Table.Open(path), new("y") { IsClassification = false, Rules = new(6) })).Message;
 
         Assert.Matches("line 11.*--skip-bad-rows", message);
         Assert.DoesNotContain("category", message, StringComparison.Ordinal);
@@ -137,7 +137,7 @@ public sealed class RawExportTests : TableTest
         Assert.True(Mentions(table.Notices, "Fläche:category"));
         Assert.Equal(2, table.Findings.Count(static notice => notice.Kind == NoticeCode.ColumnType));
         TableTask[] others =
-            [new("y") { DataRules = 5 }, new("y") { DataRules = 6, ColumnTypes = ColumnTypes.ParseOverrides(["kunde:number"]) }];
+            [new("y") { Rules = new(5) }, new("y") { Rules = new(6), ColumnTypes = ColumnTypes.ParseOverrides(["kunde:number"]) }];
         Assert.All(others, task => Assert.Empty(new PreparedTable(Table.Open(path), task).Preprocessor.Columns.OfType<CategoryEncoder>()));
     }
 

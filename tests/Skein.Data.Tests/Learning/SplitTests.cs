@@ -103,7 +103,7 @@ public sealed class SplitTests : TableTest
     [Fact]
     public void Under_rules_2_rows_that_the_test_data_repeats_are_not_trained_on()
     {
-        TableTask task = Plain with { TestData = Table.Open(Rows("b.csv", 70, 50)), DataRules = 2 };
+        TableTask task = Plain with { TestData = Table.Open(Rows("b.csv", 70, 50)), Rules = new(2) };
         var table = new PreparedTable(Table.Open(Rows("a.csv", 0, 100)), task);
 
         (int[] fitted, int[] held) = SidesOf(table);
@@ -121,7 +121,7 @@ public sealed class SplitTests : TableTest
         var random = new Random(4);
         (Table training, Table test) = (Draw("a.csv", 3000), Draw("b.csv", 1000));
 
-        var table = new PreparedTable(training, Plain with { TestData = test, DataRules = 2 });
+        var table = new PreparedTable(training, Plain with { TestData = test, Rules = new(2) });
 
         Assert.Equal(3000, table.Split.TrainingRows + table.Split.ValidationRows);
         Assert.Equal(splitsTwins, table.Keys.TrainingKeys().Units is null);

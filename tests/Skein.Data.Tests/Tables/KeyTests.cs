@@ -198,7 +198,7 @@ public sealed class KeyTests : DeltaTableTest
     public void A_rare_padded_category_keeps_the_feature_of_its_rules(int rules, int unseen)
     {
         string rows = string.Concat(Enumerable.Range(0, 100).Select(static row => $"{"AB"[row % 2]},{row}.5\n"));
-        var prepared = new PreparedTable(Table.Open(Write($"c,y\n{rows}\"A \",0.25\n")), new("y") { DataRules = rules });
+        var prepared = new PreparedTable(Table.Open(Write($"c,y\n{rows}\"A \",0.25\n")), new("y") { Rules = new(rules) });
         Assert.Equal(unseen, prepared.Read().Sum(static batch => batch.Rows.Features.Count(static id => id == 0)));
     }
 

@@ -63,10 +63,10 @@ public sealed class TableStreamingTests : IDisposable
     [InlineData(null, 300)]
     [InlineData(5, 300)]
     [InlineData(2, 250)]
-    public async Task Rows_that_the_test_data_repeats_are_trained_on_unless_a_program_asks_for_early_rules(int? rules, int expected)
+    public async Task Rows_that_the_test_data_repeats_are_trained_on_except_under_early_rules(int? rules, int expected)
     {
         double[] x = [.. Enumerable.Range(0, 300).Select(static row => Math.Sqrt(row))];
-        var task = new TableTask("y") { TestData = FirstRows(50), DataRules = rules };
+        var task = new TableTask("y") { TestData = FirstRows(50), Rules = rules is { } version ? new(version) : null };
         var table = new PreparedTable(FirstRows(300), task);
         using TrainingData data = await TableWorkload.Create(table).LoadAsync(TestContext.Current.CancellationToken);
 
@@ -80,31 +80,23 @@ public sealed class TableStreamingTests : IDisposable
     [Theory]
     [InlineData(4, 4)]
     [InlineData(5, 2)]
-    public void A_program_reads_its_table_under_the_rules_that_it_names(int rules, int categories)
+    public void A_program_reads_its_table_under_the_rules_of_its_run(int rules, int categories)
     {
         string[] grades = ["A", "A  ", "B", "B  "];
         var table = Table.FromColumns(
             Column.FromTexts("grade", [.. Enumerable.Range(0, 200).Select(row => grades[row % 4])]),
             Column.FromNumbers("y", [.. Enumerable.Range(0, 200).Select(static row => Math.Sqrt(row))]));
 
-        var prepared = new PreparedTable(table, new("y") { DataRules = rules });
+        var prepared = new PreparedTable(table, new("y") { Rules = new(rules) });
 
         Assert.Equal(categories, prepared.Profile.Columns[0].Distinct);
     }
-
-    [Theory]
-    [InlineData(0)]
-    [InlineData(DataRuleSet.LatestVersion + 1)]
-    public void Unknown_data_rules_are_refused(int rules) => Assert.Contains(
-        $"DataRules is {rules}",
-        Assert.Throws<ArgumentException>(() => new PreparedTable(TableOf(30), new("y") { DataRules = rules })).Message,
-        StringComparison.Ordinal);
 
     [Fact]
     public void Cached_rows_keep_their_rules_and_columns()
     {
         TableStreaming shared = Streamed with { IsShared = true, Identify = static () => "" };
-        EncodedTable.Open(static () => new(TableOf(300), new("y") { DataRules = 4 }), shared);
+        EncodedTable.Open(static () => new(TableOf(300), new("y") { Rules = new(4) }), shared);
         var cached = EncodedTable.Open(static () => throw new InvalidOperationException("the rows are cached"), shared);
 
         Assert.Equal(4, cached.Rules.Version);
