@@ -40,7 +40,7 @@ internal static class JobFlags
     public static JobSpec? Inherited() => ReadVariable(JobSpec.Variable) ?? ReadVariable(JobSpec.StoredVariable);
 
     private static JobSpec? ReadVariable(string name) =>
-        Environment.GetEnvironmentVariable(name) is { Length: > 0 } text ? JobSpec.Parse(text, name) : null;
+        Environment.GetEnvironmentVariable(name) is { Length: > 0 } text ? JobFile.Parse(text, name) : null;
 
     private static Option Create(JobOption option, string description)
     {

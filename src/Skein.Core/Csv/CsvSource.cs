@@ -12,7 +12,7 @@ internal sealed record CsvSettings
 
     public char? Escape { get; init; }
 
-    /// <summary>Whether a file has <see cref="QuoteStyle.Default"/> unless another style is given, as under data rules 1 to 3.</summary>
+    /// <summary>Whether a file has <see cref="QuoteStyle.Default"/> unless another style is given.</summary>
     public bool SkipsDialectDetection { get; init; }
 
     public TextDecoding Decoding { get; init; } = TextDecoding.WithoutOption;
@@ -36,10 +36,10 @@ internal sealed record CsvSettings
     /// <summary>Whether last rows that look like totals or notes are data.</summary>
     public bool KeepsFooter { get; init; }
 
-    /// <summary>Whether a line of dashes below the header is data, as under data rules 1 to 4.</summary>
+    /// <summary>Whether a line of dashes below the header is data.</summary>
     public bool KeepsUnderline { get; init; }
 
-    /// <summary>Whether <c>'-1'</c> is always the escaped text <c>-1'</c>, as under data rules 1 and 2.</summary>
+    /// <summary>Whether <c>'-1'</c> is always the escaped text <c>-1'</c>.</summary>
     public bool DropsOpeningQuotes { get; init; }
 
     /// <summary>Whether only these settings and the header decide how a row is read. It needs <see cref="HasHeader"/>.</summary>

@@ -33,7 +33,7 @@ public sealed class NumberParser(char mark = '\0', char fallback = '.')
     /// <summary>Takes the mark that the first number with one suggests, or 0, and whether both fit. Returns the column's mark.</summary>
     private Func<char, bool, char>? Settle { get; init; }
 
-    /// <summary>If set, <c>450,-</c> is negative, as under data rules 1 to 5, and this is called for each such number.</summary>
+    /// <summary>If set, <c>450,-</c> is negative, and this is called for each such number.</summary>
     private Action? OnDashAsMinus { get; init; }
 
     /// <summary>Whether 1,234 is refused, because the decimal point is only assumed.</summary>

@@ -42,7 +42,7 @@ internal sealed partial record TableReading
     /// <summary>Whether the model's data rules give Delta Lake partition values their declared types.</summary>
     public bool TypedPartitions { get; init; }
 
-    /// <summary>Whether <c>450,-</c> is 450. Models of data rules 1 to 5 learned it as -450.</summary>
+    /// <summary>Whether <c>450,-</c> is 450. Otherwise the model has learned it as -450.</summary>
     public bool DashedCents { get; init; }
 
     /// <summary>The number of fields in a row, if the file had no header.</summary>

@@ -28,7 +28,7 @@ internal sealed record DataRuleSet(int Version)
     /// <summary>The rules by which a site has split its data, if its history records none.</summary>
     public static DataRuleSet OfUnmarkedSite { get; } = new(5);
 
-    /// <summary>The rules by which a named workload splits its text. Its runs record no rules, so these stay.</summary>
+    /// <summary>The rules by which a named workload split its text up to 0.6.0, without recording them.</summary>
     public static DataRuleSet OfNamedWorkloads { get; } = new(5);
 
     /// <summary>The rules of a program up to 0.6.0 that prepared data itself and named none; see <see cref="ProgramRules"/>.</summary>
@@ -37,7 +37,7 @@ internal sealed record DataRuleSet(int Version)
     /// <summary>The rules by which a language model is evaluated if it learned instructions, and has no template for them.</summary>
     public static DataRuleSet OfUnsavedPromptFormat { get; } = new(4);
 
-    /// <summary>Whether new runs have later rules, so that a resumed job must name these.</summary>
+    /// <summary>Whether new runs have later rules.</summary>
     public bool IsOlderThanLatest => !Since(LatestVersion);
 
     // Reading
@@ -84,11 +84,11 @@ internal sealed record DataRuleSet(int Version)
     public bool SamplesKeysAndRareOutcomes => Since(7);
     public bool TestsTailsForOutliers => Since(6);
 
-    // Fitting and scoring
+    // The meaning of a checkpoint's best loss, and of its position in an epoch
     public bool WeightsClassesWhenStopping => Since(3);
     public bool SpreadsBatchesOverManyRanks => Since(5);
 
-    // Anomalies
+    // Anomalies. The stored rows are among the tensors of a checkpoint.
     public bool ModelsSeriesContext => Since(3);
     public bool StoresNeighborRows => Since(3);
     public bool LeavesOutRowNames => Since(4);
@@ -116,14 +116,14 @@ internal sealed record DataRuleSet(int Version)
     public bool ListsScansAmongImages => Since(6);
     public bool DecodesCompressedDicom => Since(7);
 
-    // Language models
+    // Language models. The first two decide the tensors of a checkpoint.
     public bool PretrainsLlama => Since(6);
     public bool TrainsUnusedTokens => Since(2);
     public bool StreamsCorpora => Since(5);
     public bool ValidatesFineTunes => Since(5);
     public bool SavesPromptFormat => Since(5);
 
-    // Federations
+    // Federations. A coordinator's state pins its statistics, its scaling of images and its unit of privacy.
     public bool SplitsSitesLikeTraining => Since(3);
     public bool PoolsHistograms => Since(3);
     public bool TrainsFederatedImagesLikePooled => Since(5);

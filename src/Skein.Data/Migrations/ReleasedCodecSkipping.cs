@@ -20,7 +20,7 @@ internal static class ReleasedCodecSkipping
     {
         if (!image.RefusesNewCodecs || !image.IsDicom) return;
         if (!Array.Exists(image.Parts ?? [image], static file => file.Read(NeedsNewCodec))) return;
-        throw image.Undecodable(new InvalidDataException("its compression needs --data-rules 7 or later"));
+        throw image.Undecodable(new InvalidDataException("this run began without its compression, which a new run decodes"));
     }
 
     private static bool NeedsNewCodec(Stream file) => ScanFormats.IsDicom(ScanFormats.ReadHead(file))

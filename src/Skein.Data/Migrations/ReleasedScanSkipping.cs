@@ -26,7 +26,7 @@ internal static class ReleasedScanSkipping
     /// <exception cref="InvalidDataException">The bytes are a scan.</exception>
     public static void Refuse(ReadOnlySpan<byte> encoded)
     {
-        if (ScanFormats.IsScan(encoded)) throw new InvalidDataException("it is a scan, which needs --data-rules 6 or later");
+        if (ScanFormats.IsScan(encoded)) throw new InvalidDataException("it is a scan, which only a new run reads");
     }
 
     // No release trained on scans alone, so all rules read such a set.

@@ -76,16 +76,16 @@ public sealed record TableOptions
     /// <summary>The words such as NA that are values for a federation's schema or a model without <see cref="Trained"/>; or null.</summary>
     internal TableReading? KnownWords { get; init; }
 
-    /// <summary>Whether training matches categories and <see cref="Missing"/> with their padding, as under data rules 1 to 4.</summary>
+    /// <summary>Whether training matches categories and <see cref="Missing"/> with their padding.</summary>
     internal bool KeepsPadding { get; init; }
 
     /// <inheritdoc cref="CsvSettings.KeepsUnderline"/>
     internal bool KeepsUnderline { get; init; }
 
-    /// <summary>Whether decimals are rounded to float64 even where they are read as text, as under data rules 1 to 4.</summary>
+    /// <summary>Whether decimals are rounded to float64 even where they are read as text.</summary>
     internal bool RoundsDecimals { get; init; }
 
-    /// <summary>Whether lists of uint64 are text instead of vectors, as under data rules 1 to 6.</summary>
+    /// <summary>Whether lists of uint64 are text instead of vectors.</summary>
     internal bool SpellsUnsignedLists { get; init; }
 
     /// <summary>Whether Delta Lake partition values have their declared types, unless <see cref="Trained"/> decides that.</summary>
@@ -97,16 +97,16 @@ public sealed record TableOptions
     /// <inheritdoc cref="CsvSettings.SkipsDialectDetection"/>
     internal bool SkipsDialectDetection { get; init; }
 
-    /// <summary>Whether times of day, durations and the <see cref="DateSpellings"/> are words, as under data rules 1 to 4.</summary>
+    /// <summary>Whether times of day, durations and the <see cref="DateSpellings"/> are words.</summary>
     internal bool SkipsTimeSpellings { get; init; }
 
     /// <summary>Whether inference finds numbers with a currency or unit. Those of <see cref="Trained"/> are always read.</summary>
     internal bool InfersUnits { get; init; }
 
-    /// <summary>Whether <c>450,-</c> is 450, unless <see cref="Trained"/> decides that. Under data rules 1 to 5, it is -450.</summary>
+    /// <summary>Whether <c>450,-</c> is 450, unless <see cref="Trained"/> decides that. Otherwise it is -450.</summary>
     internal bool ReadsDashedCents { get; init; } = true;
 
-    /// <summary>Whether a file that leaves its notation open follows the others. Under data rules 1 to 6, it decides alone.</summary>
+    /// <summary>Whether a file that leaves its notation open follows the others. Otherwise it decides alone.</summary>
     internal bool SettlesNotationPerTable { get; init; } = true;
 
     /// <summary>Whether serial numbers and codes are recognized under any name, and a name that decides a type gets a note.</summary>

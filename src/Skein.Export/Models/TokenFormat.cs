@@ -51,9 +51,7 @@ internal sealed class TokenFormat(ModelDescription description, string? folder) 
         {
             string? text = split.Run.Data is [_, ..] data ? data : split.Run.Text;
             LanguageOptions options = LanguageModel.OptionsOf(Description) with { TextFile = text };
-            // A named workload records no data rules.
-            var job = split.Run.Data is [_, ..] ? split.Run : split.Run with { DataRules = null };
-            split = split with { Workload = TextWindows.Fit(workload.WithLanguage(Description.Architecture.Model, options), job) };
+            split = split with { Workload = TextWindows.Fit(workload.WithLanguage(Description.Architecture.Model, options), split.Run) };
         }
 
         return base.ReadSplitAsync(split, limit, cancellationToken);

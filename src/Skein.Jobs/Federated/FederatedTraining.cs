@@ -70,7 +70,7 @@ internal static class FederatedTraining
         }
 
         IEnumerable<string> ofTables = TableOptions.Flags.Where(name => spec.Text is null || name != "--encoding");
-        if (data is null && ofTables.Concat(["--skip-bad-rows", "--data-rules"]).FirstOrDefault(spec.Has) is { } flag)
+        if (data is null && ofTables.Append("--skip-bad-rows").FirstOrDefault(spec.Has) is { } flag)
         {
             throw new UsageException($"{flag} applies only to your own data: name a file, such as ./data.csv");
         }

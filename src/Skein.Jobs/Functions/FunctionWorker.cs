@@ -97,7 +97,7 @@ internal sealed class FunctionWorker : IDisposable
         Unload();
 
         // No specification can name an assembly. Its run directory and listeners are dropped, and the driver checks the losses.
-        JobSpec spec = JobSpec.Parse(request.Job, "the request's job").ToRepeatable() with { EvaluateEvery = null, AllowNonFinite = true };
+        JobSpec spec = JobFile.Parse(request.Job, "the request's job").ToRepeatable() with { EvaluateEvery = null, AllowNonFinite = true };
         FunctionSettings.CheckSupported(spec);
         if (spec.Strategy != LocalSgdTraining.Kind.Name) throw new UsageException("a function runs only --strategy local-sgd");
         CheckpointStorage storage = CheckpointLocation.Open(request.Storage, request.S3Endpoint);

@@ -6,7 +6,7 @@ namespace Skein.Jobs;
 /// <summary>Recognizes a job's options in the checkpoints and folds of releases up to 0.4.0.</summary>
 internal static class ReleasedOptions
 {
-    private static readonly string[] OutsideDigest = ["--workers", "--fit-workers", "--data-rules"];
+    private static readonly string[] OutsideDigest = ["--workers", "--fit-workers", DataRules.Option];
 
     private static readonly string[] OutsideFoldKey =
     [

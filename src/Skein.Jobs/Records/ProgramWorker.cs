@@ -55,7 +55,7 @@ internal static class ProgramWorker
         LibraryBoundary.EnterCommand();
         try
         {
-            var spec = JobSpec.Parse(Environment.GetEnvironmentVariable(JobSpec.Variable) ?? "", JobSpec.Variable);
+            JobSpec spec = JobFile.Parse(Environment.GetEnvironmentVariable(JobSpec.Variable) ?? "", JobSpec.Variable);
             return (await new JobRunner { UseConsole = true, HandleSignals = true }.RunAsync(spec)).ExitCode;
         }
         catch (OperationCanceledException)

@@ -54,9 +54,10 @@ public sealed class JobReplay
         (this.run, this.directory) = (run, directory ?? Path.Combine(run, "replay"));
         (string[] command, threads) = ReadConfiguration(Path.Combine(run, RunFiles.Configuration));
         string file = Path.Combine(run, RunFiles.Job);
-        JobSpec spec = File.Exists(file) || parseCommand is null ? JobSpec.Load(file) : parseCommand(command);
+        JobSpec spec = File.Exists(file) || parseCommand is null ? JobFile.Load(file) : parseCommand(command);
         spec = spec with { RunDirectory = this.directory, Resolved = spec.Resolved ?? EarlierPlans.Unrecorded };
-        if (DataChoice.NamesData(spec)) spec = spec with { DataRules = spec.DataRules ?? DataRuleSet.OfUnmarkedRun.Version };
+        bool splitsFiles = DataChoice.NamesData(spec) || spec.Text is not null;
+        if (splitsFiles) spec = spec with { DataRules = spec.DataRules ?? DataRuleSet.OfUnmarkedRun.Version };
         string? endpoint = DataChoice.UsesEndpoint(spec) ? spec.S3Endpoint : null;
         spec = spec.Without(JobOption.Of(HelpGroup.Checkpoints)) with { CheckpointEvery = null, Resume = false, S3Endpoint = endpoint };
         TrainingGeneration[] generations = ReadGenerations(Path.Combine(run, RunFiles.Membership));

@@ -194,7 +194,7 @@ internal sealed record CheckpointSettings(CheckpointStorage? Storage, bool Resum
                 options.Task.Name, options.Model, string.Join(' ', ThisCommand.Read().Arguments[ThisCommand.HostArguments..]),
                 options.Strategy.Name, TrainConfiguration.Of(options).Mesh)
             {
-                DataRules = DataRules.Of(options.Spec),
+                DataRules = DataRules.Of(options),
                 DataVersion = (options as PreparedJob)?.Data.Options.DataVersion,
             },
             Warned = static text => Messages.Warn(NoticeCode.Checkpoint, text),

@@ -39,7 +39,7 @@ internal static class FinishedJob
         {
             Dictionary<string, BucketFile> files = run.ListFolder("").Files.ToDictionary(static file => file.Key);
             if (!files.ContainsKey(RunFiles.Summary) || !files.TryGetValue(RunFiles.Job, out BucketFile? job)) return null;
-            return JobSpec.Parse(Encoding.UTF8.GetString(run.Get(job, run.Timeouts)));
+            return JobFile.Parse(Encoding.UTF8.GetString(run.Get(job, run.Timeouts)), RunFiles.Job);
         }
         catch (Exception error) when (error is UsageException or InvalidDataException or FileNotFoundException)
         {

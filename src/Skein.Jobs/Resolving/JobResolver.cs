@@ -41,7 +41,7 @@ internal static class JobResolver
         asked = ImplyResume(asked);
         CheckpointIndex? latest = asked.Checkpoints.FindResumed(asked.RunDirectory);
         if (latest is not null && RepeatedCall.YieldsToOptions(asked, latest)) latest = null;
-        if (DataRules.OfResumed(asked.Spec, latest) is { } rules) asked = ParseAgain(spec with { DataRules = rules });
+        if (DataRules.OfResumed(asked, latest) is { } rules) asked = ParseAgain(spec with { DataRules = rules });
         ResumedRun? resumed = ResumedRun.Find(asked, latest);
         if (ResolvedJob.FindBuiltInLanguageModel(asked, resumed) is { } model) asked = ParseAgain(asked.Spec with { Model = model });
         return Complete(asked with { Resumed = resumed });

@@ -117,7 +117,7 @@ internal sealed record RankOptions(
         .Aggregate(target, (spec, option) => spec.With(option.Name, option.ValueIn(source)));
 
     private static bool DescribesRows(JobOption option) =>
-        option is { Declared.Effect: Effect.Rows, NamesInput: false, Name: not "--local-data" };
+        option is { Declared.Effect: Effect.Rows, NamesInput: false, Name: not ("--local-data" or DataRules.Option) };
 
     private static bool IsLocal(JobOption option, ValidatedJob job, JobSpec spec) => option.Declared.Locality switch
     {
@@ -133,7 +133,7 @@ internal sealed record RankOptions(
         return option.Name switch
         {
             "resolved" => isJoined || job.Resumed is not null,
-            "--data-rules" => job.Spec.DataRules is null && (isJoined || job.Resumed is not null),
+            DataRules.Option => job.Spec.DataRules is null && (isJoined || job.Resumed is not null),
             "--resume" => isJoined,
             // Only the coordinator knows whether worker 0's limit applies to all workers.
             "--max-steps" => isServed,
@@ -157,7 +157,7 @@ internal sealed record RankOptions(
             Strategy = job.Strategy.Name,
             Elastic = job.Elastic?.ToString(),
             Redundancy = job.Elastic is null ? null : ElasticSettings.ChooseRedundancy(job, place)?.ToString(),
-            DataRules = DataRules.Of(spec),
+            DataRules = DataRules.Of(job),
             SkipSteps = SkipSettings.Resolve(job).Format(),
             GradientAccumulation = spec.GradientAccumulation == 1 ? null : spec.GradientAccumulation,
             Transport = hasGroup && job.Transport is not TransportKind.Auto ? spec.Transport : null,

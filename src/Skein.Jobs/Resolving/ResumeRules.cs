@@ -147,7 +147,7 @@ internal sealed class ResumeRules(ValidatedJob job) : ICheckpointedJob
         string file = Path.Combine(run, RunFiles.Job);
         try
         {
-            return File.Exists(file) ? JobSpec.Load(file) : null;
+            return File.Exists(file) ? JobFile.Load(file) : null;
         }
         catch (Exception error) when (error is UsageException or IOException or InvalidDataException)
         {

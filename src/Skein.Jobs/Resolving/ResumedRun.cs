@@ -51,9 +51,10 @@ internal sealed record ResumedRun(string Values, long Step, uint? RowChecksum)
     /// </summary>
     public static ValidatedJob Agree(ValidatedJob job, bool hasTrained, ProcessGroup group)
     {
-        Offer[] offers = group.GatherObjects(new Offer(job.Resumed, hasTrained, job.Checkpoints.IsResumeImplied));
+        Offer[] offers = group.GatherObjects(new Offer(job.Resumed, hasTrained, job.Checkpoints.IsResumeImplied, job.Spec.DataRules));
         if (offers.Any(static offer => offer.IsResumeImplied)) job = job with { Checkpoints = job.Checkpoints.ImplyResume() };
-        return job with { Resumed = offers.MaxBy(static offer => (offer.HasTrained, offer.Run?.Step ?? -1))!.Run };
+        Offer latest = offers.MaxBy(static offer => (offer.HasTrained, offer.Run?.Step ?? -1, offer.DataRules is not null))!;
+        return job with { Resumed = latest.Run, Spec = job.Spec with { DataRules = latest.DataRules } };
     }
 
     public bool AppliesTo(TaskData? data) => RowChecksum is null || data?.Splits?.Train.Fingerprint() == RowChecksum;
@@ -74,5 +75,5 @@ internal sealed record ResumedRun(string Values, long Step, uint? RowChecksum)
         }
     }
 
-    private sealed record Offer(ResumedRun? Run, bool HasTrained, bool IsResumeImplied);
+    private sealed record Offer(ResumedRun? Run, bool HasTrained, bool IsResumeImplied, int? DataRules);
 }

@@ -134,7 +134,7 @@ internal record ValidatedJob
         Workers = WorldSize,
         Elastic = Elastic?.ToString(),
         Seed = Seed,
-        DataRules = DataRules.Of(Spec),
+        DataRules = DataRules.Of(this),
         Set = WorkloadSettings.Format(Network),
         Resolved = Resolved.Format(),
         SkipSteps = SkipSettings.Resolve(this).Format(),

@@ -12,7 +12,7 @@ internal static class DataChoice
     // What a job without gradients can use, beside its task's options.
     private static readonly string[] LearnerOptions =
     [
-        "--data-rules", "resolved",
+        DataRules.Option, "resolved",
         "--workload", "--task", "--model", "--strategy", "--workers", "--run-dir", "--seed", "--max-steps", "--validation-metrics",
         "--checkpoint-every", "--checkpoint-dir", "--checkpoint-sync", "--resume", "--resume-from", "--keep", "--keep-every", "--grace",
         "--s3-endpoint", "--transport", "--algorithm", "--hang-after", "--on-hang", "--chaos", "--chaos-seed", "--init-from",

@@ -44,7 +44,7 @@ public static class WorkloadChoice
     {
         Workload workload = Find(spec.Workload ?? Default).With(spec.Set);
         IEnumerable<string> refused = DataChoice.Options.Except(workload.Language is null ? [] : TextWindows.Options);
-        if (refused.Append("--data-rules").FirstOrDefault(spec.Has) is { } option)
+        if (refused.FirstOrDefault(spec.Has) is { } option)
         {
             throw new UsageException(
                 $"{option} applies only to your own data, and {workload.Name} is a workload: name a file, such as ./data.csv");

@@ -116,12 +116,11 @@ public sealed partial record JobSpec
         + "the best F1]", Above = 0, Below = 1, For = Strategies.All, IsAdjustable = true)]
     public float? Threshold { get; init; }
 
-    /// <summary>Version of the rules that split and preprocess the data. A resumed run keeps the one that it started with.</summary>
+    /// <summary>The version of the rules that a resumed run began with; null for today's.</summary>
     [JobOption(
-        HelpGroup.Data, Effect.Rows, "--data-rules", "N",
-        "Version of the split and preprocessing; 1 to 6 repeat older runs [default: 7, or the resumed run's]", AtLeast = 1,
-        AtMost = Skein.Data.DataRuleSet.LatestVersion, For = Strategies.Train, IsKeptByRun = true)]
-    public int? DataRules { get; init; }
+        HelpGroup.Data, Effect.Rows, Jobs.DataRules.Option, "N", "How the run has split and preprocessed its data; a new run ignores it",
+        AtLeast = 1, AtMost = Skein.Data.DataRuleSet.LatestVersion, For = Strategies.Train, IsKeptByRun = true)]
+    internal int? DataRules { get; init; }
 
     /// <summary>
     /// Whether each host has its own files under the data's path. The job trains on their union, in the order of the hosts' node ranks.

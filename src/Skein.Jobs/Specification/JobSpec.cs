@@ -23,7 +23,7 @@ public sealed partial record JobSpec
 
     /// <summary>Reads a JSON or YAML file of at most 1 MiB. Relative paths in it are relative to the working directory.</summary>
     /// <exception cref="UsageException">The file is missing or invalid; the message names the line and the key.</exception>
-    public static JobSpec Load(string path) => JobFile.Load(path);
+    public static JobSpec Load(string path) => Jobs.DataRules.Drop(JobFile.Load(path));
 
     /// <summary>Parses JSON or YAML text.</summary>
     /// <param name="text">The specification.</param>
@@ -32,7 +32,7 @@ public sealed partial record JobSpec
     public static JobSpec Parse(string text, string source = "the job specification")
     {
         ArgumentNullException.ThrowIfNull(text);
-        return JobFile.Parse(text, source);
+        return Jobs.DataRules.Drop(JobFile.Parse(text, source));
     }
 
     /// <summary>Returns a copy with one option changed.</summary>
@@ -47,8 +47,14 @@ public sealed partial record JobSpec
         if (option.StartsWith(SettingPrefix, StringComparison.Ordinal)) return this with { Set = Assign(Set, SettingPrefix) };
         if (NamesTreeOption(option)) return this with { TreeOptions = Assign(TreeOptions, TreeOptionPrefix) };
 
+        JobOption named = JobOption.Get(option);
+        if (named.Name == Jobs.DataRules.Option && value is not null)
+        {
+            throw new UsageException($"{option} cannot be set, because only a resumed run has other rules than today's: remove it");
+        }
+
         JobSpec copy = this with { };
-        JobOption.Get(option).SetValue(copy, value);
+        named.SetValue(copy, value);
         // Changing one of the resolved values or of the workload's settings keeps the others.
         bool addsValues = Resolved is not null && copy.Resolved is not null && copy.Resolved != Resolved;
         if (addsValues) return copy with { Resolved = $"{Resolved},{copy.Resolved}" };

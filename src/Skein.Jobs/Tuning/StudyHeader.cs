@@ -12,7 +12,7 @@ internal static class StudyHeader
     public const string DataKey = "data_sha256", CheckpointDirectoryKey = "checkpoint_dir", DataRulesKey = "default_data_rules";
     public const string ResolvedKey = "resolved";
 
-    private const string JobKey = "job";
+    public const string JobKey = "job";
     private const int IdLength = 8;
 
     private static readonly string[] OfFormat = ["format", "version", MixedLossStudy.Key];
@@ -43,7 +43,8 @@ internal static class StudyHeader
             .. (asked[DataKey]?.AsObject() ?? []).Where(input => input.Value is not null && stored[DataKey]?[input.Key] is not null)
                 .Select(static input => input.Key),
         ];
-        if (FindDifference(stored, asked, [StudyFiles.IdKey, DataKey, DataRulesKey, ResolvedKey, .. unknown, .. hashed]) is { } difference)
+        string[] kept = [StudyFiles.IdKey, DataKey, DataRulesKey, JobOption.KeyOf(DataRules.Option), ResolvedKey];
+        if (FindDifference(stored, asked, [.. kept, .. unknown, .. hashed]) is { } difference)
         {
             throw new UsageException(
                 $"the study in {directory} has {difference}: resume it with its own settings, or choose another --run-dir");

@@ -37,7 +37,7 @@ internal sealed class TextWindows(LanguageOptions language, TaskOptions job, Cor
 
     private TokenSpelling Spelling => field ??= new(tokenizer);
 
-    private DataRuleSet Rules => job.Data.Length > 0 ? job.Rules : DataRuleSet.OfNamedWorkloads;
+    private DataRuleSet Rules => job.Data.Length > 0 ? job.Rules : NamedTextRules.Find(language, job);
 
     private int Context => language.Context!.Value;
 
@@ -71,7 +71,8 @@ internal sealed class TextWindows(LanguageOptions language, TaskOptions job, Cor
     /// <exception cref="InvalidDataException">The data is bad, too short or too large.</exception>
     public static WorkloadData Load(LanguageOptions language)
     {
-        var windows = new TextWindows(language, new() { ValidationSplit = HoldOut.DefaultShare }, new());
+        var job = new TaskOptions { ValidationSplit = HoldOut.DefaultShare, DataRules = NamedTextRules.InMemory };
+        var windows = new TextWindows(language, job, new());
         CorpusFiles files = windows.FindFiles();
         if (files.Bytes > LanguageOptions.LongestText)
         {
@@ -110,12 +111,12 @@ internal sealed class TextWindows(LanguageOptions language, TaskOptions job, Cor
     private CorpusFiles Find(string path) =>
         CorpusFiles.Find(path, static name => !CorpusFiles.HasTableExtension(name), options.Group, Rules);
 
-    // Earlier releases learned a table's file with its markup. A named workload records no data rules, so its checkpoint has to tell.
+    // Some runs learn a table's file with its markup. For a named workload, only its checkpoint tells.
     private bool WasReadAsText(CorpusFiles files)
     {
         if (files.IsText || !files.CouldBeText(options)) return false;
-        if (!job.Rules.StreamsCorpora) return true;
-        if (job.Data.Length > 0) return false;
+        if (!Rules.StreamsCorpora) return true;
+        if (job.Data.Length > 0 || !Rules.IsOlderThanLatest) return false;
         uint?[] resumed = options.Group.AllGather(job.ReadResumedChecksum?.Invoke());
         try
         {
@@ -196,13 +197,6 @@ internal sealed class TextWindows(LanguageOptions language, TaskOptions job, Cor
         long tokens = text.Corpus.Length;
         HeldOutShares shares = sources.PlanShares(tokens, isAsked && request.Rules.SharesHoldOut, request, options.MaxScoredTokens);
         if (shares.Test is { } share) CheckLength((long)(tokens * share), text, share, "test");
-        if (job.Data.Length == 0 && sources is { Test: null, Training.Files.Length: > 1 })
-        {
-            request.Notices.Add(NoticeCode.HeldOutRows,
-                $"--text holds out only the last files of {text.Name}; to hold out text from all, pass it as DATA, with --task "
-                + "language-model");
-        }
-
         var sides = TextSides.Split(text, shares, min: Context + 1, request);
         if (sources.Validation is null) return sides;
         return sides with { Validation = TextSelection.OfAll(Open(sources.Validation, request.Notices).Corpus) };

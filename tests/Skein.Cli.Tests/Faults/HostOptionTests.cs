@@ -47,7 +47,7 @@ public sealed class HostOptionTests : IDisposable
     [
         new("--task", "classification"), new("--validation-split", "0.2"), new("--positive", "1"), new("--column", "a:number"),
         new("--target", "Y"), new("--separator", ","), new("--header", "true"), new("--decimal", "."),
-        new("--encoding", "utf-8"), new("--data-rules", "7"), new("--seed", "0"), new("--bucket-mib", "25"), new("--algorithm", "auto"),
+        new("--encoding", "utf-8"), new("--seed", "0"), new("--bucket-mib", "25"), new("--algorithm", "auto"),
         new("--backend", "host"), new("--checkpoint-interval", "600s"), new("--compression", "none"),
         new("--gradient-accumulation", "1", Sharded), new("--gradient-accumulation", "2", $"{Sharded} --zero 1"),
         new("--task", "classification", Trees), new("--checkpoint-interval", "1h", Trees), new("--tree-option", "num_threads=1", Trees),
@@ -74,7 +74,7 @@ public sealed class HostOptionTests : IDisposable
     public void Every_option_is_compared_unless_it_is_listed_as_local()
     {
         IEnumerable<string> decided = Refused.Concat(Local).Select(static sample => sample.Option).Union(LocalElsewhere);
-        Assert.Equal(JobOption.All.Select(static option => option.Name).Order(), decided.Order());
+        Assert.Equal(OptionSamples.Settable.Select(static option => option.Name).Order(), decided.Order());
 
         ValidatedJob job = JobResolver.Validate(jobs.CreateSpec($"{Sharded} --elastic 2:2 --zero 1"), worldSize: 2);
         var place = new ProcessGroupOptions { WorldSize = 2, LocalWorldSize = 1 };

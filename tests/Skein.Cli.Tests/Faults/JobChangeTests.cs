@@ -49,13 +49,13 @@ public sealed class JobChangeTests : IDisposable
     }
 
     [Fact]
-    public void Only_an_option_of_the_result_changes_a_fold_key_or_a_digest() => Assert.All(JobOption.All, option =>
+    public void Only_an_option_of_the_result_changes_a_fold_key_or_a_digest() => Assert.All(OptionSamples.Settable, option =>
     {
         JobSpec changed = Change(Job, option);
         bool shapesResult = option.Affects(Effect.Result);
 
         Assert.Equal([option], JobChanges.Between(Job, changed, option.Declared.Effect));
-        Assert.Equal(shapesResult && option.Name != "--data-rules", RunExtension.ComputeDigest(Job) != RunExtension.ComputeDigest(changed));
+        Assert.Equal(shapesResult, RunExtension.ComputeDigest(Job) != RunExtension.ComputeDigest(changed));
         Assert.Equal(shapesResult && !option.Declared.IsKeptByRun, FoldStore.DescribeOptions(Job) != FoldStore.DescribeOptions(changed));
     });
 

@@ -27,6 +27,9 @@ internal sealed record OptionSample(string Option, string Value, string Needs = 
 /// <summary>Every option of <c>skein train</c> has a sample here, or a reason to change nothing.</summary>
 internal static class OptionSamples
 {
+    /// <summary>All options but the data rules, which only a resumed run has.</summary>
+    public static IEnumerable<JobOption> Settable => JobOption.All.Where(static option => option.Name != DataRules.Option);
+
     private const string Two = "--workers 2", Saving = "--checkpoint-every 2", Lora = "--lora 2";
     private const string TopK = $"{Two} --compression topk:0.01", LocalSgd = $"{Two} --strategy local-sgd --local-steps 2";
     private const string DiLoCo = $"{LocalSgd} --outer diloco", Gossip = $"{Two} --strategy gossip";
@@ -82,7 +85,6 @@ internal static class OptionSamples
         // Data.
         new("--workload", "{folder}/other.csv"), new("--target", "b"), new("--task", "regression"), new("--weight-column", "b"),
         new("--ignore", "a"), new("--column", "b:category"), new("--window", "3"), new("--missing", "27"), new("--date-order", "mdy"),
-        new("--data-rules", "1") { Shows = static job => JobSpec.Load(Path.Combine(job.Run, RunFiles.Job)).DataRules },
         new("--decimal", ",") { FailsIndirectly = true },
         new("--separator", ";") { FailsIndirectly = true }, new("--header", "false") { FailsIndirectly = true },
         new("--encoding", "utf-16") { FailsIndirectly = true }, new("--quote", "none") { FailsIndirectly = true },

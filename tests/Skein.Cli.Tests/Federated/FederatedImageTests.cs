@@ -64,7 +64,7 @@ public sealed class FederatedImageTests : IDisposable
     public async Task Sites_score_a_model_with_its_own_range(int rules, string? range)
     {
         string initial = federation.PathOf("initial"), data = WriteDeep("deep", white: 1020);
-        await InProcess.SucceedsAsync("train", data, "--epochs", "1", "--data-rules", $"{rules}", "--run-dir", initial);
+        await NewTaskTests.TrainAsync(new() { Workload = data, Epochs = 1, DataRules = rules, RunDirectory = initial });
         DataSchema other = DataSchema.Infer(WriteDeep("other", white: 4095));
         CoordinatorJob job = Job with { Rounds = 0, InitFrom = initial, Schema = other };
 
@@ -105,11 +105,9 @@ public sealed class FederatedImageTests : IDisposable
     {
         string data = WriteBytes("bytes");
         string usual = await ChecksumAsync(), none = await ChecksumAsync("--augment", "none");
-        string plain = await ChecksumAsync("--augment", "none", "--optimizer", "sgd", "--local-epochs", "2");
 
         Assert.NotEqual(usual, none);
         Assert.Equal(usual, await ChecksumAsync("--augment", "shift", "--workers", "1", "--weight-decay", "0.5"));
-        Assert.Equal(plain, await ChecksumAsync("--data-rules", "4"));
 
         async Task<string> ChecksumAsync(params string[] options) =>
             (await SimulateAsync(data, options)).GetProperty("parameter_checksum").GetString()!;

@@ -125,9 +125,8 @@ public sealed class AwkwardValueTests : IDisposable
         string?[] notes = [answer, null, "n a late box", "fine item"];
         IEnumerable<string> rows = Enumerable.Range(0, 60).Select(at => JsonSerializer.Serialize(new { t = notes[at % 4], y = at }));
         string data = Write("t.jsonl", null, rows);
-        await InProcess.SucceedsAsync(
-            "train", data, "--target", "y", "--column", "t:text", "--model", "linear", "--max-steps", "5", "--data-rules", $"{rules}",
-            "--run-dir", Run);
+        var job = new JobSpec { Workload = data, Target = "y", Columns = ["t:text"], Model = "linear", MaxSteps = 5, RunDirectory = Run };
+        await NewTaskTests.TrainAsync(job with { DataRules = rules });
 
         JsonElement[] predicted = await PredictAsync(Write("new.jsonl", null, ["""{"t":"N/A"}""", """{"t":null}"""]));
         Assert.Equal(isMissing, predicted[0].GetRawText() == predicted[1].GetRawText());
@@ -182,16 +181,14 @@ public sealed class AwkwardValueTests : IDisposable
     }
 
     [Theory]
-    [InlineData(200, 5, true)]
-    [InlineData(36, 5, true)]
-    [InlineData(200, 4, false)]
-    public async Task Trees_split_four_categories_in_a_small_table(int rows, int rules, bool splits)
+    [InlineData(200)]
+    [InlineData(36)]
+    public async Task Trees_split_four_categories_in_a_small_table(int rows)
     {
         string data =
             Write("t.csv", "shop,y", Enumerable.Range(0, rows).Select(static row => $"{"abcd"[row % 4]},{10 * (row % 4)}.{row:D3}"));
-        JsonElement run = await NewTaskTests.JsonAsync(
-            "train", data, "--target", "y", "--model", "trees", "--data-rules", $"{rules}", "--run-dir", Run);
-        Assert.Equal(splits, run.GetProperty("test_metrics").GetProperty("r2").GetDouble() > 0.95);
+        JsonElement run = await NewTaskTests.JsonAsync("train", data, "--target", "y", "--model", "trees", "--run-dir", Run);
+        Assert.InRange(run.GetProperty("test_metrics").GetProperty("r2").GetDouble(), 0.95, 1);
     }
 
     private async Task<JsonElement[]> PredictAsync(string data)

@@ -46,14 +46,14 @@ public sealed class QuantityTests : IDisposable
     }
 
     [Theory]
-    [InlineData("5", "-30")]
-    [InlineData("6", "30")]
-    public async Task A_model_and_its_export_read_dashed_cents_as_they_were_trained(string rules, string plain)
+    [InlineData(5, "-30")]
+    [InlineData(6, "30")]
+    public async Task A_model_and_its_export_read_dashed_cents_as_they_were_trained(int rules, string plain)
     {
         string train = PathOf("train.csv"), run = PathOf("run"), onnx = PathOf("model.onnx");
         IEnumerable<string> rows = Enumerable.Range(0, 200).Select(static row => $"{row - 100},5;{row % 3};{row % 5};{row}");
         await File.WriteAllLinesAsync(train, rows.Prepend($"{Header};price"));
-        await RunAsync(0, "train", train, "--target", "price", "--model", "trees", "--data-rules", rules, "--run-dir", run);
+        await NewTaskTests.TrainAsync(new() { Workload = train, Target = "price", Model = "trees", DataRules = rules, RunDirectory = run });
         await RunAsync(0, "export", run, "--output", onnx);
 
         using var device = EdgePredictor.Open(onnx);
@@ -62,7 +62,7 @@ public sealed class QuantityTests : IDisposable
         {
             string notes = await PredictAsync(0, model, [$"{plain};1;1", "30,-;1;1"]);
             Assert.Single(File.ReadLines(PathOf("out.csv")).Skip(1).Distinct());
-            Assert.Equal(rules == "5", notes.Contains("read as negative", StringComparison.Ordinal));
+            Assert.Equal(rules == 5, notes.Contains("read as negative", StringComparison.Ordinal));
         }
     }
 

@@ -13,11 +13,11 @@ public sealed class JobSpecTests : IDisposable
     [Fact]
     public void Every_option_survives_json_and_the_command_line()
     {
-        JobSpec spec = JobOption.All.Index().Aggregate(new JobSpec(), static (spec, entry) => spec.With(
+        JobSpec spec = OptionSamples.Settable.Index().Aggregate(new JobSpec(), static (spec, entry) => spec.With(
             entry.Item.Name, entry.Item.ValueType == typeof(bool) ? "true" : $"{entry.Index + 1}"));
         string[] flags = [.. JobOption.Flags.Except([JobOption.Get("workload")]).SelectMany(option => option.ToArguments(spec))];
 
-        Assert.All(JobOption.All, option => Assert.NotNull(option.ValueIn(spec)));
+        Assert.All(OptionSamples.Settable, option => Assert.NotNull(option.ValueIn(spec)));
         Assert.Equal(spec.ToJson(), JobSpec.Parse(spec.ToJson()).ToJson());
         Assert.Equal(spec.Without(JobOption.All.Except(JobOption.Flags)).ToJson(), Read([spec.Workload!, .. flags]).ToJson());
     }

@@ -99,15 +99,14 @@ public sealed class FineTuneCommandTests : IDisposable
 
     [Theory]
     [Trait("Tier", "Full")]
-    [InlineData("5")]
-    [InlineData("4")]
-    public async Task A_model_that_learned_instructions_answers_a_bare_one(string rules)
+    [InlineData(null)]
+    [InlineData(4)]
+    public async Task A_model_that_learned_instructions_answers_a_bare_one(int? rules)
     {
         (string data, string run) = (folder.PathOf("rows.jsonl"), folder.PathOf("run"));
         File.WriteAllText(data, """{"instruction": "the lazy", "output": "dog jumps"}""");
-        await JsonAsync(
-            "train", data, "--test-data", data, "--model", Model("llama2"), "--epochs", "40", "--learning-rate", "0.03",
-            "--data-rules", rules, "--run-dir", run);
+        var job = new JobSpec { Workload = data, TestData = data, Model = Model("llama2"), Epochs = 40, LearningRate = 0.03 };
+        await NewTaskTests.TrainAsync(job with { DataRules = rules, RunDirectory = run });
 
         Assert.Equal("dog jumps", await AnswerAsync(run, "the lazy"));
         Assert.Equal("dog jumps", await AnswerAsync(run, "the lazy", "--chat"));

@@ -160,10 +160,10 @@ public sealed partial class SharedModelTests : IDisposable
         string[] job = ["federated", "simulate", .. data, "--model", "trees", "--trees", "3", "--refit", "--clients", "6"];
 
         await NewTaskTests.JsonAsync([.. job, "--run-dir", run]);
-        await NewTaskTests.JsonAsync([.. job, "--run-dir", released, "--data-rules", "4"]);
+        await NewTaskTests.TrainAsync(JobSpec.Load(Path.Combine(run, "job.json")) with { DataRules = 4, RunDirectory = released });
         await NewTaskTests.JsonAsync(["data", "inspect", .. data, "--write-schema", schema]);
 
-        // The rules of the last release show that the search finds the patient.
+        // Earlier rules show that the search finds the patient.
         IEnumerable<string> leaked = Search([Path.Combine(released, ModelFolder.Name)], released);
         Assert.Contains(leaked, static finding => finding.StartsWith("a word", StringComparison.Ordinal));
         Assert.Empty(Search([Path.Combine(run, ModelFolder.Name)], run));

@@ -31,9 +31,10 @@ public sealed class RepeatedInputTests : IDisposable
     [Theory]
     [InlineData("--seed 0", true, true)]
     [InlineData("--validation-split 0.2", false, true)]
-    [InlineData("--data-rules 3", false, false)]
-    public async Task Frequent_inputs_are_refitted_by_default(string options, bool refits, bool isNoted)
+    [InlineData("--seed 0", false, false, 3)]
+    public async Task Frequent_inputs_are_refitted_by_default(string options, bool refits, bool isNoted, int? rules = null)
     {
+        using var stored = new StoredRules(rules);
         JsonElement result = await TrainAsync(options.Split(' '));
 
         JsonElement saved = await EvaluateAsync(Enumerable.Range(0, Payees));

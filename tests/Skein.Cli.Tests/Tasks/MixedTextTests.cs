@@ -25,10 +25,11 @@ public sealed class MixedTextTests : IDisposable
     [InlineData("topic", "linear", "leading_ngram_text")]
     [InlineData("curve", "mlp", "embedded_ngram_text")]
     [InlineData("number", "mlp", "text")]
-    [InlineData("topic", "mlp", "text", "--data-rules", "4")]
-    public async Task The_default_model_suits_the_planted_signal(string signal, string model, string type, params string[] options)
+    [InlineData("topic", "mlp", "text", 4)]
+    public async Task The_default_model_suits_the_planted_signal(string signal, string model, string type, int? rules = null)
     {
-        JsonElement result = await TrainAsync(signal, ["--max-steps", "1", .. options]);
+        using var stored = new StoredRules(rules);
+        JsonElement result = await TrainAsync(signal, "--max-steps", "1");
 
         Assert.Equal((model, type), (result.GetProperty("model").GetString(), ReadTextType(Run)));
     }
@@ -103,10 +104,10 @@ public sealed class MixedTextTests : IDisposable
         job = job with { DataRules = 5, MaxSteps = 2, CheckpointEvery = 1, RunDirectory = Run };
         TrainSummary first = await NewTaskTests.TrainAsync(job);
         string file = Path.Combine(Run, "job.json");
-        (JobSpec.Load(file) with { Resolved = null }).Save(file);
+        (JobFile.Load(file) with { Resolved = null }).Save(file);
         if (!hasFinished) File.Delete(Path.Combine(Run, "summary.json"));
 
-        TrainSummary again = await NewTaskTests.TrainAsync(JobSpec.Load(file) with { RunDirectory = $"{Run}-again" });
+        TrainSummary again = await NewTaskTests.TrainAsync(JobFile.Load(file) with { RunDirectory = $"{Run}-again" });
 
         Assert.Equal(first.ParameterChecksum, again.ParameterChecksum);
     }

@@ -48,11 +48,11 @@ public sealed class PretrainingTests : IDisposable
     [InlineData("--tokenizer bytes", "gpt-tiny")]
     [InlineData("--tokenizer gpt2", "gpt-tiny")]
     [InlineData("--model gpt-small", "gpt-small")]
-    [InlineData("--data-rules 5", "gpt-tiny")]
+    [InlineData("", "gpt-tiny", 5)]
     [InlineData("resolved model=gpt-tiny", "gpt-tiny")]
     [InlineData("--lora 2", "gpt-tiny")]
-    public void A_built_in_model_remains_for_the_jobs_that_need_one(string options, string model) =>
-        Assert.Equal(model, JobResolver.ValidateToRun(CreateJob(options)).Model);
+    public void A_built_in_model_remains_for_the_jobs_that_need_one(string options, string model, int? rules = null) =>
+        Assert.Equal(model, JobResolver.ValidateToRun(CreateJob(options) with { DataRules = rules }).Model);
 
     [Theory]
     [InlineData("--model-size big", "--model-size…'big'…20M")]

@@ -58,10 +58,11 @@ public sealed class TfIdfTests : IDisposable
     }
 
     [Theory]
-    [InlineData("--data-rules", "3")]
+    [InlineData("--seed", "0", 3)]
     [InlineData("--sparsity", "0.5")]
-    public async Task Earlier_rules_and_options_of_layers_keep_the_network(string option, string value)
+    public async Task Earlier_rules_and_options_of_layers_keep_the_network(string option, string value, int? rules = null)
     {
+        using var stored = new StoredRules(rules);
         JsonElement result = await TrainAsync(option, value, "--epochs", "2");
 
         Assert.Equal("mlp", result.GetProperty("model").GetString());

@@ -208,7 +208,8 @@ public sealed class DividedLearnerTests : IDisposable
         string all = Write("all.csv", rows);
         string[] hosts = [Write("0.csv", rows[..50]), Write("1.csv", [rows[0], .. rows[50..]])];
         // Under rules 2 the trees learn the promotions, so early stopping keeps them.
-        await TrainAsync(all, isForecast, isForecast ? ["--data-rules", "2"] : []);
+        using var stored = new StoredRules(isForecast ? 2 : null);
+        await TrainAsync(all, isForecast);
         var initial = InitialModel.Open(Path.Combine(table.Run, "model"));
         TaskOptions job = (isForecast ? ForecastOf(all) : TreesOn(all)) with { Initial = initial };
 

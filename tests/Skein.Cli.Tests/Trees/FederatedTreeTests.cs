@@ -51,7 +51,6 @@ public sealed class FederatedTreeTests : IDisposable
     [InlineData("", "[max_bin: 63] [num_leaves: 8]")]
     [InlineData("--tree-option max_leaves=5 --tree-option max_bins=20", "[max_bin: 20] [num_leaves: 5]")]
     [InlineData("--tree-option max_depth=4", "[max_bin: 63] [max_depth: 4]")]
-    [InlineData("--data-rules 4", "")]
     public async Task Trees_are_small_and_have_few_bins_unless_the_job_says_otherwise(string options, string parameters)
     {
         await NewTaskTests.JsonAsync(

@@ -55,7 +55,7 @@ public sealed class StudyIntegrityTests : IDisposable
 
         Assert.Equal(
             [DataRuleSet.LatestVersion, 2],
-            result.Trials.Select(static trial => JobSpec.Load(Path.Combine(trial.RunDirectory!, "job.json")).DataRules));
+            result.Trials.Select(static trial => JobFile.Load(Path.Combine(trial.RunDirectory!, "job.json")).DataRules));
     }
 
     [Fact]
@@ -81,7 +81,6 @@ public sealed class StudyIntegrityTests : IDisposable
     [InlineData("group-column=choice(a,b)", "--group-column", "DATA --target y")]
     [InlineData("time-column=choice(a,b)", "--time-column", "DATA --target y")]
     [InlineData("positive=choice(a,b)", "--positive", "DATA --target y")]
-    [InlineData("data-rules=int(3,4)", "--data-rules", "DATA --target y")]
     [InlineData("horizon=int(1,7)", "--horizon", "DATA --task forecast --target y --time-column x")]
     [InlineData("frequency=choice(day,week)", "--frequency", "DATA --task forecast --target y --time-column x --horizon 2")]
     [InlineData("item-column=choice(a,b)", "--item-column", "DATA --task recommend --user-column x")]

@@ -55,18 +55,17 @@ public sealed class DividedTableRunTests(TrainingRuns runs) : IDisposable
     }
 
     [Theory]
-    [InlineData("local-sgd", true)]
-    [InlineData("gossip", true)]
-    [InlineData("local-sgd --data-rules 5", false)]
-    [InlineData("ddp --backup-workers 1", true)]
+    [InlineData("local-sgd")]
+    [InlineData("gossip")]
+    [InlineData("ddp --backup-workers 1")]
     [Trait("Duration", "Long")]
-    public async Task Lossy_strategies_learn_a_sorted_table_and_note_if_it_is_undivided(string strategy, bool isDivided)
+    public async Task Lossy_strategies_learn_a_sorted_table_that_they_divide(string strategy)
     {
         JsonElement result = await TrainAsync($"--max-steps 60 --workers 2 --strategy {strategy}");
 
         // The best possible is 0.875.
         Assert.InRange(Auc(result), 0.85, 0.89);
-        Assert.Equal(!isDivided, $"{result}".Contains("undivided-rows", StringComparison.Ordinal));
+        Assert.DoesNotContain("undivided-rows", $"{result}", StringComparison.Ordinal);
     }
 
     [Theory]
@@ -95,7 +94,7 @@ public sealed class DividedTableRunTests(TrainingRuns runs) : IDisposable
         JsonElement result = await LaunchAsync(launch, $"--max-steps 60 --optimizer sgd --learning-rate 0.1 --strategy {strategy}");
 
         Assert.InRange(Auc(result), 0.85, 0.89);
-        Assert.Equal(!isDivided, $"{result}".Contains("undivided-rows", StringComparison.Ordinal));
+        Assert.DoesNotContain("undivided-rows", $"{result}", StringComparison.Ordinal);
     }
 
     private async Task<JsonElement> LaunchAsync(string launch, string options)

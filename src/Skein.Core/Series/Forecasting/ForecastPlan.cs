@@ -77,7 +77,7 @@ internal sealed record ForecastPlan(
     /// <summary>Whether no training target was negative, and so no forecast is, unless its own history has been.</summary>
     public bool IsNeverNegative { get; init; }
 
-    /// <summary>The season of the <see cref="ClassicalForecast"/>. Null under data rules 1 and 2, which also keep outliers.</summary>
+    /// <summary>The season of the <see cref="ClassicalForecast"/>. Null for a plan without it, which also keeps outliers.</summary>
     [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
     public int? ClassicalSeason { get; init; }
 

@@ -70,7 +70,7 @@ internal sealed class BoxOrientation(IReadOnlyList<MeasuredAnnotation> all, Anno
         {
             findings.Note(
                 NoticeCode.AssumedOrientation,
-                "this run's data rules probably misplace the boxes of [rotated image] (a new run without --data-rules corrects them)",
+                "this run's data rules probably misplace the boxes of [rotated image] (a new run corrects them)",
                 one.Entry.Path);
             return one.StatesExactStoredSize;
         }

@@ -17,7 +17,7 @@ internal sealed class RowUnits(TableDraft draft, ScannedTables scanned)
 
     private DeclaredGroups Groups => new(draft.Roles.Group!, "row", ranks, draft.Notices);
 
-    /// <summary>Returns the keys of this rank's rows. Up to data rules 3, those that the test data repeats get its role.</summary>
+    /// <summary>Returns the keys of this rank's rows. Under some rules, those that the test data repeats get its role.</summary>
     /// <param name="roles">The roles so far.</param>
     /// <param name="firstRow">The number of rows on earlier ranks.</param>
     public RowKeys FindKeys(RowRole[] roles, int firstRow)

@@ -6,7 +6,7 @@ namespace Skein.Data;
 /// <summary>The columns and live files of one version of a Delta Lake table. Thread-safe.</summary>
 /// <remarks>
 /// A column that was added later is missing in the older rows. Partition columns have their declared types, except that <c>Table.Open</c>
-/// and data rules 1 to 4 infer them from the values. For an empty table or partition, <c>skein predict</c> writes an empty table, and
+/// and some stored models infer them from the values. For an empty table or partition, <c>skein predict</c> writes an empty table, and
 /// training and evaluation refuse the data.
 /// </remarks>
 internal sealed class DeltaSnapshot

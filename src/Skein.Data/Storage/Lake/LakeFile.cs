@@ -8,7 +8,7 @@ namespace Skein.Data;
 /// <param name="Deleted">The file's deleted rows, or null.</param>
 internal sealed record LakeFile(DeltaField[] Columns, IReadOnlyDictionary<string, string?> Partition, DeletionVector? Deleted)
 {
-    /// <summary>Whether partition values have their declared types. Under earlier data rules, they stay as the log spells them.</summary>
+    /// <summary>Whether partition values have their declared types. Otherwise they stay as the log spells them.</summary>
     public bool TypesPartitionValues { get; init; }
 
     public bool IsPartition(DeltaField column) => column.IsPartition || Partition.ContainsKey(column.PhysicalName);

@@ -217,7 +217,7 @@ internal static class ArrowColumns
         Column elements = ToColumn(name, flat, members);
         if (KindOf(array.Data.DataType) != ColumnKind.Vector) return Column.FromTexts(name, Spell());
         if (flat is not UInt64Array unsigned) return Column.FromVectors(name, Split(elements));
-        // Models of data rules 1 to 6 have learned these lists as text.
+        // Some stored models have learned these lists as text.
         return new(name, ColumnKind.Vector, Split(Floats(name, unsigned))) { Digits = Spell() };
 
         string?[] Spell() => Map(array, row => $"[{string.Join(", ", Rows(row).Select(at => Json(elements, flat, at)))}]");

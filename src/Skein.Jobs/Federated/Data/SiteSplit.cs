@@ -72,7 +72,7 @@ internal sealed record SiteSplit(Selection Train, Selection? Validation, Selecti
             return holdsOut ? tested : whole.AuditTestData(asked);
         }
 
-        if (!task.Rules.SplitsSitesLikeTraining) whole.NoteUnusedColumns(task, asked, "with --data-rules 1 or 2");
+        if (!task.Rules.SplitsSitesLikeTraining) whole.NoteUnusedColumns(task, asked, "under this run's data rules");
         SiteSplit split = whole.Divide(task, asked, task.Rules.SplitsSitesLikeTraining ? FewestInSimulation : int.MaxValue);
         return (split.Test ?? split.Validation) is not null
             ? split

@@ -13,7 +13,7 @@ internal static class Comparability
 
     private static readonly (string Effect, string[] Options)[] Questions =
     [
-        (Rows, ["--group-column", "--time-column", "--folds", "--data-rules", "--local-data", "--skip-bad-rows", .. TableOptions.Flags]),
+        (Rows, ["--group-column", "--time-column", "--folds", "--local-data", "--skip-bad-rows", .. TableOptions.Flags]),
         ("decides what is predicted", ["--horizon", "--frequency", "--per-period", "--user-column", "--item-column", "--positive"]),
         ("decides what a forecast may know about the future", ["--known-columns"]),
         ("decides which images are scored", ["--image-column"]),
@@ -50,8 +50,8 @@ internal static class Comparability
             foreach (string option in OfInputs) yield return (option, "decides what the loss is computed from", Format(option, spec));
         }
 
-        // A named workload's held-out samples depend on no option, and earlier rules held out the end of a language model's text.
-        bool drawsRows = DataRules.Of(spec) is { } version && (job.Network?.Language is null || new DataRuleSet(version).SharesHoldOut);
+        // A built-in dataset's held-out samples depend on no option, and neither does the end of a text, which some runs hold out.
+        bool drawsRows = DataRules.Of(job) is { } version && (job.Network?.Language is null || new DataRuleSet(version).SharesHoldOut);
         if (drawsRows) yield return ("--seed", Rows, spec.Seed ?? 0);
 
         if (job.Network?.Language is { } language)

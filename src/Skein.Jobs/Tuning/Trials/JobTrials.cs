@@ -59,9 +59,7 @@ internal abstract class JobTrials(JobTuner tuner, Study study, JobSpec spec, Tun
     {
         unit = journal.Trials.FirstOrDefault(static trial => trial.Unit is not null)?.Unit;
         Id = StudyHeader.IdOf(journal.Header);
-        // Release e6fa931b recorded none. An older study may have trials of either rules, which resume under their own.
-        DataRuleSet rules = (int?)journal.Header[StudyHeader.DataRulesKey] is { } version ? new(version) : DataRuleSet.OfUnmarkedStudy;
-        if (Id is not null && rules.IsOlderThanLatest && DataChoice.NamesData(spec)) earlierRules = rules.Version;
+        if (DataChoice.NamesData(spec)) earlierRules = DataRules.OfStudy(journal.Header);
         Resolved = (string?)journal.Header[StudyHeader.ResolvedKey] ?? EarlierPlans.Unrecorded;
         if (journal.Trials.Count == 0) return;
         foreach (string path in data.Unverifiable(journal.Header[StudyHeader.DataKey] as JsonObject))
@@ -91,7 +89,7 @@ internal abstract class JobTrials(JobTuner tuner, Study study, JobSpec spec, Tun
         JobSpec job;
         try
         {
-            job = trial.ApplyTo(spec with { DataRules = spec.DataRules ?? earlierRules }) with
+            job = trial.ApplyTo(spec with { DataRules = earlierRules }) with
             {
                 RunDirectory = trial.RunDirectory,
                 Resolved = Resolved is "" ? null : Resolved,
