@@ -19,7 +19,7 @@ internal static class ProgramRules
 
         return int.TryParse(value, out int version) && version is >= 1 and <= DataRuleSet.LatestVersion
             ? new(version)
-            : throw new InvalidDataException($"{ResumedData.Variable} is '{value}': unset it, or use the value that a refused resume names");
+            : throw new InvalidDataException($"{ResumedData.Variable} is '{value}': unset it, or copy it from the refused resume");
     }
 
     /// <summary>Returns the rules for a table.</summary>
@@ -37,10 +37,10 @@ internal static class ProgramRules
         DataRuleSet usual = FindForTable();
         if (ResumedData.Value.StartsWith($"{ResumedData.Unrecorded}-", StringComparison.Ordinal))
         {
-            IEnumerable<DataRuleSet> named = Enumerable.Range(1, DataRuleSet.LatestVersion).Reverse().Select(static n => new DataRuleSet(n));
-            foreach (DataRuleSet rules in named.Prepend(usual))
+            if (TryPrepare(usual) is { } unnamed) return unnamed;
+            for (int version = DataRuleSet.LatestVersion; version >= 1; version--)
             {
-                if (TryPrepare(rules) is { } draft) return draft;
+                if (TryPrepare(new(version)) is { } named) return named;
             }
         }
 

@@ -88,8 +88,8 @@ public sealed partial class MappedTypeTests
         await MapAsync();
         string path = Path.Combine(output, "_skein", "map.json");
         JsonObject manifest = JsonNode.Parse(await File.ReadAllTextAsync(path, Token))!.AsObject();
-        RemoveField(manifest, "types");
-        RemoveField(manifest, "values");
+        Assert.True(manifest.Remove("exact_types"));
+        Assert.True(manifest.Remove("exact_values"));
         await File.WriteAllTextAsync(path, manifest.ToJsonString(), Token);
         string part = Directory.GetFiles(output)[0];
         await File.WriteAllTextAsync(part, "truncated", Token);
@@ -112,7 +112,7 @@ public sealed partial class MappedTypeTests
         await AssertRefusedAsync("AllowRounding", MapAsync(null));
         string path = Path.Combine(output, "_skein", "map.json");
         JsonObject manifest = JsonNode.Parse(await File.ReadAllTextAsync(path, Token))!.AsObject();
-        RemoveField(manifest, "values");
+        Assert.True(manifest.Remove("exact_values"));
         await File.WriteAllTextAsync(path, manifest.ToJsonString(), Token);
 
         await MapAsync(null);
@@ -131,9 +131,6 @@ public sealed partial class MappedTypeTests
         using var file = new ParquetSharp.ParquetFileReader(Assert.Single(Directory.GetFiles(mapped)));
         Assert.Equal(5, file.FileMetaData.NumRowGroups);
     }
-
-    private static void RemoveField(JsonObject manifest, string exact) =>
-        manifest.Remove(manifest.Single(field => field.Key.Replace("_", "").Equals($"exact{exact}", StringComparison.OrdinalIgnoreCase)).Key);
 
     private static async Task AssertRefusedAsync(string message, Task map) =>
         MessageAssert.Names(message, (await Assert.ThrowsAsync<UsageException>(() => map)).Message);

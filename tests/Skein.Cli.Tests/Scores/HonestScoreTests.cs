@@ -3,6 +3,7 @@ using System.Text.Json.Nodes;
 using Skein.Cli.Tests.Faults;
 using Skein.Data;
 using Skein.Data.Prediction;
+using Skein.Data.Preprocessing;
 
 namespace Skein.Cli.Tests;
 
@@ -120,17 +121,21 @@ public sealed class HonestScoreTests : IDisposable
     [Trait("Tier", "Full")]
     public async Task The_epoch_with_the_best_AUC_on_random_labels_is_not_scored_by_it_even_after_a_resume()
     {
+        const string Header = "customer_id,a,b,c,d,e,f,g,h,y";
         var random = new Random(3);
         string[] rows = [.. Enumerable.Range(0, 400).Select(row => $"c,{string.Join(',', Noise())},{row % 2}")];
-        await File.WriteAllLinesAsync(Data, ["customer_id,a,b,c,d,e,f,g,h,y", .. rows], TestContext.Current.CancellationToken);
+        await File.WriteAllLinesAsync(Data, [Header, .. rows], TestContext.Current.CancellationToken);
         JobSpec job = Job with { Model = "linear", Metric = "auc", LearningRate = 3, WarmupSteps = 50, Epochs = 4, EvaluateEvery = 1 };
 
-        TrainSummary reused = await NewTaskTests.TrainAsync(job with { DataRules = 2 }), whole = await NewTaskTests.TrainAsync(job);
+        TrainSummary whole = await NewTaskTests.TrainAsync(job);
+        var table = new PreparedTable(Table.Open(Data), new("y") { Ignore = job.Ignore! });
+        bool[] isHeldOut = [.. table.Read().SelectMany(static batch => batch.IsHeldOut)];
+        string heldOut = TaskSamples.Lines(folder, "held-out.csv", [Header, .. rows.Where((_, row) => isHeldOut[row])]);
+        JsonElement reused = await NewTaskTests.JsonAsync("evaluate", job.RunDirectory!, heldOut);
         await NewTaskTests.TrainAsync(job with { MaxSteps = 35, CheckpointEvery = 35 });
         TrainSummary resumed = await NewTaskTests.TrainAsync(job with { Resume = true });
 
-        Assert.Equal(reused.ParameterChecksum, whole.ParameterChecksum);
-        Assert.InRange(whole.TestMetrics!["auc"], 0, reused.TestMetrics!["auc"] - 0.02);
+        Assert.InRange(whole.TestMetrics!["auc"], 0, reused.GetProperty("metrics").GetProperty("auc").GetDouble() - 0.02);
         Assert.Equal(whole.TestMetrics, resumed.TestMetrics);
         string config = Path.Combine(job.RunDirectory!, "job.json");
         (_, _, string[] errors) =

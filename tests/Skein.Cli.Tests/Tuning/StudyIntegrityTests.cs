@@ -44,17 +44,19 @@ public sealed class StudyIntegrityTests : IDisposable
         Assert.NotEqual(cluster.Submitted[0].Name, cluster.Submitted[1].Name);
     }
 
-    [Fact]
-    public async Task A_study_of_release_e6fa931b_keeps_its_data_rules_in_new_trials()
+    [Theory]
+    [InlineData(",\"default_data_rules\":7", "", 2)]
+    [InlineData("\"format\":\"skein-job\",", "\"format\":\"skein-job\",\"data_rules\":3,", 3)]
+    public async Task An_old_study_keeps_its_data_rules_in_new_trials(string written, string stored, int rules)
     {
         (Study study, string journal) = (Grid("0.1,0.3") with { Resume = true }, PathOf("study/study.jsonl"));
         await cluster.Tuner.RunAsync(study with { Trials = 1 }, Job, Token);
-        File.WriteAllText(journal, File.ReadAllText(journal).Replace($",\"default_data_rules\":{DataRuleSet.LatestVersion}", ""));
+        File.WriteAllText(journal, File.ReadAllText(journal).Replace(written, stored));
 
         StudyResult result = await cluster.Tuner.RunAsync(study, Job, Token);
 
         Assert.Equal(
-            [DataRuleSet.LatestVersion, 2],
+            [DataRuleSet.LatestVersion, rules],
             result.Trials.Select(static trial => JobFile.Load(Path.Combine(trial.RunDirectory!, "job.json")).DataRules));
     }
 
