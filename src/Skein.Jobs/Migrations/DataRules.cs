@@ -1,6 +1,7 @@
 using System.Text.Json.Nodes;
 using Skein.Core.Runs;
 using Skein.Data;
+using Skein.Jobs.Tuning;
 using Skein.Training.Checkpointing;
 
 namespace Skein.Jobs;

@@ -1,5 +1,6 @@
 using System.CommandLine;
 using System.Text.Json.Nodes;
+using Skein.Cli.Launch;
 using Skein.Cli.Tests.Faults;
 using Skein.Core;
 using Skein.Data;
@@ -67,7 +68,7 @@ public sealed class StoredRulesTests : IDisposable
 
         TrainSummary resumed = TrainSummary.Read(PathOf("run"))!;
         Assert.Equal((3, 1), (resumed.ResumedFromStep, ReadRules("run")));
-        Assert.Equal(whole.TestLoss!.Value, resumed.TestLoss!.Value, 1e-5);
+        Assert.Equal(whole.TestLoss, resumed.TestLoss, 1e-5);
     }
 
     [Fact]
@@ -108,7 +109,7 @@ public sealed class StoredRulesTests : IDisposable
         ResumedData.Assumed.Value = ReadLaunchedValue();
         float[] third = await FitAsync(new("y"), "run", steps: 9);
 
-        Assert.Equal(whole[3..], [.. second, .. third]);
+        Assert.Equal(whole[3..], second.Concat(third));
     }
 
     [Fact]

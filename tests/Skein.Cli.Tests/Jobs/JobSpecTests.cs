@@ -1,4 +1,5 @@
 using System.Text;
+using Skein.Cli.Tests.Faults;
 using Skein.Cli.Train;
 
 namespace Skein.Cli.Tests;

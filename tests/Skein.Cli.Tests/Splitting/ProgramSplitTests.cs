@@ -1,6 +1,7 @@
 using Skein.Data;
 using Skein.Data.Images;
 using Skein.Data.Preprocessing;
+using Skein.TestKit;
 using Skein.Training.Data;
 using Skein.Workloads;
 using Skein.Workloads.FineTuning;
