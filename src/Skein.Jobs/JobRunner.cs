@@ -280,9 +280,7 @@ public sealed record JobRunner
         JobResult result = await WorkerOutcome.RecordAsync(options, () => WorkAsync(options, interruption));
         // Skein's launcher tells by the code that its rank has saved, and knows the signal itself.
         if (result.ExitCode != ExitCodes.Saved || isLaunched) return result;
-        // Released programs expect this code of a job that has asked for no checkpoint.
-        bool isUnasked = CheckpointSettings.SavesOptionallyOnStop(options) && !options.Spec.Resume;
-        return result with { ExitCode = isUnasked ? ExitCodes.Interrupted : interruption.SavedExitCode };
+        return result with { ExitCode = interruption.SavedExitCode };
     }
 
     private static async Task<JobResult> WorkAsync(ValidatedJob options, Interruption interruption)

@@ -28,7 +28,7 @@ internal static class LaunchPrecisionSyntax
                 + "the program");
         }
 
-        string name = given == "fp16" ? Scaled : Usage.OneOf(Option.Name, given, [PrecisionSettings.Float32, Mixed, Scaled]);
+        string name = Usage.OneOf(Option.Name, given, [PrecisionSettings.Float32, Mixed, Scaled]);
         if (name == Scaled && obstacle is not null) throw PrecisionSettings.RefuseLossScaling(obstacle);
         variables[LaunchedStrategy.PrecisionVariable] = name;
     }

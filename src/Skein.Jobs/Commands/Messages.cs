@@ -48,7 +48,7 @@ public static class Messages
             : error.Message;
     }
 
-    /// <summary>Reads a line of a job. Scripts and earlier releases tag none, so only the prefix marks their errors.</summary>
+    /// <summary>Reads a line of a job. Scripts tag none, so only the prefix marks their errors.</summary>
     internal static OutputLine Read(string line)
     {
         if (OutputLine.Parse(line) is { } tagged) return tagged;

@@ -80,7 +80,7 @@ internal static class JobProcess
         }
 
         int exitCode = SystemProcesses.Current.ExitCodeOf(process);
-        // A process whose disk is full cannot write its events, and an earlier release of the tool writes none.
+        // A process whose disk is full cannot write its events.
         var result = new JobResult(exitCode, directory) { Cause = events.Cause ?? printed.Cause };
         string error = events.FindText(WorkerEventKind.Error) ?? printed.Message ?? $"skein train exited with code {exitCode}";
         TrainSummary? summary = exitCode == ExitCodes.Done ? ReadSummary(directory, spec) : null;

@@ -5,16 +5,18 @@ using Skein.Workloads.Tasks;
 
 namespace Skein.Jobs;
 
-/// <summary>Recovers the resolved values of a <c>job.json</c> from its run directory. Releases up to 347dc2e8 stored none.</summary>
+/// <summary>Brings the <c>job.json</c> of an earlier release into today's form.</summary>
 /// <remarks>
-/// A file without <c>resolved</c> does not say how its model read text columns. That choice is recovered from the model or a checkpoint,
-/// and so only while the file is in its run directory.
+/// Releases up to 347dc2e8 stored no <c>resolved</c>, so their files do not say how a model read text columns. That choice is recovered
+/// from the model or a checkpoint, and so only while the file is in its run directory.
 /// </remarks>
 internal static class ReleasedJobFile
 {
-    /// <summary>Adds them to the specification that was read from <paramref name="path"/>, if it is such a file.</summary>
+    /// <summary>Completes the specification that was read from <paramref name="path"/>, if it is such a file.</summary>
     public static JobSpec Complete(JobSpec spec, string path)
     {
+        // Up to 0.6.0, this was another name for mixed precision.
+        if (spec.Precision == "fp16") spec = spec with { Precision = PrecisionSettings.MixedFloat16 };
         if (spec is not { Resolved: null, Model: { } model }) return spec;
         string run = Path.GetDirectoryName(Path.GetFullPath(path))!;
         bool isInRun = Path.GetFileName(path) == RunFiles.Job && File.Exists(Path.Combine(run, RunFiles.Membership));

@@ -27,8 +27,8 @@ internal static class PrecisionSettings
 
     private const string Name = "precision";
 
-    /// <summary>Returns the precision's name. float16 is only usable as mixed precision, so <c>fp16</c> means that.</summary>
-    public static string Read(JobSpec spec) => spec.Precision == "fp16" ? MixedFloat16 : spec.Precision ?? Float32;
+    /// <summary>Returns the precision's name.</summary>
+    public static string Read(JobSpec spec) => spec.Precision ?? Float32;
 
     /// <summary>Returns the precision of a job on GPUs, and records a default that depends on them.</summary>
     public static GpuChoice Choose(PreparedJob job, ResolvedGroup resolved)

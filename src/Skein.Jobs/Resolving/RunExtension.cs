@@ -41,7 +41,9 @@ internal static class RunExtension
     public static string ComputeDigest(JobSpec spec)
     {
         // A job learns its data rules from the checkpoint that this digest helps to find.
-        string words = string.Join('\n', JobChanges.Describe(spec with { DataRules = null }, Effect.Result).Values);
+        IEnumerable<string> options = JobChanges.Describe(spec with { DataRules = null }, Effect.Result).Values;
+        // Checkpoints store the digest, so its text keeps its form, in which every option is spelled as a flag.
+        string words = string.Join('\n', options.Select(static option => $"--{option.TrimStart('-')}").Order(StringComparer.Ordinal));
         return Convert.ToHexStringLower(SHA256.HashData(Encoding.UTF8.GetBytes(words)));
     }
 
@@ -68,7 +70,7 @@ internal static class RunExtension
             + $"--run-dir{fromModel}; --checkpoint-every keeps the checkpoints of a short run");
     }
 
-    // Other files may be the checkpoint of an earlier release, which a resume migrates.
+    // Other files may be a checkpoint in a format that a resume migrates.
     private static bool HasSavedWork(CheckpointStorage storage) =>
         new CheckpointFolder(storage).HasWork() || Checkpoint.DescribeOtherFiles(storage) is not null;
 
@@ -91,7 +93,7 @@ internal static class RunExtension
     private static bool NamesInput(JobOption option, JobSpec finished) =>
         option.IsPath || option.Name is "--workload" || Path.IsPathRooted(option.ValueIn(finished) as string);
 
-    // ResumeRules judges a job that does find a checkpoint. A run too short to keep one starts over, as released scripts expect.
+    // ResumeRules judges a job that does find a checkpoint. A run too short to keep one starts over.
     private static bool WouldDiscardCheckpoints(ValidatedJob job, string run)
     {
         CheckpointStorage storage = job.Checkpoints.StorageOf(run);

@@ -1,5 +1,4 @@
 using System.ComponentModel;
-using System.Text.Json;
 using System.Text.Json.Nodes;
 using Skein.Hosting.Observability;
 using Skein.Training;
@@ -14,10 +13,7 @@ public sealed class RunEvents : IDisposable
     /// <summary>Begins the file.</summary>
     /// <param name="directory">The run's folder.</param>
     /// <param name="configuration">Its settings; null for none.</param>
-    public RunEvents(string directory, RunEnvironment? configuration)
-        : this(JsonSerializer.SerializeToNode<object?>(configuration, TrainSummary.Json)?.AsObject(), directory) { }
-
-    internal RunEvents(JsonObject? configuration, string directory)
+    internal RunEvents(string directory, JsonObject? configuration)
     {
         Writer = TensorBoardWriter.CreateForRun(directory);
         if (configuration is null) return;

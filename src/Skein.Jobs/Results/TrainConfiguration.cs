@@ -12,7 +12,7 @@ internal sealed record TrainConfiguration
 
     private TrainConfiguration(ValidatedJob asked) => this.asked = asked;
 
-    // A launcher describes its strategy before any data is read. A learner has no plan, and released programs read the fallbacks below.
+    // A launcher describes its strategy before any data is read. A learner has no plan, so its fields have the fallbacks below.
     private PreparedJob? Prepared => asked as PreparedJob;
     private TrainingPlan? Plan => Prepared?.NetworkPlan;
 

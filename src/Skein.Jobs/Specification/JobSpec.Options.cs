@@ -123,7 +123,7 @@ public sealed partial record JobSpec
         HelpGroup.Training, Effect.Training, "--precision", "P",
         "Compute precision: fp32; bf16-mixed or fp16-mixed, by autocast on fp32 weights; or bf16, with bf16 weights and fp32 master "
         + "weights [default: fp32, or bf16-mixed for language and image models on GPUs that have it]",
-        Choices = ["fp32", "bf16", "bf16-mixed", "fp16-mixed", "fp16"], Neutral = "fp32")]
+        Choices = ["fp32", "bf16", "bf16-mixed", "fp16-mixed"], Neutral = "fp32")]
     public string? Precision { get; init; }
 
     /// <summary>Allows TensorFloat-32 in a GPU's float32 matrix products. The switch covers each worker's whole process.</summary>

@@ -94,7 +94,7 @@ internal sealed class RunRecording(Worker worker, JoinedStrategy job, string? di
 
             options.Resolved.IsRecorded = true;
             WriteFolds(writer);
-            events = new RunEvents(configuration, run);
+            events = new RunEvents(run, configuration);
         }
 
         if (writer is not null) EnterStatus(writer.FullPath);

@@ -115,9 +115,7 @@ internal abstract class WorkerFit : IWorkerFit
         Recording.Begin();
         string? directory = Recording.OwnedDirectory;
         Func<TrainSummary, TrainSummary> addFigures = await MeasureModelAsync(cancellationToken);
-        // Released programs read a language model's weights from the top of the run directory.
-        string? file = Options.Network?.Language is null || directory is null ? null : Path.Combine(directory, RunFiles.ModelWeights);
-        string checksum = ParameterChecksum.Agree(Job.Strategy, Worker.Model, file);
+        string checksum = ParameterChecksum.Agree(Job.Strategy, Worker.Model);
         RankUsage[] usage = RankUsage.Gather(Job.Strategy, Report!, bytesSent);
         AdviseOnCommunication(usage);
         await ThrowIfCanceledAsync(cancellationToken);

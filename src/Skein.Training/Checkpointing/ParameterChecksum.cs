@@ -27,20 +27,16 @@ public static class ParameterChecksum
     /// <summary>Returns the model's checksum after verifying that it is the same on all ranks. All ranks must call it together.</summary>
     /// <param name="strategy">The strategy that trained the model, with the model attached.</param>
     /// <param name="model">The trained model, the same module on every rank.</param>
-    /// <param name="file">A safetensors file to which this rank also writes the model, with any LoRA adapters merged; or null.</param>
     /// <returns>64 lower-case hexadecimal digits.</returns>
     /// <exception cref="InvalidOperationException">The ranks' parameters differ; the message names the ranks.</exception>
-    public static string Agree(Strategy strategy, nn.Module model, string? file = null)
+    public static string Agree(Strategy strategy, nn.Module model)
     {
         ArgumentNullException.ThrowIfNull(strategy);
         ArgumentNullException.ThrowIfNull(model);
         using var hash = IncrementalHash.CreateHash(HashAlgorithmName.SHA256);
         HashSet<string> hashed = [.. model.named_parameters().Select(static entry => entry.name)];
-        IEnumerable<(string Name, Tensor Value)> state =
-            HashWhileEnumerating(file is null ? strategy.StateOfRanks(model) : strategy.FullState(model), hashed, hash);
-        // The state is gathered lazily, one tensor at a time, so it must be enumerated even if no file is written.
-        if (file is null) foreach (var _ in state) { }
-        else SafeTensors.Write(file, Lora.MergedState(model, state));
+        // The state is gathered lazily, one tensor at a time.
+        foreach (var _ in HashWhileEnumerating(strategy.StateOfRanks(model), hashed, hash)) { }
 
         byte[] localHash = hash.GetHashAndReset();
         // The strategy gathers only doubles, so each byte of the hash travels as one.

@@ -58,8 +58,8 @@ public sealed class JobHostTests : IDisposable
     }
 
     [Fact]
-    public async Task Cancelling_one_worker_without_checkpoint_options_counts_as_interrupted() =>
-        Assert.Equal(ExitCodes.Interrupted, await CancelAsync(workers: 1));
+    public async Task Cancelling_one_worker_without_checkpoint_options_saves() =>
+        Assert.Equal(ExitCodes.Saved, await CancelAsync(workers: 1));
 
     [Fact]
     [Trait("Tier", "Full")]

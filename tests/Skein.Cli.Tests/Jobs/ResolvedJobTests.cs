@@ -270,6 +270,14 @@ public sealed class ResolvedJobTests : IDisposable
     }
 
     [Fact]
+    public void An_earlier_job_file_with_the_short_name_of_mixed_float16_opens()
+    {
+        new JobSpec { Precision = "fp16" }.Save(PathOf("job.json"));
+
+        Assert.Equal("fp16-mixed", JobResolver.Validate(JobSpec.Load(PathOf("job.json"))).Precision);
+    }
+
+    [Fact]
     public void A_run_that_stored_nothing_gets_its_recipe_written_into_its_plan()
     {
         var job = new JobSpec { Workload = "fashion-mnist" };

@@ -18,7 +18,7 @@ public sealed class LoraCommandTests : IDisposable
     public async Task A_run_checkpoints_adapters_resumes_and_leaves_a_merged_model_that_exports()
     {
         (string whole, string run, string onnx) = (folder.PathOf("whole"), folder.PathOf("run"), folder.PathOf("model.onnx"));
-        string[] train = ["train", .. "digits --lora 4 --epochs 3 --precision fp16 --lr-schedule cosine --warmup-steps 5".Split(' ')];
+        string[] train = "train digits --lora 4 --epochs 3 --precision fp16-mixed --lr-schedule cosine --warmup-steps 5".Split(' ');
         JsonElement expected = await JsonAsync([.. train, "--run-dir", whole]);
         await JsonAsync([.. train, "--run-dir", run, "--checkpoint-every", "20", "--max-steps", "20"]);
         string[] refusal = (await InProcess.RunAsync([.. train, "--run-dir", run, "--resume", "--seed", "1"])).Errors;
@@ -47,8 +47,8 @@ public sealed class LoraCommandTests : IDisposable
     [InlineData("--lora 2 --lora-targets query", "…'query' matches no layer…'0', '2'")]
     [InlineData("--lora 2 --sparsity 0.5", "--sparsity does not work with --lora…")]
     [InlineData("--lora 2 --workers 2 --strategy tensor", "--lora does not work with tensor parallelism…")]
-    [InlineData("--precision fp16 --workers 2 --strategy local-sgd", "--precision fp16-mixed …use bf16-mixed")]
-    [InlineData("--precision fp16 --workers 2 --compression int8", "--precision fp16-mixed …--compression…")]
+    [InlineData("--precision fp16-mixed --workers 2 --strategy local-sgd", "--precision fp16-mixed …use bf16-mixed")]
+    [InlineData("--precision fp16-mixed --workers 2 --compression int8", "--precision fp16-mixed …--compression…")]
     [InlineData("--lr-schedule step", "…'step'…cosine")]
     [InlineData("--decay-steps 9", "--decay-steps needs --lr-schedule…")]
     [InlineData("--lr-schedule linear --warmup-steps 9 --decay-steps 9", "--decay-steps is 9…")]

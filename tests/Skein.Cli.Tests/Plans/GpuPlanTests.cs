@@ -22,7 +22,7 @@ public sealed class GpuPlanTests : IDisposable
     [InlineData("backup-workers", "1", "bf16-mixed", "host")]
     [InlineData("strategy", "gossip", "bf16-mixed", "host")]
     [InlineData("backend", "host", "bf16-mixed", "host")]
-    [InlineData("precision", "fp16", "fp16-mixed", "nccl")]
+    [InlineData("precision", "fp16-mixed", "fp16-mixed", "nccl")]
     [InlineData("tf32", "true", "fp32", "nccl")]
     [InlineData("workload", "digits", "fp32", "nccl")]
     [InlineData("device", "cpu", null, null)]

@@ -22,7 +22,8 @@ public sealed class LaunchPrecisionTests
     [Fact]
     public async Task A_program_without_a_loop_gets_a_warning()
     {
-        var (code, _, errors) = await SkeinProcess.RunAsync("launch", "-n", "1", "--precision", "fp16", "--", "dotnet", "--list-runtimes");
+        var (code, _, errors) =
+            await SkeinProcess.RunAsync("launch", "-n", "1", "--precision", "fp16-mixed", "--", "dotnet", "--list-runtimes");
 
         Assert.Equal(0, code);
         Assert.Contains("--precision had no effect", Assert.Single(errors));
@@ -32,7 +33,7 @@ public sealed class LaunchPrecisionTests
     [InlineData("fp16-mixed", "--precision", "int8", "--", "dotnet")]
     [InlineData("use bf16-mixed", "--precision", "bf16", "--", "dotnet")]
     [InlineData("does not work with --compression", "--precision", "fp16-mixed", "--compression", "fp16", "--", "dotnet")]
-    [InlineData("does not work with --strategy local-sgd", "--precision", "fp16", "--strategy", "local-sgd", "--", "dotnet")]
+    [InlineData("does not work with --strategy local-sgd", "--precision", "fp16-mixed", "--strategy", "local-sgd", "--", "dotnet")]
     [InlineData("pass it to skein train", "--precision", "bf16-mixed", "--", "skein", "train", "digits")]
     public async Task A_precision_that_cannot_apply_is_refused_before_the_start(string message, params string[] arguments)
     {

@@ -37,7 +37,6 @@ public sealed class LanguageModelTests(TrainingRuns runs)
     public async Task The_run_of_another_workload_writes_nothing()
     {
         string run = (await runs.DigitsAsync()).RunDirectory();
-        Assert.False(File.Exists(Path.Combine(run, "model.safetensors")));
         (int code, _, string[] errors) = await SkeinProcess.RunAsync("generate", run, "--prompt", "x");
         Assert.Equal(2, code);
         MessageAssert.Names("digits…language model", Assert.Single(errors));

@@ -67,6 +67,6 @@ public sealed class FallbackTests : IDisposable
                 Checkpoints = new(directory) { EverySteps = 4, Resume = true, Warned = warnings.Enqueue, Resumed = static _ => { } },
             };
             await trainer.FitAsync(data, epochs);
-            return (ParameterChecksum.Agree(strategy, model, null), trainer.ResumedFromStep);
+            return (ParameterChecksum.Agree(strategy, model), trainer.ResumedFromStep);
         });
 }

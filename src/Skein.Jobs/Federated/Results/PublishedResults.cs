@@ -44,7 +44,7 @@ internal sealed class PublishedResults(RunDirectory directory, JsonObject? confi
         "largest_update_client", "largest_update_times_median",
     ];
 
-    private readonly RunEvents events = new(configuration, directory.FullPath);
+    private readonly RunEvents events = new(directory.FullPath, configuration);
     private readonly StepPlan plan = StepPlan.Read(JsonElement.Parse(configuration?.ToJsonString() ?? "{}"));
 
     /// <summary>Removes the further models that an earlier run with personal models left in a directory, and nothing else.</summary>

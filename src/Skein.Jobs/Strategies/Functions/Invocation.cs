@@ -46,7 +46,7 @@ internal sealed record Invocation
     /// <summary>The checksum of the driver's <see cref="BaseModel"/>, which the function's must match; null without one.</summary>
     public string? BaseChecksum { get; init; }
 
-    /// <summary>The copy of that model in the storage; null without one, and from earlier releases.</summary>
+    /// <summary>The copy of that model in the storage; null without one.</summary>
     public BaseModelFiles? BaseFiles { get; init; }
 
     public required string Storage { get; init; }
