@@ -20,6 +20,8 @@ public sealed partial class ProcessGroup : IAsyncDisposable
     /// <summary>The source rank to pass to <c>Recv</c> to receive a message from any rank.</summary>
     public const int AnySource = -1;
 
+    private static readonly WeakReference<ProcessGroup> Latest = new(null!);
+
     // This file creates, describes and disposes a group. The class's other files declare the collectives (Collectives), queue and execute
     // them (Calls), and send messages between two ranks (Messages).
     private readonly Communicator communicator;
@@ -197,9 +199,16 @@ public sealed partial class ProcessGroup : IAsyncDisposable
     /// <exception cref="RendezvousException">The environment variables or addresses are invalid.</exception>
     /// <exception cref="JobAuthenticationException">The job's secret is missing or differs between ranks.</exception>
     /// <exception cref="CollectiveTimeoutException">A rank did not join in time; names it.</exception>
-    public static Task<ProcessGroup> InitializeAsync(
-        ProcessGroupOptions? options = null, CancellationToken cancellationToken = default) =>
-        JoinAsync(options ?? LauncherEnvironment.Read(), cancellationToken);
+    public static async Task<ProcessGroup> InitializeAsync(
+        ProcessGroupOptions? options = null, CancellationToken cancellationToken = default)
+    {
+        ProcessGroup group = await JoinAsync(options ?? LauncherEnvironment.Read(), cancellationToken).ConfigureAwait(false);
+        Latest.SetTarget(group);
+        return group;
+    }
+
+    /// <summary>The group that <see cref="InitializeAsync"/> has returned last; null once it is disposed.</summary>
+    internal static ProcessGroup? LatestJoined => Latest.TryGetTarget(out ProcessGroup? group) && !group.disposed ? group : null;
 
     /// <summary>Creates a job whose ranks all run in this process, for tests and simulation. Each rank needs its own thread.</summary>
     /// <param name="worldSize">The number of ranks, at least 1.</param>

@@ -6,7 +6,7 @@ namespace Skein.Core;
 /// </summary>
 internal static class HostProcess
 {
-    private static readonly AsyncLocal<(Action<string>? Log, bool LeavesSignals)> Current = new();
+    private static readonly AsyncLocal<(Action<string>? Log, bool LeavesSignals, bool IsInJob)> Current = new();
 
     /// <summary>
     /// Held while LibTorch's random generator is seeded to create a model, or restored. All jobs and threads of the process share it.
@@ -17,6 +17,9 @@ internal static class HostProcess
     /// Whether this process is the command or one of its workers, which exits once its work has stopped. Skein ends no other process.
     /// </summary>
     public static bool IsSkeins { get; set; }
+
+    /// <summary>Whether the calling code is part of one of Skein's own jobs, rather than of a program's own training.</summary>
+    public static bool RunsJob => IsSkeins || Current.Value.IsInJob;
 
     /// <summary>Whether the program has asked Skein to change settings of the whole process; null if it has made no choice.</summary>
     public static bool? TuningChoice => AppContext.TryGetSwitch("Skein.TunesProcess", out bool chosen) ? chosen : null;
@@ -48,7 +51,7 @@ internal static class HostProcess
     }
 
     /// <summary>Applies the host's settings. A null <paramref name="log"/> selects the console.</summary>
-    public static void Enter(Action<string>? log, bool handlesSignals) => Current.Value = (log, !handlesSignals);
+    public static void Enter(Action<string>? log, bool handlesSignals) => Current.Value = (log, !handlesSignals, true);
 
     private static void WriteToConsole(string line)
     {

@@ -1,5 +1,6 @@
 using System.Runtime.CompilerServices;
 using Microsoft.Extensions.Logging;
+using Skein.Collectives;
 using Skein.Training.Checkpointing;
 using Skein.Training.Data;
 using static TorchSharp.torch;
@@ -7,7 +8,7 @@ using static TorchSharp.torch;
 namespace Skein.Training;
 
 /// <summary>
-/// Trains any module on batches of any type. The same program runs in one process or on many ranks: only <see cref="Strategy"/> changes.
+/// Trains any module on batches of any type. The same program runs in one process, or on the ranks of <c>skein launch</c>.
 /// Each call runs on a dedicated thread, because TorchSharp's dispose scopes are per thread; make one call at a time.
 /// </summary>
 /// <typeparam name="TBatch">The batch type, which is passed to the loss function.</typeparam>
@@ -35,7 +36,6 @@ public class Trainer<TBatch>
     private readonly TrainerCalls calls;
     private readonly DefaultBatchSize defaultBatchSize;
     private readonly int? givenBatchSize;
-    private readonly bool hasStrategy;
 
     /// <summary>Creates a trainer for <paramref name="model"/>. The caller keeps ownership of all arguments.</summary>
     /// <param name="model">The model; training runs on the device of its parameters.</param>
@@ -94,24 +94,43 @@ public class Trainer<TBatch>
         Objective<TBatch> objective)
     {
         ArgumentNullException.ThrowIfNull(model);
-        Core = new TrainerState(model, new OptimizerBinding(optimizer, createOptimizer));
+        Core = new TrainerState(model, new OptimizerBinding(optimizer, createOptimizer))
+        {
+            ListAverages = () => Callbacks.OfType<ExponentialMovingAverage>(),
+        };
         (Objective, calls) = (objective, new TrainerCalls(Core));
         defaultBatchSize = new DefaultBatchSize(Core);
+        Launcher = LaunchedJob.OfProcess;
     }
 
     /// <summary>The optimizer, which the caller must dispose. With an optimizer factory, it is null until the first fit.</summary>
     public optim.Optimizer? Optimizer => Core.Optimizer.Current;
 
-    /// <summary>The distribution strategy. Default: a single process.</summary>
+    /// <summary>
+    /// How the ranks divide the work. By default, the trainer follows the launcher: all of its ranks train one model, with the launcher's
+    /// <c>--strategy</c> or else <see cref="DataParallel"/>, and continue after a lost rank under <c>--elastic</c>. Without a launcher, one
+    /// process trains. Set <see cref="SingleProcess"/> for a model that a launched rank trains alone.
+    /// </summary>
+    /// <remarks>
+    /// Reading the default before the first call waits for the other ranks. An elastic job replaces it whenever its ranks change.
+    /// </remarks>
     public Strategy Strategy
     {
-        get => Core.Strategy;
+        get
+        {
+            if (calls.Launched is { MustJoin: true }) calls.Run("join", static _ => true, CancellationToken.None).Block();
+            return Core.Strategy;
+        }
+
         init
         {
             Core.Strategy = value;
-            hasStrategy = true;
+            Core.HasOwnStrategy = true;
         }
     }
+
+    /// <summary>Whether this is the one rank that should print and write files. In an elastic job, it may change in any call.</summary>
+    public bool IsMain => calls.Launched is { MustJoin: true } launched ? launched.StartsAsMain : Core.Strategy.IsMain;
 
     /// <summary>
     /// The global batch size: samples per optimizer step across all ranks, 1 or more. Default 64, but a fit on <c>Dataset.Of(loader)</c>
@@ -153,12 +172,11 @@ public class Trainer<TBatch>
     /// <summary>The absolute value to clip each gradient element to, before norm clipping. Null disables clipping.</summary>
     public double? MaxGradientValue { get; init; }
 
-    /// <summary>Trains in mixed precision. Must be the same on every rank. Null (the default) computes in the parameters' type.</summary>
-    public MixedPrecision? MixedPrecision
-    {
-        get;
-        init => (field, Core.Scaler) = (value, value?.Type == ScalarType.Float16 ? new LossScaler(value) : null);
-    }
+    /// <summary>
+    /// Trains in mixed precision. Must be the same on every rank. Null (the default) takes the launcher's <c>--precision</c>, or else
+    /// computes in the parameters' type.
+    /// </summary>
+    public MixedPrecision? MixedPrecision { get => Core.Precision; init => Core.Precision = value; }
 
     /// <summary>The number of steps that float16 loss scaling has skipped because gradients overflowed; the same on all ranks.</summary>
     public long OverflowSteps => Core.Scaler?.SkippedSteps ?? 0;
@@ -312,6 +330,9 @@ public class Trainer<TBatch>
 
     internal TrainerState Core { get; }
 
+    /// <summary>The launcher's job; null without one.</summary>
+    internal LaunchedJob? Launcher { init => calls.Launched = value is null ? null : new LaunchedTrainer(value, Core); }
+
     internal int? GivenStepsAhead { get; private init; }
 
     /// <summary>
@@ -345,7 +366,7 @@ public class Trainer<TBatch>
     public Task<TrainingReport> FitAsync(Dataset<TBatch> trainingData, int epochs = 1, CancellationToken cancellationToken = default)
     {
         ArgumentNullException.ThrowIfNull(trainingData);
-        return Fit(new IndexedSource<TBatch>(this, trainingData), epochs, cancellationToken);
+        return Fit(() => new IndexedSource<TBatch>(this, trainingData), epochs, canResize: true, cancellationToken);
     }
 
     /// <summary>
@@ -361,7 +382,7 @@ public class Trainer<TBatch>
         IterableDataset<TBatch> trainingData, int epochs = 1, CancellationToken cancellationToken = default)
     {
         ArgumentNullException.ThrowIfNull(trainingData);
-        return Fit(new StreamSource<TBatch>(this, trainingData), epochs, cancellationToken);
+        return Fit(() => new StreamSource<TBatch>(this, trainingData), epochs, trainingData.IsRoundRobin, cancellationToken);
     }
 
     /// <summary>
@@ -448,6 +469,16 @@ public class Trainer<TBatch>
         if (givenBatchSize is null) defaultBatchSize.Choose(data);
     }
 
+    /// <summary>Prepares a trainer whose ranks an <c>ElasticTrainer</c> manages. Without a strategy, it gets the launcher's.</summary>
+    internal void UseGroup(ProcessGroup group)
+    {
+        LaunchedTrainer? launched = calls.Launched;
+        calls.Launched = null;
+        if (launched is not null) launched.UseGroup(group, isFirst: false);
+        else if (!Core.HasOwnStrategy && group.WorldSize > 1) Core.Strategy = new DataParallel(group);
+        launched?.PrepareFit(isSupervised: true);
+    }
+
     /// <summary>Trains like <c>FitAsync</c>, but pauses and returns null when new ranks are waiting to join an elastic job.</summary>
     internal Task<TrainingReport?> FitUntilResizeAsync(Dataset<TBatch> data, int epochs, CancellationToken cancellationToken) => calls.Fit(
         token => new FitRunner<TBatch>(this, new IndexedSource<TBatch>(this, data), epochs).Run(mayResize: true, token), cancellationToken);
@@ -461,11 +492,13 @@ public class Trainer<TBatch>
         return calls.Run("predict", token => predictor.Predict(data, begin, predict, token), cancellationToken);
     }
 
-    private Task<TrainingReport> Fit(BatchSource<TBatch> source, int epochs, CancellationToken cancellationToken)
+    // A source belongs to one strategy, which an elastic job replaces before it runs the fit again.
+    private Task<TrainingReport> Fit(Func<BatchSource<TBatch>> open, int epochs, bool canResize, CancellationToken cancellationToken)
     {
         ArgumentOutOfRangeException.ThrowIfLessThan(epochs, 1);
-        IgnoredLauncher.Warn(Core, hasStrategy);
-        return calls.Fit(token => new FitRunner<TBatch>(this, source, epochs).Run(mayResize: false, token)!, cancellationToken);
+        calls.Launched?.PrepareFit(isSupervised: false);
+        bool mayResize = canResize && calls.Launched is { IsElastic: true };
+        return calls.Fit(token => new FitRunner<TBatch>(this, open(), epochs).Run(mayResize, token)!, cancellationToken);
     }
 
     private protected static T Checked<T>(T argument, [CallerArgumentExpression(nameof(argument))] string? name = null) where T : class =>

@@ -4,7 +4,7 @@ namespace Skein.Training;
 
 /// <summary>
 /// Trains a module that maps one tensor to another, with a loss that compares its output with labels. The same program trains in one
-/// process or on many ranks: only <see cref="Trainer{TBatch}.Strategy"/> changes. For other modules, use <see cref="Trainer{TBatch}"/>.
+/// process, or on the ranks of <c>skein launch</c>. For other modules, use <see cref="Trainer{TBatch}"/>.
 /// </summary>
 /// <remarks>This class adds only constructors. The settings, fitting and evaluation are in <see cref="Trainer{TBatch}"/>.</remarks>
 public sealed class Trainer : Trainer<(Tensor Features, Tensor Labels)>

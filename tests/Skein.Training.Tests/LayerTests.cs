@@ -19,8 +19,8 @@ public sealed class LayerTests
         "Strategies",
         "Callbacks Checkpointing Planning",
         "Recording",
-        "Loop+.",
-        "Checks Elastic Shrinking",
+        "Loop+Elastic+Launched+.",
+        "Checks Shrinking",
         "CustomLoops",
         "Startup");
 

@@ -9,6 +9,12 @@ if (args is ["plain", string program, string mode])
     return 0;
 }
 
+if (args is ["launched", string launchedMode])
+{
+    await LaunchedTrainerProgram.RunAsync(launchedMode);
+    return 0;
+}
+
 if (args is ["loop-on", string device])
 {
     await LoopProgram.RunOnAsync(TorchSharp.torch.device(device));

@@ -5,13 +5,13 @@ using Skein.Training;
 
 namespace Skein.Cli.Launch;
 
-/// <summary>The <c>--precision</c> of <c>skein launch</c>, which reaches a <see cref="DistributedLoop"/> as a variable.</summary>
+/// <summary>The <c>--precision</c> of <c>skein launch</c>, which reaches the program as a variable.</summary>
 internal static class LaunchPrecisionSyntax
 {
     private const string Mixed = PrecisionSettings.MixedBFloat16, Scaled = PrecisionSettings.MixedFloat16;
 
     public static Option<string?> Option { get; } = NewOption.Text(
-        "--precision", "P", "Precision of the program's DistributedLoop: fp32, bf16-mixed or fp16-mixed [default: fp32]");
+        "--precision", "P", "Precision of the program's Trainer or DistributedLoop: fp32, bf16-mixed or fp16-mixed [default: fp32]");
 
     /// <summary>Adds the option's variable, if the option is given.</summary>
     /// <param name="parsed">The command line.</param>
@@ -38,6 +38,6 @@ internal static class LaunchPrecisionSyntax
     {
         if (!variables.ContainsKey(LaunchedStrategy.PrecisionVariable)) return;
         if (outcome.Events.Values.Any(static events => events.FindText(WorkerEventKind.PrecisionRead) is not null)) return;
-        Messages.Report($"{Option.Name} had no effect: it applies only to a {nameof(DistributedLoop)}, and the program has run none");
+        Messages.Report($"{Option.Name} had no effect: it applies only to a Trainer or a DistributedLoop, and the program has run none");
     }
 }

@@ -12,7 +12,7 @@ internal static class LaunchStrategySyntax
     private const string Compression = "--compression";
 
     private static readonly Option<string?> Strategy = NewOption.Text(
-        "--strategy", "S", "Strategy of the program's DistributedLoop: ddp, sharded, local-sgd or auto [default: ddp]");
+        "--strategy", "S", "Strategy of the program's Trainer or DistributedLoop: ddp, sharded, local-sgd or auto [default: ddp]");
 
     private static readonly string[] Served =
         [DataParallelTraining.Ddp, MeshTraining.Sharded, LocalSgdTraining.Kind.Name, AutoTraining.Auto];
@@ -37,7 +37,8 @@ internal static class LaunchStrategySyntax
         if (hasServers) throw new UsageException($"{first.Name} cannot be combined with {ServerSyntax.ServersName}: remove one of the two");
         if (NodeCommand.RunsTraining(program))
         {
-            throw new UsageException($"{first.Name} of skein launch applies only to a DistributedLoop: pass it to skein train, after --");
+            throw new UsageException(
+                $"{first.Name} of skein launch applies only to a Trainer or a DistributedLoop: pass it to skein train, after --");
         }
 
         JobSpec spec = SelectOptions(JobFlags.Read(parsed));

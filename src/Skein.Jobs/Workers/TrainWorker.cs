@@ -75,8 +75,11 @@ internal static class TrainWorker
         }
 
         using nn.Module<Tensor, Tensor> model = options.Workload.CreateModel(options.Model, options.Seed);
-        var trainer = new Trainer(model, parameters => OptimizerChoice.Create(options, parameters), options.Workload.Objective);
-        using Strategy strategy = trainer.Strategy;
+        using var strategy = new SingleProcess();
+        var trainer = new Trainer(model, parameters => OptimizerChoice.Create(options, parameters), options.Workload.Objective)
+        {
+            Strategy = strategy,
+        };
         try
         {
             using InMemoryDataset sample = NetworkData.SampleOf(data.Train, 2);

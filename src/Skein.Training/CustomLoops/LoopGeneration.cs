@@ -110,7 +110,7 @@ internal sealed class LoopGeneration(
         // A survivor must pass through the program like a new rank, which has taken no local steps.
         job.LocalSteps.HaveDiverged = false;
         string? difference = LaunchedStrategy.FindDifference(group);
-        if (difference is not null) throw StopExit.Refuse($"{difference}: pass the same --strategy and settings on every node");
+        if (difference is not null) throw StopExit.Refuse(difference);
         job.Precision.BeginGeneration();
         LoopBackend.Choose(job);
         trainerState = CreateTrainerState();
@@ -293,7 +293,7 @@ internal sealed class LoopGeneration(
         job.Position.Seed = Strategy.Others.BroadcastFromFirst(localSeed);
         job.Position.SetTarget([]);
         if (!job.IsElastic || !job.IsLateJoiner) return;
-        job.Warn("the trained state was lost and there is no checkpoint, so training starts from step 0: pass --checkpoint-every");
+        job.Warn(GenerationLog.LostState);
     }
 
     private void SaveAndCancel()

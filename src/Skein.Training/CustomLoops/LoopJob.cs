@@ -106,7 +106,7 @@ internal sealed class LoopJob(DistributedLoopOptions options) : IDisposable
         Checkpoints = Probe is null ? options.Checkpoints ?? LauncherCheckpoints.ReadNext() : Probe.CreateCheckpoints();
         if (Checkpoints is not null && HostProcess.HandlesSignals) signals = new LoopSignals(control.RequestCheckpoint);
         CancellationToken token = signals?.Token ?? default;
-        GenerationLog? log = IsElastic ? new GenerationLog(ReportGeneration) : null;
+        GenerationLog? log = IsElastic ? new GenerationLog(GenerationLog.Print) : null;
         supervisor = new Supervisor(groupOptions, control, log) { CheckpointOptions = Checkpoints };
         supervisorTask = Task.Run(() => supervisor.RunAsync(RunGenerationAsync, token), CancellationToken.None);
         try
@@ -207,18 +207,10 @@ internal sealed class LoopJob(DistributedLoopOptions options) : IDisposable
     // The launcher cannot know that the program has no Trainer, and would report the unused servers only after the training.
     private static void RefuseServers()
     {
-        if (Environment.GetEnvironmentVariable(ParameterServerOptions.CoordinatorVariable) is null or "") return;
+        if (!LaunchedStrategy.HasServers) return;
         throw StopExit.Refuse(
             $"--servers cannot serve a {nameof(DistributedLoop)}, whose ranks step their own optimizers: remove it, and on a slow network "
             + "use --strategy auto");
-    }
-
-    private static void ReportGeneration(TrainingGeneration generation)
-    {
-        if (generation is { Lost: 0, Joined: 0 }) return;
-        string ranks = Plural.Count(generation.WorldSize, "rank");
-        string repeated = generation.StepsLost > 0 ? $", and repeats {Plural.Count(generation.StepsLost, "step")}" : "";
-        HostProcess.WriteLine($"elastic: training continues on {ranks} from step {generation.Step}{repeated}");
     }
 
     private void WriteOnce(string line)

@@ -48,7 +48,7 @@ internal sealed class LoopOptimizer(LoopModel owner, optim.Optimizer optimizer, 
     {
         if (Schedule is null)
         {
-            initialGroups = [.. optimizer.ParamGroups.OfType<ParamGroup>().Select(ListDistinct)];
+            initialGroups = OptimizerParameters.ListGroups(optimizer);
             Parameters = initialGroups.SelectMany(static group => group).ToHashSet<Parameter>(ModelParameters.Identity);
             Schedule = new LoopSchedule(optimizer, scheduler, owner.Module.parameters().Where(Parameters.Contains));
         }
@@ -59,6 +59,4 @@ internal sealed class LoopOptimizer(LoopModel owner, optim.Optimizer optimizer, 
 
     /// <summary>Points the optimizer at the model's parameters again and clears its state, which the next generation restores.</summary>
     public void Reset() => OptimizerParameters.Reset(optimizer, initialGroups);
-
-    private static Parameter[] ListDistinct(ParamGroup group) => [.. group.Parameters.Distinct<Parameter>(ModelParameters.Identity)];
 }

@@ -11,7 +11,6 @@ namespace Skein.Training;
 /// <param name="given">The program's own choice, which replaces the launcher's; or null.</param>
 internal sealed class LoopPrecision(LoopJob job, MixedPrecision? given) : IDisposable
 {
-    /// <summary>The variable in which the launcher passes its <c>--precision</c>.</summary>
     private LoopAutocast? autocast;
 
     /// <summary>The loss scale of the current generation; null unless the loop trains in float16.</summary>
@@ -28,7 +27,7 @@ internal sealed class LoopPrecision(LoopJob job, MixedPrecision? given) : IDispo
         string? launched = LaunchedStrategy.Precision;
         if (launched is not null) WorkerEvents.Report(WorkerEventKind.PrecisionRead);
         if (launched is not null && given is not null) job.Warn("--precision has no effect: the program sets its own MixedPrecision");
-        MixedPrecision? precision = given ?? Parse(launched);
+        MixedPrecision? precision = given ?? LaunchedStrategy.ParsePrecision(launched);
         CheckSameOnAllRanks(precision);
         if (precision is null || job.Probe is not null) return;
         autocast ??= new LoopAutocast(job, precision.Type);
@@ -63,15 +62,6 @@ internal sealed class LoopPrecision(LoopJob job, MixedPrecision? given) : IDispo
     }
 
     public void Dispose() => autocast?.Dispose();
-
-    private static MixedPrecision? Parse(string? name) => name switch
-    {
-        null or "fp32" => null,
-        "bf16-mixed" => MixedPrecision.BFloat16,
-        "fp16-mixed" or "fp16" => MixedPrecision.Float16,
-        _ => throw new InvalidOperationException(
-            $"{LaunchedStrategy.PrecisionVariable} is '{name}': it must be fp32, bf16-mixed or fp16-mixed"),
-    };
 
     // A rank without the loss scale would silently count for nothing in the averaged gradient.
     private void CheckSameOnAllRanks(MixedPrecision? precision)

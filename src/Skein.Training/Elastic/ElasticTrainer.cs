@@ -10,14 +10,14 @@ namespace Skein.Training.Elastic;
 /// create a new trainer, and resume from the surviving ranks' state after the last completed step.
 /// </summary>
 /// <remarks>
-/// For programs under <c>skein launch --elastic LEAST:MOST</c>. State that only the failed rank held, as with
+/// For programs under <c>skein launch --elastic MIN:MAX</c> that choose their own strategy, or need the process group. A
+/// <see cref="Trainer{TBatch}"/> without a strategy follows that option by itself. State that only the failed rank held, as with
 /// <see cref="ShardedDataParallel"/>, is recovered from <see cref="Redundancy"/> or else from the last checkpoint; with neither, training
 /// fails and names the missing state. If the trainers have checkpoint options and too few ranks remain, or the storage or the factory
 /// fails, the survivors save their state before the error is thrown. One call at a time.
 /// <para>
-/// It takes one factory of trainers, because after a membership change every rank needs a new strategy, and a new model since the old one
-/// may be sharded. The optimizer, scheduler, validation and callbacks all belong to one model instance, so an elastic <c>Trainer</c> would
-/// need five factories instead of one. Both classes can take an optimizer factory, because the optimizer is created after sharding.
+/// It takes a factory of trainers, because after a membership change every rank needs a new strategy. Pipeline and tensor parallelism also
+/// need a new model, to which the optimizer, scheduler, validation and callbacks all belong.
 /// </para>
 /// </remarks>
 /// <typeparam name="TBatch">The type of a batch, which the trainer's loss function receives.</typeparam>
@@ -136,6 +136,7 @@ public sealed class ElasticTrainer<TBatch> : IAsyncDisposable
         ProcessGroup group = supervisor!.Group!;
         control.ReadPause = () => group.HasNewcomers ? ControlRequests.Resize : ControlRequests.None;
         Trainer<TBatch> trainer = Trainer = await create(group).ConfigureAwait(false);
+        trainer.UseGroup(group);
         trainer.Core.Checkpoints.Options ??= launcherCheckpoints ??= LauncherCheckpoints.ForNextTrainer();
         var fit = new TrainerFit<TBatch>(trainer, data, epochs, () => ReleaseAsync(trainer));
         if (!await supervisor.FitAsync(fit, cancellationToken).ConfigureAwait(false)) return null;

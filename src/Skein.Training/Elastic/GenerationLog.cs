@@ -1,4 +1,5 @@
 using Skein.Collectives;
+using Skein.Core;
 using Skein.Training.Checkpointing;
 using Skein.Training.Telemetry;
 
@@ -16,6 +17,10 @@ namespace Skein.Training.Elastic;
 /// <param name="onBegin">Called on rank 0 when a generation's first step is known.</param>
 internal sealed class GenerationLog(Action<TrainingGeneration>? onBegin)
 {
+    /// <summary>The warning of a program whose ranks were all restarted.</summary>
+    public const string LostState =
+        "the trained state was lost and there is no checkpoint, so training starts from step 0: pass --checkpoint-every";
+
     private readonly List<TrainingGeneration> generations = [];
     private ProcessGroup? group;
 
@@ -51,6 +56,15 @@ internal sealed class GenerationLog(Action<TrainingGeneration>? onBegin)
 
     /// <summary>The last step that any generation has completed, even if the job has gone back since. Thread-safe.</summary>
     public long FurthestStep => Math.Max(Volatile.Read(ref furthestEarlierStep), Volatile.Read(ref reachedStep));
+
+    /// <summary>Tells the user of a launched program that ranks have failed or joined.</summary>
+    public static void Print(TrainingGeneration generation)
+    {
+        if (generation is { Lost: 0, Joined: 0 }) return;
+        string ranks = Plural.Count(generation.WorldSize, "rank");
+        string repeated = generation.StepsLost > 0 ? $", and repeats {Plural.Count(generation.StepsLost, "step")}" : "";
+        HostProcess.WriteLine($"elastic: training continues on {ranks} from step {generation.Step}{repeated}");
+    }
 
     /// <summary>Gives all ranks of a new generation the same history, and counts the ranks that failed or joined. Collective.</summary>
     /// <param name="newGroup">The new generation's process group.</param>
@@ -90,9 +104,10 @@ internal sealed class GenerationLog(Action<TrainingGeneration>? onBegin)
     /// <summary>Records the last step of a job that has lost all ranks that knew it, so that the lost steps are still counted.</summary>
     public void RestoreReachedStep(long step) => furthestEarlierStep = reachedStep = step;
 
-    /// <summary>Records the position from which the generation trains.</summary>
+    /// <summary>Records the position from which the generation trains, unless an earlier fit has begun it.</summary>
     public void Begin(TrainingPosition position)
     {
+        if (running is not null) return;
         generations.Add(new TrainingGeneration
         {
             Generation = group!.Generation,

@@ -63,6 +63,9 @@ internal sealed partial class Supervisor : IAsyncDisposable
     /// <summary>Runs after each rendezvous of an elastic job, before the ranks exchange any state. It may refuse the new ranks.</summary>
     public Func<ProcessGroup, Task>? CheckRanksAsync { get; set; }
 
+    /// <summary>The state from which this generation continues; null if there is none.</summary>
+    public TrainingState? SurvivingState => retained.Exchanged;
+
     /// <summary>The step of the state from which this generation continues; null if there is none.</summary>
     public long? SurvivingStep => retained.ExchangedStep;
 
@@ -72,12 +75,17 @@ internal sealed partial class Supervisor : IAsyncDisposable
     /// <summary>Runs generations until one completes the job.</summary>
     /// <param name="runGeneration">Calls <see cref="FitAsync"/> and does the final work. Returns false if the ranks have paused.</param>
     /// <param name="cancellationToken">Stops the job, after saving if the control says so.</param>
-    public async Task RunAsync(Func<Task<bool>> runGeneration, CancellationToken cancellationToken)
+    public Task RunAsync(Func<Task<bool>> runGeneration, CancellationToken cancellationToken) =>
+        ContinueAsync(runGeneration, isJoined: false, cancellationToken);
+
+    /// <summary>Runs generations, the first of them with the current <see cref="Group"/> if <paramref name="isJoined"/>.</summary>
+    public async Task ContinueAsync(Func<Task<bool>> runGeneration, bool isJoined, CancellationToken cancellationToken)
     {
+        if (isJoined) idleState.Rank = Group!.Rank;
         using var deadline = new StopDeadline(Control, FindSoloSave, cancellationToken);
         try
         {
-            await RunGenerationsAsync(runGeneration, cancellationToken).ConfigureAwait(false);
+            await RunGenerationsAsync(runGeneration, isJoined, cancellationToken).ConfigureAwait(false);
         }
         catch (SkeinException) when (isModelStored)
         {
@@ -96,7 +104,7 @@ internal sealed partial class Supervisor : IAsyncDisposable
     /// <inheritdoc cref="IFit.RunAsync" path="/returns"/>
     public async Task<bool> FitAsync(IFit created, CancellationToken cancellationToken)
     {
-        fit = DisposeWithGeneration(created);
+        if (created != fit) fit = DisposeWithGeneration(created);
         isCaptured = false;
         isModelStored = false;
         if (IsElastic && fit.ShardsState) await retained.MirrorByDefaultAsync(Group!).ConfigureAwait(false);
@@ -132,14 +140,15 @@ internal sealed partial class Supervisor : IAsyncDisposable
         await groupDisposals.ConfigureAwait(false);
     }
 
-    private async Task RunGenerationsAsync(Func<Task<bool>> runGeneration, CancellationToken cancellationToken)
+    private async Task RunGenerationsAsync(Func<Task<bool>> runGeneration, bool isJoined, CancellationToken cancellationToken)
     {
         SkeinException? failure = null;
         while (true)
         {
             try
             {
-                await JoinAsync(failure, cancellationToken).ConfigureAwait(false);
+                if (!isJoined) await JoinAsync(failure, cancellationToken).ConfigureAwait(false);
+                isJoined = false;
                 if (await runGeneration().ConfigureAwait(false)) return;
 
                 // The ranks have paused after the same step, so that new ranks can join.

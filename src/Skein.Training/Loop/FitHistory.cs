@@ -53,7 +53,7 @@ internal sealed class FitHistory
     {
         int count = fits.Count - (isBetweenFits ? 1 : 0);
         if (count == 0) yield break;
-        long[] rows = [.. fits.Take(count).SelectMany(static fit => (long[])[fit.Epochs, (long)fit.Reason, .. fit.End.ToNumbers()])];
+        long[] rows = [.. fits.Take(count).SelectMany(ToNumbers)];
         yield return StateTensor.Whole(Kind, tensor(rows, [count, NumbersPerFit]));
     }
 
@@ -61,9 +61,23 @@ internal sealed class FitHistory
     public void Restore(TrainingState saved)
     {
         if (calledFits > 0) return;
-        fits.AddRange(saved.Numbers(Kind).Chunk(NumbersPerFit).Select(static row =>
-            new EndedFit(checked((int)row[0]), (FitEnd)row[1], TrainingPosition.OfNumbers(row.AsSpan(2)))));
+        fits.AddRange(saved.Numbers(Kind).Chunk(NumbersPerFit).Select(OfNumbers));
     }
+
+    /// <summary>Returns the number of called fits and all records, for a rank that joins an elastic job.</summary>
+    public long[] Save() => [calledFits, .. fits.SelectMany(ToNumbers)];
+
+    /// <summary>Replaces the history with what another rank has returned from <see cref="Save"/>.</summary>
+    public void Load(long[] numbers)
+    {
+        calledFits = (int)numbers[0];
+        fits.Clear();
+        fits.AddRange(numbers.Skip(1).Chunk(NumbersPerFit).Select(OfNumbers));
+    }
+
+    private static long[] ToNumbers(EndedFit fit) => [fit.Epochs, (long)fit.Reason, .. fit.End.ToNumbers()];
+
+    private static EndedFit OfNumbers(long[] row) => new(checked((int)row[0]), (FitEnd)row[1], TrainingPosition.OfNumbers(row.AsSpan(2)));
 }
 
 /// <summary>A fit that has ended normally.</summary>

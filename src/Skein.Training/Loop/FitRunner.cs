@@ -26,7 +26,7 @@ internal sealed class FitRunner<TBatch>(Trainer<TBatch> trainer, BatchSource<TBa
         using var closing = new Core.OnDispose(source.Close);
         CheckPrecision();
         state.Attach();
-        foreach (var average in trainer.Callbacks.OfType<ExponentialMovingAverage>()) average.Attach(state.Strategy, state.Model);
+        state.AttachAverages();
         using TrainingCheckpoints? storage = state.Checkpoints.Open();
         source.CheckSettingsMatch(
             ("the number of epochs", epochs), ("the validation", trainer.Validation is null ? null : "given"),
@@ -126,6 +126,8 @@ internal sealed class FitRunner<TBatch>(Trainer<TBatch> trainer, BatchSource<TBa
             else callback.OnFitEnd(fit, report);
         }
 
+        // Not before the fit's last collective, after whose failure an elastic job repeats this fit.
+        if (report is not null) state.NextFitStart = source.NextFitStart;
         if (report is { End: FitEnd.Cancellation })
         {
             throw new TrainingCanceledException(
@@ -147,7 +149,6 @@ internal sealed class FitRunner<TBatch>(Trainer<TBatch> trainer, BatchSource<TBa
     private TrainingReport Complete(FitState fit, ValidationCallback<TBatch>? validation)
     {
         source.Finish(fit);
-        state.NextFitStart = source.NextFitStart;
         // Save before the strategy's CompleteFit, because a resumed fit calls CompleteFit again.
         state.Checkpoints.SaveFinal(fit);
         // Validate after the save, so that a fit that is resumed with more steps has the same validations as an uninterrupted fit.

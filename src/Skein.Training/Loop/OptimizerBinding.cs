@@ -28,6 +28,12 @@ internal sealed class OptimizerBinding(optim.Optimizer? optimizer, Func<Optimize
     // Moves the user's optimizer from the parameters to their shards. The next Bind uses it as the factory.
     private Func<OptimizedParameters, optim.Optimizer>? shardingFactory;
 
+    // The parameters in each group of the user's optimizer, before it was moved to shards; null if it was not.
+    private Parameter[][]? unshardedGroups;
+
+    // The learning rates of an optimizer that the factory has to create again.
+    private double[] earlierRates = [];
+
     /// <summary>The optimizer; with a factory, null until <see cref="Bind"/>.</summary>
     public optim.Optimizer? Current { get; private set; } = optimizer;
 
@@ -43,7 +49,31 @@ internal sealed class OptimizerBinding(optim.Optimizer? optimizer, Func<Optimize
         if (factory is not null || !strategy.ShardsParameters) return;
         optim.Optimizer given = Current!;
         strategy.RepeatedParameters.Run(given, model);
+        unshardedGroups ??= OptimizerParameters.ListGroups(given);
         shardingFactory ??= ReferenceEquals(given, strategy.AttachedOptimizer) ? _ => given : OptimizerParameters.Move(given, model);
+    }
+
+    /// <summary>
+    /// Frees the optimizer from the tensors of a strategy that is about to be replaced. If that loses its state, a restore must follow.
+    /// </summary>
+    /// <param name="model">The model.</param>
+    /// <param name="shardsAgain">Whether the next strategy shards the parameters.</param>
+    public void Unbind(nn.Module model, bool shardsAgain)
+    {
+        if (Current is null) return;
+        if (unshardedGroups is not null || factory is null)
+        {
+            if (shardsAgain) OptimizerParameters.Reset(Current, unshardedGroups ?? []);
+            factory = null;
+            shardingFactory = null;
+            return;
+        }
+
+        bool hasMasterWeights = Optimized.Except(model.parameters(), ModelParameters.Identity).Any();
+        if (!shardsAgain && !hasMasterWeights) return;
+        earlierRates = [.. Current.ParamGroups.Select(static group => group.LearningRate)];
+        Current.Dispose();
+        Current = null;
     }
 
     /// <summary>Creates the optimizer, or adds newly unfrozen parameters to it, and checks that it matches the attached model.</summary>
@@ -67,6 +97,8 @@ internal sealed class OptimizerBinding(optim.Optimizer? optimizer, Func<Optimize
         OptimizedParameters? fromStrategy = factory is null ? null : strategy.OptimizedParameters(model);
         bool isNew = Current is null;
         Current ??= factory!(fromStrategy!);
+        foreach ((optim.ILearningRateController group, double rate) in Current.ParamGroups.Zip(earlierRates)) group.LearningRate = rate;
+        earlierRates = [];
         strategy.RepeatedParameters.Run(Current, model);
         IReadOnlyList<Parameter> optimized = fromStrategy is null ? trained : [.. fromStrategy];
         if (fromStrategy is not null && !isNew)

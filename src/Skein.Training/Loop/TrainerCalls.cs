@@ -10,21 +10,28 @@ namespace Skein.Training;
 /// </summary>
 internal sealed class TrainerCalls(TrainerState state)
 {
+    /// <summary>The name of a call that fits.</summary>
+    public const string FitName = "train";
+
     private bool hasReportedFailure;
     private bool usesLauncher;
 
+    /// <summary>Connects the calls to the launcher's ranks; null without a launcher.</summary>
+    public LaunchedTrainer? Launched { get; set; }
+
     /// <summary>
-    /// Runs a fit. A trainer without checkpoint options gets those of the launcher, except in an elastic job, which has already applied
-    /// them.
+    /// Runs a fit. A trainer without checkpoint options gets those of the launcher, unless an <c>ElasticTrainer</c> or one of Skein's jobs
+    /// has already applied them.
     /// </summary>
     public Task<T> Fit<T>(Func<CancellationToken, T> body, CancellationToken cancellationToken)
     {
-        if (state.Membership is null && state.Checkpoints.Options is null && LauncherCheckpoints.ForNextTrainer() is { } options)
+        bool hasApplied = state.Membership is not null && Launched is not { IsElastic: true };
+        if (!hasApplied && state.Checkpoints.Options is null && LauncherCheckpoints.ForNextTrainer() is { } options)
         {
             (state.Checkpoints.Options, usesLauncher) = (options, true);
         }
 
-        return Run("train", body, cancellationToken);
+        return Run(FitName, body, cancellationToken);
     }
 
     /// <summary>
@@ -35,7 +42,10 @@ internal sealed class TrainerCalls(TrainerState state)
         if (!usesLauncher) return Start(cancellationToken);
         return LauncherCheckpoints.RunAsync(Start, () => state.Control.RequestCheckpoint(), () => state.Strategy.IsMain, cancellationToken);
 
-        Task<T> Start(CancellationToken token) => TrainingThread.Run($"skein-{name}-{state.Strategy.Rank}", () => RunGuarded(body, token));
+        Task<T> Start(CancellationToken token) => Launched?.RunAsync(name, () => StartThread(token), token) ?? StartThread(token);
+
+        Task<T> StartThread(CancellationToken token) =>
+            TrainingThread.Run($"skein-{name}-{state.Strategy.Rank}", () => RunGuarded(body, token));
     }
 
     private T RunGuarded<T>(Func<CancellationToken, T> body, CancellationToken cancellationToken)

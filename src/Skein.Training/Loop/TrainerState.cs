@@ -64,6 +64,15 @@ internal sealed class TrainerState
 
     public Strategy Strategy { get; set; } = new SingleProcess();
 
+    /// <summary>Whether the program has set the strategy, so that it is not the launcher's.</summary>
+    public bool HasOwnStrategy { get; set; }
+
+    /// <summary>Called after each fit has bound the optimizer, before any state is restored; or null.</summary>
+    public Action? OptimizerBound { get; set; }
+
+    /// <summary>Lists the moving averages among the trainer's callbacks, whose tensors are part of the state.</summary>
+    public Func<IEnumerable<ExponentialMovingAverage>> ListAverages { get; init; } = static () => [];
+
     public TrainingPosition Position { get; set; }
 
     /// <inheritdoc cref="Trainer{TBatch}.Seed"/>
@@ -84,6 +93,17 @@ internal sealed class TrainerState
 
     /// <summary>The length of the only fit of a <c>skein train</c> job; null for a program's trainer.</summary>
     public FitBudget? Budget { get; set; }
+
+    /// <summary>A trainer's mixed precision, which also sets <see cref="Scaler"/>; null for none.</summary>
+    public MixedPrecision? Precision
+    {
+        get;
+        set
+        {
+            field = value;
+            Scaler = value?.Type == ScalarType.Float16 ? new LossScaler(value) : null;
+        }
+    }
 
     /// <summary>The loss scale; null unless training in float16.</summary>
     public LossScaler? Scaler { get; set; }
@@ -111,7 +131,7 @@ internal sealed class TrainerState
     /// <summary>Compares the ranks' replicas of the model, to detect corruption.</summary>
     public ReplicaCallback Replicas { get; }
 
-    public BatchBalancer Balancer { get; }
+    public BatchBalancer Balancer { get; private set; }
 
     /// <summary>The link to an elastic job; null if the set of ranks is fixed.</summary>
     public IMembershipCallback? Membership { get; set; }
@@ -125,7 +145,7 @@ internal sealed class TrainerState
     /// <summary>Whether the trainer continues an interrupted run, so that its fits count from where they originally started.</summary>
     public bool IsContinuation { get; private set; }
 
-    /// <summary>In a resumed run, the position at which the next fit originally started.</summary>
+    /// <summary>The position at which the running or the next fit starts. In a resumed run, it is where that originally started.</summary>
     public TrainingPosition NextFitStart { get; set; }
 
     /// <summary>Whether nothing has been trained or restored yet.</summary>
@@ -170,10 +190,60 @@ internal sealed class TrainerState
         Strategy.AttachForTrainer(Model);
     }
 
+    /// <summary>Makes the moving averages follow the attached model.</summary>
+    public void AttachAverages()
+    {
+        foreach (ExponentialMovingAverage average in ListAverages()) average.Attach(Strategy, Model);
+    }
+
+    /// <summary>Applies a <see cref="Restore"/> at once, instead of in the next call. Collective.</summary>
+    public void LoadNow()
+    {
+        Attach();
+        AttachAverages();
+        PrepareOptimizer();
+    }
+
+    /// <summary>Lets go of what belongs to the strategy, before an elastic job replaces that and restores the state.</summary>
+    /// <param name="shardsAgain">Whether the next strategy shards the parameters.</param>
+    public void Detach(bool shardsAgain)
+    {
+        Optimizer.Unbind(Model, shardsAgain);
+        Checkpoints.Detach();
+        Balancer = new BatchBalancer(this) { Mode = Balancer.Mode };
+    }
+
+    /// <summary>Removes the last fit's progress from <see cref="Snapshot"/>, so that the next fit cannot mistake it for its own.</summary>
+    public void ForgetFit()
+    {
+        Fit?.ConsensusModel?.Dispose();
+        Fit = null;
+    }
+
+    /// <summary>Undoes a <see cref="Resume"/> from which no fit has started, so that the next fit looks for a checkpoint again.</summary>
+    public void DropResumed()
+    {
+        if (Resumed is null) return;
+        Resumed = null;
+        stateToLoad = null;
+        hasOptimizer = false;
+    }
+
+    /// <summary>Returns which fits are completed and where the next one starts, for the other ranks of an elastic job.</summary>
+    public long[] SaveFits() => [.. NextFitStart.ToNumbers(), .. History.Save()];
+
+    /// <summary>Continues after the fits that <see cref="SaveFits"/> has returned.</summary>
+    public void LoadFits(long[] numbers)
+    {
+        NextFitStart = TrainingPosition.OfNumbers(numbers.AsSpan(0, TrainingPosition.Numbers));
+        History.Load(numbers[TrainingPosition.Numbers..]);
+    }
+
     /// <summary>Creates or extends the optimizer of the attached model, and applies an outstanding restore. Collective.</summary>
     public void PrepareOptimizer()
     {
         Optimizer.Bind(Strategy, Model);
+        OptimizerBound?.Invoke();
         hasOptimizer = true;
         if (stateToLoad is null) return;
         IReadOnlyList<StateTensor> targets = ChooseStateToRestore(stateToLoad);

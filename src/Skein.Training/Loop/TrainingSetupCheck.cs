@@ -22,8 +22,9 @@ internal static class TrainingSetupCheck
         string[] facts = [.. settings.Select(
             static setting => string.Create(CultureInfo.InvariantCulture, $"{setting.What}\t{setting.Value ?? "none"}"))];
         if (strategy.Others.FindDifference(facts) is not { } difference) return;
+        string advice = strategy.SetupRemedy is { } remedy ? $". {remedy}" : "";
         throw new InvalidOperationException(
-            $"the ranks' training setups differ: {difference}; use the same data and settings on every rank");
+            $"the ranks' training setups differ: {difference}; use the same data and settings on every rank{advice}");
     }
 
     /// <summary>Returns each rank's number of samples, or a single number if all ranks have the same dataset. Collective.</summary>

@@ -31,6 +31,9 @@ internal sealed class CustomLoopCheck(Strategy strategy)
     /// <summary>Whether a <see cref="DistributedLoop"/> drives the strategy, and makes its own checks.</summary>
     public bool IsOfDistributedLoop { get; set; }
 
+    /// <summary>Whether a trainer drives the strategy, and has followed the launcher's strategy and precision.</summary>
+    public bool FollowsLauncher { get; set; }
+
     /// <summary>Describes how such a loop may use a model's weights outside the model's call, or returns null.</summary>
     public Func<nn.Module, string?>? FindWeightUse { get; set; }
 
@@ -45,14 +48,11 @@ internal sealed class CustomLoopCheck(Strategy strategy)
                 + $"saved nor resumed unless it does so itself, in {directory} (SKEIN_CHECKPOINT_DIR)");
         }
 
-        if (!hasStepped && !IsOfDistributedLoop && LaunchedStrategy.Read() is not null)
+        if (!hasStepped && !IsOfDistributedLoop && !FollowsLauncher)
         {
-            Warn($"--strategy has no effect on this training: it applies only to a {nameof(DistributedLoop)}");
-        }
-
-        if (!hasStepped && !IsOfDistributedLoop && LaunchedStrategy.Precision is not null)
-        {
-            Warn($"--precision has no effect on this training: it applies only to a {nameof(DistributedLoop)}");
+            const string Reason = "has no effect on this training, which is not that of a launched Trainer or DistributedLoop";
+            if (LaunchedStrategy.Read() is not null) Warn($"--strategy {Reason}");
+            if (LaunchedStrategy.Precision is not null) Warn($"--precision {Reason}");
         }
 
         hasStepped = true;

@@ -99,6 +99,13 @@ internal static class OptimizerParameters
         };
     }
 
+    /// <summary>Lists the distinct parameters of each group, for <see cref="Reset"/>.</summary>
+    public static Parameter[][] ListGroups(optim.Optimizer optimizer) =>
+    [
+        .. optimizer.ParamGroups.OfType<ParamGroup>()
+            .Select(static group => group.Parameters.Distinct<Parameter>(ModelParameters.Identity).ToArray()),
+    ];
+
     /// <summary>Undoes <see cref="Move"/>, while the shards exist: gives each group its earlier parameters, with new state.</summary>
     public static void Reset(optim.Optimizer optimizer, IReadOnlyList<Parameter[]> earlier)
     {

@@ -67,7 +67,13 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
     public abstract int WorldSize { get; }
 
     /// <summary>Whether this is the job's main process, which should print logs and write files. True on exactly one rank.</summary>
-    public bool IsMain => Rank == 0 && Others.Groups.All(static group => group.Rank == 0);
+    public bool IsMain => Rank == 0 && !IsStandIn && Others.Groups.All(static group => group.Rank == 0);
+
+    /// <summary>Whether it only holds the model of a restarted process that is catching up with the other ranks.</summary>
+    internal bool IsStandIn { get; init; }
+
+    /// <summary>Advice to add when the ranks' data or settings differ; null for none.</summary>
+    internal string? SetupRemedy { get; set; }
 
     /// <summary>The total time that the training thread has waited for other ranks since the strategy was created.</summary>
     public TimeSpan CommunicationTime { get; protected set; }

@@ -23,7 +23,7 @@ public sealed class SubmitStrategyTests
     [InlineData("--zero needs --strategy sharded", "--zero 2 -- mine")]
     [InlineData("--zero needs --strategy sharded", "--launch=--zero=2 -- mine")]
     [InlineData("--strategy is single, but there are 4 ranks…", "--nodes 2 -n 2 --strategy single -- mine")]
-    [InlineData("--strategy of skein launch applies only to a DistributedLoop…", "--strategy ddp -- skein train digits")]
+    [InlineData("--strategy of skein launch applies only to a Trainer or a DistributedLoop…", "--strategy ddp -- skein train digits")]
     public Task A_bad_choice_is_refused_before_the_submission(string message, string arguments) =>
         InProcess.RefusesAsync(message, ["submit", "slurm", "--dry-run", .. arguments.Split(' ')]);
 }

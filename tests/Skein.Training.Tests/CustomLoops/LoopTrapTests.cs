@@ -261,20 +261,5 @@ public sealed class LoopTrapTests : IDisposable
         Assert.False(throttle.IsDue);
     }
 
-    [Theory]
-    [InlineData(2, false, false, "has no Strategy")]
-    [InlineData(2, true, true, "--elastic")]
-    [InlineData(2, true, false, null)]
-    [InlineData(1, false, false, null)]
-    public void A_trainer_names_what_it_ignores_of_the_launcher(int ranks, bool hasStrategy, bool isElastic, string? expected)
-    {
-        var launcher = new ProcessGroupOptions { WorldSize = ranks, Elastic = isElastic ? new ElasticSize(1, 2) : null };
-
-        string? warning = IgnoredLauncher.Describe(launcher, hasStrategy);
-
-        if (expected is null) Assert.Null(warning);
-        else Assert.Contains(expected, warning);
-    }
-
     private sealed record Sample(int Row);
 }

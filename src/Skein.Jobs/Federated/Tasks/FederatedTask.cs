@@ -275,8 +275,8 @@ internal sealed class WorkloadTask(Workload? workload, string? model) : Federate
         IReadOnlyDictionary<string, double>? evaluated = Workload.Evaluate?.Invoke(model, data);
         if (Custom?.Objective is not { Sum: not null } objective) return summary.WithMetrics(evaluated);
         // Rounds see only the mean of each batch, which drops the objective's metrics and weights all batches by their samples.
-        var trainer = new Trainer(model, static parameters => optim.SGD(parameters, 1), objective);
-        using Strategy strategy = trainer.Strategy;
+        using var strategy = new SingleProcess();
+        var trainer = new Trainer(model, static parameters => optim.SGD(parameters, 1), objective) { Strategy = strategy };
         EvaluationReport evaluation = trainer.EvaluateAsync(data.Test).Block();
         return summary.WithMetrics(evaluation, evaluated) with { TestLoss = evaluation.Loss };
     }

@@ -79,6 +79,14 @@ internal sealed class CheckpointCallback(TrainerState state) : ITrainerCallback
         }
     }
 
+    /// <summary>Forgets the last fit's storage, which belongs to a strategy that is being replaced.</summary>
+    public void Detach()
+    {
+        EarlierTotal = Total;
+        Current = null;
+        Emergency = null;
+    }
+
     /// <summary>Makes the trainer resume from the latest checkpoint, if there is one. Collective.</summary>
     public void ResumeFromLatest()
     {

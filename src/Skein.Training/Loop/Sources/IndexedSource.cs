@@ -1,7 +1,7 @@
 using Skein.Collectives;
 using Skein.Training.Checkpointing;
-using Skein.Training.Migrations;
 using Skein.Training.Data;
+using Skein.Training.Migrations;
 
 namespace Skein.Training;
 
@@ -128,6 +128,7 @@ internal sealed class IndexedSource<TBatch>(Trainer<TBatch> trainer, Dataset<TBa
         strategy.TrainedAhead.Expect(sampler.Length);
         start = strategy.StartFit(isOver ? position.AtEpoch(position.Epoch + 1) : position, sampler);
         if (State.IsContinuation) start = start with { Fit = State.NextFitStart };
+        State.NextFitStart = start.Fit;
         State.Position = start.Rank;
         jobSteps = (long)start.Rank.Epoch * sampler.BatchesPerEpoch;
 

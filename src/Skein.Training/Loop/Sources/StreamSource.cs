@@ -49,6 +49,7 @@ internal sealed class StreamSource<TBatch>(Trainer<TBatch> trainer, IterableData
         bool calibrates = strategy.Traits.StepsIndependently && ModuleTree.OfType<BatchNorm>(State.Model).Any();
         maxRecent = calibrates ? CalibrationBatches : 1;
         TrainingPosition start = State.IsContinuation ? State.NextFitStart : State.Position;
+        State.NextFitStart = start;
         return new FitProgress(start.TotalSteps, State.Position.Epoch - start.Epoch, trainer.MaxSteps);
     }
 

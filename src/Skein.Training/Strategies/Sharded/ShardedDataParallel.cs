@@ -86,6 +86,8 @@ public sealed partial class ShardedDataParallel : GroupStrategy, IModelLayout, I
 
     StrategyTraits IDeclaresTraits.Traits => AddGroupState(DeclaredTraits.ForSharded(shardsParameters: IsStage3));
 
+    internal ZeroStage Stage => options.Stage;
+
     private bool IsStage3 => options.Stage == ZeroStage.Parameters;
 
     /// <summary>
