@@ -93,7 +93,7 @@ internal static class LaunchStrategySyntax
             _ => "for a large model, use sharded",
         };
         throw new UsageException(
-            $"--strategy {name} cannot serve a DistributedLoop, whose ranks run the whole model and synchronize together: {remedy}");
+            $"--strategy {name} cannot serve a DistributedLoop, and a Trainer takes it only as its own Strategy: {remedy}");
     }
 
     // The table's own refusals would advise strategies that no loop can use.

@@ -14,6 +14,7 @@ internal sealed partial class WorkerGroup
         List<(WorkerProcess Lost, Task Delay)> backingOff = [];
         var policy = new RestartPolicy(options);
         var isDone = false;
+        var hasEndedHere = false;
         while (running.Count + backingOff.Count > 0)
         {
             List<Task> news = [.. running.Select(static worker => worker.Exited), .. backingOff.Select(static entry => entry.Delay)];
@@ -25,7 +26,8 @@ internal sealed partial class WorkerGroup
             {
                 running.Remove(worker);
                 var code = await worker.Exited.ConfigureAwait(false);
-                isDone |= code == 0;
+                hasEndedHere |= code == 0;
+                isDone |= hasEndedHere;
                 if (isDone) continue;
 
                 // Report it first: the other ranks wait for every process that might still be alive.
@@ -54,7 +56,13 @@ internal sealed partial class WorkerGroup
                 running.Add(await ReplaceAsync(entry.Lost, await restarts.ConfigureAwait(false), startAgain).ConfigureAwait(false));
             }
 
-            if (isDone) await UntilAsync(EndWaitingAsync(nodes, running)).ConfigureAwait(false);
+            if (!isDone) continue;
+            Task<int?> ending = EndWaitingAsync(nodes, running, hasEndedHere);
+            await UntilAsync(ending).ConfigureAwait(false);
+            if (!ending.IsCompletedSuccessfully || await ending.ConfigureAwait(false) is not { } abandoned) continue;
+            string failure = $"rank {abandoned} waits for the other ranks, but one has ended without joining it: train on every rank, or "
+                + "give a Trainer of one rank Strategy = new SingleProcess()";
+            return new LaunchOutcome(1, null, failure);
         }
 
         return await FinishAsync(nodes, options, interruption).ConfigureAwait(false);
@@ -63,13 +71,30 @@ internal sealed partial class WorkerGroup
     }
 
     /// <summary>Ends those who wait to join a job that is done.</summary>
-    private static async Task EndWaitingAsync(NodeRendezvous nodes, IReadOnlyList<WorkerProcess> running)
+    /// <param name="nodes">The job's launchers.</param>
+    /// <param name="running">This node's workers.</param>
+    /// <param name="hasEndedHere">Whether one of this node's workers has ended the job, so that the others may only be slower.</param>
+    /// <returns>A rank that waits although the job has never begun, so that its work is not done; or null.</returns>
+    private async Task<int?> EndWaitingAsync(NodeRendezvous nodes, IReadOnlyList<WorkerProcess> running, bool hasEndedHere)
     {
         var ranks = await nodes.ProcessesAsync().ConfigureAwait(false);
+        while (ranks.Count == 0 && running.Where(static worker => !worker.Exited.IsCompleted).ToArray() is [_, ..] alive)
+        {
+            foreach (var worker in alive)
+            {
+                if (await nodes.HasJoinedAsync(worker.Rank!.Value).ConfigureAwait(false)) return worker.Rank;
+            }
+
+            if (!hasEndedHere) break;
+            await Task.WhenAny(alive[0].Exited, Task.Delay(TimeSpan.FromMilliseconds(100), clock)).ConfigureAwait(false);
+        }
+
         foreach (var worker in running.Where(worker => !ranks.Contains((worker.Rank!.Value, worker.Restarts))))
         {
             worker.Signal(ProcessSignal.Kill);
         }
+
+        return null;
     }
 
     /// <summary>Lets an elastic job go on without this node, whose workers have ended, or end if they have saved.</summary>

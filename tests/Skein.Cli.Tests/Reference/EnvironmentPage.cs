@@ -130,9 +130,9 @@ internal static class EnvironmentPage
             new("SKEIN_RESTARTS", "The number of times that this rank has been restarted."),
             new("SKEIN_LOOP_CHECK", "The instructions for one run of `skein launch --check`, as JSON."),
             new("SKEIN_LOOP_STRATEGY", """
-                The launcher's `--strategy` and its options, for a [`DistributedLoop`](../own-model/distributed-loop.md).
+                The launcher's `--strategy` and its options, for a `Trainer` or a [`DistributedLoop`](../own-model/distributed-loop.md).
                 """),
-            new("SKEIN_LOOP_PRECISION", "The launcher's `--precision`, for a `DistributedLoop`: `fp32`, `bf16-mixed` or `fp16-mixed`."),
+            new("SKEIN_LOOP_PRECISION", "The launcher's `--precision` for the program: `fp32`, `bf16-mixed` or `fp16-mixed`."),
             new("SKEIN_LOOP_SITE", """
                 The options of `skein federated client`, for [a program that is a site](../federate/own-program.md). It holds no token.
                 """),
