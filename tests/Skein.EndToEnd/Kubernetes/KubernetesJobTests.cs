@@ -4,6 +4,7 @@ using k8s;
 using k8s.Models;
 using Skein.Collectives;
 using Skein.Hosting.Clusters;
+using Skein.Jobs;
 using Skein.Kubernetes;
 
 namespace Skein.EndToEnd;
@@ -59,7 +60,7 @@ public sealed class KubernetesJobTests(KubernetesTestCluster cluster, TrainingRu
                 Grace = TimeSpan.FromMinutes(4),
                 // Slows the steps without using the processor.
                 Environment = new Dictionary<string, string> { ["SKEIN_EMULATE_LATENCY"] = "40ms" },
-            },
+            }.WithTraining(new()),
             options => options with { Retries = 0 });
 
         int evictions = 0;
@@ -100,7 +101,7 @@ public sealed class KubernetesJobTests(KubernetesTestCluster cluster, TrainingRu
             RunDirectory = directory,
             Grace = TimeSpan.FromMinutes(4),
             Environment = new Dictionary<string, string> { ["SKEIN_EMULATE_LATENCY"] = "40ms" },
-        });
+        }.WithTraining(new()));
         await UntilAsync(() => WorldSizes() is [.., 2]);
         int before = WorldSizes().Length;
         Assert.True(await EvictAsync(index: 1));
