@@ -64,7 +64,10 @@ internal static class RepeatedCall
 
     private static bool HasSameOptions(ValidatedJob job, CheckpointIndex index)
     {
-        if (index.Options?.GetValueOrDefault(RunExtension.DigestName) != RunExtension.ComputeDigest(job.Spec)) return false;
+        string? digest = index.Options?.GetValueOrDefault(RunExtension.DigestName);
+        // An added encoding matters only if it changes the rows, which their checksum shows.
+        JobSpec[] spellings = [job.Spec, job.Spec with { TextEncoding = null }];
+        if (!spellings.Any(spec => RunExtension.ComputeDigest(spec) == digest)) return false;
         // Another model may have replaced the one at the path that the job starts from.
         string? checksum = job.BaseChecksum ?? BaseModel.ComputeChecksum(job.Spec);
         return BaseModel.DescribeChange(job.Spec with { Resolved = index.Resolved }, checksum) is null;

@@ -118,7 +118,8 @@ internal sealed class ResumeRules(ValidatedJob job) : ICheckpointedJob
     private static JobOption[] FindChanges(
         IReadOnlyDictionary<string, string> earlier, IReadOnlyDictionary<string, string> current, Effect effects)
     {
-        return Array.FindAll(JobChanges.Between(earlier, current, effects), Counts);
+        // Another encoding matters only if it changes the rows, which their checksum shows.
+        return Array.FindAll(JobChanges.Between(earlier, current, effects), option => option.Name != "--encoding" && Counts(option));
 
         // The checkpoint replaces the initial model, so that option may be dropped, but cannot be added.
         bool Counts(JobOption option) =>

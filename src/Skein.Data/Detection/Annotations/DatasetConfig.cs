@@ -54,7 +54,8 @@ internal sealed partial class DatasetConfig(string file, Dictionary<string, Dict
         }
         catch (Exception error) when (error is YamlException or InvalidOperationException or ArgumentException)
         {
-            long line = (error as YamlException)?.Start.Line ?? yaml.Current?.End.Line ?? 1;
+            // Some errors, such as a tab as indentation, have no place of their own.
+            long line = error is YamlException { Start.Index: > 0 } placed ? placed.Start.Line : yaml.Current?.End.Line ?? 1;
             string hint = text.Contains('\u00A0', StringComparison.Ordinal) ? " Replace the file's non-breaking spaces." : "";
             throw new InvalidDataException($"{path}, line {line}: invalid YAML: {error.Message}{hint}", error);
         }
