@@ -4,7 +4,7 @@ namespace Skein.EndToEnd;
 
 /// <summary>An unchanged program with a plain <c>Trainer</c> follows <c>skein launch</c>, or says why it cannot.</summary>
 [Trait("Part", "faults")]
-public sealed class LaunchedTrainerTests
+public sealed class LaunchedTrainerTests : IDisposable
 {
     // Four epochs of 240 samples.
     private const int Samples = 960;
@@ -12,6 +12,10 @@ public sealed class LaunchedTrainerTests
     private static readonly string[] Program = ["dotnet", Path.Combine(AppContext.BaseDirectory, "Skein.TrainingWorker.dll"), "launched"];
 
     private static readonly Lazy<Task<string[]>> Alone = new(static () => TrainAsync("plain", "-n", "1"));
+
+    private readonly DirectoryInfo run = Directory.CreateTempSubdirectory("skein-launched-");
+
+    public void Dispose() => run.Delete(recursive: true);
 
     [Theory]
     [InlineData("plain", 4, "DataParallel")]
@@ -27,7 +31,8 @@ public sealed class LaunchedTrainerTests
     [Fact]
     public async Task An_elastic_job_continues_at_the_step_at_which_a_rank_was_killed()
     {
-        var (code, output, errors) = await LaunchAsync("plain", "-n", "2", "--elastic", "2:2", "--chaos", "kill:rank=0,step=27");
+        var (code, output, errors) = await LaunchAsync(
+            "plain", "-n", "2", "--elastic", "2:2", "--run-dir", run.FullName, "--chaos", "kill:rank=0,step=27");
 
         Assert.True(code == 0, string.Join('\n', errors));
         Assert.Contains(errors, static line => line.Contains("training continues on 2 ranks from step 26"));
