@@ -261,7 +261,7 @@ public abstract record FederatedJob
 
         if (GrowsTrees) TreeFederation.Check(this);
         Require(GrowsTrees, "--model trees", "--trees", "--tree-option");
-        Require(Schema is { Image: null, HasTarget: true }, "your own tables with a target", "--refit");
+        Require(Schema is { Image: null, HasTarget: true }, "your own tables with a target", "--refit", "--allow-negative");
         Require(Privacy.Scope is null, "a run without differential privacy, which pools no score", "--refit");
         Require(Schema is not null, "your own tables or images", "--group-column");
         Require(Schema is { Image: null }, "your own tables", "--time-column");

@@ -35,6 +35,7 @@ internal static class TaskOptionsOfJob
         Metric = spec.Metric,
         Positive = spec.Positive,
         Threshold = spec.Threshold,
+        AllowNegative = spec.AllowNegative,
         Separator = spec.Separator,
         Decimal = spec.DecimalMark,
         DateOrder = spec.DateOrder,

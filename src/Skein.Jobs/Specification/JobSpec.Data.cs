@@ -116,6 +116,12 @@ public sealed partial record JobSpec
         + "the best F1]", Above = 0, Below = 1, For = Strategies.All, IsAdjustable = true)]
     public float? Threshold { get; init; }
 
+    /// <summary>Lets a regression or a forecast predict below 0, although no training target was negative.</summary>
+    [JobOption(
+        HelpGroup.Data, Effect.Model, "--allow-negative",
+        "Let a regression or a forecast predict below 0, although no training target was negative", For = Strategies.All)]
+    public bool AllowNegative { get; init; }
+
     /// <summary>The version of the rules that a resumed run began with; null for today's.</summary>
     [JobOption(
         HelpGroup.Data, Effect.Rows, Jobs.DataRules.Option, "N", "How the run has split and preprocessed its data; a new run ignores it",

@@ -75,7 +75,7 @@ internal sealed class ForecastPreparation
             Cycles = [.. Plan.Frequency.Cycles().Where(steps => 2 * steps <= usual).Append(smoothing.Season).Except([1]).Order()],
             Calendar = [.. Plan.Frequency.Calendar(usual)],
             WarmUp = Math.Clamp(usual / 2, 1, Math.Max(2 * smoothing.Season, FewestWarmUp)),
-            IsNeverNegative = !Any(fitted, static series => series.Targets.Any(static value => value < 0)),
+            IsNeverNegative = !options.AllowNegative && !Any(fitted, static series => series.Targets.Any(static value => value < 0)),
             TracksCoverage = true,
             AllowsShortBlocks = true,
             FollowsLevelShifts = true,

@@ -21,7 +21,7 @@ internal sealed record TaskOptions
     public static IReadOnlyList<string> OfSplits { get; } = ["--group-column", "--time-column", "--folds"];
 
     /// <summary>The further options of a task that predicts a column of a table from the others.</summary>
-    public static IReadOnlyList<string> OfGoals { get; } = ["--weight-column", "--metric", "--refit"];
+    public static IReadOnlyList<string> OfGoals { get; } = ["--weight-column", "--metric", "--refit", "--allow-negative"];
 
     /// <summary>The path of the training data; empty for a named workload.</summary>
     [JsonPropertyName("workload")]
@@ -53,6 +53,7 @@ internal sealed record TaskOptions
     public string? Metric { get; init; }
     public string? Positive { get; init; }
     public float? Threshold { get; init; }
+    public bool AllowNegative { get; init; }
     public string? Separator { get; init; }
     public string? Decimal { get; init; }
     public string? DateOrder { get; init; }
@@ -224,7 +225,7 @@ internal sealed record TaskOptions
     }
 
     /// <summary>Returns whether a model of a target that was never negative predicts at least 0. A stored run keeps its choice.</summary>
-    public bool ChooseFloor() => Resolved.Choose("floor-at-zero", true);
+    public bool ChooseFloor() => Resolved.Choose("floor-at-zero", true) && !AllowNegative;
 
     /// <summary>Opens the files of a plan, with this job's progress and threads.</summary>
     public OpenedTables OpenTables(TablePlan plan) => SplitFiles.Open(plan, Progress, prefetches: HasSpareCore());

@@ -42,6 +42,7 @@ internal static class OptionSamples
         ["--activation-checkpointing"] = "saves memory, and gives the same gradient",
         ["--deterministic"] = "a job on the CPU already repeats bit for bit",
         ["--unfused"] = "changes only the rounding of layers that a table's network lacks",
+        ["--allow-negative"] = "applies only to a regression",
         ["--balance"] = "moves work only between workers of unequal speed",
         ["--local-data"] = "the union of one host's files is those files",
         ["--checkpoint-sync"] = "writes the same checkpoints, only not in the background",

@@ -50,6 +50,16 @@ public sealed class FloorTests : IDisposable
     }
 
     [Theory]
+    [InlineData("--model linear")]
+    [InlineData("--model linear --strategy federated --clients 2 --rounds 10 --learning-rate 0.05")]
+    public async Task An_option_removes_the_floor(string options)
+    {
+        await TrainAsync(Counts, Run, [.. options.Split(' '), "--allow-negative"]);
+
+        Assert.InRange(await FindLowestAsync(Run), double.MinValue, -1);
+    }
+
+    [Theory]
     [InlineData(0, 0, true)]
     [InlineData(0, -5, false)]
     [InlineData(-5, 0, false)]

@@ -137,6 +137,7 @@ internal sealed class SchemaFederation : FederatedTask
             Model = job.Model,
             Pretrained = PretrainedChoice.PathOf(job.Model),
             FalseAlarmRate = job.FalseAlarmRate,
+            AllowNegative = job.Spec.AllowNegative,
             DataRules = job.Spec.DataRules,
             // The values of each kind of model have names of their own.
             Resolved = job.Resolved.Open(ResolvedJob.ModelName, "federation"),
