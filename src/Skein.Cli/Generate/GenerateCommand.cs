@@ -75,7 +75,7 @@ internal static class GenerateCommand
     {
         if (format.DataFormat is not (ExampleReader.Instructions or ExampleReader.Chat) || format.IsWrapped(asked.Prompt)) return false;
         if (format.DataFormat == ExampleReader.Instructions || format.IsRecorded) return true;
-        // A command keeps its output for the model of an earlier release.
+        // Without a recorded template, the format of its conversations is uncertain.
         NoticeLog.Raise(NoticeCode.OptionEffect,
             $"{asked.Directory} was trained on conversations, but the prompt is continued as plain text; pass --chat to get an answer");
         return false;

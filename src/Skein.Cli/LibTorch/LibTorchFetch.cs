@@ -36,7 +36,7 @@ internal static class LibTorchFetch
             using Turn turn = await Turn.TakeAsync(package, PackageRestore.StallTimeout, lines, interruption.Token);
             if (NativeLibTorch.Folder is not null) return;
 
-            // Earlier releases linked the package into Skein's cache. A link whose target was deleted would block the download.
+            // The package may be a link into Skein's cache. A link whose target was deleted would block the download.
             var link = new FileInfo(Path.Combine(package, LibTorchPackage.Version));
             if (link.LinkTarget is not null) link.Delete();
 

@@ -150,7 +150,7 @@ internal sealed class TableFormat : InputFormat
             new(entries.Select((entry, index) => KeyValuePair.Create(entry, (JsonNode?)(firstId + index))));
     }
 
-    // A graph knows no other padding than that of training, and an earlier release's knows '-1' only without its opening quote.
+    // A graph knows no other padding than that of training, and a stored one may know '-1' only without its opening quote.
     private static string AsStored(ColumnEncoder encoder, string? text) =>
         encoder is CategoryEncoder known && known.IdOf(text) is > 0 and var id ? known.Values[id - 1] : text ?? "";
 

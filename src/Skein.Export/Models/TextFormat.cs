@@ -102,7 +102,7 @@ internal sealed class TextFormat(ModelDescription description, string? folder) :
 
     public override Predictor CreatePredictor(OnnxModel model)
     {
-        // Earlier releases wrote the tokenizer only beside the file.
+        // A stored export may have its tokenizer only beside the file.
         Func<IReadOnlyList<string>, (long[] Values, int Length)> encode = model.LoadTokenizer() is { } embedded
             ? embedded.Encode
             : TextEncoder.Open(Path.ChangeExtension(model.Name, TokenizerFile), preprocessing).Encode;

@@ -1,5 +1,6 @@
 using System.Security.Cryptography;
 using System.Text;
+using Skein.Training.Checkpointing;
 
 namespace Skein.Jobs;
 
@@ -14,6 +15,13 @@ internal static class ReleasedOptions
         "resolved", "--skip-steps", "--checkpoint-interval", "--resume-from", "--keep", "--keep-every", "--checkpoint-sync", "--grace",
         "--s3-endpoint",
     ];
+
+    /// <summary>Returns the options of a checkpoint that records none, from its run directory; null if that does not tell them.</summary>
+    public static SortedDictionary<string, string>? Recover(ValidatedJob job, ResumePoint point) =>
+        !point.IsNamed && ReadRun(job) is { } spec ? ResumeRules.Describe(spec) : null;
+
+    /// <summary>Returns whether the run in a job's directory trained on a program's rows, which its checkpoints do not say.</summary>
+    public static bool HasProgramRows(ValidatedJob job) => RepeatedCall.HasProgramRows(ReadRun(job));
 
     /// <summary>Returns whether a checkpoint's options tell this one's value. Those releases left out the adjustable ones.</summary>
     public static bool IsKnown(JobOption option, IReadOnlyDictionary<string, string> recorded) =>
@@ -33,4 +41,7 @@ internal static class ReleasedOptions
         spec = spec.ToRepeatable().Without(OutsideFoldKey.Select(JobOption.Get));
         return [spec.ToJson(), spec.Without(JobOption.All.Where(static option => option.Affects(Effect.Observation))).ToJson()];
     }
+
+    private static JobSpec? ReadRun(ValidatedJob job) =>
+        CheckpointSettings.RunOf(job.RunDirectory) is { } run ? ResumeRules.ReadJob(run) : null;
 }

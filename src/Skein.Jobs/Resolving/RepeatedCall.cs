@@ -73,7 +73,6 @@ internal static class RepeatedCall
         return BaseModel.DescribeChange(job.Spec with { Resolved = index.Resolved }, checksum) is null;
     }
 
-    // The checkpoints of earlier releases do not say it, but their run directory does.
-    private static bool IsOfProgramRows(ValidatedJob job, CheckpointIndex index) => index.Options?.ContainsKey(RowsName) == true
-        || (CheckpointSettings.RunOf(job.RunDirectory) is { } run && HasProgramRows(ResumeRules.ReadJob(run)));
+    private static bool IsOfProgramRows(ValidatedJob job, CheckpointIndex index) =>
+        index.Options?.ContainsKey(RowsName) == true || ReleasedOptions.HasProgramRows(job);
 }

@@ -57,8 +57,8 @@ internal sealed class ResumeRules(ValidatedJob job) : ICheckpointedJob
     {
         SkipSettings.CheckResume(job.Spec, point.Checkpoint);
         CheckpointIndex index = point.Checkpoint.Index;
-        if ((index.Options ?? ReadReleasedRun(point)) is not { } earlier) return null;
-        // A named checkpoint starts a run of its own, whose job.json names it. Another job may have written a released run's job.json.
+        if ((index.Options ?? ReleasedOptions.Recover(job, point)) is not { } earlier) return null;
+        // A named checkpoint starts a run of its own, whose job.json names it. Recovered options may be those of another job.
         bool mayRefuse = !point.IsNamed && index.Options is not null;
         JobOption[] all = FindChanges(earlier, Options, Effect.Result);
         JobOption[] limits = Array.FindAll(all, static option => option.Affects(Effect.Limit));
@@ -134,13 +134,6 @@ internal sealed class ResumeRules(ValidatedJob job) : ICheckpointedJob
         "--trees" => index.Step > job.Spec.Trees,
         _ => index.Step > job.Spec.Iterations,
     };
-
-    // Checkpoints of earlier releases record no options, but their run directory does.
-    private SortedDictionary<string, string>? ReadReleasedRun(ResumePoint point)
-    {
-        if (point.IsNamed || CheckpointSettings.RunOf(job.RunDirectory) is not { } run) return null;
-        return ReadJob(run) is { } spec ? Describe(spec) : null;
-    }
 
     /// <summary>Returns a run's <c>job.json</c>; null if it cannot be read.</summary>
     public static JobSpec? ReadJob(string run)

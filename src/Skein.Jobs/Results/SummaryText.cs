@@ -74,7 +74,7 @@ internal static class SummaryText
     private static IEnumerable<string> ListNotes(TrainSummary run)
     {
         IEnumerable<Notice> notes = run.Notices.Where(static notice => notice.Level == NoticeLevel.Note);
-        // The summaries of earlier releases have this note, but no notices.
+        // A stored summary may have this note, but no notices.
         if (run.Validation?.Note is { } caveat) notes = notes.Append(new(NoticeCode.ScoreCaveat, caveat));
         return notes.Select(static note => note.ToString()).Distinct();
     }

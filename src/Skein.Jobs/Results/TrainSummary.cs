@@ -443,7 +443,7 @@ public sealed record TrainSummary
     /// <summary>For your own data, the texts of the warnings about the model or its metrics; empty if there are none.</summary>
     public IReadOnlyList<string>? Warnings { get; init; }
 
-    /// <summary>The job's notes and warnings, with their codes. Empty in the summaries of earlier releases.</summary>
+    /// <summary>The job's notes and warnings, with their codes. Empty if a stored summary has none.</summary>
     public IReadOnlyList<Notice> Notices { get => field ?? []; init; }
 
     /// <summary>The name of the task's baseline, such as <c>popularity</c>; null for classification and regression.</summary>
@@ -455,7 +455,7 @@ public sealed record TrainSummary
     /// </summary>
     public IReadOnlyDictionary<string, double>? BaselineMetrics { get; init; }
 
-    /// <summary>Whether the model is better than its baseline. Null without a baseline, and in the summaries of earlier releases.</summary>
+    /// <summary>Whether the model is better than its baseline. Null without a baseline, or if a stored summary has no verdict.</summary>
     public BaselineVerdict? Verdict { get; init; }
 
     /// <summary>
@@ -501,7 +501,7 @@ public sealed record TrainSummary
 
     /// <summary>
     /// The unit of each test and validation metric that has one, such as <c>squared error of price</c> for <c>loss</c>. Compare two runs
-    /// only by a metric whose units are equal. Null for a federation, and in earlier releases.
+    /// only by a metric whose units are equal. Null for a federation, or if a stored summary has none.
     /// </summary>
     public IReadOnlyDictionary<string, string>? Units { get; init; }
 
@@ -531,7 +531,7 @@ public sealed record TrainSummary
 
     /// <summary>
     /// The columns of the table that the job has used: each input with its type, such as <c>number</c>, and each other column with its
-    /// role, such as <c>target</c> or <c>group</c>. Null for images, language models and federations, and in earlier releases.
+    /// role, such as <c>target</c> or <c>group</c>. Null for images, language models and federations, or if none were stored.
     /// </summary>
     public IReadOnlyDictionary<string, string>? UsedColumns { get; init; }
 

@@ -165,7 +165,7 @@ public sealed record JobTuner
         return StoredRecipe.Format(first with { Spec = unsearched });
     }
 
-    // Earlier releases accepted such studies, and they must still resume.
+    // A study that has begun must still resume.
     private static void RefuseNewStudy(string? problem, StoredStudy? stored)
     {
         if (problem is null) return;

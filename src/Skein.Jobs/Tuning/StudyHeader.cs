@@ -25,7 +25,7 @@ internal static class StudyHeader
         return header;
     }
 
-    /// <summary>Returns a study's identity; null for one of release a0b70537.</summary>
+    /// <summary>Returns a study's identity; null if it has stored none.</summary>
     /// <exception cref="FormatException">It is not an identity, and so not safe in a path or a job's name.</exception>
     public static string? IdOf(JsonObject header) => (string?)header[StudyFiles.IdKey] is not { } id ? null
         : id.Length == IdLength && id.All(char.IsAsciiHexDigitLower) ? id
@@ -35,7 +35,7 @@ internal static class StudyHeader
     /// <exception cref="UsageException">It does not.</exception>
     public static void CheckSame(JsonObject stored, JsonObject asked, string directory)
     {
-        // Release a0b70537 did not record where the trials are.
+        // A study without an identity does not record where its trials are.
         string[] unknown = IdOf(stored) is null ? [StudyFiles.TrialDirectoryKey, CheckpointDirectoryKey] : [];
         // Data with a checksum may have moved.
         string[] hashed =

@@ -43,7 +43,7 @@ internal sealed class FoldStore(PreparedJob job, string run, string key)
     /// <summary>Whether a fold has resumed from its checkpoint.</summary>
     public bool HasResumedCheckpoint { get; private set; }
 
-    /// <summary>Opens a job's store. One that an earlier release has begun keeps its key. Collective.</summary>
+    /// <summary>Opens a job's store. Stored work keeps its key. Collective.</summary>
     public static FoldStore Open(PreparedJob job, string run, ReadingGroup ranks)
     {
         byte[] data = DescribeData(job);
@@ -160,7 +160,7 @@ internal sealed class FoldStore(PreparedJob job, string run, string key)
     {
         TrainingData data = job.Data.Splits!;
         string rows = data.Train.Checksum is { } checksum ? $"{checksum}" : DataVersion.Of(job.Spec.Workload!);
-        // Releases up to d7e8ddf9 trained the folds without these options, so their results must not match.
+        // These options change what the folds learn, so results without them must not match.
         string training = FoldFit.NeedsAllWorkers(job) ? job.Strategy.Name : "";
         if (job.Spec.QuantizationAware) training += "quantized";
 

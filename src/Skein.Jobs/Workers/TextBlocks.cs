@@ -49,7 +49,7 @@ internal static class TextBlocks
     /// <summary>Compares two models by their mean losses, with an interval from their losses on each block.</summary>
     public static BaselineComparison Compare(double after, double before, double[] blocksAfter, double[] blocksBefore)
     {
-        // In a run that an earlier release began, the starting losses of the blocks are NaN, which gives no interval.
+        // If a resumed run has not stored the starting losses of the blocks, they are NaN, which gives no interval.
         PairedMetrics[] withoutEach =
             [.. blocksAfter.Select((_, block) => new PairedMetrics(AverageOthers(blocksAfter, block), AverageOthers(blocksBefore, block)))];
         var ofBlocks = new BaselineComparison("loss", blocksAfter.Average(), blocksBefore.Average());

@@ -27,7 +27,7 @@ internal abstract class Candidate(string name, int cost)
 
     public int Cost => cost;
 
-    /// <summary>The options of its members' architecture; null if it has none, or those of the releases that stored none.</summary>
+    /// <summary>The options of its members' architecture; null if it has none, or if its model has stored none.</summary>
     public virtual JsonObject? Sizes => null;
 
     /// <exception cref="ArgumentException">There is no such candidate.</exception>

@@ -90,9 +90,9 @@ internal sealed class NetworkCandidate(bool isLinear, JsonObject? sizes = null)
     // Its layers read only the scaled features, which come first in a row.
     public override nn.Module<Tensor, Tensor> Create(TablePreprocessor preprocessor)
     {
-        ModelDescription released = TableModels.Describe(preprocessor.With(NumberFeatures.Scaled), Model, ResolvedGroup.CreateEmpty());
-        JsonObject? options = Sizes ?? released.Architecture.Options;
-        return TableModels.Create(released with { Architecture = released.Architecture with { Options = options } });
+        ModelDescription usual = TableModels.Describe(preprocessor.With(NumberFeatures.Scaled), Model, ResolvedGroup.CreateEmpty());
+        JsonObject? options = Sizes ?? usual.Architecture.Options;
+        return TableModels.Create(usual with { Architecture = usual.Architecture with { Options = options } });
     }
 
     public override void Inherit(nn.Module model, TablePreprocessor preprocessor, nn.Module earlier, TablePreprocessor kept) =>

@@ -207,7 +207,7 @@ internal sealed class DetectionTask : LearningTask
         var images = new PreparedDetection(options.Data, settings, initial, sizing);
         if (!settings.OrientsBoxesBySize) return images;
 
-        // Release 331e1596 never oriented boxes by size. Only the checksum tells its runs from earlier ones with the same data rules.
+        // Some runs with these data rules have not oriented their boxes by size. Only the checksum tells them from the others.
         uint? resumed = options.ReadResumedChecksum?.Invoke();
         if (resumed is null || resumed == ChecksumOf(images.Training, withLabels: false)) return images;
         return new(options.Data, settings with { OrientsBoxesBySize = false }, initial, sizing);

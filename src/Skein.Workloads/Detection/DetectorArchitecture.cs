@@ -6,7 +6,7 @@ namespace Skein.Workloads.Detection;
 /// <summary>Identifies the layers of a <see cref="Detector"/>.</summary>
 /// <param name="Backbone"><see cref="ImageModels.Cnn"/>, or a <see cref="ResNetWeights.Architecture"/>.</param>
 /// <param name="HasGroupNorm">
-/// Whether it has the wider layers, GroupNorm and SiLU of earlier releases. That norm scales each image's features to one variance, which
+/// Whether it has wider layers, GroupNorm and SiLU, as a stored model may. That norm scales each image's features to one variance, which
 /// turns the faint marks of an empty frame into objects. It also has no integer kernel.
 /// </param>
 internal sealed record DetectorArchitecture(string Backbone, bool HasGroupNorm = false)

@@ -49,7 +49,7 @@ internal sealed class CorpusFinder(LanguageData data, FineTuningOptions options)
         return files.AsText();
     }
 
-    // Earlier releases read everything but one plain file as a table, also a folder of CSV files that end in .txt.
+    // A folder may hold CSV files that end in .txt.
     private CorpusFiles FindForFineTuning(string path, List<Notice> notices)
     {
         CorpusFiles files = CorpusFiles.Find(path, IsNameOfText, Group, options.Rules);

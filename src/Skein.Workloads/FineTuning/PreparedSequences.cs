@@ -105,7 +105,7 @@ internal sealed record PreparedSequences(
             CorpusSources sources = finder.ChooseSources(Request);
             CorpusFiles files = sources.Training;
             notices.AddRange(files.NoteUnusedOptions(data.Given, sources.Test));
-            // No earlier release read a large text, so no stored run has another order of one.
+            // A large text is streamed under all data rules.
             isLarge = files.Bytes > options.Corpus.MaxSmallBytes && (files.IsText || options.Rules.StreamsCorpora);
             Opened own = Open(files);
 

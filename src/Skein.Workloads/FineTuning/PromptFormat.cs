@@ -65,7 +65,7 @@ internal static class PromptFormat
         return source?.StartsWith(Heading, StringComparison.Ordinal) == true ? ExampleReader.Instructions : null;
     }
 
-    /// <summary>Returns the template of the trained format, also if an earlier release has not saved it; null if there is none.</summary>
+    /// <summary>Returns the template of the trained format, also if the folder has not saved it; null if there is none.</summary>
     public static string? FindTemplate(PretrainedModel model)
     {
         if (IsUnsaved(model)) return WriteAlpaca(model);

@@ -4,7 +4,7 @@ using Skein.Workloads.Pretrained;
 namespace Skein.Workloads.FineTuning;
 
 /// <summary>The <see cref="PromptFormat"/> that a run saves with its model.</summary>
-/// <param name="Template">The chat template of the model's folder; null if it has none, or is from an earlier release.</param>
+/// <param name="Template">The chat template of the model's folder; null if it has none, or has not recorded it.</param>
 /// <param name="Replaced">The template that one for plain prompts has replaced. Later runs learn conversations in it.</param>
 /// <param name="HasReasoning">Whether the model has learned answers with reasoning.</param>
 internal sealed record SavedFormat(string? Template = null, string? Replaced = null, bool HasReasoning = false)

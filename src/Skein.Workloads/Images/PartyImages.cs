@@ -97,7 +97,7 @@ internal sealed class PartyImages(DataSchema schema, ImageShape agreedShape, Ima
             + "images with their full range, like those of the other sites");
     }
 
-    // In a federation that an earlier release began, each site has its own white level, which also scales its test images.
+    // In a federation without a shared pixel range, each site has its own white level, which also scales its test images.
     private ImageShape ChooseShape(IReadOnlyList<ImageEntry> images, PartyFile file)
     {
         if (file.Training is { } training) return agreedShape with { WhiteLevel = training.WhiteLevel };

@@ -113,7 +113,7 @@ internal sealed class AlsLearner : ILearner
 
     public void Dispose() { }
 
-    // A checkpoint of release e6fa931b has no setting.
+    // A checkpoint may have no setting.
     private AlsSetting Choose(ReadOnlySpan<byte> saved)
     {
         TaskOptions given = context.Options;

@@ -51,7 +51,7 @@ internal sealed class InitialItems
                 + "vectors, which these metrics do not test: for the best model, train on the whole history"
             : null;
 
-    // Release e6fa931b did not store the number, but it follows from the penalty of Alternation.ConstantsOf.
+    // A model may not have stored the number, but it follows from the penalty of Alternation.ConstantsOf.
     private static long CountUsers(RecommenderOptions options, float[] shares)
     {
         double pairsPerUser = shares.Sum(), noise = options.Constants.Penalty / options.Regularization / (1 + options.Constants.Confidence);

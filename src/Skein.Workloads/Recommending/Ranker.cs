@@ -29,7 +29,7 @@ internal abstract class Ranker(IReadOnlyList<string> catalog)
 
     /// <summary>Returns each item's position in the catalog, or -1. Padding does not matter.</summary>
     public int[] Locate(IEnumerable<string> items) => [.. items.Select(item => positions.TryGetValue(item, out int at) ? at
-        // Earlier releases stored '-1' without its opening quote.
+        // A model may have stored '-1' without its opening quote.
         : CellText.IsInSingleQuotes(item) && CellText.LooksLikeFormula(item) ? positions.GetValueOrDefault(item[1..], -1)
         : positions.GetValueOrDefault(CellText.Unpad(item), -1))];
 

@@ -66,7 +66,7 @@ internal sealed record RecommenderInput(InteractionColumns Columns, HoldOut Hold
 /// <param name="Regularization">The <c>--regularization</c> that gave the penalty.</param>
 internal sealed record RecommenderOptions(AlsConstants Constants, double Regularization)
 {
-    /// <summary>The number of users of whom the popularity is a share; null in a model of release e6fa931b.</summary>
+    /// <summary>The number of users of whom the popularity is a share; null if the model has not stored it.</summary>
     public long? Users { get; init; }
 
     /// <exception cref="InvalidDataException">The description is damaged.</exception>

@@ -3,7 +3,7 @@ namespace Skein.Workloads.Tasks;
 /// <summary>Counts the rows and the declared groups of a histogram's bin in one integer, which adds up over a federation's sites.</summary>
 /// <remarks>
 /// The lower half counts the rows. The upper half counts the repeats among them, whose group another row already stands for. So a site
-/// without groups sends plain counts, as releases do, and each of its rows is a group.
+/// without groups sends plain counts, and each of its rows is a group.
 /// </remarks>
 internal static class GroupCounts
 {

@@ -53,7 +53,7 @@ internal sealed record LearnerSite(InMemoryDataset Train, InMemoryDataset? Valid
     /// <summary>The group of each row of <see cref="Train"/>; null for none.</summary>
     public int[]? Groups { get; init; }
 
-    /// <summary>The fewest groups behind a value of the model, the same at all sites; null computes what releases do.</summary>
+    /// <summary>The fewest groups behind a value of the model, the same at all sites; null counts rows instead.</summary>
     public int? MinimumGroups { get; init; }
 
     /// <summary>The number of threads, unless an option sets it; 0 for LibTorch's.</summary>

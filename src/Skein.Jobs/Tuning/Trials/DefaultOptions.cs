@@ -10,7 +10,7 @@ internal sealed record DefaultOptions(ValidatedJob? Job, string? Obstacle = null
     /// <summary>Resolves the shared options by themselves, and compares their question with that of a <paramref name="trial"/>.</summary>
     public static DefaultOptions Resolve(JobSpec shared, ValidatedJob trial, StoredStudy? stored)
     {
-        // Release a0b70537 recorded neither an identity nor its data rules.
+        // A study without an identity does not record its data rules either.
         if (stored is not null && stored.Header.Text(StudyFiles.IdKey) is null && DataChoice.NamesData(shared))
         {
             return new(null, "the release that began this study did not record how it held out rows");

@@ -38,7 +38,7 @@ internal abstract class JobTrials(JobTuner tuner, Study study, JobSpec spec, Tun
 
     protected Study Study => study;
 
-    /// <summary>The study's identity; null for one of release a0b70537, whose folders and jobs keep their names.</summary>
+    /// <summary>The study's identity; null for one that has stored none, whose folders and jobs keep their names.</summary>
     protected string? Id { get; private set; }
 
     /// <summary>Whether the user has been warned that this resumed study's values cannot be compared.</summary>
@@ -76,7 +76,7 @@ internal abstract class JobTrials(JobTuner tuner, Study study, JobSpec spec, Tun
     public override Trial Locate(Trial trial) =>
         trial with { RunDirectory = StudyFiles.TrialFolder(shared ?? study.Directory!, shared is null ? null : Id, trial.Number) };
 
-    // A copy of a study has the same identity, and those of release a0b70537 have none.
+    // A copy of a study has the same identity, and a stored study may have none.
     public override void CheckUnused(Trial trial)
     {
         if (!IsLocal(trial.RunDirectory!) || !File.Exists(Path.Combine(trial.RunDirectory!, RunFiles.Job))) return;

@@ -29,10 +29,10 @@ internal sealed class CorpusFiles
 
     public long Bytes => Files.Sum(static file => file.Length);
 
-    /// <summary>Whether the path names one local file without compression. Earlier releases read no other path as a text.</summary>
+    /// <summary>Whether the path names one local file without compression.</summary>
     public bool IsPlainFile => File.Exists(Name) && !Name.EndsWith(".gz", StringComparison.OrdinalIgnoreCase);
 
-    /// <summary>Whether this is one file of a size that earlier releases could read as a text, and stored runs may depend on.</summary>
+    /// <summary>Whether this is one file of a size that may be read whole.</summary>
     public bool IsShortFile => Files is [{ Length: <= LanguageOptions.LongestText }];
 
     /// <summary>A text that changes whenever one of the files does.</summary>
@@ -64,7 +64,7 @@ internal sealed class CorpusFiles
     public static bool HasTableExtension(string name) =>
         FileFormats.Likelihood(name) == 2 || FileFormats.ExtensionOf(name) == ".json";
 
-    /// <summary>Returns whether earlier releases took this table's file for a text, as they did whatever its extension.</summary>
+    /// <summary>Returns whether this table's file may also be learned as a text, with its markup.</summary>
     public bool CouldBeText(CorpusOptions options) => IsPlainFile && IsShortFile && Bytes <= options.MaxSmallBytes
         && FileFormats.ExtensionOf(Name) is ".csv" or ".tsv" or ".json" or ".jsonl" or ".ndjson";
 

@@ -18,7 +18,7 @@ namespace Skein.Workloads;
 /// The ranks of local SGD and gossip are averaged. The model is not calibrated: an anomaly threshold assumes Gaussian data, and the input
 /// ranges of quantization-aware training are not used. From a bucket, only the weights are downloaded. The checkpoint holds its tokenizer
 /// and preprocessing, but LoRA adapters need their base model at its original path. <c>ModelFolder.Find</c> returns the assembled folder.
-/// These checkpoints are refused: those of models other than networks, of folds, of a program's own trainer and of releases before 0.4.0;
+/// These checkpoints are refused: those of models other than networks, of folds or of a program's own trainer; those without an outline;
 /// those with embedding tables on parameter servers; and LoRA adapters whose base is not a Hugging Face folder.
 /// </remarks>
 internal static class CheckpointModel

@@ -17,7 +17,7 @@ internal sealed class PromptEncoder
     private readonly string[] marks = [];
     private readonly bool hasOwnTemplate;
 
-    // Earlier releases wrapped instructions in Alpaca's format without a template. Tables still get that text, and chats its template.
+    // A model may have learned Alpaca's format without saving a template. Tables still get that text, and chats its template.
     private readonly bool hasUnsavedTemplate;
 
     /// <param name="folder">The model.</param>
@@ -48,7 +48,7 @@ internal sealed class PromptEncoder
         Reasoning = ReasoningTags.Find(model, source, saved.HasReasoning);
     }
 
-    /// <summary>Whether training has recorded its template, which earlier releases did not.</summary>
+    /// <summary>Whether training has recorded its template.</summary>
     public bool IsRecorded { get; }
 
     /// <summary>The tags around the model's reasoning; null if it does not reason.</summary>

@@ -87,7 +87,7 @@ internal sealed class FederatedTrees(TaskOptions options, TreeSettings settings,
 
         string[] trees = [.. content.Trees.Select(static tree => tree.Text)];
         var progress = new TreeLearner.Progress(initial.Rounds, initial.Rounds, BestLoss: null, IsExhausted: false);
-        // The infos are the features' extremes. A training that a release began has stored them, and resumes only with the same text.
+        // The infos are the features' extremes. A training that has stored them resumes only with the same text.
         TreeText header = content with { Trees = [], FeatureInfos = options.Rules.CountsGroupsEverywhere ? null : content.FeatureInfos };
         return JsonSerializer.Serialize(new SharedRound(trees, header, progress, 0, 0, 0, null));
     }

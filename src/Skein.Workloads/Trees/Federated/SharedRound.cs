@@ -48,7 +48,7 @@ internal sealed record SharedRound(
             double loss = learner.Step();
             (TreeLearner.Progress progress, TreeText text) = learner.Current;
             string[] trees = [.. text.Trees.Skip(before).Select(static tree => tree.Text)];
-            // The infos are the features' extremes. Sites of a release store them, and all sites must store the same.
+            // The infos are the features' extremes. A training that counts no groups stores them, and all sites must store the same.
             TreeText header = text with { Trees = [], FeatureInfos = countsGroups ? null : text.FeatureInfos };
             yield return new(trees, header, progress, rows, loss, stoppingRows, learner.ValidationLoss);
         }
