@@ -1,6 +1,6 @@
 namespace Skein.Core;
 
-/// <summary>Marks the refusal of a checkpoint of other data. Released programs catch its type, and the command exits with code 2.</summary>
+/// <summary>Marks the refusal of a checkpoint of other data. The command then exits with code 2.</summary>
 internal static class RefusedResume
 {
     private const string Mark = nameof(RefusedResume);

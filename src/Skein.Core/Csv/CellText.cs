@@ -60,7 +60,7 @@ public static class CellText
     internal static bool NeedsQuotes(ReadOnlySpan<char> text) =>
         text.ContainsAny(Special) || text is [' ' or '\u00A0', ..] or [.., ' ' or '\u00A0'] || IsMissing(text);
 
-    /// <summary>Restores a stored value such as <c>-1'</c>, whose opening quote earlier releases took for an escape.</summary>
+    /// <summary>Restores a stored value such as <c>-1'</c>, whose opening quote was taken for an escape.</summary>
     internal static string Requote(string value) =>
         value is [.., '\''] && LooksLikeFormula(value) ? Unescape($"'{value}").ToString() : value;
 

@@ -37,7 +37,7 @@ internal sealed record ColumnReading(string Name)
     /// <summary>The words such as NA that were values in the column. Null if a category has none, or they were not recorded.</summary>
     public IReadOnlyList<string>? Words { get; init; }
 
-    /// <summary>Such words among the model's categories or classes. Earlier releases recorded no <see cref="Words"/>.</summary>
+    /// <summary>Such words among the model's categories or classes, for a model that records no <see cref="Words"/>.</summary>
     [JsonIgnore]
     public IReadOnlyList<string>? LearnedWords { get; init; }
 

@@ -21,7 +21,7 @@ internal readonly record struct InputCanvas(int Height, int Width, bool KeepsPro
     // An image whose longer side gets less of the input's has smaller objects than most training images.
     private const float HarmlessScale = 0.7f;
 
-    /// <summary>Reads the <see cref="Field"/>, which the models of earlier releases lack.</summary>
+    /// <summary>Reads the <see cref="Field"/>, which a model may lack.</summary>
     /// <exception cref="InvalidDataException">It is not a Boolean.</exception>
     public static bool ReadKeepsProportions(JsonNode? preprocessing) => preprocessing?[Field]?.GetValueKind() switch
     {

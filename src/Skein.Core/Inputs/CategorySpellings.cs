@@ -51,7 +51,7 @@ internal static class CategorySpellings
         return digits is not ([] or ['0', _, ..]) && !digits.ContainsAnyExceptInRange('0', '9');
     }
 
-    // A model of floating-point keys, or of decimals in an earlier release, knows a long key only as its nearest double.
+    // A model of floating-point keys knows a long key only as its nearest double.
     private static int FindRounded(Dictionary<string, int> ids, string text)
     {
         const NumberStyles Plain = NumberStyles.AllowLeadingSign | NumberStyles.AllowDecimalPoint;
@@ -61,7 +61,7 @@ internal static class CategorySpellings
         return rounded.Contains('E') ? ids.GetValueOrDefault(rounded) : 0;
     }
 
-    // A floating-point column spells 0.00001 as 1E-05, and so did the decimal columns of earlier releases.
+    // A floating-point column spells 0.00001 as 1E-05.
     private static string? WithoutExponent(string value)
     {
         CultureInfo invariant = CultureInfo.InvariantCulture;

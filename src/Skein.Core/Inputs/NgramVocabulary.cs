@@ -6,10 +6,10 @@ namespace Skein.Data;
 /// <summary>Finds the known n-grams of a text. An n-gram's id is its index plus 1, and 0 is padding. Thread-safe.</summary>
 internal sealed class NgramVocabulary
 {
-    /// <summary>The <c>type</c> of a text column with n-grams in <c>model.json</c>. Earlier releases refuse it.</summary>
+    /// <summary>The <c>type</c> of a text column with n-grams in <c>model.json</c>.</summary>
     public const string StoredType = "ngram_text";
 
-    /// <summary>The types with the same features that models read in other ways, so that earlier releases must refuse them too.</summary>
+    /// <summary>The types with the same features that models read in other ways.</summary>
     public const string LeadingType = "leading_ngram_text", EmbeddedType = "embedded_ngram_text";
 
     private readonly Dictionary<string, int> ids;

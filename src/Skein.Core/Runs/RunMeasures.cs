@@ -42,7 +42,7 @@ internal sealed class RunMeasures(JsonElement configuration, JsonElement summary
 
     private string? FindUnit(string metric) => summary.Object("units").Text(metric) ?? (metric == Loss ? LossUnit : null);
 
-    // Federations, users' programs and earlier releases record no unit.
+    // Not every run records a unit: federations and users' programs do not.
     private string? InferLossUnit()
     {
         if (configuration.Object("language").Text("tokenizer") is { } tokenizer) return FormatTokenUnit(tokenizer);

@@ -50,7 +50,7 @@ internal sealed record StepPlan(string StepName, long? Steps)
     /// <summary>Returns the candidate of a one-based step, or null.</summary>
     public string? FindCandidate(long step) => step >= 1 && step <= Candidates?.Count ? Candidates[(int)step - 1] : null;
 
-    // Federations, users' programs and earlier releases store no plan.
+    // Not every run stores a plan: federations and users' programs do not.
     private static StepPlan Infer(JsonElement configuration)
     {
         string? model = configuration.Text("model");

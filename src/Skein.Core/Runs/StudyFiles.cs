@@ -13,7 +13,7 @@ internal sealed record StoredStudy(JsonElement Header, SortedDictionary<int, Jso
 /// <summary>Locates the trials of a hyperparameter study, and reads its journal for programs other than the tuner.</summary>
 internal static class StudyFiles
 {
-    /// <summary>Keys of the journal's first line. Studies of release a0b70537 have neither.</summary>
+    /// <summary>Optional keys of the journal's first line.</summary>
     public const string IdKey = "id", TrialDirectoryKey = "trial_dir";
 
     /// <summary>The file that records the run with the default options, in the form of a trial.</summary>

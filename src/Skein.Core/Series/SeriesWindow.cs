@@ -20,7 +20,7 @@ internal enum WindowStatistic
 
     /// <summary>
     /// The mean, but missing until a series has filled its window, and while over a third of the values are. Statistics of fewer values
-    /// vary more, which a detector would take for an anomaly. Release e6fa931b refuses this name, whereas it would ignore a flag.
+    /// vary more, which a detector would take for an anomaly.
     /// </summary>
     [JsonStringEnumMemberName("full_mean")] FullMean,
 

@@ -4,7 +4,6 @@ using Skein.Core;
 using Skein.Core.Platform;
 using Skein.Hosting;
 
-// The released namespace.
 namespace Skein.Jobs;
 
 /// <summary>

@@ -23,7 +23,7 @@ public sealed partial record CheckpointIndex
     /// <summary>The value of <see cref="Format"/>.</summary>
     internal const string FormatName = "skein-checkpoint";
 
-    /// <summary>The <see cref="Version"/> that lists slices as JSON, which every release reads.</summary>
+    /// <summary>The <see cref="Version"/> that lists slices as JSON.</summary>
     internal const int PlainVersion = 1;
 
     /// <summary>The <see cref="Version"/> that has <see cref="PackedSlices"/>.</summary>
@@ -113,15 +113,15 @@ public sealed partial record CheckpointIndex
     [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
     internal string? ModelOutline { get; init; }
 
-    /// <summary>The job's options that shape the model, by flag; null for a program's trainer, and for earlier releases.</summary>
+    /// <summary>The job's options that shape the model, by flag; null if none are recorded, as by a program's trainer.</summary>
     [JsonInclude]
     [JsonPropertyName("options")]
     [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
     internal IReadOnlyDictionary<string, string>? Options { get; init; }
 
     /// <summary>
-    /// The settings that Skein chose itself for the job, such as the model, so that a resume repeats them; null for a program's trainer,
-    /// and for earlier releases.
+    /// The settings that Skein chose itself for the job, such as the model, so that a resume repeats them; null if none are recorded,
+    /// as by a program's trainer.
     /// </summary>
     [JsonInclude]
     [JsonPropertyName("resolved")]

@@ -191,12 +191,7 @@ internal sealed class CompressedAverage
         // rank.
         long seed = unchecked((options.Seed * 1_000_003) + index);
         Codec CreateSharedCodec() => Spec.CreateCodec(seed, options.WarmupSteps);
-        Codec CreateLocalCodec()
-        {
-            Codec codec = Spec.CreateCodec(unchecked((seed * 1_000_003) + group.Rank + 1), options.WarmupSteps);
-            if (codec is QsgdCodec qsgd) qsgd.MayWriteRice = true;
-            return codec;
-        }
+        Codec CreateLocalCodec() => Spec.CreateCodec(unchecked((seed * 1_000_003) + group.Rank + 1), options.WarmupSteps);
 
         CompressedAllReduce created = (Spec.IsCustom ? null : Spec.Name) switch
         {

@@ -3,7 +3,6 @@ namespace Skein.Training.Checkpointing;
 /// <summary>The kinds of state (<see cref="StateTensor.Kind"/>) under which checkpoints store a trainer's progress.</summary>
 /// <remarks>
 /// <c>frozen-base</c> is the fingerprint of a LoRA run's frozen parameters, and <c>loss-scale</c> the loss scale of float16 training.
-/// <c>batch-size</c> marks a trainer's run that began before 0.5.0, and so keeps the default batch size 64 with a loader.
 /// <c>strategy.auto.method</c> holds the current method of <c>--strategy auto</c>.
 /// A <c>DistributedLoop</c> stores two int64 tensors. <c>strategy.loop</c> has the seed and the position in the program's nested loops.
 /// <c>strategy.loop.schedules</c> has the bits of doubles: for each optimizer, the initial and then the current values of its
@@ -26,6 +25,8 @@ internal static class StateKinds
     public const string LossScale = "loss-scale";
     public const string RecentShares = "recent-shares";
     public const string Loop = "loop";
+
+    /// <summary>Marks a run that keeps the batch size 64 with a loader.</summary>
     public const string BatchSize = "batch-size";
 
     /// <summary>Returns whether <paramref name="kind"/> is one of these.</summary>

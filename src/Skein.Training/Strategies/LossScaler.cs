@@ -105,7 +105,7 @@ internal sealed class LossScaler(MixedPrecision options)
         Scale = Math.Clamp(BitConverter.Int64BitsToDouble(saved[0]), MinScale, MaxScale);
         stepsSinceChange = saved[1];
         SkippedSteps = saved[2];
-        // Checkpoints up to version 0.4.0 have no weight, and their scale is that of the sum.
+        // If the checkpoint has no weight to replace this one, its scale is that of the sum.
         sampleWeight = 1;
     }
 }

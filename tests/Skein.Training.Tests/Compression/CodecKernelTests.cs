@@ -62,26 +62,20 @@ public sealed class CodecKernelTests
     }
 
     [Fact]
-    public void Rice_codes_shorten_a_payload_without_changing_its_values_and_are_not_the_default()
+    public void Rice_codes_shorten_a_payload_without_changing_its_values()
     {
         var random = new SplitMix64(1, 0);
         // A fifth of the levels each from -2 to 2, beside one value in each block that sets the scale.
         float[] values = [.. Enumerable.Range(0, 4096).Select(index => index % 512 == 0 ? 7f : random.Next(5) - 2)];
-        Codec usual = CompressionSpec.Parse("qsgd:4").CreateCodec(seed: 0);
-        var withRice = new QsgdCodec(bits: 4, seed: 0) { MayWriteRice = true };
+        Codec codec = CompressionSpec.Parse("qsgd:4").CreateCodec(seed: 0);
+        var payload = new byte[codec.MaxEncodedLength(values.Length)];
+        var decoded = new float[values.Length];
 
-        // Elias' codes take 1, 3, 3, 5 and 5 bits, and Rice's 2, 2, 3, 3 and 4. The scales add 0.06.
-        Assert.Equal(3.46, MeasureBitsPerValue(usual), tolerance: 0.1);
-        Assert.Equal(2.86, MeasureBitsPerValue(withRice), tolerance: 0.1);
+        int length = codec.Encode(values, payload);
+        codec.Decode(payload.AsSpan(0, length), decoded);
 
-        double MeasureBitsPerValue(Codec codec)
-        {
-            var payload = new byte[codec.MaxEncodedLength(values.Length)];
-            int length = codec.Encode(values, payload);
-            var decoded = new float[values.Length];
-            usual.Decode(payload.AsSpan(0, length), decoded);
-            Assert.Equal(values, decoded);
-            return 8.0 * length / values.Length;
-        }
+        Assert.Equal(values, decoded);
+        // Elias' codes would take 1, 3, 3, 5 and 5 bits, and Rice's take 2, 2, 3, 3 and 4. The scales add 0.06.
+        Assert.Equal(2.86, 8.0 * length / values.Length, tolerance: 0.1);
     }
 }

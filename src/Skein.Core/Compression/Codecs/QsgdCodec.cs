@@ -23,12 +23,6 @@ internal sealed class QsgdCodec(int bits, long seed) : LevelCodec
 
     private readonly int largestLevel = (1 << (bits - 1)) - 1;
 
-    /// <summary>
-    /// Whether levels may be written in Rice's code, which makes gradients of 4 bits up to 8 % shorter. Releases up to 0.4.0 cannot read
-    /// it, so it is only for the ranks of one job, which must run the same release.
-    /// </summary>
-    public bool MayWriteRice { get; set; }
-
     public override bool HasFixedLength => false;
 
     public override bool IsUnbiased => true;
@@ -130,7 +124,7 @@ internal sealed class QsgdCodec(int bits, long seed) : LevelCodec
     {
         long fixedBits = 8L * PackedBits.Length(levels.Length, bits);
         long eliasBits = PrefixCode.EliasGamma.CountBits(levels);
-        bool allowsRice = MayWriteRice && largestLevel <= PrefixCode.Rice.LargestMagnitude;
+        bool allowsRice = largestLevel <= PrefixCode.Rice.LargestMagnitude;
         if (allowsRice && PrefixCode.Rice.CountBits(levels) < Math.Min(fixedBits, eliasBits)) return Rice;
         return eliasBits < fixedBits ? Elias : Fixed;
     }

@@ -127,8 +127,8 @@ internal sealed record ForecastPlan(
     public IReadOnlyList<string>? GroupColumns { get; init; }
 
     /// <summary>
-    /// The plan's field in the preprocessing. Earlier releases check no version and skip unknown members, so only another name makes them
-    /// refuse a plan from which they would compute wrong forecasts.
+    /// The plan's field in the preprocessing. A reader skips unknown members, so a plan with members that change the forecasts has a
+    /// name of its own.
     /// </summary>
     [JsonIgnore]
     public string Field => this switch

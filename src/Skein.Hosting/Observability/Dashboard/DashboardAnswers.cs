@@ -103,7 +103,7 @@ internal sealed class DashboardAnswers(RunLibrary library)
         JsonObject? result = JsonObject.Create(RunReader.ReadObject(run.Directory, RunFiles.Summary));
         // The curve has it.
         result?.Remove("loss_history");
-        // The summaries of earlier versions name neither the target nor the origin of the test rows.
+        // A summary may name neither the target nor the origin of the test rows.
         JsonObject? job = JsonObject.Create(RunReader.ReadObject(run.Directory, RunFiles.Job));
         string? lossUnit = RunMeasures.Read(run.Directory).LossUnit;
         return new

@@ -178,7 +178,7 @@ internal sealed class StreamSource<TBatch>(Trainer<TBatch> trainer, IterableData
     }
 
     /// <summary>
-    /// Skips batches by the position alone, for checkpoints of earlier releases and for positions that a program has set.
+    /// Skips batches by the position alone, for checkpoints without a cursor and for positions that a program has set.
     /// </summary>
     private void SkipWithoutCursor(BatchReader<TBatch> reader, TrainingPosition position, CancellationToken cancellationToken)
     {

@@ -38,7 +38,7 @@ internal static class BucketLayouts
         // The sums in shared memory do not depend on the layout, so nothing is recorded.
         if (group.SharesMemory) return overlaps && mayRefine ? BucketLayout.Refined : unrefined;
 
-        // A replay uses the recorded layout. Runs of earlier releases have none.
+        // A replay uses the recorded layout, if there is one.
         if (choices.IsReplaying) return Enum.TryParse(choices.FindFirst(Choice), out BucketLayout recorded) ? recorded : unrefined;
 
         // Whether communication overlaps may depend on the host's number of cores. The rounding must not, so this refines in either case.

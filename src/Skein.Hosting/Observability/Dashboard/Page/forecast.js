@@ -3,7 +3,7 @@ import { classKey } from './quality.js';
 
 /**
  * The backtest ends with `actual`. The values in `later` and `future` follow, and `times` names all three.
- * Runs of earlier versions lack the optional fields.
+ * A run may lack the optional fields.
  * @typedef {{ prediction: number[], lower: number[], upper: number[] }} ForecastBand
  * @typedef {ForecastBand & { target: string, series: string | null, origin: string, actual: (number | null)[], baseline: number[],
  *   later?: (number | null)[], future?: ForecastBand, times?: string[] }} SeriesChart

@@ -1,7 +1,7 @@
 import { cardNode, htmlNode, numberText, percentText, plotNode, scrollNode, svgNode, tableNode } from './nodes.js';
 
 /**
- * The charts of a model's errors on held-out rows. Runs of earlier versions lack the optional fields.
+ * The charts of a model's errors on held-out rows. A run may lack the optional fields.
  * @typedef {{ rows: number, predicted: number, observed: number }} CalibrationGroup
  * @typedef {{ label: string, false_positive_rate: number[], recall: number[], precision: number[], calibration?: CalibrationGroup[] }} ClassCurve
  * @typedef {{ threshold: number, rows: number, precision?: number, recall: number, f1: number }} ThresholdResult

@@ -122,7 +122,7 @@ const metricTitle = name => (Object.hasOwn(metricTitles, name) ? metricTitles[na
 function mainMetric(result) {
   const metrics = metricsOf(result), charts = result.test_charts;
   if (isFromScratch(result) && 'bits_per_byte' in metrics) return 'bits_per_byte';
-  // The summary of an earlier release has no verdict.
+  // Not every summary has a verdict.
   const suited = (result.test_metrics && result.verdict?.metric) ?? (charts?.labels.length === 2 ? 'auc' : '');
   return suited in metrics ? suited : Object.keys(metrics)[0];
 }

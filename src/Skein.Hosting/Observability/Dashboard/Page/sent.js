@@ -15,7 +15,7 @@ const sentTitles = {
 };
 
 /**
- * Returns the data that a run's ε protects. The summaries of earlier versions name only the kind of privacy.
+ * Returns the data that a run's ε protects. Some summaries name only the kind of privacy.
  * @param {{ privacy_unit?: string, privacy?: string }} result
  */
 export const unitOfEpsilon = result => result.privacy_unit ?? (result.privacy === 'samples' ? 'row' : 'site');
