@@ -159,6 +159,12 @@ public sealed class JobReplay
         string advice = ExplainDifference(jobs[0], spansHosts: segments.Any(static segment => segment.Transport == "shm+tcp"));
         if (changedOptions.Length > 0) advice = $"{DescribeChange(changedOptions)}, which may give the earlier steps another schedule";
         if (jobs[0].LocalData) advice = $"the run used --local-data, so this machine needs all hosts' files, in their order; and {advice}";
+        string? trainedBy = RunReader.ReadObject(run, RunFiles.Configuration).Text("skein_version");
+        if (trainedBy is not null && trainedBy != typeof(JobReplay).Assembly.GetName().Version?.ToString(3))
+        {
+            advice = $"Skein {trainedBy} trained the run, and another version may round differently: replay it with that version";
+        }
+
         string failure = $"the replay's parameter checksum is {replayed}, but the run's is {checksum}: {advice}";
         Messages.Report(failure);
         return result with { ExitCode = ExitCodes.Failed, Failure = failure };

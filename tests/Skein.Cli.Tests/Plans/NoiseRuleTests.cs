@@ -107,7 +107,7 @@ public sealed partial class NoiseRuleTests : IDisposable
     [Fact]
     [Trait("Duration", "Long")]
     [Trait("Tier", "Full")]
-    public async Task A_stored_run_of_a_release_keeps_its_score_and_its_pass_for_each_row()
+    public async Task A_stored_run_of_a_release_keeps_its_score()
     {
         var job = new JobSpec
         {
