@@ -63,8 +63,8 @@ public sealed class BruckTests
 
     [Theory]
     [InlineData(3)]
-    [InlineData(4)]
-    public void Up_to_four_ranks_sum_each_part_in_ring_order(int ranks) => Ranks.Run(ranks, TransportKind.Tcp, group =>
+    [InlineData(6)]
+    public void A_named_ring_sums_each_part_in_ring_order(int ranks) => Ranks.Run(ranks, TransportKind.Tcp, group =>
     {
         const int Length = 60_000;
         float[] buffer = [.. Enumerable.Range(0, Length).Select(i => Value(group.Rank, i))];
@@ -79,7 +79,7 @@ public sealed class BruckTests
         static float Value(int rank, int i) => 1f / (1 + rank + i);
 
         float SumFrom(int first, int i) => Enumerable.Range(first, ranks).Aggregate(0f, (sum, rank) => sum + Value(rank % ranks, i));
-    });
+    }, static options => options with { Algorithm = AllReduceAlgorithm.Ring });
 
     [Fact]
     public void Every_rank_learns_of_a_call_with_other_partners() => Ranks.Run(7, TransportKind.Tcp, static group =>
