@@ -81,6 +81,27 @@ public sealed class FederatedMonthlyTests : IDisposable
         Assert.Empty(scored.IntersectBy(first.Train.Rows.Select(row => row / unit), row => row / unit));
     }
 
+    [Fact]
+    public void A_restarted_site_keeps_the_split_that_another_splitter_has_drawn()
+    {
+        var task = SchemaFederation.Of(JobOf("linear", 1));
+        DeviceJob site = federation.Site("site", ListVisits(0, 50));
+        string state = site.Options.StateDirectory;
+        var files = OwnFiles.Find(site.Data!, null);
+        var first = SiteSplit.Read(site with { Seed = 7 }, task, files);
+        SiteHistory.Read(state).Save(state, 0, first, first.Train, SiteRoles.Of(first, site));
+        var drawn = SiteSplit.Read(site, task, files);
+        var history = SiteHistory.Read(state);
+
+        SiteSplit kept = history.Roles!.ApplyTo(drawn, site);
+
+        Assert.Equal((true, false), (history.Contradicts(0, drawn), history.Contradicts(0, kept)));
+        Assert.Equal(first.Test!.Rows, kept.Test!.Rows);
+        federation.Site("site", ListVisits(0, 50).Reverse());
+        var reordered = SiteSplit.Read(site, task, files);
+        Assert.Same(reordered, history.Roles.ApplyTo(reordered, site));
+    }
+
     [Theory]
     [InlineData(50, null, null, true)]
     [InlineData(15, null, null, true)]

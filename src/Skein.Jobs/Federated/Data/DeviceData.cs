@@ -110,6 +110,7 @@ internal sealed record DeviceData(
         bool isScored = !job.WasFinished || job.Compare;
 
         // Hashed rows keep their sides when others are added.
+        if (hashed is null && history.Contradicts(run, split)) split = history.Roles?.ApplyTo(split, job) ?? split;
         if (isScored && hashed is null && history.Contradicts(run, split))
         {
             throw new UsageException(
@@ -150,7 +151,8 @@ internal sealed record DeviceData(
             foreach (Notice difference in ColumnChecks.Compare(split.Train.Samples.Rows!, columns, agreed)) NoticeLog.Raise(difference);
         }
 
-        if (!job.WasFinished) history.Save(job.Options.StateDirectory, run, split, task.Refits ? split.All : split.Train);
+        Selection fitted = task.Refits ? split.All : split.Train;
+        if (!job.WasFinished) history.Save(job.Options.StateDirectory, run, split, fitted, SiteRoles.Of(split, job));
         InMemoryDataset? validation = split.Validation?.Encode(description), test = split.Test?.Encode(description) ?? validation;
         return new(Usage.OfData(() => task.CreateModel(description, job.Seed)), description, train, test)
         {

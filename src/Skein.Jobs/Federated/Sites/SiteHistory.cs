@@ -34,6 +34,9 @@ internal sealed record SiteHistory(int Run, long[] Sides, long[] Fitted, long[] 
     /// <summary>The version of the data rules by which the site has split its data for that training; null before version 6.</summary>
     public int? DataRules { get; init; }
 
+    /// <summary>The split of that training; null if it is not recorded.</summary>
+    public SiteRoles? Roles { get; init; }
+
     // It has a file of its own.
     private CellRecord Cells { get; init; } = CellRecord.Empty;
 
@@ -140,7 +143,7 @@ internal sealed record SiteHistory(int Run, long[] Sides, long[] Fitted, long[] 
     }
 
     /// <summary>Records the split of a training, before any of its rows is fitted.</summary>
-    public void Save(string state, int run, SiteSplit split, Selection fitted)
+    public void Save(string state, int run, SiteSplit split, Selection fitted, SiteRoles? roles = null)
     {
         IEnumerable<long> keys = RowHashes.ListKeys(fitted).Union(run == Run ? Fitted : []);
         if (fitted.Samples.HasGroups) keys = keys.Union([RowHashes.GroupMark]);
@@ -151,6 +154,7 @@ internal sealed record SiteHistory(int Run, long[] Sides, long[] Fitted, long[] 
         {
             Validated = [.. Validated.Union(RowHashes.ListKeys(validation))],
             Models = Models,
+            Roles = roles,
             DataRules = FindRules(run).Version,
         };
         next.Write(state);
