@@ -15,7 +15,6 @@ internal sealed class InteractionLog
     private readonly Notice[] findings;
     private readonly string? missingWord;
     private readonly (string, string)? respelledUser;
-    private readonly HoldOut? holdOut;
     private readonly double cutoff = double.PositiveInfinity;
 
     /// <summary>Reads the tables. Collective.</summary>
@@ -30,7 +29,7 @@ internal sealed class InteractionLog
         InteractionTable data, InteractionTable? test, HoldOut? holdOut, IEnumerable<string> knownItems, double? learnedUntil = null,
         RunDecisions? decisions = null)
     {
-        (Data, Test, this.holdOut) = (data, test, holdOut);
+        (Data, Test, HeldOut) = (data, test, holdOut);
         ReadingGroup group = data.Table.Group;
         var exchange = new InteractionExchange(group, namesUsers: holdOut is null && test is null);
         (InteractionCensus own, string[] items) = exchange.Read(data, isTest: false);
@@ -43,7 +42,7 @@ internal sealed class InteractionLog
         missingWord = Array.Find(MissingWords, exchange.Has);
         respelledUser = exchange.FindRespelledUser();
         Latest = data.Columns.Time is null ? null : own.Latest;
-        if (holdOut is not null) cutoff = FindCutoff(own, holdOut, decisions);
+        if (holdOut is not null) (HeldOut, _, cutoff) = FindCutoff(own, holdOut, decisions);
         HoldsOutOnlyNewer = holdOut is not null && Latest is not null && own.Sample.Any(pair => pair.Time > learnedUntil);
         if (HoldsOutOnlyNewer && cutoff <= learnedUntil) (cutoff, IsShareReduced) = (Math.BitIncrement(learnedUntil.Value), true);
         float[] weights =
@@ -60,6 +59,9 @@ internal sealed class InteractionLog
     public InteractionTable Data { get; }
 
     public InteractionTable? Test { get; }
+
+    /// <summary>The part of <see cref="Data"/> that is held out, or null. A resumed run keeps its own.</summary>
+    public HoldOut? HeldOut { get; }
 
     /// <summary>This rank's users of both tables.</summary>
     public InteractionShard Shard { get; }
@@ -104,7 +106,7 @@ internal sealed class InteractionLog
     public Notice[] WeightWarnings { get; }
 
     /// <summary>Returns whether a row of <see cref="Data"/> is held out. Its pair is held out only if all its rows are.</summary>
-    public bool IsHeldOut(ulong pair, double time) => holdOut is not null && KeyOf(pair, time) >= cutoff;
+    public bool IsHeldOut(ulong pair, double time) => HeldOut is not null && KeyOf(pair, time) >= cutoff;
 
     /// <summary>Returns the notes that tell the user what reading has decided or left out.</summary>
     /// <param name="known">The items of the model that will be applied to the data.</param>
@@ -134,25 +136,27 @@ internal sealed class InteractionLog
         if (NumberSpellings.Find(Items, known) is { } items) yield return NumberSpellings.Warn(Data.Columns.Item, items);
     }
 
-    private double FindCutoff(InteractionCensus census, HoldOut planned, RunDecisions? decisions)
+    private StoredCutoff FindCutoff(InteractionCensus census, HoldOut planned, RunDecisions? decisions)
     {
         const string Name = "interactions";
         string digest = $"{Rows}:{Checksum:x16}";
         string key = Latest is null ? "pair-hash" : "time";
-        if (decisions?.Find<StoredCutoff>(Name, digest) is { } stored && stored.Key == key) return stored.Cutoff;
+        if (decisions?.Find<StoredCutoff>(Name, digest) is { } stored && stored.Key == key) return stored;
 
         double[] keys = [.. census.Sample.Select(pair => KeyOf(pair.Hash, pair.Time)).Order()];
         double found = (Latest is null ? planned.Hashed(keys) : planned.Latest(keys)) ?? throw new InvalidDataException(keys.Length < 2
             ? $"{Data.Table.Name} has {Plural.Count(keys.Length, "pair")} of a user and an item, too few to hold out any: add interactions"
             : $"--time-column '{Data.Columns.Time}' has one value in {Data.Table.Name}, so no interaction is later: remove the option");
-        decisions?.Set(Name, new StoredCutoff(key, found) { Digest = digest });
-        return found;
+        var decided = new StoredCutoff(planned, key, found) { Digest = digest };
+        decisions?.Set(Name, decided);
+        return decided;
     }
 
     // The rows with the largest keys are held out.
-    private double KeyOf(ulong pair, double time) => Data.Columns.Time is not null ? time : HoldOut.Draw(pair, holdOut?.Seed ?? 0);
+    private double KeyOf(ulong pair, double time) => Data.Columns.Time is not null ? time : HoldOut.Draw(pair, HeldOut?.Seed ?? 0);
 
+    /// <param name="HoldOut">The share, and the seed of the keys.</param>
     /// <param name="Key">Names the function of <see cref="KeyOf"/>. Another function needs another name.</param>
     /// <param name="Cutoff">The least key that is held out.</param>
-    private sealed record StoredCutoff(string Key, double Cutoff) : Decision;
+    private sealed record StoredCutoff(HoldOut HoldOut, string Key, double Cutoff) : Decision;
 }

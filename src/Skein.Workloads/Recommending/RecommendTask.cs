@@ -200,7 +200,7 @@ internal sealed class RecommendTask : LearningTask
         double? learnedBefore = options.Initial is { } initial ? RecommenderInput.Of(initial.Description).LearnedUntilIn(log.Data) : null;
         RecommenderModel.CheckSize(log.Items.Length, width);
         bool needsFile = CatalogFile.IsNeeded(log.Catalog);
-        var input = new RecommenderInput(log.Data.Columns, HoldOutOf(options), needsFile ? [] : log.Catalog)
+        var input = new RecommenderInput(log.Data.Columns, log.HeldOut ?? HoldOutOf(options), needsFile ? [] : log.Catalog)
         {
             ItemCount = needsFile ? log.Catalog.Length : null,
             Reading = log.Data.Table.RecordReading([]).ToJson(),

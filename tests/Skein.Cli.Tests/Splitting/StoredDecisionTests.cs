@@ -61,6 +61,28 @@ public sealed class StoredDecisionTests : IDisposable
         Assert.Equal((3, whole.ParameterChecksum, whole.TestLoss), (resumed.ResumedFromStep, resumed.ParameterChecksum, resumed.TestLoss));
     }
 
+    [Theory]
+    [InlineData("--model mlp")]
+    [InlineData("--weight-column size --test-data {folder}/rich.csv")]
+    [InlineData("--skip-bad-rows true --target plan --group-column store")]
+    [InlineData("--init-from {folder}/initial --group-column store")]
+    [InlineData("--task anomaly --group-column plan --time-column day --window 3")]
+    public async Task Units_keys_words_and_texts_resume_to_the_same_model_and_notices(string options)
+    {
+        JobSpec job = CreateJob() with { Workload = WriteRichTable(hasBadRow: options.Contains("--skip-bad-rows")), Model = null };
+        if (options.Contains("--init-from")) await NewTaskTests.TrainAsync(job with { RunDirectory = Path.Combine(folder, "initial") });
+        if (options.Contains("anomaly")) job = job with { Target = null };
+        foreach (string[] pair in options.Split(' ').Chunk(2)) job = job.With(pair[0], pair[1].Replace("{folder}", folder));
+        TrainSummary whole = await NewTaskTests.TrainAsync(job with { ValidationSplit = 0.37, RunDirectory = $"{Run}-whole" });
+        await NewTaskTests.TrainAsync(job with { ValidationSplit = 0.37, PauseAt = 0.5 });
+        PassAsDefault(Stored, "--validation-split");
+
+        TrainSummary resumed = await NewTaskTests.TrainAsync(job with { Resume = true });
+
+        Assert.Equal((3, whole.ParameterChecksum), (resumed.ResumedFromStep, resumed.ParameterChecksum));
+        Assert.Empty(whole.Notices!.Where(static notice => notice.Code is "column-type" or "unused-column").Except(resumed.Notices!));
+    }
+
     [Fact]
     public async Task Without_its_decisions_such_a_run_is_refused_and_a_usual_run_stores_them_again()
     {
@@ -135,7 +157,12 @@ public sealed class StoredDecisionTests : IDisposable
     public async Task The_file_goes_with_the_checkpoints_and_stays_out_of_the_model()
     {
         JobSpec job = CreateJob() with { CheckpointEvery = null };
-        await NewTaskTests.TrainAsync(job with { PauseAt = 0.5 });
+        await using (var cluster = new ThreadCluster(job, workers: 1))
+        {
+            cluster.Stepped = (_, _) => cluster.Terminate();
+            Assert.NotNull(Assert.Single(await cluster.RunAsync()));
+        }
+
         Assert.True(File.Exists(Stored));
 
         await NewTaskTests.TrainAsync(job with { Resume = true });
@@ -180,6 +207,25 @@ public sealed class StoredDecisionTests : IDisposable
         {
             return error.Message;
         }
+    }
+
+    // The stores' numbers are keys, and NA is the name of a region.
+    private string WriteRichTable(bool hasBadRow)
+    {
+        var random = new Random(1);
+        List<string> lines = ["id,store,day,size,load,region,plan,remark,sold"];
+        for (int row = 0; row < 800; row++)
+        {
+            int store = 1 + random.Next(20);
+            string region = ((string[])["NA", "EU", "AS"])[random.Next(3)];
+            string remark = $"the parcel came {(row % 3 == 0 ? "late" : "on time")} in box {random.Next(400)} and it was fine";
+            string keys = $"order-{row},{store},{new DateOnly(2024, 1, 1).AddDays(row / 2):O}";
+            string cells = $"{random.Next(1, 9)},{random.Next(5, 90)} kg,{region},{"ab"[row % 2]},{remark}";
+            lines.Add($"{keys},{cells},{(store * 7 % 20 * 10) + random.Next(9)}.5");
+        }
+
+        if (hasBadRow) lines.Insert(100, "too,few");
+        return TaskSamples.Lines(folder, "rich.csv", lines);
     }
 
     // The prices are either thousands or fractions.

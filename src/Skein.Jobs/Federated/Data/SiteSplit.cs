@@ -23,7 +23,7 @@ internal sealed record SiteSplit(Selection Train, Selection? Validation, Selecti
     private const string UnderSamplePrivacy = "under the privacy of samples or a device's own budget";
 
     /// <summary>The <see cref="RowKeys.Blocks"/> of the test samples.</summary>
-    public byte[]? TestBlocks { get; private init; }
+    public byte[]? TestBlocks { get; init; }
 
     /// <summary>The <see cref="RowKeys.Seen"/> of separate test samples. It never leaves the site.</summary>
     public bool[]? SeenTests { get; private init; }
