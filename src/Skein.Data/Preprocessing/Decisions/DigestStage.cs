@@ -33,7 +33,7 @@ internal sealed class DigestStage(TablePass pass, Action<TableDraft, string> tak
     {
         public IReadOnlyList<ColumnSpec> Columns => columns;
 
-        public RowDigest Digest { get; } = new();
+        public OrderedDigest Digest { get; } = new();
 
         public void Add(RowBatch rows)
         {

@@ -40,7 +40,7 @@ internal sealed record SplitRequest(string Unit, List<Notice> Notices)
         if (Decisions is null) return draw();
         ulong[] labels = Array.ConvertAll(samples.Labels, static label => (ulong)label);
         ulong[] origins = samples.Origins ?? new ulong[samples.Count];
-        string digest = RowDigest.Compute(Ranks, samples.Contents, labels, samples.Groups, origins, validation?.Contents ?? []);
+        string digest = OrderedDigest.Compute(Ranks, samples.Contents, labels, samples.Groups, origins, validation?.Contents ?? []);
         return Decisions.Assign("samples", hasTest ? $"{digest} test" : digest, samples.Count, Ranks, Notices, draw);
     }
 }

@@ -49,6 +49,6 @@ internal sealed record SiteRoles(PackedRoles Split, byte[]? TestBlocks) : Decisi
     {
         ulong[] rows = Array.ConvertAll(samples.All, row => (ulong)RowHashes.HashRow(samples, row));
         ulong[] groups = Array.ConvertAll(samples.All, row => (ulong)(RowHashes.HashGroup(samples, row) ?? 0));
-        return $"{RowDigest.Compute(ReadingGroup.Alone, rows, groups)} {job.Seed} {job.Compare} {job.GroupColumn} {job.TimeColumn}";
+        return $"{OrderedDigest.Compute(ReadingGroup.Alone, rows, groups)} {job.Seed} {job.Compare} {job.GroupColumn} {job.TimeColumn}";
     }
 }

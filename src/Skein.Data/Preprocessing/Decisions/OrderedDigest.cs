@@ -6,7 +6,7 @@ namespace Skein.Data.Preprocessing;
 /// A hash of rows in their order, which does not depend on how ranks divide them. Runs store it, so its value must never change: a stored
 /// <see cref="Decision"/> would no longer find its rows.
 /// </summary>
-internal sealed class RowDigest
+internal sealed class OrderedDigest
 {
     // The rows' hashes are the digits of a number in this base, modulo 2^64.
     private const ulong Base = 0x9E3779B97F4A7C13;
@@ -27,7 +27,7 @@ internal sealed class RowDigest
         List<string> parts = [];
         foreach (ulong[] hashes in arrays)
         {
-            var digest = new RowDigest();
+            var digest = new OrderedDigest();
             digest.Add(hashes);
             parts.Add(digest.Gather(ranks));
         }
