@@ -1,11 +1,11 @@
 using System.CommandLine;
-using System.Text.Json.Nodes;
 using Skein.Cli.Launch;
 using Skein.Cli.Tests.Faults;
 using Skein.Core;
 using Skein.Data;
 using Skein.Data.Preprocessing;
 using Skein.Training;
+using Skein.Training.Checkpointing;
 using Skein.Workloads;
 using Skein.Workloads.Tables;
 using static TorchSharp.torch;
@@ -19,7 +19,7 @@ public sealed class StoredRulesTests : IDisposable
 
     // Rules 1 split the copies of a row, and later ones do not. Only rules 6 and 7 read the weights as numbers.
     public StoredRulesTests() => File.WriteAllLines(Data, Enumerable.Range(0, 240).Select(static row => row % 160)
-        .Select(static row => $"{row * 37 % 101}.5,{row % 7}.5 kg,{row % 5 / 3}").Prepend("x,weight,y"));
+        .Select(static row => $"{row * 37 % 101}.5,{row % 53}.5 kg,{row % 5 / 3}").Prepend("x,weight,y"));
 
     private static CancellationToken Token => TestContext.Current.CancellationToken;
 
@@ -127,14 +127,13 @@ public sealed class StoredRulesTests : IDisposable
     private static void ForgetRules(string checkpoints)
     {
         string file = Assert.Single(Directory.GetFiles(checkpoints, "index.json", SearchOption.AllDirectories));
-        JsonObject index = JsonNode.Parse(File.ReadAllText(file))!.AsObject();
-        Assert.True(index.Remove("prepared_data"));
-        File.WriteAllText(file, index.ToJsonString());
+        var index = CheckpointIndex.Read(File.ReadAllBytes(file), file);
+        File.WriteAllBytes(file, (index with { PreparedData = null }).Write());
     }
 
     private string ReadLaunchedValue()
     {
-        ParseResult parsed = LaunchCommand.Create().Parse(["--checkpoint-dir", PathOf("run"), "--resume", "--", "program"]);
+        ParseResult parsed = InProcess.Root.Parse(["launch", "--checkpoint-dir", PathOf("run"), "--resume", "--", "program"]);
         return LaunchCheckpointSyntax.Read(parsed, runDirectory: null, checksDirectory: true)[ResumedData.Variable];
     }
 

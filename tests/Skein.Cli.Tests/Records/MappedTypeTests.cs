@@ -121,7 +121,7 @@ public sealed partial class MappedTypeTests : IDisposable
         });
         var job = new JobSpec { Target = "Sold", Model = "trees", RunDirectory = Path.Combine(folder, "run") };
 
-        using TableModel model = await new JobRunner().TrainAsync(await WriteAsync(records), job, Token);
+        using TableModel model = await new JobRunner().TrainAsync(await WriteAsync(records, Rounded), job, Token);
 
         Assert.Equal(
             [
@@ -148,7 +148,7 @@ public sealed partial class MappedTypeTests : IDisposable
     private async Task<List<T>> ReadAsync<T>(string input, MapOptions? options = null, int skipped = 0)
     {
         List<T> rows = [];
-        MapResult result = await new JobRunner().MapAsync<T, Cell<int>>(input, $"{input}.read", Keep, options, Token);
+        MapResult result = await new JobRunner().MapAsync<T, Cell<int>>(input, $"{input}.{Guid.NewGuid():N}", Keep, options, Token);
         Assert.Equal(new(rows.Count, 0, skipped), result);
         return rows;
 

@@ -260,7 +260,7 @@ public sealed class AnnotatedImagesTests : IDisposable
     }
 
     [Fact]
-    public void No_copy_of_a_held_out_image_is_trained_on()
+    public void No_copy_of_a_held_out_image_is_trained_on_under_rules_5()
     {
         Write([.. Enumerable.Range(0, 20).SelectMany(static image => (string[])[$"train/{image}.png", $"train/{image}.txt"])]);
         for (int image = 0; image < 20; image++)
@@ -270,7 +270,7 @@ public sealed class AnnotatedImagesTests : IDisposable
 
         File.Copy($"{root}/train/0.png", Write("test/a.txt") + "/test/a.png");
 
-        var data = new PreparedDetection(root, new(), initial: null);
+        var data = new PreparedDetection(root, new() { Rules = new(5) }, initial: null);
 
         Assert.Equal((34, 4, 1), (data.Training.Length, data.Validation.Length, data.Test.Length));
         Assert.Empty(Hashes(data.Training).Intersect(Hashes([.. data.Validation, .. data.Test])));

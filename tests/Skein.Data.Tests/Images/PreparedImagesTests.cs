@@ -5,6 +5,9 @@ namespace Skein.Data.Tests.Images;
 /// <summary>Every image here is one shade of gray, which tells where it went.</summary>
 public sealed class PreparedImagesTests : IDisposable
 {
+    // PixelRangeTests has the range of a new run.
+    private static readonly ImageTask WithoutBlackLevel = new() { Rules = new(5) };
+
     private readonly string root = Directory.CreateTempSubdirectory("skein-images-").FullName;
 
     public void Dispose() => Directory.Delete(root, recursive: true);
@@ -84,7 +87,10 @@ public sealed class PreparedImagesTests : IDisposable
         var tested = new PreparedImages(root, new() { TestData = $"{root}/later" });
         Assert.Equal(["cat", "dog"], tested.Target.Labels);
         Assert.Equal([1, 50], Shades(tested.Test!));
-        Assert.Empty(Shades(tested.Training).Intersect([1, 50]));
+        Assert.Equal(120, tested.Training.Classes.Count + tested.Validation.Classes.Count);
+        Assert.DoesNotContain(50, Shades(tested.Training));
+        var resumed = new PreparedImages(root, new() { TestData = $"{root}/later", Rules = DataRuleSet.OfPrograms });
+        Assert.Empty(Shades(resumed.Training).Intersect([1, 50]));
     }
 
     [Theory]
@@ -161,7 +167,7 @@ public sealed class PreparedImagesTests : IDisposable
     {
         int[] values = [.. Enumerable.Range(1, 40).Select(static i => 6 * i), 65535];
         foreach (int value in values) TestImages.Save($"{root}/{value > 120}/{value}.png", Deep(0, 1, value));
-        var images = new PreparedImages(root);
+        var images = new PreparedImages(root, WithoutBlackLevel);
         Assert.Equal([.. values[..^1], 255], Shades(images.Training).Concat(Shades(images.Validation)).Order());
     }
 
@@ -191,7 +197,7 @@ public sealed class PreparedImagesTests : IDisposable
     {
         int[] values = [white / 5, 2 * white / 5, 3 * white / 5, white];
         foreach (int value in values) TestImages.Save($"{root}/{value > white / 2}/{value}.png", Deep(colorType, samples, value));
-        var images = new PreparedImages(root);
+        var images = new PreparedImages(root, WithoutBlackLevel);
         Assert.Equal([51, 102, 153, 255], Shades(images.Training).Concat(Shades(images.Validation)).Order());
 
         var pixel = new byte[1];

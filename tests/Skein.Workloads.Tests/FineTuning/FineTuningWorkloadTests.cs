@@ -103,8 +103,9 @@ public sealed class FineTuningWorkloadTests : IDisposable
     {
         string text = string.Concat(Enumerable.Repeat("the quick brown fox jumps over the lazy dog.\n", 9));
         PretrainedModel model = Expected.Model("llama2");
-        using TrainingData data =
-            await FineTuningWorkload.ForLanguageModel(model, new(Write("a.txt", [text[..^1]])), new() { Context = 10 }).LoadAsync();
+        // These rules hold out the end, so the tokens of each side are known.
+        var options = new FineTuningOptions { Context = 10, Rules = DataRuleSet.OfPrograms };
+        using TrainingData data = await FineTuningWorkload.ForLanguageModel(model, new(Write("a.txt", [text[..^1]])), options).LoadAsync();
         using var scope = NewDisposeScope();
         long[] tokens = [.. model.Tokenizer.Encode(text[..^1] + Environment.NewLine).Select(static id => (long)id)];
         int test = tokens.Length / 10;
@@ -122,7 +123,7 @@ public sealed class FineTuningWorkloadTests : IDisposable
         IReadOnlyList<string> report =
             FineTuningWorkload.ForLanguageModel(Expected.Model("qwen3"), new(file), new() { Context = 12 }).InspectData!().Report;
         Assert.Contains("2 training and 1 held-out", report[0]);
-        Assert.Matches("^warning: 2 of 4 examples .* 12 tokens .* 1 are left out", report[^1]);
+        Assert.Matches("(?m)^warning: 2 of 4 examples .* 12 tokens .* 1 are left out", string.Join('\n', report));
     }
 
     [Theory]
@@ -142,8 +143,9 @@ public sealed class FineTuningWorkloadTests : IDisposable
         Assert.Contains("a.jsonl, line 3", message);
         Assert.Contains(problem, message);
         Workload skipping = FineTuningWorkload.ForLanguageModel(model, data with { Table = new() { SkipBadRows = true } });
-        Assert.StartsWith("note: skipped 1 bad row", skipping.InspectData!().Report[^2]);
-        Assert.StartsWith("warning: 1 of 1 held-out example has a copy", skipping.InspectData!().Report[^1]);
+        string report = string.Join('\n', skipping.InspectData!().Report);
+        Assert.Contains("\nnote: skipped 1 bad row", report);
+        Assert.Contains("\nwarning: 1 of 1 held-out example has a copy", report);
     }
 
     [Theory]
@@ -200,7 +202,7 @@ public sealed class FineTuningWorkloadTests : IDisposable
     public void The_text_column_is_inferred_or_named()
     {
         string[] rows =
-            [.. Enumerable.Range(0, 8).Select(static row => $"{row},is card {row} lost or late,the user {row} asks again,{row % 2}")];
+            [.. "abcdefgh".Select(static (name, row) => $"{row},is card {name} lost or late,the user {name} asks again,{row % 2}")];
         Table table = Table.Open(Write("a.csv", ["id,subject,body,label", .. rows]));
         var task = new TableTask("label");
         Assert.Contains("--column", Assert.Throws<InvalidDataException>(() => new PreparedTexts(table, task)).Message);

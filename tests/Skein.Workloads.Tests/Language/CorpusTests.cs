@@ -224,7 +224,9 @@ public sealed class CorpusTests : IDisposable
         string path, CorpusOptions options, string tokenizer = "bytes", TaskOptions? job = null)
     {
         var language = new LanguageOptions { TextFile = path, Tokenizer = tokenizer, Context = Context };
-        (CorpusSplit training, CorpusSplit test, DataReport report) = new TextWindows(language, job ?? new(), options).Prepare();
+        // These rules hold out the end, so the windows of each side are known. TextSplitTests has the split of a new run.
+        job = (job ?? new()) with { DataRules = job?.DataRules ?? DataRuleSet.OfNamedWorkloads.Version };
+        (CorpusSplit training, CorpusSplit test, DataReport report) = new TextWindows(language, job, options).Prepare();
         return (new(training), new(test), string.Join('\n', report));
     }
 

@@ -89,7 +89,8 @@ internal sealed class IndexedSource<TBatch>(Trainer<TBatch> trainer, Dataset<TBa
         OpenBalancer();
 
         // Lets the search for a checkpoint notice that the data has changed since the checkpoint was saved.
-        bool comparesData = data.PreprocessingDigest is not null || State.Checkpoints.Options is { Job: not null, Resume: true };
+        bool comparesData = data.PreprocessingDigest is not null || Core.ResumedData.IsUsed
+            || State.Checkpoints.Options is { Job: not null, Resume: true };
         State.Checkpoints.ExpectedOrder = comparesData ? () => SampleOrder.Of(data, data.Count, trainer.Seed, trainer.Shuffle) : null;
         if (!State.IsNew) return;
         CheckpointMigration.Migrate(State.Checkpoints.Options, strategy, State.Model, () => CreateSampler(data.Count, 0, 1));
