@@ -19,13 +19,13 @@ internal sealed class DefaultBatchSize(TrainerState state)
     /// <summary>Chooses the size for a fit, once any checkpoint to resume from has been found.</summary>
     public void Choose<TBatch>(Dataset<TBatch> data)
     {
-        string? reasonForFallback = early.Apply();
+        string? reason = early.Apply();
         Value = Fallback;
         if (data.LoaderBatchSize is not { } size) return;
         int loaders = data.IsOfThisRank ? state.Strategy.WorldSize : 1;
         if ((long)size * loaders == Fallback) return;
         // With several loaders, the ranks' sizes may differ, and each size may be meant as either local or global.
-        if (reasonForFallback is not null) Warn($"{reasonForFallback}, so it keeps the batch size {Fallback} instead of the loader's {size}");
+        if (reason is not null) Warn($"{reason}, so it keeps the batch size {Fallback} instead of the loader's {size}");
         else if (loaders > 1) Warn($"each rank has its own loader, so the global batch size is {Fallback}, not the loader's {size}");
         else Value = size;
     }

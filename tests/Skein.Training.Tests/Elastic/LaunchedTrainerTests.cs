@@ -141,7 +141,9 @@ public sealed class LaunchedTrainerTests
         int ranks, ElasticSize? size, LaunchedStrategy? strategy, Func<LaunchedJob, Task<T>> program, bool restarts = true)
     {
         await using var threads = new ThreadJob(ranks, size);
-        return await threads.RunAsync(RunProcessAsync, restarts);
+        // Otherwise a rank's error would show only when the others have given up waiting for it.
+        var failed = new TaskCompletionSource<T[]>(TaskCreationOptions.RunContinuationsAsynchronously);
+        return await await Task.WhenAny(threads.RunAsync(RunProcessAsync, restarts), failed.Task);
 
         async Task<T> RunProcessAsync(ProcessGroupOptions options)
         {
@@ -149,6 +151,11 @@ public sealed class LaunchedTrainerTests
             try
             {
                 return await program(job);
+            }
+            catch (Exception error) when (error is not ThreadJob.Death)
+            {
+                failed.TrySetException(error);
+                throw;
             }
             finally
             {
