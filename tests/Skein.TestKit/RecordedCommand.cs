@@ -64,6 +64,14 @@ public sealed record RecordedCommand(string Host, string Same, string Command, i
         return [.. differences.Distinct().Select(difference => $"{Command}: {difference}")];
     }
 
+    /// <summary>Throws with the whole text of any <see cref="Differences"/>, which an assertion of a collection would cut short.</summary>
+    /// <exception cref="InvalidDataException">The JSON differs.</exception>
+    public void AssertMatches(string json)
+    {
+        IReadOnlyList<string> differences = Differences(json);
+        if (differences.Count > 0) throw new InvalidDataException(string.Join('\n', differences));
+    }
+
     private static bool IsEpsilon(string path, JsonElement value) =>
         value.ValueKind == JsonValueKind.Number && path.Split('.')[^1].StartsWith("epsilon", StringComparison.OrdinalIgnoreCase);
 

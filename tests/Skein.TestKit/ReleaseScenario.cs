@@ -16,7 +16,7 @@ public sealed partial class ReleaseScenario : IDisposable
     {
         using var archive = new GZipStream(File.OpenRead(Path.Combine(Root, $"{name}.tar.gz")), CompressionMode.Decompress);
         TarFile.ExtractToDirectory(archive, Folder, overwriteFiles: false);
-        Commands = Transcript(Path.Combine(Root, $"{name}.jsonl"));
+        Commands = Array.ConvertAll(Transcript(Path.Combine(Root, $"{name}.jsonl")), command => ReleaseChanges.Apply(name, command));
         // Job specifications and journals name their data by its absolute path.
         string[] journals = Directory.GetFiles(Folder, "study.jsonl", SearchOption.AllDirectories);
         string[] jobs = Directory.GetFiles(Folder, "job.json", SearchOption.AllDirectories);

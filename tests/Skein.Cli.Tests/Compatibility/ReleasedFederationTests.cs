@@ -53,7 +53,7 @@ public sealed class ReleasedFederationTests : IDisposable
         {
             string[] arguments = Array.ConvertAll(command.Arguments(), word => word == "server" ? files.PathOf(word) : word);
             string[] printed = await InProcess.SucceedsAsync(arguments);
-            Assert.Empty(command.Differences(printed[^1]));
+            command.AssertMatches(printed[^1]);
         }
     }
 

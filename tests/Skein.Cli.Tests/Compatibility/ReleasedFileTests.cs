@@ -32,7 +32,7 @@ public sealed class ReleasedFileTests : IDisposable
         {
             (int code, string[] output, string[] errors) = await InProcess.RunAsync(command.Arguments());
             Assert.True(code == command.Exit, $"{command.Command} ended with {code}: {string.Join('\n', errors)}");
-            Assert.Empty(command.Differences(output[^1]));
+            command.AssertMatches(output[^1]);
         }
 
         Assert.Empty(scenario!.CompareStatus());
@@ -70,7 +70,7 @@ public sealed class ReleasedFileTests : IDisposable
 
         foreach (RecordedCommand route in files.For("route"))
         {
-            Assert.Empty(route.Differences(await client.GetStringAsync(new Uri(route.Command, UriKind.Relative), token)));
+            route.AssertMatches(await client.GetStringAsync(new Uri(route.Command, UriKind.Relative), token));
         }
 
         Assert.Equal(

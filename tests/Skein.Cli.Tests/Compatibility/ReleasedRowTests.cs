@@ -1,5 +1,6 @@
 using System.Text.Json;
 using Skein.TestKit;
+using Xunit.Sdk;
 
 namespace Skein.Cli.Tests.Compatibility;
 
@@ -31,17 +32,25 @@ public sealed class ReleasedRowTests : IDisposable
         Assert.All(released.Zip(observed), static fit => fit.First.AssertSame(fit.Second));
     }
 
-    // Today's rules split these otherwise, and neither scales its features by the training rows.
     [Theory]
-    [InlineData("e6fa931b/detection", "squares --task detection --image-size 32")]
+    [InlineData("e6fa931b/window", "sales.csv --target units --window 3 --time-column month --group-column shop --model linear")]
     [InlineData("347dc2e8/streamed-images", "shards")]
     [InlineData("347dc2e8/fine-tuning-on-texts", "texts --model llama2 --context 32")]
-    [InlineData("e6fa931b/trees", "claims.csv --target cost --column note:text --model trees --seed 1")]
-    [InlineData("e6fa931b/recommendation", "purchases.csv --task recommend --user-column user --item-column item --target count --seed 1")]
-    public async Task A_new_run_on_the_same_files_is_seen_to_train_on_held_out_rows(string name, string job)
+    public async Task The_same_job_under_the_rules_of_a_new_run_fails_the_comparison(string name, string job)
     {
         Enter(name);
         ObservedRows observed = await ResumedRows.ObserveAsync($"train {job} --run-dir new-run".Split(' '));
+        Assert.ThrowsAny<XunitException>(() => ReadReleasedRows(name).Single().AssertSame(observed));
+    }
+
+    // These tasks do not scale their features by the training rows, so a row keeps its identity in another split.
+    [Theory]
+    [InlineData("e6fa931b/trees", "claims.csv --target cost --column note:text --model trees")]
+    [InlineData("e6fa931b/recommendation", "purchases.csv --task recommend --user-column user --item-column item --target count")]
+    public async Task The_same_job_with_another_seed_is_seen_to_train_on_held_out_rows(string name, string job)
+    {
+        Enter(name);
+        ObservedRows observed = await ResumedRows.ObserveAsync($"train {job} --seed 1 --run-dir new-run".Split(' '));
         Assert.NotEqual(0, ReadReleasedRows(name).Single().CountLeaks(observed));
     }
 

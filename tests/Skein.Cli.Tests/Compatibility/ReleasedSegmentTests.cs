@@ -24,7 +24,7 @@ public sealed class ReleasedSegmentTests
         byte[] copy = File.ReadAllBytes(files.PathOf($"copy/{written.Command}"));
         Assert.True(copy.Length > metrics.Length, "no segment was appended");
         string sha256 = Convert.ToHexStringLower(SHA256.HashData(copy));
-        Assert.Empty(written.Differences(JsonSerializer.Serialize(new { length = copy.Length, sha256 })));
+        written.AssertMatches(JsonSerializer.Serialize(new { length = copy.Length, sha256 }));
     }
 
     /// <summary>Serves a folder as a read-only bucket, since an S3 server takes seconds to start.</summary>

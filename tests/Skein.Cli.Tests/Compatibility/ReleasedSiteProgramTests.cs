@@ -12,7 +12,7 @@ public sealed class ReleasedSiteProgramTests
     {
         using var files = new ReleaseScenario("583eea65/site-programs");
         Dictionary<string, float[]>[] sites = await ReleasedSitePrograms.RunLoopsAsync(files.Folder);
-        Assert.Empty(files.For("program").Single().Differences(JsonSerializer.Serialize(sites)));
+        files.For("program").Single().AssertMatches(JsonSerializer.Serialize(sites));
     }
 
     [Fact]
@@ -20,6 +20,6 @@ public sealed class ReleasedSiteProgramTests
     {
         using var files = new ReleaseScenario("583eea65/custom-strategy");
         float[] weights = await ReleasedSitePrograms.RunStrategyAsync(files.Folder);
-        Assert.Empty(files.For("program").Single().Differences(JsonSerializer.Serialize(weights)));
+        files.For("program").Single().AssertMatches(JsonSerializer.Serialize(weights));
     }
 }

@@ -47,7 +47,7 @@ public sealed class ReleasedRunTests
         RecordedCommand command = scenario.For("dashboard").Single();
         await using SkeinProcess dashboard = Start(scenario, command);
         await dashboard.WaitForLinesAsync(1, static line => line.StartsWith('{'));
-        Assert.Empty(command.Differences(dashboard.Output[^1]));
+        command.AssertMatches(dashboard.Output[^1]);
     }
 
     [Theory]
@@ -108,7 +108,7 @@ public sealed class ReleasedRunTests
             MaxBytesPerDay = 50 << 20,
         });
         int rounds = await device.RunAsync(TestContext.Current.CancellationToken).WaitAsync(TimeSpan.FromMinutes(3));
-        Assert.Empty(command.Differences(JsonSerializer.Serialize(new { client = device.Client, rounds })));
+        command.AssertMatches(JsonSerializer.Serialize(new { client = device.Client, rounds }));
     }
 
     private static async Task OperatorRoutesAnswerAsync(ReleaseScenario scenario, string address)
@@ -129,7 +129,7 @@ public sealed class ReleasedRunTests
             "Bearer", access.RootElement.GetProperty("Key").GetString());
         foreach (RecordedCommand route in scenario.For("operator-route"))
         {
-            Assert.Empty(route.Differences(await client.GetStringAsync(new Uri(route.Command, UriKind.Relative), token)));
+            route.AssertMatches(await client.GetStringAsync(new Uri(route.Command, UriKind.Relative), token));
         }
 
         // No device has this number, so none is revoked.
@@ -149,6 +149,6 @@ public sealed class ReleasedRunTests
             && !json.Contains($"{command.Output.GetProperty("parameter_checksum")}", StringComparison.Ordinal);
         int expected = roundsOtherwise ? 1 : command.Exit;
         Assert.True(code == expected, $"{command.Command} ended with {code}: {string.Join('\n', process.Errors)}");
-        Assert.Empty(command.Differences(json));
+        command.AssertMatches(json);
     }
 }
