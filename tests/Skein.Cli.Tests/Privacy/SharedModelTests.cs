@@ -165,7 +165,7 @@ public sealed partial class SharedModelTests : IDisposable
 
         // Earlier rules show that the search finds the patient.
         IEnumerable<string> leaked = Search([Path.Combine(released, ModelFolder.Name)], released);
-        Assert.Contains(leaked, static finding => finding.StartsWith("a word", StringComparison.Ordinal));
+        Assert.Contains(leaked, static finding => finding.StartsWith("marker", StringComparison.Ordinal));
         Assert.Empty(Search([Path.Combine(run, ModelFolder.Name)], run));
         AssertWithinOthers(run, "cost");
         SchemaColumn[] drafted = [.. DataSchema.Load(schema).Inputs];

@@ -21,7 +21,9 @@ public sealed class RecommendLogTests : IDisposable
         // Only popularity can be learned, so the usual penalty is too weak.
         JobSpec job = Job("one", Enumerable.Range(0, 6000).Select(_ => $"u{random.Next(900)},i{(int)Math.Pow(80, random.NextDouble())}"));
         TrainSummary one = await NewTaskTests.TrainAsync(job);
-        TrainSummary given = await NewTaskTests.TrainAsync(job with { Regularization = 0.5, RunDirectory = PathOf("given") });
+        // The settings from which the search starts.
+        JobSpec unsearched = job with { Confidence = 1.6, Regularization = 0.5, RunDirectory = PathOf("given") };
+        TrainSummary given = await NewTaskTests.TrainAsync(unsearched);
         job = job with { RunDirectory = PathOf("three") };
         await ThreadCluster.TrainAsync(job with { MaxSteps = 2, CheckpointEvery = 2 }, workers: 3);
         TrainSummary resumed = await NewTaskTests.TrainAsync(job with { Resume = true });

@@ -49,6 +49,8 @@ internal sealed class InProcessCluster : IClusterBackend
             JobHost.Enter(new() { UseConsole = true });
             Environment.SetEnvironmentVariable(OutputLine.Variable, job.Environment[OutputLine.Variable]);
             using var reset = new OnDispose(static () => Environment.SetEnvironmentVariable(OutputLine.Variable, null));
+            Environment.SetEnvironmentVariable(JobSpec.StoredVariable, job.Environment.GetValueOrDefault(JobSpec.StoredVariable));
+            using var forget = new OnDispose(static () => Environment.SetEnvironmentVariable(JobSpec.StoredVariable, null));
             string[] resume = job.Resume ? ["--resume"] : [];
             (int code, string[] output, string[] errors) = await InProcess.RunAsync([.. job.Arguments.Select(OnNode), .. resume]);
             results[job.Name] = (
