@@ -37,8 +37,11 @@ internal sealed class LaunchedJob(Func<ProcessGroupOptions> readOptions)
     /// <summary>The calls of an elastic job's trainers so far.</summary>
     public CallJournal Journal { get; } = new();
 
-    /// <summary>The open group of the launcher's ranks that the program has made last; null if there is none.</summary>
-    public ProcessGroup? ProgramsGroup => ProcessGroup.LatestJoined is { } group && Contains(group) ? group : null;
+    /// <summary>Returns the open group that this process has joined last, or null.</summary>
+    public Func<ProcessGroup?> FindLatestGroup { get; init; } = static () => null;
+
+    /// <summary>The open group of the launcher's ranks that the program has made; null if there is none.</summary>
+    public ProcessGroup? ProgramsGroup => FindLatestGroup() is { } group && Contains(group) ? group : null;
 
     /// <summary>Returns whether a group belongs to this job, unlike the ranks on threads of a <c>StrategyCheck</c>.</summary>
     public bool Contains(ProcessGroup group) => group.Communicator.Options.JobId == Options.JobId;
@@ -77,6 +80,7 @@ internal sealed class LaunchedJob(Func<ProcessGroupOptions> readOptions)
         {
             Strategy = LaunchedStrategy.Read(),
             Precision = LaunchedStrategy.Precision,
+            FindLatestGroup = static () => ProcessGroup.LatestJoined,
         };
         AppDomain.CurrentDomain.ProcessExit += (_, _) => job.LeaveAsync().AsTask().Block();
         return job;

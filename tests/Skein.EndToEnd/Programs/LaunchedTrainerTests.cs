@@ -41,6 +41,30 @@ public sealed class LaunchedTrainerTests : IDisposable
         await AssertResultAsync(output);
     }
 
+    [Fact]
+    public async Task A_job_that_has_failed_in_its_second_fit_resumes_on_another_number_of_ranks()
+    {
+        string[] saving = ["--run-dir", run.FullName, "--checkpoint-every", "5"];
+        await LaunchAsync("plain", ["-n", "2", .. saving, "--chaos", "kill:rank=1,step=29"]);
+
+        var (code, output, errors) = await LaunchAsync("plain", ["-n", "1", .. saving, "--resume"]);
+
+        Assert.True(code == 0, string.Join('\n', errors));
+        Assert.Contains(output, static line => line.Contains($"trained {15 * 24} samples"));
+        // The evaluation between the fits sees the checkpoint's later weights.
+        Assert.Equal(ReadResult(await Alone.Value)[1..], ReadResult(output)[1..], AreClose);
+    }
+
+    [Theory]
+    [InlineData("separate", "trained 960 samples with SingleProcess")]
+    [InlineData("plain", "trained 480 samples with DataParallel in BFloat16", "--precision", "bf16-mixed")]
+    public async Task Each_rank_trains_as_the_program_and_the_launcher_say(string mode, string expected, params string[] options)
+    {
+        string[] output = await TrainAsync(mode, ["-n", "2", .. options]);
+
+        Assert.Equal(2, output.Count(line => line.Contains(expected)));
+    }
+
     [Theory]
     [InlineData("own", "cannot follow --strategy", "--strategy", "sharded")]
     [InlineData("own", "cannot follow --elastic", "--elastic", "1:2")]
@@ -76,7 +100,9 @@ public sealed class LaunchedTrainerTests : IDisposable
     }
 
     private static async Task AssertResultAsync(string[] output) =>
-        Assert.Equal(ReadResult(await Alone.Value), ReadResult(output), static (alone, launched) => Math.Abs(alone - launched) < 1e-4);
+        Assert.Equal(ReadResult(await Alone.Value), ReadResult(output), AreClose);
+
+    private static bool AreClose(double alone, double launched) => Math.Abs(alone - launched) < 1e-4;
 
     private static double[] ReadResult(string[] output)
     {
