@@ -65,7 +65,7 @@ internal static class RepeatedCall
     private static bool HasSameOptions(ValidatedJob job, CheckpointIndex index)
     {
         string? digest = index.Options?.GetValueOrDefault(RunExtension.DigestName);
-        // An added encoding matters only if it changes the rows, which their checksum shows.
+        // A file may need an added encoding to be read at all. Other rows show in their checksum.
         JobSpec[] spellings = [job.Spec, job.Spec with { TextEncoding = null }];
         if (!spellings.Any(spec => RunExtension.ComputeDigest(spec) == digest)) return false;
         // Another model may have replaced the one at the path that the job starts from.

@@ -118,8 +118,10 @@ internal sealed class ResumeRules(ValidatedJob job) : ICheckpointedJob
     private static JobOption[] FindChanges(
         IReadOnlyDictionary<string, string> earlier, IReadOnlyDictionary<string, string> current, Effect effects)
     {
-        // Another encoding matters only if it changes the rows, which their checksum shows.
-        return Array.FindAll(JobChanges.Between(earlier, current, effects), option => option.Name != "--encoding" && Counts(option));
+        return Array.FindAll(JobChanges.Between(earlier, current, effects), option => !IsAddedEncoding(option) && Counts(option));
+
+        // A file may need the option to be read at all. Other rows are refused by their checksum.
+        bool IsAddedEncoding(JobOption option) => option.Name == "--encoding" && !earlier.ContainsKey(option.Name);
 
         // The checkpoint replaces the initial model, so that option may be dropped, but cannot be added.
         bool Counts(JobOption option) =>
