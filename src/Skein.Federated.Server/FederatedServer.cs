@@ -276,7 +276,7 @@ public sealed partial class FederatedServer : IAsyncDisposable
 
             if (preparation is not null)
             {
-                bool isPlain = await StartChecks.ChoosePlainScalesAsync(store, options.NeedsPlainScales).ConfigureAwait(false);
+                bool isPlain = await RunMarks.HasPlainScalesAsync(store).ConfigureAwait(false);
                 options = options with { NeedsPlainScales = isPlain };
             }
 

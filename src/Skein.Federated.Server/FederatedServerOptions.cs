@@ -150,7 +150,7 @@ public sealed record FederatedServerOptions
     /// <summary>The random changes that sites make to their training images; null if the job names none.</summary>
     internal string? Augment { get; init; }
 
-    /// <summary>Whether a new run does without logarithmic scales.</summary>
+    /// <summary>Whether the stored run began without logarithmic scales.</summary>
     internal bool NeedsPlainScales { get; init; }
 
     /// <summary>The data on which each new model is evaluated. Null: no evaluation.</summary>

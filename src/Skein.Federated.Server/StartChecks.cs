@@ -10,7 +10,7 @@ namespace Skein.Federated.Server;
 internal static class StartChecks
 {
     private const string SignatureName = "model-signature", StatisticsName = "statistics/origin";
-    private const string PlainScalesName = "plain-scales", ResolvedName = "resolved";
+    private const string ResolvedName = "resolved";
 
     /// <summary>Checks that devices' address can be bound.</summary>
     /// <exception cref="FederatedException">It is in use, or not an address of this host.</exception>
@@ -66,16 +66,6 @@ internal static class StartChecks
         // Replaces those of any start that failed before the run began.
         await store.WriteAsync(ResolvedName, Encoding.UTF8.GetBytes(resolved)).ConfigureAwait(false);
         return resolved;
-    }
-
-    /// <summary>Returns whether the run does without logarithmic scales. Only a new state takes the requested choice.</summary>
-    public static async Task<bool> ChoosePlainScalesAsync(CoordinatorStore store, bool isRequested)
-    {
-        // Of several processes that start on a new state at once, the first one decides.
-        byte[]? choice = await HasBegunAsync(store).ConfigureAwait(false)
-            ? await store.ReadAsync(PlainScalesName).ConfigureAwait(false)
-            : await store.AddAsync(PlainScalesName, Encoding.ASCII.GetBytes(isRequested ? "1" : "0")).ConfigureAwait(false);
-        return choice is [(byte)'1'];
     }
 
     /// <exception cref="FederatedException">The state belongs to another model.</exception>

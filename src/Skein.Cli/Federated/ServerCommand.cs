@@ -50,8 +50,6 @@ internal static class ServerCommand
     private static readonly Option<bool> NewRun = NewOption.Flag(
         "--new-run", "Start another training for the sites that are enrolled in --state, instead of resuming its latest one");
 
-    private static readonly Option<bool> LogScales = NewOption.Flag(
-        "--log-scales", "Give skewed amounts a logarithmic scale, and a skewed target the Tweedie loss");
     private static readonly Option<int> SiloPort = NewOption.WithDefault(
         "--silo-port", "PORT", "Port for traffic between servers that share a database; 0 picks a free port", 0);
     private static readonly Option<string?> SiloAddress = NewOption.Text(
@@ -61,7 +59,7 @@ internal static class ServerCommand
         "server", "Run the coordinator that trains a model on remote devices",
         [
             .. FederatedSyntax.Flags(Strategies.Coordinator), Weights, MinimumClients, Clients, RoundTime, ChangeBudget, State, Updates,
-            CheckpointPlace.Endpoint, Listen, Certificate, CertificateKey, NewRun, LogScales, SiloPort, SiloAddress,
+            CheckpointPlace.Endpoint, Listen, Certificate, CertificateKey, NewRun, SiloPort, SiloAddress,
             RoundInterval, PublishEvery, AlwaysPublish, ServeFor,
         ],
         Read, static (asked, _) => RunAsync(asked.Job, asked.Telemetry, asked.Parsed));
@@ -89,7 +87,6 @@ internal static class ServerCommand
             Listen = ParseListen(parsed.GetRequiredValue(Listen)),
             Certificate = parsed.GetValue(Certificate),
             CertificateKey = parsed.GetValue(CertificateKey),
-            LogScales = parsed.GetValue(LogScales),
             NewRun = parsed.GetValue(NewRun),
         };
         job.Validate();

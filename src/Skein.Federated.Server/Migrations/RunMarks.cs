@@ -3,12 +3,12 @@ using Skein.Federated.Server.Storage;
 namespace Skein.Federated.Server;
 
 /// <summary>
-/// Recognizes the stored trainings of early releases by the marks that they lack. Such a training keeps its sites' split, its privacy unit
-/// and its defaults until it ends. A new state gets each mark when it is first asked for.
+/// Recognizes the stored trainings of early releases by their marks. Such a training keeps its sites' split, its privacy unit
+/// and its defaults until it ends. A new state gets a missing mark when it is first asked for.
 /// </summary>
 internal static class RunMarks
 {
-    private const string RulesName = "data-rules", GroupsName = "counts-groups";
+    private const string RulesName = "data-rules", GroupsName = "counts-groups", PlainScalesName = "plain-scales";
 
     /// <summary>Returns whether the run began before devices held rows out.</summary>
     public static async Task<bool> HasEarlierRulesAsync(CoordinatorStore store) =>
@@ -19,6 +19,10 @@ internal static class RunMarks
 
     /// <summary>Returns whether the run began before the defaults of data rules 5, which came with the counting of groups.</summary>
     public static async Task<bool> HasEarlierDefaultsAsync(CoordinatorStore store) => !await CountsGroupsAsync(store).ConfigureAwait(false);
+
+    /// <summary>Returns whether the run began without logarithmic scales, which was the default up to 0.6.0.</summary>
+    public static async Task<bool> HasPlainScalesAsync(CoordinatorStore store) =>
+        await store.ReadAsync(PlainScalesName).ConfigureAwait(false) is [(byte)'1'];
 
     // Returns whether the state has the mark. It is written first and read last, because several processes may start on a new state.
     private static async Task<bool> MarkIfNewAsync(CoordinatorStore store, string name, byte[] mark)

@@ -110,12 +110,6 @@ public sealed record CoordinatorJob : FederatedJob
     /// <inheritdoc cref="FederatedServerOptions.CertificateKey"/>
     public string? CertificateKey { get; init; }
 
-    /// <summary>
-    /// Whether a network's skewed columns get a logarithmic scale, and a skewed target the Tweedie loss, as in a simulation. Default
-    /// false. A resumed federation keeps its scales.
-    /// </summary>
-    public bool LogScales { get; init; }
-
     /// <inheritdoc cref="FederatedServerOptions.SiloPort"/>
     public int SiloPort { get; init; }
 
@@ -410,7 +404,6 @@ public sealed record CoordinatorJob : FederatedJob
             Augment = task?.Augment,
             StartsNewRun = NewRun,
             Refits = Refit,
-            NeedsPlainScales = !LogScales && !GrowsTrees && Schema is { HasTarget: true },
             State = State,
             Updates = Updates,
             SiloPort = SiloPort,

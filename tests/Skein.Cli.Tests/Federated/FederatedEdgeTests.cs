@@ -99,7 +99,6 @@ public sealed class FederatedEdgeTests : IDisposable
         Schema = DataSchema.Parse(schema, "schema"),
         Rounds = 2,
         MinimumClients = clients,
-        LogScales = true,
         Privacy = new() { SecureAggregation = clients > 2 },
         CreateTrainingPackage = TrainingGraph.CreatePackage,
     });

@@ -48,14 +48,21 @@ public sealed class FederatedLateDeviceTests : IDisposable
     [InlineData(null, true)]
     public async Task A_resumed_federation_keeps_its_logarithmic_or_linear_scales(string? skewed, bool logScales)
     {
-        var coordinator = new CoordinatorJob { Schema = Schema, Rounds = 1, MinimumClients = 1, LogScales = logScales };
+        if (!logScales)
+        {
+            // The mark with which releases up to 0.6.0 began a run.
+            string state = Directory.CreateDirectory(federation.PathOf("state")).FullName;
+            File.WriteAllText(Path.Combine(state, "plain-scales"), "1");
+        }
+
+        var coordinator = new CoordinatorJob { Schema = Schema, Rounds = 1, MinimumClients = 1 };
         Task<FederatedResult> server = await federation.StartAsync(coordinator);
         string file = TaskSamples.Lines(
             federation.PathOf(""), "rows.csv", ["x,y", .. Enumerable.Range(0, 200).Select(row => $"{Cell("x", row)},{Cell("y", row)}")]);
         await Task.WhenAll(federation.Device("site", file).RunAsync(), server).WaitAsync(JobFederation.Timeout);
 
         coordinator = coordinator with { RoundTime = TimeSpan.FromMilliseconds(1) };
-        FederatedResult resumed = await await federation.StartAsync(coordinator with { LogScales = !logScales });
+        FederatedResult resumed = await await federation.StartAsync(coordinator);
         var agreed = TablePreprocessor.FromJson(ModelFolder.Describe(resumed.Summary.RunDirectory).Preprocessing!);
         Assert.Equal(logScales && skewed == "x", agreed.Columns[0] is NumberEncoder { LogScale: not null });
         Assert.Equal(logScales && skewed == "y", agreed.Target.IsSkewed);

@@ -40,7 +40,7 @@ public sealed partial class SharedModelTests : IDisposable
     [Trait("Platform", "x64")]
     public async Task No_shared_file_holds_a_value_of_one_patient(string? model, string? target)
     {
-        var job = new CoordinatorJob { Schema = SchemaOf(target), Model = model, LogScales = true };
+        var job = new CoordinatorJob { Schema = SchemaOf(target), Model = model };
         job = model == "trees" ? job with { Trees = 3, Refit = true } : job with { Rounds = 1, LocalEpochs = 1 };
 
         (TrainSummary summary, DeviceResult[] sites) = await federation.RunAsync(

@@ -112,7 +112,6 @@ internal sealed record ScoreRequest(InitialModel Model, DataSchema Schema, IRead
         List<string> unused = [.. TrainingOptions.Where(job.Spec.Has)];
         if (job.Strategy != FederatedJob.DefaultStrategy) unused.Add("--strategy");
         if (job.Lora is not null) unused.Add("--lora");
-        if (job is CoordinatorJob { LogScales: true }) unused.Add("--log-scales");
         foreach (string option in unused) yield return new(NoticeCode.UnusedOption, $"{option} has no effect with --rounds 0");
 
         string[] unread = [.. (job.Schema ?? schema).Inputs.Except(schema.Inputs).Select(static column => column.Name)];

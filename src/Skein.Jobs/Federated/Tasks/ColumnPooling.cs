@@ -99,7 +99,7 @@ internal static class ColumnPooling
         TablePreprocessor preferred = FitScales(schema, statistics, mayBeSkewed, growsTrees, minimumGroups);
         if (!statistics.NeedsPlainScales || FindSkewed(preferred) is not { } skewed) return preferred;
         NoticeLog.Raise(NoticeCode.OptionEffect,
-            $"'{skewed}' is a skewed amount, but keeps a linear scale: a new federation with --log-scales may fit it better");
+            $"'{skewed}' is a skewed amount, but this training began with a linear scale: a --new-run may fit it better");
         return FitScales(schema, statistics, mayBeSkewed: false, growsTrees, minimumGroups);
     }
 
