@@ -13,13 +13,15 @@ internal static class ReleaseChanges
         ("e6fa931b/rotated-photos", "--config", Losses),
         ("347dc2e8/built-in-language-model", "--config", Losses),
 
-        // A resumed run gets today's training: the augmentation of a detector, the models of a blend, and the warm-up of a short run.
+        // A resumed run gets today's training: DiLoCo's outer momentum, a detector's augmentation, a blend's models, a short warm-up.
+        ("a12f0976/local-sgd", "--resume", Losses),
         ("e6fa931b/detection", "--resume", Losses),
         ("e6fa931b/blend", "--resume", "loss_history"),
         ("347dc2e8/built-in-language-model", "--resume", Losses),
 
         // It also gets today's scoring, intervals and threshold.
         ("e6fa931b/forecast", "--resume", "test_metrics test_intervals"),
+        ("e6fa931b/forecast", "evaluate run ", "metrics"),
         ("331e1596/periods", "--resume", "test_metrics"),
         ("331e1596/anomaly", "--resume", "test_metrics"),
     ];

@@ -42,6 +42,9 @@ internal abstract class WorkerFit : IWorkerFit
         bytesBefore = job.BytesSent();
     }
 
+    /// <summary>Shows a test the worker and the data with which each fit of the current asynchronous flow begins.</summary>
+    public static AsyncLocal<Action<Worker>?> Observer { get; } = new();
+
     /// <summary>The report of the whole fit; null until it has finished.</summary>
     public abstract TrainingReport? Report { get; }
 
@@ -83,7 +86,7 @@ internal abstract class WorkerFit : IWorkerFit
     public static async Task<IWorkerFit> CreateAsync(Worker worker, CancellationToken cancellationToken)
     {
         if (worker.Team is { IsMember: false }) return new WaitingFit(worker);
-        FitObserver.OfWorkers.Value?.Invoke(worker);
+        Observer.Value?.Invoke(worker);
         if (worker.Options.Network is null) return await LearnerFit.JoinAsync(worker, cancellationToken);
         return await NetworkFit.JoinAsync(worker, cancellationToken);
     }

@@ -63,11 +63,11 @@ internal static class ResumedRows
     public static async Task<ObservedRows> ObserveAsync(string[] command)
     {
         ObservedRows? rows = null;
-        FitObserver.OfWorkers.Value = worker =>
+        WorkerFit.Observer.Value = worker =>
         {
             if (worker.Fold is null) Stop(ReadRows(worker));
         };
-        FitObserver.OfSites.Value = site => Stop(ReadRows(site));
+        DeviceRun.Observer.Value = site => Stop(ReadRows(site));
 
         (_, _, string[] errors) = await InProcess.RunAsync(command);
         return rows ?? throw new InvalidOperationException($"{string.Join(' ', command)} began no fit: {string.Join('\n', errors)}");

@@ -12,9 +12,12 @@ internal sealed class DeviceRun(DeviceJob job, FederatedTask task, DeviceData da
 {
     private readonly PublishedFolder published = new(claim.FullPath);
 
+    /// <summary>Shows a test the data with which each site of the current asynchronous flow begins to train.</summary>
+    public static AsyncLocal<Action<DeviceData>?> Observer { get; } = new();
+
     public async Task<DeviceResult> RunAsync(CancellationToken cancellationToken)
     {
-        FitObserver.OfSites.Value?.Invoke(data);
+        Observer.Value?.Invoke(data);
         if (task.Learner is null) return await TrainNetworkAsync(cancellationToken);
         using IDisposable model = data.Model;
         SiteOutcome outcome = await new TreeDevice(job.Options, task, data).RunAsync(cancellationToken);
