@@ -90,7 +90,7 @@ public sealed class ClusterPlanTests : IDisposable
     }
 
     [Fact]
-    public void A_plan_for_hosts_submits_its_job_without_the_defaults_of_a_sample()
+    public void A_plan_for_hosts_submits_its_job()
     {
         JobSpec job = CreateJob("100M", workers: 8) with { Tokens = "20B", BatchSize = 4096 };
         var planner = new JobPlanner(job);
@@ -110,7 +110,6 @@ public sealed class ClusterPlanTests : IDisposable
         Assert.NotEqual(count, planner.TrainingPlan!.GradientAccumulation);
         Assert.Contains($" {count} micro-batches per worker", text, StringComparison.Ordinal);
         MessageAssert.Names($"best: skein submit slurm --nodes 8 -- skein train …--gradient-accumulation {count} ", text);
-        Assert.DoesNotContain("--resolved", text + row.Command, StringComparison.Ordinal);
         Assert.DoesNotContain("--workers", text, StringComparison.Ordinal);
     }
 

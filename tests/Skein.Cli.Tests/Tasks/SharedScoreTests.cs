@@ -85,9 +85,9 @@ public sealed class SharedScoreTests : IDisposable
             .Where(static one => one.CanWrite && one.Name is not (nameof(TaskOptions.Workers) or nameof(TaskOptions.Resolved)))
             .Select(static one => (one, Option: JobOption.Find(JsonNamingPolicy.SnakeCaseLower.ConvertName(one.Name))!))
             .Where(static pair => pair.Option is not null).ToArray();
-        JobSpec job = properties.Index().Aggregate(new JobSpec(), static (spec, at) =>
+        JobSpec job = properties.Where(static pair => pair.Option.HasFlag).Index().Aggregate(new JobSpec(), static (spec, at) =>
             spec.With(at.Item.Option.Name, at.Item.Option.ValueType == typeof(bool) ? "true" : $"{at.Index + 1}"));
-        job = job with { PixelRange = "-160:240" };
+        job = job with { PixelRange = "-160:240", DataRules = 3 };
         job.Save(Path.Combine(folder, "job.json"));
 
         // A task only accepts this one: the job forms the teams and passes them to the fit.
