@@ -104,12 +104,12 @@ public sealed class StoredRulesTests : IDisposable
         ForgetRules(PathOf("run"));
 
         ResumedData.Assumed.Value = ReadLaunchedValue();
-        float[] second = await FitAsync(new("y"), "run", steps: 6);
+        await FitAsync(new("y"), "run", steps: 6);
         ResumedData.Assumed.Value = null;
         ResumedData.Assumed.Value = ReadLaunchedValue();
-        float[] third = await FitAsync(new("y"), "run", steps: 9);
+        float[] resumed = await FitAsync(new("y"), "run", steps: 9);
 
-        Assert.Equal(whole[3..], second.Concat(third));
+        Assert.Equal(whole, resumed);
     }
 
     [Fact]
