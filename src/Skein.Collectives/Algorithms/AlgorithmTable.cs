@@ -33,8 +33,8 @@ public sealed class AlgorithmTable
         this.ranges = [.. ranges.OrderBy(range => range.UpToBytes)];
 
     /// <summary>The path of the user's calibration file, which has one row for each transport and world size.</summary>
-    internal static string FilePath => System.IO.Path.Combine(
-        UserCache.Usual() ?? System.IO.Path.Combine(".cache", "skein"), "algorithms.json");
+    internal static string FilePath => Path.Combine(
+        UserCache.Usual() ?? Path.Combine(".cache", "skein"), "algorithms.json");
 
     /// <summary>Returns the all-reduce algorithm to use when each rank's buffer has a size of <paramref name="bytes"/> bytes.</summary>
     public AllReduceAlgorithm Choose(long bytes)

@@ -9,11 +9,7 @@ namespace Skein.Training;
 /// their steps are replayed. The replay keeps the original order, because the per-step and per-epoch schedulers change the same rate, and
 /// their updates do not commute. Not thread-safe.
 /// </summary>
-/// <param name="byStep">Creates the scheduler that advances after every step; or null.</param>
-/// <param name="byEpoch">
-/// Creates the scheduler that advances after every epoch or, for <c>ReduceLROnPlateau</c>, after every reported metric; or null.
-/// </param>
-internal sealed class Schedules(Func<optim.Optimizer, LRScheduler>? byStep, Func<optim.Optimizer, LRScheduler>? byEpoch)
+internal sealed class Schedules
 {
     private const string MetricsKind = $"{StateKinds.Schedule}.measured";
     private const string EpochsKind = $"{StateKinds.Schedule}.epochs";
@@ -36,9 +32,11 @@ internal sealed class Schedules(Func<optim.Optimizer, LRScheduler>? byStep, Func
     /// <summary>Maps the zero-based step to the learning rate; null for none.</summary>
     public Func<long, double>? Rate { get; set; }
 
-    public Func<optim.Optimizer, LRScheduler>? PerStep { get; set; } = byStep;
+    /// <summary>Creates the scheduler that advances after every step; or null.</summary>
+    public Func<optim.Optimizer, LRScheduler>? PerStep { get; set; }
 
-    public Func<optim.Optimizer, LRScheduler>? PerEpoch { get; set; } = byEpoch;
+    /// <summary>Creates the scheduler that advances after every epoch, or after every metric for a plateau; or null.</summary>
+    public Func<optim.Optimizer, LRScheduler>? PerEpoch { get; set; }
 
     private bool UsesPlateauScheduler => epochScheduler is optim.lr_scheduler.impl.ReduceLROnPlateau;
 
@@ -70,9 +68,6 @@ internal sealed class Schedules(Func<optim.Optimizer, LRScheduler>? byStep, Func
         for (; done < position.TotalSteps; done++) stepScheduler?.step();
         current = position;
     }
-
-    /// <summary>Makes the next <see cref="AdvanceTo"/> start from the initial rates, after the current ones were overwritten.</summary>
-    public void Invalidate() => mustReplay = true;
 
     /// <summary>Applies <see cref="Rate"/> for the step after <paramref name="position"/>.</summary>
     public void BeginStep(optim.Optimizer optimizer, TrainingPosition position)

@@ -89,7 +89,7 @@ internal sealed class TrainerState
     /// </summary>
     public SharedWork? SharedWork { get; set; }
 
-    public Schedules Schedules { get; } = new(null, null);
+    public Schedules Schedules { get; } = new();
 
     /// <summary>The length of the only fit of a <c>skein train</c> job; null for a program's trainer.</summary>
     public FitBudget? Budget { get; set; }

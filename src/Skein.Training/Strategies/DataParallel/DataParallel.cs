@@ -182,7 +182,7 @@ public sealed partial class DataParallel : GroupStrategy, IDeclaresTraits
     }
 
     /// <summary>All-reduces the remaining buckets, assigns the averaged gradients, and returns the averaged loss.</summary>
-    private StepOutcome AllReduceGradients(TrainingStep? step, StepOutcome local)
+    private StepOutcome AllReduceGradients(TrainingStep step, StepOutcome local)
     {
         if (WorldSize == 1) return local;
         try
