@@ -55,7 +55,7 @@ public sealed class SignalTests : IDisposable
             await NewTaskTests.JsonAsync("train", data, "--target", "y", "--test-data", test, "--epochs", "25", "--run-dir", Run);
 
         Assert.InRange(result.GetProperty("test_metrics").GetProperty("rmse").GetDouble(), 0, 2.5);
-        Assert.Contains(new PreparedTable(Table.Open(data), new("y")).Warnings, warning => warning.Contains($"such as {extreme},"));
+        Assert.Contains(new PreparedTable(Table.Open(data), new("y")).Warnings, warning => warning.Contains($"({extreme} in "));
     }
 
     [Theory]
