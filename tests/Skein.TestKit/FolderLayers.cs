@@ -6,7 +6,7 @@ namespace Skein.TestKit;
 
 /// <summary>
 /// Checks that a project's top-level folders form layers. References come from the compiled assembly's signatures and method bodies; the
-/// sources only say which folder declares each type. <c>Compatibility/</c> and obsolete methods are exempt.
+/// sources only say which folder declares each type. <c>Migrations/</c> is exempt.
 /// </summary>
 public static partial class FolderLayers
 {
@@ -55,7 +55,7 @@ public static partial class FolderLayers
         foreach (string file in Directory.GetFiles(project, "*.cs", SearchOption.AllDirectories).Order(StringComparer.Ordinal))
         {
             string folder = Path.GetRelativePath(project, file).Split(Path.DirectorySeparatorChar) is [var first, _, ..] ? first : ".";
-            if (folder is "Compatibility" or "Migrations" or "buildTransitive" or "obj" or "bin") continue;
+            if (folder is "Migrations" or "buildTransitive" or "obj" or "bin") continue;
             string source = File.ReadAllText(file), space = Namespace().Match(source).Groups[1].Value;
             foreach (Match type in Declaration().Matches(source))
             {
@@ -78,7 +78,7 @@ public static partial class FolderLayers
     [
         type.BaseType, .. type.GetInterfaces(), .. type.GetFields(Declared).Select(static field => field.FieldType),
         .. type.GetMethods(Declared).Select(static method => method.ReturnType),
-        .. type.GetMembers(Declared).OfType<MethodBase>().Where(static method => !method.IsDefined(typeof(ObsoleteAttribute)))
+        .. type.GetMembers(Declared).OfType<MethodBase>()
             .SelectMany(static method => method.GetParameters().Select(static parameter => parameter.ParameterType).Concat(InBody(method))),
     ];
 

@@ -1,4 +1,3 @@
-using Skein.Training.Checkpointing;
 using Skein.Training.Migrations;
 using static TorchSharp.torch;
 
@@ -18,16 +17,6 @@ public sealed partial class ShardedDataParallel
         ArgumentException.ThrowIfNullOrEmpty(directory);
         ArgumentNullException.ThrowIfNull(optimizer);
         if (model is null) throw new InvalidOperationException("no model is attached; call Attach first");
-        var files = new ShardedFiles(new FolderStorage(directory));
-        if (files.TryReadShards(Group, units, optimizer))
-        {
-            OnRestored(model, new HashSet<string>());
-            return;
-        }
-
-        IReadOnlyList<StateTensor> parts = files.ReadByName(model);
-        var state = new TrainingState([parts]);
-        LearnedState.Restore(state, LearnedState.ListParts(this, model, optimizer, state), this, model);
-        foreach (StateTensor part in parts) part.Value.Dispose();
+        ShardedFiles.Load(directory, this, Group, units, model, optimizer);
     }
 }

@@ -56,8 +56,26 @@ internal sealed class ShardedFiles
     /// <summary>Tells whether a file is a rank's part.</summary>
     public static bool IsPart(string file) => file.Split('-') is ["part", _, "of", var end] && Path.GetExtension(end) == ".bin";
 
+    /// <summary>Loads a folder into a sharded model and its optimizer. Collective.</summary>
+    public static void Load(
+        string directory, Strategy strategy, ProcessGroup group, IReadOnlyList<ShardedUnit> units, nn.Module model,
+        optim.Optimizer optimizer)
+    {
+        var saved = new ShardedFiles(new FolderStorage(directory));
+        if (saved.TryReadShards(group, units, optimizer))
+        {
+            strategy.OnRestored(model, new HashSet<string>());
+            return;
+        }
+
+        IReadOnlyList<StateTensor> parts = saved.ReadByName(model);
+        var state = new TrainingState([parts]);
+        LearnedState.Restore(state, LearnedState.ListParts(strategy, model, optimizer, state), strategy, model);
+        foreach (StateTensor part in parts) part.Value.Dispose();
+    }
+
     /// <summary>Reads this rank's part, with the optimizer's settings, if the shards were saved as they are laid out now.</summary>
-    public bool TryReadShards(ProcessGroup group, IReadOnlyList<ShardedUnit> units, optim.Optimizer optimizer)
+    private bool TryReadShards(ProcessGroup group, IReadOnlyList<ShardedUnit> units, optim.Optimizer optimizer)
     {
         if (JsonSerializer.Serialize(index) != JsonSerializer.Serialize(Describe(group, units))) return false;
         using var noGradient = no_grad();
