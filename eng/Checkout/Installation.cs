@@ -28,7 +28,7 @@ internal sealed class Installation(UserFolders user, string work)
         """;
 
     private static readonly TimeSpan ProgressInterval = TimeSpan.FromSeconds(3);
-    private static readonly string[] Net8Projects = ["Skein.Core", "Skein.Federated.Devices", "Skein.Edge"];
+    private static readonly string[] Net8Projects = ["Skein.Core", "Skein.Preprocessing", "Skein.Federated.Devices", "Skein.Edge"];
 
     private readonly Stopwatch clock = Stopwatch.StartNew();
 

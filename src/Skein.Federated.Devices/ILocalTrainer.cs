@@ -1,3 +1,5 @@
+using Skein.Federated.Privacy;
+
 using System.ComponentModel;
 using Skein.Training;
 
@@ -59,7 +61,7 @@ public enum OptimizerSupport
 /// <param name="ExpectedBatch">The divisor of each DP-SGD step's noisy sum.</param>
 [EditorBrowsable(EditorBrowsableState.Never)]
 public sealed record LocalRound(
-    int Round, int Client, long Seed, float[] Parameters, LocalTraining Plan, GradientTerm? Term, Privacy.RoundPrivacy? PrivateSteps,
+    int Round, int Client, long Seed, float[] Parameters, LocalTraining Plan, GradientTerm? Term, RoundPrivacy? PrivateSteps,
     double ExpectedBatch)
 {
     /// <summary>Whether the round has any kind of differential privacy.</summary>

@@ -1,3 +1,4 @@
+using System.Text.Json.Serialization;
 using Skein.Training;
 
 namespace Skein.Federated.Server;
@@ -11,6 +12,7 @@ public sealed record RoundRecord(FederatedRound Round, EvaluationReport? Evaluat
     public string Model { get; init; } = "";
 
     /// <summary>The clients' evaluation of the round's starting model on their own test data; null if none reported one.</summary>
+    [JsonInclude]
     public ClientEvaluation? ClientsBefore { get; init; }
 
     /// <summary>The number of selected clients that delivered no usable update in time.</summary>

@@ -14,7 +14,7 @@ public sealed class LayerTests
         "Adapters",
         "State Telemetry",
         "Optimizers Compression",
-        "Replicas+Backends",
+        "Replication+Backends",
         "Data",
         "Strategies",
         "Callbacks Checkpointing Planning",

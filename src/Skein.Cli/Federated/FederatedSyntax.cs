@@ -16,7 +16,7 @@ internal static class FederatedSyntax
         $"Aggregation algorithm: {FederatedJob.StrategyNames} [default: fedavg; fedavgm to segment; fedadam or fednorm for fleets]");
 
     /// <summary>Returns the flags of every option that simulations or coordinators accept. They count rounds, not epochs.</summary>
-    public static IEnumerable<Option> Flags(Strategies accepting)
+    public static IEnumerable<Option> Flags(StrategySet accepting)
     {
         IEnumerable<Option> flags = JobOption.Flags
             .Where(option => option.IsFor(accepting) && option.Name is not ("--workload" or "--strategy" or "--epochs"))

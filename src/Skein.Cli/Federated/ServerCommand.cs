@@ -58,7 +58,7 @@ internal static class ServerCommand
     public static Command Create() => NewCommand.Of(
         "server", "Run the coordinator that trains a model on remote devices",
         [
-            .. FederatedSyntax.Flags(Strategies.Coordinator), Weights, MinimumClients, Clients, RoundTime, ChangeBudget, State, Updates,
+            .. FederatedSyntax.Flags(StrategySet.Coordinator), Weights, MinimumClients, Clients, RoundTime, ChangeBudget, State, Updates,
             CheckpointPlace.Endpoint, Listen, Certificate, CertificateKey, NewRun, SiloPort, SiloAddress,
             RoundInterval, PublishEvery, AlwaysPublish, ServeFor,
         ],

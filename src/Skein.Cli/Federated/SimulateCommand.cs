@@ -13,7 +13,7 @@ internal static class SimulateCommand
     };
 
     public static Command Create() => NewCommand.Of(
-        "simulate", "Simulate federated training in one process", [Data, .. FederatedSyntax.Flags(Strategies.Simulation)],
+        "simulate", "Simulate federated training in one process", [Data, .. FederatedSyntax.Flags(StrategySet.Simulation)],
         static (parsed, cancellationToken) => TrainCommand.RunAsync(Read(parsed), parsed, cancellationToken));
 
     internal static JobSpec Read(ParseResult parsed)

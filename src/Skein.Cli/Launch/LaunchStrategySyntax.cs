@@ -55,7 +55,7 @@ internal static class LaunchStrategySyntax
 
     private static string? FindObstacleToLossScaling(JobSpec spec, StrategyKind kind)
     {
-        if (kind.Flag is Strategies.LocalSgd or Strategies.Auto) return $"{Strategy.Name} {kind.Name}";
+        if (kind.Flag is StrategySet.LocalSgd or StrategySet.Auto) return $"{Strategy.Name} {kind.Name}";
         return CompressionSettings.Read(spec) is null ? null : Compression;
     }
 
@@ -80,16 +80,16 @@ internal static class LaunchStrategySyntax
     {
         bool isKnown = StrategyTable.IsFederated(name) || StrategyTable.All.Any(strategy => strategy.Name == name);
         StrategyKind kind = StrategyTable.Find(isKnown ? name : Usage.OneOf(Strategy.Name, name, Served));
-        if (kind.Flag == Strategies.Single && ranks > 1)
+        if (kind.Flag == StrategySet.Single && ranks > 1)
         {
             throw new UsageException($"--strategy is {name}, but there are {ranks} ranks: use ddp or sharded, or -n 1");
         }
 
-        if (kind.Flag is Strategies.Single or Strategies.Ddp or Strategies.Sharded or Strategies.LocalSgd or Strategies.Auto) return kind;
+        if (kind.Flag is StrategySet.Single or StrategySet.Ddp or StrategySet.Sharded or StrategySet.LocalSgd or StrategySet.Auto) return kind;
         string remedy = kind.Flag switch
         {
-            Strategies.Simulation => "run it at each site with skein federated client ... -- PROGRAM",
-            Strategies.Gossip or Strategies.ParameterServer => "on a slow network, use local-sgd or auto",
+            StrategySet.Simulation => "run it at each site with skein federated client ... -- PROGRAM",
+            StrategySet.Gossip or StrategySet.ParameterServer => "on a slow network, use local-sgd or auto",
             _ => "for a large model, use sharded",
         };
         throw new UsageException(
@@ -120,9 +120,9 @@ internal static class LaunchStrategySyntax
 
         return new LaunchedStrategy
         {
-            Zero = kind.Flag == Strategies.Sharded ? (ZeroStage?)spec.Zero ?? ZeroStage.Parameters : null,
-            LocalSgd = kind.Flag == Strategies.LocalSgd ? LocalSgdRecipe.ChooseForProgram(spec, ranks) with { Compression = null } : null,
-            IsAuto = kind.Flag == Strategies.Auto,
+            Zero = kind.Flag == StrategySet.Sharded ? (ZeroStage?)spec.Zero ?? ZeroStage.Parameters : null,
+            LocalSgd = kind.Flag == StrategySet.LocalSgd ? LocalSgdRecipe.ChooseForProgram(spec, ranks) with { Compression = null } : null,
+            IsAuto = kind.Flag == StrategySet.Auto,
             OffloadOptimizer = spec.OffloadOptimizer,
             BucketBytes = (int?)(spec.BucketMib * (1 << 20)),
             Compression = compression is null ? null : spec.Compression,

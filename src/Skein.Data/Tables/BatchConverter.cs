@@ -294,7 +294,7 @@ internal sealed class BatchConverter(
     }
 
     private ColumnUnit? FindMemberUnit(int at, ReadOnlySpan<char> text) =>
-        options.ReadsMembers && specs[at].Kind == ColumnKind.Number && Quantity.TrySplit(text, out _)
+        options.ReadsMembers && specs[at].Kind == ColumnKind.Number && UnitValue.TrySplit(text, out _)
             ? firstValues.FindUnit(indices[at])
             : null;
 
@@ -304,7 +304,7 @@ internal sealed class BatchConverter(
         if (FindMemberUnit(at, text) is not { } unit) return false;
         if (!isNoted[at]) notify(firstValues.DescribeUnit(indices[at]));
         isNoted[at] = true;
-        bool isGuessed = unit.DecimalMark is null && Quantity.TrySplit(text, out Quantity quantity) && quantity.FitsBothMarks;
+        bool isGuessed = unit.DecimalMark is null && UnitValue.TrySplit(text, out UnitValue quantity) && quantity.FitsBothMarks;
         if (isGuessed) notify(LateMarks.NoteGuess(specs[at].Name));
         value = unit.Read(text);
         return !double.IsNaN(value);

@@ -23,14 +23,14 @@ public sealed class ClientPrivacy : DifferentialPrivacy
 
     /// <summary>Creates client-level differential privacy for a new run, with no ε spent yet.</summary>
     /// <param name="noiseMultiplier">
-    /// The noise's standard deviation divided by the clipping norm, from 0.05. <see cref="PrivacyAccountant.NoiseFor"/> finds it for a
-    /// budget; double its result for <see cref="IsLocal"/>.
+    /// The noise's standard deviation divided by the clipping norm, from 0.05. For the same ε, <see cref="IsLocal"/> needs twice as
+    /// much.
     /// </param>
     /// <param name="delta">The δ of the guarantee: well below one over the number of clients.</param>
-    /// <param name="random">
-    /// The source of sampling and noise; null for the system's cryptographic generator. Anyone who can repeat it can subtract the noise.
-    /// </param>
-    public ClientPrivacy(double noiseMultiplier, double delta, RandomBytes? random = null)
+    public ClientPrivacy(double noiseMultiplier, double delta) : this(noiseMultiplier, delta, random: null) { }
+
+    /// <summary>Draws the sampling and the noise from another generator. Anyone who can repeat it can subtract the noise.</summary>
+    internal ClientPrivacy(double noiseMultiplier, double delta, RandomBytes? random)
         : base(noiseMultiplier, delta, random) => noise = new GaussianNoise(random);
 
     /// <summary>An adaptive clipping norm that replaces <see cref="DifferentialPrivacy.Clip"/>. Default null.</summary>

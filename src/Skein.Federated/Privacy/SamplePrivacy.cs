@@ -20,10 +20,10 @@ public sealed class SamplePrivacy : DifferentialPrivacy
     /// <summary>Creates sample-level differential privacy (DP-SGD) for a new run, with no ε spent yet.</summary>
     /// <param name="noiseMultiplier">The noise's standard deviation divided by the clipping norm, from 0.05.</param>
     /// <param name="delta">The δ of the guarantee: well below one over the number of samples.</param>
-    /// <param name="random">
-    /// The source of sampling and noise; null for the system's cryptographic generator. Anyone who can repeat it can subtract the noise.
-    /// </param>
-    public SamplePrivacy(double noiseMultiplier, double delta, RandomBytes? random = null)
+    public SamplePrivacy(double noiseMultiplier, double delta) : this(noiseMultiplier, delta, random: null) { }
+
+    /// <summary>Draws the sampling and the noise from another generator. Anyone who can repeat it can subtract the noise.</summary>
+    internal SamplePrivacy(double noiseMultiplier, double delta, RandomBytes? random)
         : base(noiseMultiplier, delta, random) { }
 
     /// <summary>

@@ -212,7 +212,7 @@ public sealed partial class FederatedSimulation : IDisposable
 
     /// <summary>Trains the clients on the worker threads, and passes each weighted update to <paramref name="receive"/>.</summary>
     private async Task<ClientReport[]> TrainClientsAsync(
-        int round, IReadOnlyList<Arrival> arrivals, Action<ClientUpdate> receive, CancellationToken cancellationToken)
+        int round, IReadOnlyList<Upload> arrivals, Action<ClientUpdate> receive, CancellationToken cancellationToken)
     {
         ClientReport[] reports = [.. arrivals.Select(static arrival => new ClientReport(arrival.Client))];
         await Threads.RunAsync(arrivals.Count, RunClient, cancellationToken).ConfigureAwait(false);
@@ -220,7 +220,7 @@ public sealed partial class FederatedSimulation : IDisposable
 
         void RunClient(ClientModel model, int index)
         {
-            Arrival arrival = arrivals[index];
+            Upload arrival = arrivals[index];
             // Reports progress. A step's fraction of one local training becomes a fraction of the round, in which a client may train twice.
             model.Advanced = fraction => StepCompleted?.Invoke(round, fraction / arrivals.Count / (personal?.Trainings ?? 1));
             ClientUpdate update = TrainClient(model, round, arrival, reports[index], cancellationToken);
@@ -231,7 +231,7 @@ public sealed partial class FederatedSimulation : IDisposable
 
     /// <summary>Runs one client's local training in a worker thread's model, and returns the client's update.</summary>
     private ClientUpdate TrainClient(
-        ClientModel model, int round, Arrival arrival, ClientReport report, CancellationToken cancellationToken)
+        ClientModel model, int round, Upload arrival, ClientReport report, CancellationToken cancellationToken)
     {
         int client = arrival.Client;
         if (personal is null) return Train(arrival.Model, Strategy);

@@ -36,7 +36,7 @@ internal sealed class VirtualTimeline(
 
         int[] selected = [.. drawn.Select(static entry => entry.Client)];
         int[] arrived = [.. finishers.Select(static entry => entry.Client).Order()];
-        Arrival[] arrivals = [.. arrived.Select(client => new Arrival(client, model, Staleness: 0))];
+        Upload[] arrivals = [.. arrived.Select(client => new Upload(client, model, Staleness: 0))];
         return new RoundSelection(selected, [.. selected.Except(arrived)], arrivals, now) { Late = responding.Length - arrived.Length };
     }
 
@@ -54,7 +54,7 @@ internal sealed class VirtualTimeline(
         (int Client, bool DropsOut)[] drawn = [.. Draw(round, perRound - training.Count + updates)];
         new SplitMix64(seed, long.MinValue + round).Shuffle<(int Client, bool DropsOut)>(drawn);
         var waiting = new Queue<(int Client, bool DropsOut)>(drawn);
-        var arrivals = new List<Arrival>();
+        var arrivals = new List<Upload>();
         var dropped = new List<int>();
         while (arrivals.Count < updates)
         {
@@ -70,7 +70,7 @@ internal sealed class VirtualTimeline(
             now = finished.End;
             busy.Remove(finished.Client);
             if (running.DropsOut) dropped.Add(finished.Client);
-            else arrivals.Add(new Arrival(finished.Client, running.Model, Staleness: round - running.Round));
+            else arrivals.Add(new Upload(finished.Client, running.Model, Staleness: round - running.Round));
         }
 
         IEnumerable<int> started = drawn[..^waiting.Count].Select(static entry => entry.Client).Order();
@@ -110,7 +110,7 @@ internal sealed class VirtualTimeline(
 /// <param name="Arrivals">The clients whose updates count, in ascending order.</param>
 /// <param name="Seconds">The virtual time at the end of the round.</param>
 internal sealed record RoundSelection(
-    IReadOnlyList<int> Selected, IReadOnlyList<int> Dropped, IReadOnlyList<Arrival> Arrivals, double Seconds)
+    IReadOnlyList<int> Selected, IReadOnlyList<int> Dropped, IReadOnlyList<Upload> Arrivals, double Seconds)
 {
     /// <summary>The number of dropped clients whose updates arrived too late.</summary>
     public int Late { get; init; }
@@ -120,4 +120,4 @@ internal sealed record RoundSelection(
 /// <param name="Client">The client's index.</param>
 /// <param name="Model">The global parameters from which the client started.</param>
 /// <param name="Staleness">The number of rounds since the client started.</param>
-internal readonly record struct Arrival(int Client, float[] Model, int Staleness);
+internal readonly record struct Upload(int Client, float[] Model, int Staleness);

@@ -65,7 +65,7 @@ internal static class BackendSettings
     public static void ReportUnused(JobSpec spec, StrategyKind strategy)
     {
         if (Read(spec) == CollectiveBackend.Host) return;
-        if (strategy.Flag == Strategies.Single)
+        if (strategy.Flag == StrategySet.Single)
         {
             NoticeLog.Raise(NoticeCode.UnusedOption, "--backend nccl has no effect with one worker");
             return;

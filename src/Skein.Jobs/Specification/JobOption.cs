@@ -120,7 +120,7 @@ public sealed class JobOption
 
     internal bool Affects(Effect effects) => (Declared.Effect & effects) != 0;
 
-    internal bool IsFor(Strategies strategy) => Declared.For.HasFlag(strategy);
+    internal bool IsFor(StrategySet strategy) => Declared.For.HasFlag(strategy);
 
     /// <summary>Returns a single value as on the command line; null if it is not set.</summary>
     internal string? TextIn(JobSpec spec) => ValueIn(spec) switch

@@ -55,7 +55,7 @@ internal sealed class JobOptionAttribute(HelpGroup group, Effect effect, string 
     public string? Needs { get; set; }
 
     /// <summary>The strategies that accept the option. Default: those of its <see cref="Group"/>.</summary>
-    public Strategies For { get; set; } = SectionAttribute.Of(group).Accepting;
+    public StrategySet For { get; set; } = SectionAttribute.Of(group).Accepting;
 
     /// <summary>Whether the hosts of a job may differ in the value. By default, they may not.</summary>
     public Locality Locality { get; set; }

@@ -18,7 +18,7 @@ public sealed partial record JobSpec
     /// <summary>Dropout probability of the adapters' input: at least 0 and below 1.</summary>
     [JobOption(
         HelpGroup.Lora, Effect.Training, "--lora-dropout", "P", "Dropout probability of the adapters' input [default: 0]", AtLeast = 0,
-        Below = 1, Needs = "--lora RANK", For = Strategies.Workers)]
+        Below = 1, Needs = "--lora RANK", For = StrategySet.Workers)]
     public double? LoraDropout { get; init; }
 
     /// <summary>Comma-separated patterns of the linear layers to adapt.</summary>

@@ -4,21 +4,21 @@ namespace Skein.Jobs;
 public sealed partial record JobSpec
 {
     /// <summary>Column to predict.</summary>
-    [JobOption(HelpGroup.Data, Effect.Rows, "--target", "COLUMN", "Column to predict; required for a table", For = Strategies.Train)]
+    [JobOption(HelpGroup.Data, Effect.Rows, "--target", "COLUMN", "Column to predict; required for a table", For = StrategySet.Train)]
     public string? Target { get; init; }
 
     /// <summary>The task: classification, regression, anomaly, forecast, recommend, detection, segmentation or language-model.</summary>
     [JobOption(
         HelpGroup.Data, Effect.Rows, "--task", "TASK",
         "What to learn: classification, regression, anomaly, forecast, recommend, detection, segmentation or language-model "
-        + "[default: inferred from the target]", For = Strategies.Train,
+        + "[default: inferred from the target]", For = StrategySet.Train,
         FederatedHelp = "What to learn: classification, regression, detection, segmentation or anomaly [default: from the target]")]
     public string? Task { get; init; }
 
     /// <summary>Separate data for the final metrics.</summary>
     [JobOption(
         HelpGroup.Data, Effect.Rows, "--test-data", "DATA", "Separate data for the final metrics [default: held-out rows]",
-        For = Strategies.Train, IsPath = true,
+        For = StrategySet.Train, IsPath = true,
         FederatedHelp = "Separate data for the test metrics; required with differential privacy [default: held-out rows]")]
     public string? TestData { get; init; }
 
@@ -27,7 +27,7 @@ public sealed partial record JobSpec
         HelpGroup.Data, Effect.Rows, "--validation-split", "F",
         "Share of the data to hold out for early stopping and, without --test-data, for the final metrics [default: 0.2; 0.1 with "
         + "--test-data]",
-        Above = 0, Below = 1, For = Strategies.Train,
+        Above = 0, Below = 1, For = StrategySet.Train,
         FederatedHelp = "Share of DATA to hold out for the final metrics, or with --test-data for validation [default: 0.2; 0.1 with "
         + "--test-data]")]
     public double? ValidationSplit { get; init; }
@@ -40,26 +40,26 @@ public sealed partial record JobSpec
     [JobOption(
         HelpGroup.Data, Effect.Rows, "--group-column", "COLUMN",
         "Keep each group, such as a customer, on one side of the split; repeatable. For images: subfolder", JoinsValues = true,
-        For = Strategies.All)]
+        For = StrategySet.All)]
     public string? GroupColumn { get; init; }
 
     /// <summary>Column of dates or numbers by which the latest rows are held out. A forecast also takes <c>year,month</c>.</summary>
     [JobOption(
         HelpGroup.Data, Effect.Rows, "--time-column", "COLUMN",
-        "Hold out the latest rows by this date or number; a forecast also takes YEAR,MONTH", For = Strategies.All)]
+        "Hold out the latest rows by this date or number; a forecast also takes YEAR,MONTH", For = StrategySet.All)]
     public string? TimeColumn { get; init; }
 
     /// <summary>Number of folds, from 2 to 100, to cross-validate before training on all rows.</summary>
     [JobOption(
         HelpGroup.Data, Effect.Rows | Effect.Training, "--folds", "K",
         "Cross-validate with K folds, by group or time where given, and then train on all rows; not with --validation-split",
-        AtLeast = 2, AtMost = 100, For = Strategies.Single | Strategies.Grouped)]
+        AtLeast = 2, AtMost = 100, For = StrategySet.Single | StrategySet.Grouped)]
     public int? Folds { get; init; }
 
     /// <summary>Whether the saved model of a table is trained on all rows, after held-out rows have given the score.</summary>
     [JobOption(
         HelpGroup.Data, Effect.Rows | Effect.Training, "--refit", "After scoring on held-out rows, train the saved model on all rows",
-        For = Strategies.Single | Strategies.Grouped | Strategies.Federated)]
+        For = StrategySet.Single | StrategySet.Grouped | StrategySet.Federated)]
     public bool Refit { get; init; }
 
     /// <summary>Column with each row's weight in training and in the metrics: 0 or more. The model does not see it.</summary>
@@ -67,38 +67,38 @@ public sealed partial record JobSpec
         HelpGroup.Data, Effect.Rows | Effect.Training, "--weight-column", "COLUMN",
         "Weight the rows of a table by this column, in training and in the metrics. Skein does not weight classes by itself: for class "
         + "weights, add a column with the weight of each row's class. Trees with two classes also take --tree-option scale_pos_weight=W",
-        For = Strategies.Workers)]
+        For = StrategySet.Workers)]
     public string? WeightColumn { get; init; }
 
     /// <summary>The entry of <see cref="TrainSummary.TestMetrics"/> that early stopping, blending and the threshold optimize.</summary>
     [JobOption(
         HelpGroup.Data, Effect.Training, "--metric", "NAME",
         "Metric of a table that early stopping, blending and the threshold optimize, such as auc, f1 or mae [default: the loss]",
-        For = Strategies.Workers)]
+        For = StrategySet.Workers)]
     public string? Metric { get; init; }
 
     /// <summary>Columns to leave out. An entry may list several, separated by commas.</summary>
-    [JobOption(HelpGroup.Data, Effect.Rows, "--ignore", "A,B", "Columns to leave out", For = Strategies.Train)]
+    [JobOption(HelpGroup.Data, Effect.Rows, "--ignore", "A,B", "Columns to leave out", For = StrategySet.Train)]
     public IReadOnlyList<string>? Ignore { get; init; }
 
     /// <summary>Column types that replace the inferred ones, each as <c>NAME:TYPE</c>.</summary>
     [JobOption(
         HelpGroup.Data, Effect.Rows, "--column", "NAME:TYPE",
         "Set a column's type: number, boolean, category, text, datetime, sequence, vector or identifier; repeatable",
-        For = Strategies.Train)]
+        For = StrategySet.Train)]
     public IReadOnlyList<string>? Columns { get; init; }
 
     /// <summary>Skip and count rows that cannot be read or have no target, instead of refusing the data.</summary>
     [JobOption(
         HelpGroup.Data, Effect.Rows, "--skip-bad-rows",
-        "Skip and count rows that cannot be read or have no target, instead of refusing the data", For = Strategies.Train,
+        "Skip and count rows that cannot be read or have no target, instead of refusing the data", For = StrategySet.Train,
         Locality = Locality.Files)]
     public bool SkipBadRows { get; init; }
 
     /// <summary>A run, model folder or checkpoint to start from. It supplies the weights, task, target, model and preprocessing.</summary>
     [JobOption(
         HelpGroup.Data, Effect.Model, "--init-from", "MODEL", "Start from a trained model, with its task, target and preprocessing",
-        IsPath = true, For = Strategies.Workers | Strategies.Simulation | Strategies.Coordinator,
+        IsPath = true, For = StrategySet.Workers | StrategySet.Simulation | StrategySet.Coordinator,
         FederatedHelp = "The model that --rounds 0 scores, or that a server's training starts from")]
     public string? InitFrom { get; init; }
 
@@ -106,26 +106,26 @@ public sealed partial record JobSpec
     [JobOption(
         HelpGroup.Data, Effect.Rows, "--positive", "LABEL",
         "Positive class of a binary target, to which F1 and the threshold refer [default: 1, true or yes, or else the rarer label]",
-        For = Strategies.All, FederatedHelp = "Positive class of a binary target [default: the schema's]")]
+        For = StrategySet.All, FederatedHelp = "Positive class of a binary target [default: the schema's]")]
     public string? Positive { get; init; }
 
     /// <summary>Probability from which the model predicts the positive class of two: above 0 and below 1.</summary>
     [JobOption(
         HelpGroup.Data, Effect.Model, "--threshold", "P",
         "Lowest probability at which a binary classifier predicts the positive class [default: 0.5; for a rare class, the threshold with "
-        + "the best F1]", Above = 0, Below = 1, For = Strategies.All, IsAdjustable = true)]
+        + "the best F1]", Above = 0, Below = 1, For = StrategySet.All, IsAdjustable = true)]
     public float? Threshold { get; init; }
 
     /// <summary>Lets a regression or a forecast predict below 0, although no training target was negative.</summary>
     [JobOption(
         HelpGroup.Data, Effect.Model, "--allow-negative",
-        "Let a regression or a forecast predict below 0, although no training target was negative", For = Strategies.All)]
+        "Let a regression or a forecast predict below 0, although no training target was negative", For = StrategySet.All)]
     public bool AllowNegative { get; init; }
 
     /// <summary>The version of the rules that a resumed run began with; null for today's.</summary>
     [JobOption(
         HelpGroup.Data, Effect.Rows, Jobs.DataRules.Option, "N", "How the run has split and preprocessed its data; a new run ignores it",
-        AtLeast = 1, AtMost = Skein.Data.DataRuleSet.LatestVersion, For = Strategies.Train, IsKeptByRun = true)]
+        AtLeast = 1, AtMost = Skein.Data.DataRuleSet.LatestVersion, For = StrategySet.Train, IsKeptByRun = true)]
     internal int? DataRules { get; init; }
 
     /// <summary>
@@ -134,7 +134,7 @@ public sealed partial record JobSpec
     /// </summary>
     [JobOption(
         HelpGroup.Data, Effect.Rows, "--local-data", "Each host has different files under the data's path: train on all of them",
-        For = Strategies.Workers)]
+        For = StrategySet.Workers)]
     public bool LocalData { get; init; }
 
     /// <summary>Longer side, in pixels, that images are resized to.</summary>
@@ -142,7 +142,7 @@ public sealed partial record JobSpec
         HelpGroup.Data, Effect.Rows | Effect.Model, "--image-size", "PIXELS",
         "Longer side that images are resized to [default: their median size, at most 96, or 64 to 224 for pretrained weights; with boxes "
         + "or masks, it follows the size of the objects]",
-        For = Strategies.Train)]
+        For = StrategySet.Train)]
     public int? ImageSize { get; init; }
 
     /// <summary>Values that become black and white, such as <c>-160:240</c>, or each scan's percentiles, such as <c>1%:99%</c>.</summary>
@@ -150,20 +150,20 @@ public sealed partial record JobSpec
         HelpGroup.Data, Effect.Rows | Effect.Model, "--pixel-range", "LOW:HIGH",
         "Pixel values that become black and white, such as -160:240, or each scan's percentiles, such as 1%:99% [default: chosen for "
         + "scans]",
-        For = Strategies.Train)]
+        For = StrategySet.Train)]
     public string? PixelRange { get; init; }
 
     /// <summary>Column of a table that has the paths of images, relative to the table. <see cref="Target"/> has their labels.</summary>
     [JobOption(
         HelpGroup.Data, Effect.Rows, "--image-column", "COLUMN",
-        "Column with the paths of the images to train on [default: the only column besides the target]", For = Strategies.Train)]
+        "Column with the paths of the images to train on [default: the only column besides the target]", For = StrategySet.Train)]
     public string? ImageColumn { get; init; }
 
     /// <summary>Random changes to training images: shift, flip or none.</summary>
     [JobOption(
         HelpGroup.Data, Effect.Training, "--augment", "KIND",
         "Random changes to training images: shift, flip (shift and mirror) or none [default: shift]", Choices = ["shift", "flip", "none"],
-        Noun = "augmentation", For = Strategies.All)]
+        Noun = "augmentation", For = StrategySet.All)]
     public string? Augment { get; init; }
 
     /// <summary>Field separator of CSV files: one character, or <c>tab</c>.</summary>

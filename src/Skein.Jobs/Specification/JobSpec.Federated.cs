@@ -6,7 +6,7 @@ public sealed partial record JobSpec
     /// <summary>The number of simulated clients, 1 or more.</summary>
     [JobOption(
         HelpGroup.Federated, Effect.Training, "--clients", "N", "Number of clients [default: 10]", AtLeast = 1,
-        For = Strategies.Simulation)]
+        For = StrategySet.Simulation)]
     public int? Clients { get; init; }
 
     /// <summary>The fraction of the clients that each round samples, in (0, 1].</summary>
@@ -32,14 +32,14 @@ public sealed partial record JobSpec
     [JobOption(
         HelpGroup.Federated, Effect.Training, "--dropout", "P",
         "Probability that a sampled client drops out without sending an update [default: 0]", AtLeast = 0, AtMost = 1,
-        For = Strategies.Simulation)]
+        For = StrategySet.Simulation)]
     public double? Dropout { get; init; }
 
     /// <summary>The sampling of clients: <c>uniform</c>, <c>capability</c> (by speed) or <c>importance</c> (by size).</summary>
     [JobOption(
         HelpGroup.Federated, Effect.Training, "--selection", "RULE",
         "Client sampling: uniform, capability (favours faster clients) or importance (favours clients with more samples) [default: "
-        + "uniform]", Choices = ["uniform", "capability", "importance"], For = Strategies.Simulation)]
+        + "uniform]", Choices = ["uniform", "capability", "importance"], For = StrategySet.Simulation)]
     public string? Selection { get; init; }
 
     /// <summary>How many times more clients to invite than a round needs, 1 or more.</summary>
@@ -52,21 +52,21 @@ public sealed partial record JobSpec
     [JobOption(
         HelpGroup.Federated, Effect.Training, "--speeds", "TIMES",
         "Ratio of the slowest client's simulated training time to the fastest client's [default: 1]", AtLeast = 1, AtMost = 1e6,
-        For = Strategies.Simulation)]
+        For = StrategySet.Simulation)]
     public double? Speeds { get; init; }
 
     /// <summary>The probability that the least available client is reachable in a round, in (0, 1].</summary>
     [JobOption(
         HelpGroup.Federated, Effect.Training, "--availability", "P",
         "Probability that the least available client is reachable in a round; other clients range from P to 1 [default: 1]", Above = 0,
-        AtMost = 1, For = Strategies.Simulation)]
+        AtMost = 1, For = StrategySet.Simulation)]
     public double? Availability { get; init; }
 
     /// <summary>The fraction of its steps that the least active client completes, in (0, 1].</summary>
     [JobOption(
         HelpGroup.Federated, Effect.Training, "--local-work", "SHARE",
         "Fraction of its local steps that the least active client completes; other clients range from SHARE to 1 [default: 1]", Above = 0,
-        AtMost = 1, For = Strategies.Simulation)]
+        AtMost = 1, For = StrategySet.Simulation)]
     public double? LocalWork { get; init; }
 
     /// <summary>The compression of the model sent to clients: <c>fp16</c>, <c>bf16</c>, <c>int8</c> or <c>qsgd:BITS</c>.</summary>
@@ -78,7 +78,7 @@ public sealed partial record JobSpec
     /// <summary>Also train each of at most 100 clients alone, and one model on the pooled data, and compare accuracies.</summary>
     [JobOption(
         HelpGroup.Federated, Effect.Observation, "--compare",
-        "Also train local-only and centralized baselines, and compare the metrics for each client", For = Strategies.Simulation)]
+        "Also train local-only and centralized baselines, and compare the metrics for each client", For = StrategySet.Simulation)]
     public bool Compare { get; init; }
 
     /// <summary>The path of the schema of the partners' own tables or images.</summary>

@@ -6,14 +6,14 @@ public sealed partial record JobSpec
     /// <summary>Data to train on (a file, a folder or a glob), or the name of a workload.</summary>
     [JobOption(
         HelpGroup.Common, Effect.Rows, "--workload", "WORKLOAD", "Data to train on, or the name of a workload [default: digits]",
-        For = Strategies.All)]
+        For = StrategySet.All)]
     public string? Workload { get; init; }
 
     /// <summary>Number of worker processes on this machine.</summary>
     [JobOption(
         HelpGroup.Common, Effect.Placement, "--workers", "N",
         "Number of worker processes on this machine, or auto for one per GPU or NUMA node [default: 1]", AtLeast = 1,
-        For = Strategies.Train,
+        For = StrategySet.Train,
         FederatedHelp = "Number of clients trained in parallel; does not affect the result [default: the number of CPUs]",
         Locality = Locality.Host)]
     public int? Workers { get; init; }
@@ -33,7 +33,7 @@ public sealed partial record JobSpec
         "Distribution strategy: single, ddp, auto, sharded, pipeline, tensor, mesh, local-sgd, gossip, parameter-server or federated. "
         + "A pipeline needs a trainable layer for each worker, and cannot train linear, anomaly, detection or segmentation models. "
         + "Tensor parallelism needs a transformer or an mlp with hidden layers, whose widths divide evenly among the workers. "
-        + "Combine with --help to list only that strategy's options [default: single for one worker, otherwise ddp]", For = Strategies.All,
+        + "Combine with --help to list only that strategy's options [default: single for one worker, otherwise ddp]", For = StrategySet.All,
         Locality = Locality.FirstRank)]
     public string? Strategy { get; init; }
 
@@ -41,7 +41,7 @@ public sealed partial record JobSpec
     [JobOption(
         HelpGroup.Common, Effect.Limit, "--epochs", "E",
         "Number of passes over the training data; early stopping may end the run sooner [default: chosen for the model and the data]",
-        AtLeast = 1, For = Strategies.Train)]
+        AtLeast = 1, For = StrategySet.Train)]
     public int? Epochs { get; init; }
 
     /// <summary>Global batch size: samples per optimizer step across all workers.</summary>
@@ -49,7 +49,7 @@ public sealed partial record JobSpec
         HelpGroup.Common, Effect.Training, "--batch-size", "B",
         "Global batch size: samples per optimizer step across all workers. A smaller batch can lower the default learning rate. To save "
         + "memory, raise --gradient-accumulation instead [default: chosen for the model and the data]", AtLeast = 1,
-        For = Strategies.All, FederatedHelp = "Batch size of local training [default: 16; 32 for your own table or images]")]
+        For = StrategySet.All, FederatedHelp = "Batch size of local training [default: 16; 32 for your own table or images]")]
     public int? BatchSize { get; init; }
 
     /// <summary>Learning rate after warm-up.</summary>
@@ -57,7 +57,7 @@ public sealed partial record JobSpec
         HelpGroup.Common, Effect.Training, "--learning-rate", "LR",
         "Peak learning rate of a network, reached after the warm-up. For trees, use --tree-option learning_rate=R "
         + "[default: chosen for the model, and printed in the run's plan. If --optimizer names another kind than the model's: 0.001 for "
-        + "adam and adamw, 0.005 or three times adamw's rate for muon, and otherwise 0.01]", Above = 0, AtMost = 1e30, For = Strategies.All,
+        + "adam and adamw, 0.005 or three times adamw's rate for muon, and otherwise 0.01]", Above = 0, AtMost = 1e30, For = StrategySet.All,
         FederatedHelp = "Learning rate of local training, or of the server in the recipes whose clients send one gradient [default: set by "
         + "the model and the optimizer]")]
     public double? LearningRate { get; init; }
@@ -66,7 +66,7 @@ public sealed partial record JobSpec
     [JobOption(
         HelpGroup.Common, Effect.Training, "--optimizer", "O",
         "Optimizer: sgd, momentum, adam, adamw or muon [default: chosen for the model]",
-        Choices = ["sgd", "momentum", "adam", "adamw", "muon"], For = Strategies.All,
+        Choices = ["sgd", "momentum", "adam", "adamw", "muon"], For = StrategySet.All,
         FederatedHelp = "Optimizer of local training, restarted in each round: sgd, momentum, adam, adamw, or muon for an object detector "
         + "[default: sgd; adam for a table; adamw for BERT and images; muon for an object detector]")]
     public string? Optimizer { get; init; }
@@ -75,13 +75,13 @@ public sealed partial record JobSpec
     [JobOption(
         HelpGroup.Common, Effect.Model, "--model", "NAME|PATH",
         "Model: mlp, linear, trees or auto (a blend of them) for a table, one that the workload offers, a Hugging Face folder, its "
-        + "config.json for random weights, or torchvision's ResNet weights [default: depends on the data]", For = Strategies.All)]
+        + "config.json for random weights, or torchvision's ResNet weights [default: depends on the data]", For = StrategySet.All)]
     public string? Model { get; init; }
 
     /// <summary>Directory or bucket URL for results and logs.</summary>
     [JobOption(
         HelpGroup.Common, Effect.Placement, "--run-dir", "DIR", "Directory for results and logs [default: runs/<workload>-<time>]",
-        For = Strategies.All, IsPath = true, IsRecorded = false)]
+        For = StrategySet.All, IsPath = true, IsRecorded = false)]
     public string? RunDirectory { get; init; }
 
     /// <summary>Save a checkpoint every K steps.</summary>
@@ -109,13 +109,13 @@ public sealed partial record JobSpec
     [JobOption(
         HelpGroup.Training, Effect.Training, "--weight-decay", "W",
         "Weight decay: decoupled for adamw and muon, otherwise an L2 penalty [default: chosen for the model, or 0.01 if decoupled]",
-        AtLeast = 0, For = Strategies.All)]
+        AtLeast = 0, For = StrategySet.All)]
     public double? WeightDecay { get; init; }
 
     /// <summary>The norm, above 0, to which each step's gradient is clipped, as by PyTorch's <c>clip_grad_norm_</c>.</summary>
     [JobOption(
         HelpGroup.Training, Effect.Training, "--max-gradient-norm", "N",
-        "Clip each step's gradient to this norm [default: chosen for the model, or no clipping]", Above = 0, For = Strategies.All)]
+        "Clip each step's gradient to this norm [default: chosen for the model, or no clipping]", Above = 0, For = StrategySet.All)]
     public double? MaxGradientNorm { get; init; }
 
     /// <summary>Compute precision: fp32, bf16-mixed, fp16-mixed, or bf16 with fp32 master weights.</summary>
@@ -155,7 +155,7 @@ public sealed partial record JobSpec
     /// <summary>Random seed, 0 or greater.</summary>
     [JobOption(
         HelpGroup.Training, Effect.Rows | Effect.Training, "--seed", "N", "Random seed, 0 or greater [default: 0]", AtLeast = 0,
-        For = Strategies.All)]
+        For = StrategySet.All)]
     public long? Seed { get; init; }
 
     /// <summary>Evaluate test loss and accuracy every K steps.</summary>
@@ -343,20 +343,20 @@ public sealed partial record JobSpec
     [JobOption(
         HelpGroup.Monitoring, Effect.Observation, "--metrics-port", "P",
         "Serve Prometheus metrics at http://localhost:P/metrics; local rank N uses port P+N", AtLeast = 1, AtMost = 65_535,
-        For = Strategies.All, IsRecorded = false, Locality = Locality.Host)]
+        For = StrategySet.All, IsRecorded = false, Locality = Locality.Host)]
     public int? MetricsPort { get; init; }
 
     /// <summary>IP address of the Prometheus endpoint. Any but loopback needs a bearer token in <c>SKEIN_METRICS_TOKEN</c>.</summary>
     [JobOption(
         HelpGroup.Monitoring, Effect.Observation, "--metrics-listen", "ADDRESS",
         "IP address for --metrics-port, such as 0.0.0.0; any but loopback needs a bearer token in SKEIN_METRICS_TOKEN [default: 127.0.0.1]",
-        For = Strategies.All, IsRecorded = false, Locality = Locality.Host)]
+        For = StrategySet.All, IsRecorded = false, Locality = Locality.Host)]
     public string? MetricsListen { get; init; }
 
     /// <summary>Send metrics and traces to this OpenTelemetry collector, for example http://localhost:4317.</summary>
     [JobOption(
         HelpGroup.Monitoring, Effect.Observation, "--otlp", "URL",
-        "Send metrics and traces to this OpenTelemetry collector, for example http://localhost:4317", For = Strategies.All,
+        "Send metrics and traces to this OpenTelemetry collector, for example http://localhost:4317", For = StrategySet.All,
         IsRecorded = false, Locality = Locality.Host)]
     public string? Otlp { get; init; }
 

@@ -11,13 +11,13 @@ public sealed partial record JobSpec
     [JobOption(
         HelpGroup.Data, Effect.Rows | Effect.Model, "--window", "N",
         "Give each row statistics of the N rows up to it in its series (--group-column, --time-column) [default: none, or 30 for "
-        + "--task anomaly --model spikes]", AtLeast = 1, AtMost = Data.Series.SeriesWindow.MaxRows, For = Strategies.Workers)]
+        + "--task anomaly --model spikes]", AtLeast = 1, AtMost = Data.Series.SeriesWindow.MaxRows, For = StrategySet.Workers)]
     public int? Window { get; init; }
 
     /// <summary>Number of steps, from 1 to 10,000, that the task <c>forecast</c> predicts for each series. That task needs it.</summary>
     [JobOption(
         HelpGroup.Data, Effect.Rows | Effect.Model, "--horizon", "H", "Steps to forecast for each series; required for --task forecast",
-        AtLeast = 1, AtMost = Data.Series.ForecastPlan.LongestHorizon, For = Strategies.Workers)]
+        AtLeast = 1, AtMost = Data.Series.ForecastPlan.LongestHorizon, For = StrategySet.Workers)]
     public int? Horizon { get; init; }
 
     /// <summary>
@@ -26,7 +26,7 @@ public sealed partial record JobSpec
     /// </summary>
     [JobOption(
         HelpGroup.Data, Effect.Rows, "--frequency", "PERIOD", "Combine a forecast's rows by hour, day, week or month; see --per-period",
-        Choices = ["hour", "day", "week", "month"], For = Strategies.Workers)]
+        Choices = ["hour", "day", "week", "month"], For = StrategySet.Workers)]
     public string? Frequency { get; init; }
 
     /// <summary>
@@ -36,7 +36,7 @@ public sealed partial record JobSpec
     [JobOption(
         HelpGroup.Data, Effect.Rows, "--per-period", "KIND",
         "How --frequency combines a period's rows: sum, mean, count or last [default: sum]", Choices = ["sum", "mean", "count", "last"],
-        Noun = "aggregate", For = Strategies.Workers)]
+        Noun = "aggregate", For = StrategySet.Workers)]
     public string? PerPeriod { get; init; }
 
     /// <summary>
@@ -45,6 +45,6 @@ public sealed partial record JobSpec
     /// </summary>
     [JobOption(
         HelpGroup.Data, Effect.Rows | Effect.Model, "--known-columns", "A,B",
-        "Columns that a forecast knows in advance [default: those filled for a horizon after the last target]", For = Strategies.Workers)]
+        "Columns that a forecast knows in advance [default: those filled for a horizon after the last target]", For = StrategySet.Workers)]
     public IReadOnlyList<string>? KnownColumns { get; init; }
 }

@@ -7,7 +7,7 @@ public sealed partial record JobSpec
     [JobOption(
         HelpGroup.Communication, Effect.Placement, "--transport", "T",
         "Transport between ranks: auto, tcp, shm (shared memory) or mpi [default: auto]", IsHint = true,
-        For = Strategies.Grouped | Strategies.ParameterServer)]
+        For = StrategySet.Grouped | StrategySet.ParameterServer)]
     public string? Transport { get; init; }
 
     /// <summary>How GPU tensors travel between workers: host (through host memory) or nccl (from GPU to GPU).</summary>
@@ -15,7 +15,7 @@ public sealed partial record JobSpec
         HelpGroup.Communication, Effect.Placement, "--backend", "B",
         "How GPU tensors travel between workers: host (through host memory) or nccl (from GPU to GPU) [default: host, or in skein "
         + "train and a DistributedLoop nccl where it works]",
-        Choices = ["host", "nccl"], Neutral = "host", For = Strategies.Single | Strategies.Ddp | Strategies.ModelParallel)]
+        Choices = ["host", "nccl"], Neutral = "host", For = StrategySet.Single | StrategySet.Ddp | StrategySet.ModelParallel)]
     public string? Backend { get; init; }
 
     /// <summary>All-reduce algorithm: auto, ring, halving-doubling, tree, hierarchical, direct or bruck.</summary>
@@ -28,7 +28,7 @@ public sealed partial record JobSpec
     [JobOption(
         HelpGroup.Communication, Effect.Placement, "--bucket-mib", "M",
         "Maximum gradient bucket size in MiB [default: 25, cut further for overlap]", AtLeast = 0.001, AtMost = 1024, IsHint = true,
-        For = Strategies.Ddp | Strategies.Pipeline | Strategies.Tensor | Strategies.Mesh, Locality = Locality.FirstRank)]
+        For = StrategySet.Ddp | StrategySet.Pipeline | StrategySet.Tensor | StrategySet.Mesh, Locality = Locality.FirstRank)]
     public double? BucketMib { get; init; }
 
     /// <summary>
@@ -40,7 +40,7 @@ public sealed partial record JobSpec
         HelpGroup.Communication, Effect.Layout, "--fit-workers", "auto|N",
         "Number of workers that train one model together; all workers still read and score a table [default: auto, which uses as many as "
         + "make the training faster]",
-        For = Strategies.Single | Strategies.Ddp, Neutral = "auto")]
+        For = StrategySet.Single | StrategySet.Ddp, Neutral = "auto")]
     public string? FitWorkers { get; init; }
 
     /// <summary>
@@ -56,14 +56,14 @@ public sealed partial record JobSpec
         "Give slow workers a smaller share of each batch; --balance false turns this off. Not with --deterministic. With parameter "
         + "servers, it requires --consistency async, and lets workers join or leave [default: on if the hosts are unequal, unless you "
         + "pass a --strategy other than auto]",
-        For = Strategies.Single | Strategies.Ddp | Strategies.Auto | Strategies.Sharded | Strategies.LocalSgd | Strategies.ParameterServer,
+        For = StrategySet.Single | StrategySet.Ddp | StrategySet.Auto | StrategySet.Sharded | StrategySet.LocalSgd | StrategySet.ParameterServer,
         Locality = Locality.Servers)]
     internal bool? RequestedBalance { get; init; }
 
     /// <summary>Finish each step without the gradients of the B slowest workers.</summary>
     [JobOption(
         HelpGroup.Communication, Effect.Training, "--backup-workers", "B",
-        "Finish each step without the gradients of the B slowest workers [default: 0]", For = Strategies.Ddp, IsAdjustable = true)]
+        "Finish each step without the gradients of the B slowest workers [default: 0]", For = StrategySet.Ddp, IsAdjustable = true)]
     public int? BackupWorkers { get; init; }
 
     /// <summary>
@@ -73,7 +73,7 @@ public sealed partial record JobSpec
         HelpGroup.Communication, Effect.Training, "--compression", "C",
         $"Gradient compression: {JobOptionAttribute.CompressionChoices}; not with --zero. Append per-parameter overrides as in "
         + "topk:0.01;bias,norm=none [default: none]", Neutral = "none",
-        For = Strategies.Compressing | Strategies.ParameterServer | Strategies.Federated,
+        For = StrategySet.Compressing | StrategySet.ParameterServer | StrategySet.Federated,
         FederatedHelp = $"Compression of client updates: {JobOptionAttribute.PointToPointChoices} [default: none]",
         IsAdjustable = true, Locality = Locality.Servers)]
     public string? Compression { get; init; }
@@ -82,13 +82,13 @@ public sealed partial record JobSpec
     [JobOption(
         HelpGroup.Communication, Effect.Training, "--compression-warmup", "K",
         "Number of warm-up steps over which top-k reduces the fraction it sends from 25% to RATIO [default: 0]",
-        For = Strategies.Compressing, IsAdjustable = true)]
+        For = StrategySet.Compressing, IsAdjustable = true)]
     public int? CompressionWarmup { get; init; }
 
     /// <summary>Clip each bucket's gradient norm to this value before compression.</summary>
     [JobOption(
         HelpGroup.Communication, Effect.Training, "--compression-clip", "NORM",
-        "Clip each bucket's gradient norm to this value before compression [default: no clipping]", For = Strategies.Compressing,
+        "Clip each bucket's gradient norm to this value before compression [default: no clipping]", For = StrategySet.Compressing,
         IsAdjustable = true)]
     public double? CompressionClip { get; init; }
 
@@ -119,7 +119,7 @@ public sealed partial record JobSpec
     [JobOption(
         HelpGroup.Elastic, Effect.Placement, "--redundancy", "R[:parity]",
         "Survive R simultaneous failures of ranks that hold model shards, using in-memory copies or parity on other ranks [default: 1 "
-        + "with --elastic, or one host's workers with --preemptible]", For = Strategies.Grouped | Strategies.ParameterServer)]
+        + "with --elastic, or one host's workers with --preemptible]", For = StrategySet.Grouped | StrategySet.ParameterServer)]
     public string? Redundancy { get; init; }
 
     /// <summary>Refresh the redundant copies every K steps.</summary>
@@ -132,20 +132,20 @@ public sealed partial record JobSpec
     /// <summary>Device mesh: the number of data-, pipeline- and tensor-parallel workers, for example dp=2,pp=2,tp=1.</summary>
     [JobOption(
         HelpGroup.ModelParallel, Effect.Layout, "--mesh", "M",
-        "Device mesh: the number of data-, pipeline- and tensor-parallel workers, for example dp=2,pp=2,tp=1", For = Strategies.Mesh)]
+        "Device mesh: the number of data-, pipeline- and tensor-parallel workers, for example dp=2,pp=2,tp=1", For = StrategySet.Mesh)]
     public string? Mesh { get; init; }
 
     /// <summary>ZeRO stage: 1 shards optimizer state, 2 also gradients, 3 also parameters (FSDP).</summary>
     [JobOption(
         HelpGroup.ModelParallel, Effect.Layout, "--zero", "STAGE",
         "ZeRO stage: 1 shards optimizer state, 2 also gradients, 3 also parameters (FSDP) [default: 3 with --strategy sharded, no "
-        + "sharding with --strategy mesh]", AtLeast = 1, AtMost = 3, For = Strategies.Sharded | Strategies.Mesh)]
+        + "sharding with --strategy mesh]", AtLeast = 1, AtMost = 3, For = StrategySet.Sharded | StrategySet.Mesh)]
     public int? Zero { get; init; }
 
     /// <summary>Keep the sharded optimizer state in CPU memory.</summary>
     [JobOption(
         HelpGroup.ModelParallel, Effect.Placement, "--offload-optimizer", "Keep the sharded optimizer state in CPU memory",
-        For = Strategies.Sharded | Strategies.Mesh, Locality = Locality.Host)]
+        For = StrategySet.Sharded | StrategySet.Mesh, Locality = Locality.Host)]
     public bool OffloadOptimizer { get; init; }
 
     /// <summary>Save memory by recomputing activations in the backward pass.</summary>
@@ -158,14 +158,14 @@ public sealed partial record JobSpec
     [JobOption(
         HelpGroup.ModelParallel, Effect.Layout, "--schedule", "S",
         "Pipeline schedule: gpipe, 1f1b, zero-bubble, or interleaved:V, which needs V layers for each stage [default: 1f1b]",
-        For = Strategies.Pipeline | Strategies.Mesh)]
+        For = StrategySet.Pipeline | StrategySet.Mesh)]
     public string? Schedule { get; init; }
 
     /// <summary>Number of micro-batches per pipeline step.</summary>
     [JobOption(
         HelpGroup.ModelParallel, Effect.Layout, "--micro-batches", "M",
         "Number of micro-batches per pipeline step; replaces --gradient-accumulation [default: 4 per stage, limited by the batch size]",
-        AtLeast = 1, For = Strategies.Pipeline | Strategies.Mesh)]
+        AtLeast = 1, For = StrategySet.Pipeline | StrategySet.Mesh)]
     public int? MicroBatches { get; init; }
 
     /// <summary>
@@ -175,14 +175,14 @@ public sealed partial record JobSpec
     [JobOption(
         HelpGroup.ModelParallel, Effect.Layout, "--split", "S",
         "How layers are assigned to pipeline stages: by estimated cost (deterministic), by profiled cost, or as explicit layer counts "
-        + "such as 3,4 [default: estimated]", For = Strategies.Pipeline | Strategies.Mesh)]
+        + "such as 3,4 [default: estimated]", For = StrategySet.Pipeline | StrategySet.Mesh)]
     public string? Split { get; init; }
 
     /// <summary>With tensor parallelism, also split normalization and dropout along the sequence dimension.</summary>
     [JobOption(
         HelpGroup.ModelParallel, Effect.Layout, "--sequence-parallel",
         "With tensor parallelism, also split normalization and dropout along the sequence dimension",
-        For = Strategies.Tensor | Strategies.Mesh)]
+        For = StrategySet.Tensor | StrategySet.Mesh)]
     public bool SequenceParallel { get; init; }
 
     /// <summary>Number of local steps between synchronizations.</summary>
@@ -247,7 +247,7 @@ public sealed partial record JobSpec
     [JobOption(
         HelpGroup.Gossip, Effect.Training, "--partition", "P",
         "How data is split across workers: iid, dirichlet:ALPHA or shards:K (label skew), or quantity:ALPHA (size skew) [default: iid]",
-        For = Strategies.Gossip | Strategies.Simulation,
+        For = StrategySet.Gossip | StrategySet.Simulation,
         FederatedHelp = "How data is split across clients: iid, dirichlet:ALPHA or shards:K (label skew), quantity:ALPHA (size skew), "
         + "natural (by data source), column:NAME (by a table's column), or drawn:K (K random samples each, which allows more clients than "
         + "samples) [default: iid]", IsAdjustable = true)]

@@ -10,13 +10,13 @@ public sealed partial record JobSpec
     [JobOption(
         HelpGroup.Trees, Effect.Limit, "--trees", "N",
         "Maximum number of boosting rounds; early stopping may keep fewer [default: 1000; 100 without early stopping]", AtLeast = 1,
-        For = Strategies.All)]
+        For = StrategySet.All)]
     public int? Trees { get; init; }
 
     /// <summary>LightGBM's parameters, each as <c>KEY=VALUE</c>; a later one wins.</summary>
     [JobOption(
         HelpGroup.Trees, Effect.Training, "--tree-option", "KEY=VALUE", "A parameter of LightGBM, such as num_leaves=63; repeatable",
-        For = Strategies.All)]
+        For = StrategySet.All)]
     public IReadOnlyList<string>? TreeOptions { get; init; }
 
     /// <summary>The time that the model <c>auto</c> may take to read and train, such as <c>90s</c>, <c>10m</c> or <c>2h</c>.</summary>

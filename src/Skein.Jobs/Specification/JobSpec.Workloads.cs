@@ -9,7 +9,7 @@ public sealed partial record JobSpec
     /// <summary>Values for the workload's <see cref="Workloads.Workload.Settings"/>, each as <c>NAME=VALUE</c>; a later one wins.</summary>
     [JobOption(
         HelpGroup.JobFiles, Effect.Rows | Effect.Model, "--set", "NAME=VALUE",
-        "Change a setting that a custom workload declares; repeatable", For = Strategies.Train)]
+        "Change a setting that a custom workload declares; repeatable", For = StrategySet.Train)]
     public IReadOnlyList<string>? Set { get; init; }
 
     /// <summary>
@@ -18,6 +18,6 @@ public sealed partial record JobSpec
     /// </summary>
     [JobOption(
         HelpGroup.JobFiles, Effect.Training, "resolved", "NAME=VALUE", "The defaults that Skein chose for a run; options override them",
-        JoinsValues = true, For = Strategies.Train, IsKeptByRun = true)]
+        JoinsValues = true, For = StrategySet.Train, IsKeptByRun = true)]
     public string? Resolved { get; init; }
 }

@@ -17,7 +17,7 @@ internal sealed class AutoTraining() : TrainStrategy(Auto)
 {
     public const string Auto = "auto";
 
-    public static StrategyKind Kind { get; } = new(Auto, Strategies.Auto, Read);
+    public static StrategyKind Kind { get; } = new(Auto, StrategySet.Auto, Read);
 
     /// <inheritdoc cref="AutoStrategy.RaisesAdamRate"/>
     public bool RaisesAdamRate { get; private init; }

@@ -9,7 +9,7 @@ internal sealed class DataParallelTraining(ValidatedJob asked, int backups) : Tr
     public const string Ddp = "ddp";
 
     public static StrategyKind Kind { get; } = new(
-        Ddp, Strategies.Ddp, static (spec, asked) => new DataParallelTraining(asked, ReadBackups(spec, asked)));
+        Ddp, StrategySet.Ddp, static (spec, asked) => new DataParallelTraining(asked, ReadBackups(spec, asked)));
 
     public override StrategyTraits Traits { get; } =
         backups > 0 ? DeclaredTraits.BackupWorkers : DeclaredTraits.ForDataParallel(Compresses(asked));

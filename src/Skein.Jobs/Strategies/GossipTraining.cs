@@ -16,7 +16,7 @@ internal class GossipTraining(string mode, GossipOptions options, DataPartition?
     // The history thins itself out, so this bounds what measuring costs in a long run.
     private const int MeasureEvery = 10;
 
-    public static StrategyKind Kind { get; } = new(Gossip, Strategies.Gossip, Read);
+    public static StrategyKind Kind { get; } = new(Gossip, StrategySet.Gossip, Read);
 
     public override StrategyTraits Traits => DeclaredTraits.Gossip;
 

@@ -8,7 +8,7 @@ internal sealed class LocalSgdTraining(LocalSgdRecipe recipe) : TrainStrategy(Lo
 {
     private const string LocalSgd = "local-sgd";
 
-    public static StrategyKind Kind { get; } = new(LocalSgd, Strategies.LocalSgd, Read);
+    public static StrategyKind Kind { get; } = new(LocalSgd, StrategySet.LocalSgd, Read);
 
     public override StrategyTraits Traits => DeclaredTraits.LocalSgd;
 

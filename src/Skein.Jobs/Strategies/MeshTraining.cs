@@ -32,10 +32,10 @@ internal sealed class MeshTraining : TrainStrategy
 
     public static IReadOnlyList<StrategyKind> Kinds { get; } =
     [
-        KindOf(Sharded, Strategies.Sharded, static (_, workers) => new MeshShape(data: workers)),
-        KindOf(Pipeline, Strategies.Pipeline, static (_, workers) => new MeshShape(pipeline: workers)),
-        KindOf(Tensor, Strategies.Tensor, static (_, workers) => new MeshShape(tensor: workers)),
-        KindOf(Mesh, Strategies.Mesh, ReadShape),
+        KindOf(Sharded, StrategySet.Sharded, static (_, workers) => new MeshShape(data: workers)),
+        KindOf(Pipeline, StrategySet.Pipeline, static (_, workers) => new MeshShape(pipeline: workers)),
+        KindOf(Tensor, StrategySet.Tensor, static (_, workers) => new MeshShape(tensor: workers)),
+        KindOf(Mesh, StrategySet.Mesh, ReadShape),
     ];
 
     private readonly MeshShape shape;
@@ -128,7 +128,7 @@ internal sealed class MeshTraining : TrainStrategy
         }
     }
 
-    private static StrategyKind KindOf(string name, Strategies flag, Func<JobSpec, int, MeshShape> shapeOf) =>
+    private static StrategyKind KindOf(string name, StrategySet flag, Func<JobSpec, int, MeshShape> shapeOf) =>
         new(name, flag, (spec, asked) => Read(new MeshTraining(name, shapeOf(spec, asked.WorldSize), spec, asked), asked));
 
     private static MeshTraining Read(MeshTraining training, ValidatedJob asked)

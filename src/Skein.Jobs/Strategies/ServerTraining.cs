@@ -18,7 +18,7 @@ internal sealed class ServerTraining(ShardServerOptions server, JobSettings sett
 
     private readonly ServerData data = new(asked, settings);
 
-    public static StrategyKind Kind { get; } = new(ParameterServer, Strategies.ParameterServer, static (_, job) => Read(job, null));
+    public static StrategyKind Kind { get; } = new(ParameterServer, StrategySet.ParameterServer, static (_, job) => Read(job, null));
 
     public override StrategyTraits Traits => DeclaredTraits.ParameterServers with
     {

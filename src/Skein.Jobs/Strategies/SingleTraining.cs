@@ -6,7 +6,7 @@ namespace Skein.Jobs;
 internal sealed class SingleTraining() : TrainStrategy("single")
 {
     public static StrategyKind Kind { get; } = new(
-        "single", Strategies.Single, static (_, asked) => asked.WorldSize == 1
+        "single", StrategySet.Single, static (_, asked) => asked.WorldSize == 1
             ? new SingleTraining()
             : throw new UsageException(
                 $"--strategy single uses one process, but there are {asked.WorldSize} workers: use --strategy ddp, or one worker"));

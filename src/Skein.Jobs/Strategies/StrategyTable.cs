@@ -4,7 +4,7 @@ namespace Skein.Jobs;
 internal static class StrategyTable
 {
     // It has no workers to configure.
-    public static StrategyKind FederatedKind { get; } = new("federated", Strategies.Simulation, static (_, asked) => asked.Strategy);
+    public static StrategyKind FederatedKind { get; } = new("federated", StrategySet.Simulation, static (_, asked) => asked.Strategy);
 
     public static IReadOnlyList<StrategyKind> All { get; } =
     [
@@ -61,7 +61,7 @@ internal static class StrategyTable
     {
         if (MeshTraining.Kinds.Contains(strategy) && MeshTraining.Needs.TryGetValue(option.Name, out string? axis)) return $"needs {axis}";
         string takers = TakersOf(option.Name);
-        if (option.IsFor(Strategies.Single)) return $"does not work with --strategy {strategy.Name}: use {takers}";
+        if (option.IsFor(StrategySet.Single)) return $"does not work with --strategy {strategy.Name}: use {takers}";
         if (option.Declared.Neutral is null) return $"needs --strategy {takers}";
         return $"is {option.TextIn(spec)}, which needs --strategy {takers}, not {strategy.Name}";
     }

@@ -32,7 +32,7 @@ internal sealed class CoordinationService(CoordinatorState state) : Protocol.Coo
         {
             await foreach (JobView view in views.ReadAllAsync(end.Token).ConfigureAwait(false))
             {
-                await responseStream.WriteAsync(Messages.ToMessage(view, member), end.Token).ConfigureAwait(false);
+                await responseStream.WriteAsync(ControlMessages.ToMessage(view, member), end.Token).ConfigureAwait(false);
             }
 
             // Closing the connection can discard a view that the member has not read yet, and the last one says how the job ended.
@@ -110,7 +110,7 @@ internal sealed class CoordinationService(CoordinatorState state) : Protocol.Coo
     private void Identify(int worker, ServerCallContext context)
     {
         byte[]? told = context.RequestHeaders.GetValueBytes(TokenHeader);
-        state.Identify(worker, told is null ? Guid.Empty : Messages.ToToken(ByteString.CopyFrom(told)));
+        state.Identify(worker, told is null ? Guid.Empty : ControlMessages.ToToken(ByteString.CopyFrom(told)));
     }
 
     private static async Task<Registration> ReadRegistrationAsync(
@@ -121,7 +121,7 @@ internal sealed class CoordinationService(CoordinatorState state) : Protocol.Coo
         try
         {
             return await messages.MoveNext(limit.Token).ConfigureAwait(false) && messages.Current.Register is { } registration
-                ? Messages.FromMessage(registration)
+                ? ControlMessages.FromMessage(registration)
                 : throw new InvalidDataException("a worker or server must register with the coordinator before sending other messages");
         }
         catch (InvalidDataException error)

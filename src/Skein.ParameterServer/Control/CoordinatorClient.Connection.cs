@@ -12,7 +12,7 @@ public sealed partial class CoordinatorClient
         {
             while (await stream.ResponseStream.MoveNext(CancellationToken.None).ConfigureAwait(false))
             {
-                Show(Messages.FromMessage(stream.ResponseStream.Current));
+                Show(ControlMessages.FromMessage(stream.ResponseStream.Current));
                 if (view.HasEnded) await SayAsync(new Protocol.MemberMessage { EndReceived = new() }).ConfigureAwait(false);
             }
         }

@@ -60,9 +60,9 @@ public sealed partial class CoordinatorClient : IAsyncDisposable
         this.stream = stream;
         this.lifetime = lifetime;
         Id = stream.ResponseStream.Current.Member;
-        Token = Messages.ToToken(stream.ResponseStream.Current.Token);
+        Token = ControlMessages.ToToken(stream.ResponseStream.Current.Token);
         headers = new Metadata { { CoordinationService.TokenHeader, Token.ToByteArray() } };
-        view = Messages.FromMessage(stream.ResponseStream.Current);
+        view = ControlMessages.FromMessage(stream.ResponseStream.Current);
         JobEnded = ended.Token;
         if (view.HasEnded) ended.Cancel();
         receiving = Task.Run(ReceiveAsync);
@@ -116,7 +116,7 @@ public sealed partial class CoordinatorClient : IAsyncDisposable
             {
                 try
                 {
-                    var register = new Protocol.MemberMessage { Register = Messages.ToMessage(registration) };
+                    var register = new Protocol.MemberMessage { Register = ControlMessages.ToMessage(registration) };
                     await stream.RequestStream.WriteAsync(register, CancellationToken.None).ConfigureAwait(false);
                 }
                 catch (Exception error) when (error is RpcException or IOException or HttpRequestException)

@@ -26,6 +26,7 @@ public sealed class PackageTests(PackageFeed feed) : IClassFixture<InstalledFeed
             ["Skein.Training.Azure"] = "MIT",
             ["Skein.Training.S3"] = "MIT",
             ["Skein.Core"] = "MIT",
+            ["Skein.Preprocessing"] = "MIT",
             ["Skein.Data"] = "MIT",
             ["Skein.Edge"] = "MIT",
             ["Skein.Export"] = "MIT",

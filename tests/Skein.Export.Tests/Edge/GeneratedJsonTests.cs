@@ -14,7 +14,8 @@ public sealed class GeneratedJsonTests
     {
         JsonSerializerContext[] contexts =
         [
-            .. ((string[])["Skein.Core", "Skein.Federated.Devices", "Skein.Edge"]).SelectMany(static name => Assembly.Load(name).GetTypes())
+            .. ((string[])["Skein.Core", "Skein.Preprocessing", "Skein.Federated.Devices", "Skein.Edge"])
+                .SelectMany(static name => Assembly.Load(name).GetTypes())
                 .Where(static type => type.IsSubclassOf(typeof(JsonSerializerContext)))
                 .Select(static type => (JsonSerializerContext)type.GetProperty("Default")!.GetValue(null)!),
         ];

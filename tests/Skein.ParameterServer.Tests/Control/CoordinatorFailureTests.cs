@@ -102,7 +102,7 @@ public class CoordinatorFailureTests
         using GrpcChannel channel = ControlChannel.Open("127.0.0.1", job.Coordinator.Endpoint.Port, job.Secret, Members.Limit);
         using var stream = new Protocol.Coordination.CoordinationClient(channel).Join();
         Registration registration = new WorkerRegistration(0) { ProcessId = 7, HostName = "there" };
-        await stream.RequestStream.WriteAsync(new Protocol.MemberMessage { Register = Messages.ToMessage(registration) });
+        await stream.RequestStream.WriteAsync(new Protocol.MemberMessage { Register = ControlMessages.ToMessage(registration) });
 
         MessageAssert.Names("worker 0 (process 7 on there)…0.5 s…--balance", await job.Coordinator.Finished.WaitAsync(Members.Limit));
     }

@@ -21,7 +21,7 @@ internal sealed class UnitRules(ColumnStatistics column, UnitTally main, char? s
     public bool IsNumber => IsVaried && HasOneUnit && !MayBeCodes && !TypeRules.KeyName().IsMatch(column.Name);
 
     private bool IsVaried =>
-        column.Distinct >= FewestValues || column.Distinct * 2 > Math.Max(4, column.Known) || Quantity.IsCurrency(main.Unit);
+        column.Distinct >= FewestValues || column.Distinct * 2 > Math.Max(4, column.Known) || UnitValue.IsCurrency(main.Unit);
 
     private long Readable => ChooseMark() == ',' ? main.FitComma : main.FitPoint;
 
@@ -44,7 +44,7 @@ internal sealed class UnitRules(ColumnStatistics column, UnitTally main, char? s
             if (main.Padded > 0) return true;
             if (main.Attached < main.Cells || main.FirstMarked is not null || !main.Unit.All(char.IsAsciiLetter)) return false;
             if (main.Unit is [var letter]) return letter is not ('g' or 'h' or 'k' or 'l' or 'm' or 's' or 't');
-            return column.IsUnique && main.Unit.All(char.IsAsciiLetterUpper) && !Quantity.IsCurrency(main.Unit);
+            return column.IsUnique && main.Unit.All(char.IsAsciiLetterUpper) && !UnitValue.IsCurrency(main.Unit);
         }
     }
 

@@ -17,7 +17,7 @@ internal sealed class UnitStatistics : IMergeable
 
     public void Add(ReadOnlySpan<char> cell, long times)
     {
-        if (IsFull || !Quantity.TrySplit(cell, out Quantity quantity)) return;
+        if (IsFull || !UnitValue.TrySplit(cell, out UnitValue quantity)) return;
         bool fitsPoint = quantity.TryParse('.', out _), fitsComma = quantity.TryParse(',', out _);
         if (!fitsPoint && !fitsComma) return;
 
@@ -46,7 +46,7 @@ internal sealed class UnitStatistics : IMergeable
         for (int count = other.ReadInt32(); count > 0; count--)
         {
             string unit = other.ReadString(), marked = other.ReadString();
-            UnitTally tally = tallies.Find(known => Quantity.AreSame(known.Unit, unit)) ?? AddTally(unit);
+            UnitTally tally = tallies.Find(known => UnitValue.AreSame(known.Unit, unit)) ?? AddTally(unit);
             if (marked != "") tally.FirstMarked ??= marked;
             tally.Cells += other.ReadInt64();
             tally.FitPoint += other.ReadInt64();
@@ -57,7 +57,7 @@ internal sealed class UnitStatistics : IMergeable
         }
     }
 
-    private UnitTally FindTally(Quantity quantity)
+    private UnitTally FindTally(UnitValue quantity)
     {
         foreach (UnitTally tally in tallies)
         {

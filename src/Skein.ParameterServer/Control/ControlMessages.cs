@@ -3,7 +3,7 @@ using Google.Protobuf;
 namespace Skein.ParameterServer.Control;
 
 /// <summary>Translates between what is on the wire and what the library's users see.</summary>
-internal static class Messages
+internal static class ControlMessages
 {
     // Names end up in messages, logs and every view of the job.
     private const int MaximumNameLength = 255;

@@ -5,7 +5,7 @@ using System.Text.RegularExpressions;
 namespace Skein.Data.Csv;
 
 /// <summary>The parts of a cell that holds one number with a currency or unit, such as <c>R$ 462,50</c> or <c>85.20 m2</c>.</summary>
-internal readonly ref partial struct Quantity
+internal readonly ref partial struct UnitValue
 {
     private const int LongestCell = 48, LongestUnit = 16;
 
@@ -34,10 +34,10 @@ internal readonly ref partial struct Quantity
     public static bool IsCurrency(ReadOnlySpan<char> unit) => Currency().IsMatch(unit);
 
     /// <summary>Compares two units as <see cref="IsIn"/> does.</summary>
-    public static bool AreSame(string unit, string other) => new Quantity { Suffix = unit }.IsIn(other);
+    public static bool AreSame(string unit, string other) => new UnitValue { Suffix = unit }.IsIn(other);
 
     /// <summary>Splits a cell. Returns false for a plain number, and for codes such as <c>A12</c> and <c>Room 12</c>.</summary>
-    public static bool TrySplit(ReadOnlySpan<char> cell, out Quantity quantity)
+    public static bool TrySplit(ReadOnlySpan<char> cell, out UnitValue quantity)
     {
         quantity = default;
         cell = cell.Trim();

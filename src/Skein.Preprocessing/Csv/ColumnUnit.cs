@@ -1,7 +1,7 @@
 namespace Skein.Data.Csv;
 
 /// <summary>The currency or unit of a number column. Training, prediction and devices all read its cells here.</summary>
-/// <param name="Name">The <see cref="Quantity.Unit"/>.</param>
+/// <param name="Name">The <see cref="UnitValue.Unit"/>.</param>
 internal sealed record ColumnUnit(string Name)
 {
     /// <summary>The decimal mark; null if no number had a point or a comma.</summary>
@@ -17,12 +17,12 @@ internal sealed record ColumnUnit(string Name)
     /// <summary>Returns the number in a cell, or NaN unless it has this unit and decimal mark.</summary>
     public double Read(ReadOnlySpan<char> cell)
     {
-        if (!Quantity.TrySplit(cell, out Quantity quantity) || !quantity.IsIn(Name)) return double.NaN;
+        if (!UnitValue.TrySplit(cell, out UnitValue quantity) || !quantity.IsIn(Name)) return double.NaN;
         return quantity.TryParse(DecimalMark ?? '.', out double value) ? value : double.NaN;
     }
 
     /// <summary>Returns what is wrong with a cell that cannot be read.</summary>
-    public string Explain(ReadOnlySpan<char> cell) => Quantity.TrySplit(cell, out Quantity quantity) && quantity.IsIn(Name)
+    public string Explain(ReadOnlySpan<char> cell) => UnitValue.TrySplit(cell, out UnitValue quantity) && quantity.IsIn(Name)
         ? $"is not a number with the column's decimal mark '{DecimalMark ?? '.'}'"
         : $"is not a number in the column's unit {CellText.Quote(Name)}";
 }

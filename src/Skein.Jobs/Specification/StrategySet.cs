@@ -2,7 +2,7 @@ namespace Skein.Jobs;
 
 /// <summary>A set of strategies.</summary>
 [Flags]
-internal enum Strategies
+internal enum StrategySet
 {
     None = 0,
     Single = 1 << 0,
