@@ -4,6 +4,8 @@ using System.Text.Json;
 using Skein.Collectives;
 using Skein.Training;
 using Skein.Training.Data;
+using Skein.Training.Reports;
+using Skein.Training.Telemetry;
 using static TorchSharp.torch;
 
 namespace Skein.Benchmarks;

@@ -2,7 +2,7 @@ using System.CommandLine;
 using System.Diagnostics;
 using System.Text.Json;
 using Skein.Collectives;
-using Skein.Hosting;
+using Skein.Hosting.Launching;
 
 namespace Skein.Benchmarks;
 

@@ -4,7 +4,7 @@ using System.CommandLine.Parsing;
 using System.Runtime.InteropServices;
 using Skein.Cli.Help;
 using Skein.Cli.Launch;
-using Skein.Collectives.Files;
+using Skein.Core.Files;
 using Skein.Core.Platform;
 using Skein.Hosting.Clusters;
 

@@ -1,4 +1,5 @@
 using System.CommandLine;
+using Skein.Jobs.Specification;
 
 namespace Skein.Cli;
 

@@ -1,8 +1,7 @@
 using System.CommandLine;
 using System.CommandLine.Parsing;
 using Skein.Cli.Federated;
-using Skein.Collectives.Files;
-using Skein.Jobs.RemoteRuns;
+using Skein.Core.Files;
 
 namespace Skein.Cli;
 

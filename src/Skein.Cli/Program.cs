@@ -1,5 +1,5 @@
 using Skein.Cli;
-using Skein.Collectives;
+using Skein.Collectives.Primitives;
 using Skein.Collectives.Rendezvous;
 using Skein.Core;
 using Skein.Core.Platform;

@@ -2,11 +2,11 @@ using System.CommandLine;
 using System.Runtime.CompilerServices;
 using Skein.Cli.Checkpoints;
 using Skein.Cli.LibTorch;
-using Skein.Collectives;
-using Skein.Collectives.Files;
+using Skein.Collectives.Primitives;
+using Skein.Core.Files;
 using Skein.Core.Runs;
 using Skein.Jobs.RemoteRuns;
-using Skein.Workloads;
+using Skein.Workloads.Trained.Checkpoints;
 
 namespace Skein.Cli;
 

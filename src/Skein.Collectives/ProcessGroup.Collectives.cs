@@ -1,4 +1,6 @@
 using System.Runtime.CompilerServices;
+using Skein.Collectives.Operations;
+using Skein.Collectives.Primitives;
 
 namespace Skein.Collectives;
 

@@ -1,8 +1,15 @@
-using System.ComponentModel;
 using System.Diagnostics;
 using System.Text;
+using Skein.Collectives.Algorithms;
+using Skein.Collectives.Calls;
+using Skein.Collectives.Membership;
+using Skein.Collectives.Memory;
+using Skein.Collectives.Operations;
+using Skein.Collectives.Primitives;
 using Skein.Collectives.Recording;
 using Skein.Collectives.Rendezvous;
+using Skein.Collectives.Stores;
+using Skein.Collectives.Transports;
 
 namespace Skein.Collectives;
 
@@ -307,8 +314,7 @@ public sealed partial class ProcessGroup : IAsyncDisposable
     public void ExplainLeaving(Exception? error) => communicator.ReportLeaving(error);
 
     /// <summary>Replaces the previous run's flight recorder; see <see cref="ProcessGroupOptions.StagesFlightRecorder"/>.</summary>
-    [EditorBrowsable(EditorBrowsableState.Never)]
-    public void PublishFlightRecorder() => communicator.Recorder.Publish();
+    internal void PublishFlightRecorder() => communicator.Recorder.Publish();
 
     /// <summary>
     /// Leaves the group. For the world group this is a barrier, bounded by the timeout, so that a rank that finishes early is not mistaken

@@ -1,4 +1,5 @@
 using System.Text;
+using Skein.Core.Files;
 
 namespace Skein.Core;
 
@@ -63,7 +64,7 @@ internal sealed class WorkerEvents
         {
             lock (Gate)
             {
-                if (!File.Exists(path)) Collectives.Files.DurableFile.Write(path, static _ => { }, ownerOnly: true);
+                if (!File.Exists(path)) DurableFile.Write(path, static _ => { }, ownerOnly: true);
                 using var file = new FileStream(path, FileMode.Append, FileAccess.Write, FileShare.ReadWrite | FileShare.Delete);
                 file.Write(Encoding.UTF8.GetBytes($"{kind} {text.ReplaceLineEndings(" ")}\n"));
             }

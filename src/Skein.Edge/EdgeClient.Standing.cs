@@ -1,6 +1,6 @@
 using Skein.Edge.Federation;
 using Skein.Federated;
-using Skein.Federated.Devices;
+using Skein.Federated.Devices.Client;
 
 namespace Skein.Edge;
 

@@ -3,6 +3,7 @@ using Skein.Edge.Federation;
 using Skein.Edge.Inputs;
 using Skein.Federated;
 using Skein.Federated.Devices;
+using Skein.Federated.Devices.Client;
 
 namespace Skein.Edge;
 

@@ -1,6 +1,7 @@
-using Skein.Data.Csv;
-using Skein.Data.Series;
 using Skein.Edge.Inputs;
+using Skein.Preprocessing.Csv;
+using Skein.Preprocessing.Series;
+using Skein.Preprocessing.Series.Forecasting;
 
 namespace Skein.Edge;
 

@@ -4,9 +4,11 @@ using System.Text.Json.Nodes;
 using Microsoft.ML.OnnxRuntime;
 using Skein.Data;
 using Skein.Data.Images;
-using Skein.Data.Records;
 using Skein.Edge.Inputs;
 using Skein.Edge.Runtime;
+using Skein.Preprocessing.Images;
+using Skein.Preprocessing.Inputs;
+using Skein.Preprocessing.Records;
 
 namespace Skein.Edge;
 

@@ -1,8 +1,8 @@
 using System.Collections.Concurrent;
 using System.Diagnostics.CodeAnalysis;
 using Skein.Data;
-using Skein.Data.Records;
 using Skein.Edge.Inputs;
+using Skein.Preprocessing.Records;
 
 namespace Skein.Edge;
 

@@ -3,6 +3,7 @@ using System.Text.Json.Nodes;
 using Microsoft.ML.OnnxRuntime;
 using Skein.Data.Images;
 using Skein.Edge.Inputs;
+using Skein.Preprocessing.Images;
 
 namespace Skein.Edge;
 

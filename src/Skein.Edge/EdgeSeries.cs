@@ -1,6 +1,6 @@
-using Skein.Data.Csv;
-using Skein.Data.Series;
 using Skein.Edge.Inputs;
+using Skein.Preprocessing.Csv;
+using Skein.Preprocessing.Series;
 
 namespace Skein.Edge;
 

@@ -1,9 +1,10 @@
 using System.Text.Json;
 using System.Text.Json.Nodes;
 using Microsoft.ML.OnnxRuntime;
-using Skein.Collectives.Files;
-using Skein.Data;
+using Skein.Core.Files;
+using Skein.Core.Notices;
 using Skein.Edge.Runtime;
+using Skein.Preprocessing.Inputs;
 
 namespace Skein.Edge;
 

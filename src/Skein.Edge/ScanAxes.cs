@@ -1,5 +1,5 @@
 using System.Numerics;
-using Skein.Data.Images;
+using Skein.Preprocessing.Images;
 
 namespace Skein.Edge;
 

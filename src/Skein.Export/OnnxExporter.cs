@@ -1,7 +1,7 @@
-using Skein.Collectives.Files;
+using Skein.Core.Files;
 using Skein.Edge;
 using Skein.Export.Capture;
-using Skein.Export.Graphs;
+using Skein.Export.Options;
 using Skein.Export.Quantizing;
 using Skein.Export.Verification;
 using static TorchSharp.torch;

@@ -2,12 +2,13 @@ using System.Text;
 using Skein.Edge;
 using Skein.Export.Models;
 using Skein.Workloads;
+using Skein.Workloads.Trained;
 using Predictor = Skein.Data.Prediction.Predictor;
 
 namespace Skein.Export;
 
 /// <summary>Applies an exported file to data files, with the same results as its model folder and without loading LibTorch.</summary>
-public static class OnnxPredictor
+internal static class OnnxPredictor
 {
     /// <summary>Returns whether a path has the extension <c>.onnx</c>.</summary>
     public static bool IsOnnx(string path) => string.Equals(Path.GetExtension(path), ".onnx", StringComparison.OrdinalIgnoreCase);

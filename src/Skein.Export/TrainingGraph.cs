@@ -5,8 +5,8 @@ using Skein.Edge;
 using Skein.Edge.Federation;
 using Skein.Export.Capture;
 using Skein.Export.Gradients;
-using Skein.Export.Graphs;
 using Skein.Export.Models;
+using Skein.Export.Options;
 using Skein.Federated.Devices;
 using Skein.Workloads;
 using static TorchSharp.torch;
@@ -21,7 +21,7 @@ namespace Skein.Export;
 /// In your own coordinator, assign <c>TrainingGraph.CreatePackage</c> to the property <c>CreateTrainingPackage</c> of the server's options
 /// or of the job.
 /// </remarks>
-public static class TrainingGraph
+internal static class TrainingGraph
 {
     private const int ExampleRows = 8;
 

@@ -1,9 +1,11 @@
+using Skein.Federated.Devices.Client;
 using Skein.Federated.Devices.Protocol;
+using Skein.Federated.Devices.Publishing;
 
 namespace Skein.Federated.Devices;
 
 // Published models, and visits of one round.
-public sealed partial class DeviceClient
+internal sealed partial class DeviceClient
 {
     /// <summary>Enrols if necessary, and gives the latest published model to the device's subscriber.</summary>
     /// <returns>Whether the training has ended.</returns>

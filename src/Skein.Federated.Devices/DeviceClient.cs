@@ -1,10 +1,14 @@
-using System.ComponentModel;
 using System.Runtime.InteropServices;
 using Grpc.Core;
 using Microsoft.Extensions.Logging;
+using Skein.Federated.Devices.Client;
+using Skein.Federated.Devices.Privacy;
 using Skein.Federated.Devices.Protocol;
+using Skein.Federated.Devices.Scoring;
+using Skein.Federated.Devices.Sites;
+using Skein.Federated.Devices.Statistics;
+using Skein.Federated.Devices.Updates;
 using Skein.Federated.Privacy;
-using Skein.Federated.Statistics;
 using Skein.Training.Compression;
 
 namespace Skein.Federated.Devices;
@@ -13,8 +17,7 @@ namespace Skein.Federated.Devices;
 /// The federated client behind both the LibTorch and the ONNX Runtime device: it fetches each round's task, has an
 /// <see cref="ILocalTrainer"/> train, then protects, compresses, stores and delivers the update. Not thread-safe.
 /// </summary>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public sealed partial class DeviceClient : IDisposable
+internal sealed partial class DeviceClient : IDisposable
 {
     private static readonly TimeSpan ShortEvaluation = TimeSpan.FromSeconds(5);
 

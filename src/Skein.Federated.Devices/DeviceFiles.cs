@@ -1,12 +1,10 @@
-using System.ComponentModel;
-using Skein.Collectives.Files;
+using Skein.Core.Files;
 using Skein.Core.Platform;
 
 namespace Skein.Federated.Devices;
 
 /// <summary>Makes every change to a device's state directory, each of them atomically, so that a test can cut the power at each.</summary>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public static class DeviceFiles
+internal static class DeviceFiles
 {
     /// <summary>Called with the file's path before and after each change.</summary>
     internal static AsyncLocal<Action<string>?> Observer { get; } = new();

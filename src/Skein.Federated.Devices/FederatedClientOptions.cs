@@ -1,6 +1,9 @@
 using Microsoft.Extensions.Logging;
 using Microsoft.Extensions.Logging.Abstractions;
 using Skein.Core;
+using Skein.Federated.Devices;
+using Skein.Federated.Devices.Client;
+using Skein.Federated.Devices.Publishing;
 using Skein.Federated.Privacy;
 
 namespace Skein.Federated;
@@ -106,10 +109,10 @@ public sealed record FederatedClientOptions : IFederationOptions
     internal int? ReceiveWindow { get; init; }
 
     /// <summary>Receives the published models; null to follow none.</summary>
-    internal Devices.ModelSubscriber? Subscriber { get; init; }
+    internal ModelSubscriber? Subscriber { get; init; }
 
     /// <summary>Records each message before it is sent; null for a new record in <see cref="StateDirectory"/>.</summary>
-    internal Devices.SentRecord? Sent { get; init; }
+    internal SentRecord? Sent { get; init; }
 
     /// <summary>The <see cref="FederationInfo.Run"/> that the caller has prepared for; null to follow the coordinator.</summary>
     internal int? Run { get; init; }

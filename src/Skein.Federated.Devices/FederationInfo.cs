@@ -1,12 +1,13 @@
-using Skein.Federated.Devices;
+using Skein.Federated.Devices.Client;
 using Skein.Federated.Devices.Protocol;
+using Skein.Federated.Devices.Scoring;
 
-namespace Skein.Federated;
+namespace Skein.Federated.Devices;
 
 /// <summary>What a coordinator trains. A device reads it before it enrols, so that it can check its data first.</summary>
 /// <param name="Description">The text that the coordinator publishes, such as a table's schema; null if there is none.</param>
 /// <param name="Columns">The order of the feature columns, which the first device to name any has set; empty if none has.</param>
-public sealed record FederationInfo(string? Description, IReadOnlyList<string> Columns)
+internal sealed record FederationInfo(string? Description, IReadOnlyList<string> Columns)
 {
     /// <summary>The warning of a site that has seen <see cref="DrownsModel"/>.</summary>
     internal const string NoiseWarning =

@@ -1,7 +1,6 @@
+using Skein.Core.Numerics;
+using Skein.Federated.Devices.Updates;
 using Skein.Federated.Privacy;
-
-using System.ComponentModel;
-using Skein.Training;
 
 namespace Skein.Federated.Devices;
 
@@ -9,8 +8,7 @@ namespace Skein.Federated.Devices;
 /// A device's model and data, as a <see cref="DeviceClient"/> uses them. Parameters are one vector, in the order of
 /// <see cref="Signature"/>. Calls never overlap.
 /// </summary>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public interface ILocalTrainer
+internal interface ILocalTrainer
 {
     /// <summary>The model's tensors, which must equal the coordinator's.</summary>
     ModelSignature Signature { get; }
@@ -40,8 +38,7 @@ public interface ILocalTrainer
 }
 
 /// <summary>How an <see cref="ILocalTrainer"/> treats <see cref="LocalTraining.Optimizer"/>.</summary>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public enum OptimizerSupport
+internal enum OptimizerSupport
 {
     /// <summary>It has all of <see cref="LocalTraining.Optimizers"/>.</summary>
     Named,
@@ -59,8 +56,7 @@ public enum OptimizerSupport
 /// <param name="Term">The strategy's addition to every gradient; null for none.</param>
 /// <param name="PrivateSteps">The DP-SGD steps that replace the plan's epochs; null without sample-level privacy.</param>
 /// <param name="ExpectedBatch">The divisor of each DP-SGD step's noisy sum.</param>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public sealed record LocalRound(
+internal sealed record LocalRound(
     int Round, int Client, long Seed, float[] Parameters, LocalTraining Plan, GradientTerm? Term, RoundPrivacy? PrivateSteps,
     double ExpectedBatch)
 {
@@ -78,8 +74,7 @@ public sealed record LocalRound(
 /// <param name="Loss">The mean loss.</param>
 /// <param name="Accuracy">The fraction classified correctly; null if the task is not classification.</param>
 /// <param name="Samples">The number of samples.</param>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public sealed record LocalEvaluation(double Loss, double? Accuracy, long Samples)
+internal sealed record LocalEvaluation(double Loss, double? Accuracy, long Samples)
 {
     /// <summary>Further figures by name; null for none.</summary>
     public IReadOnlyDictionary<string, double>? Metrics { get; init; }

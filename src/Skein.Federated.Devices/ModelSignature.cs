@@ -1,4 +1,3 @@
-using System.ComponentModel;
 using System.Security.Cryptography;
 using Google.Protobuf;
 using Skein.Federated.Devices.Protocol;
@@ -10,8 +9,7 @@ namespace Skein.Federated.Devices;
 /// Everything about a model that rounds do not transmit, and that a device and its coordinator must therefore share: the names, order,
 /// shapes and types of its tensors, and the values of frozen parameters and buffers. Immutable.
 /// </summary>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public sealed class ModelSignature
+internal sealed class ModelSignature
 {
     /// <summary>Creates a signature.</summary>
     /// <param name="tensors">The tensors, the trainable ones in vector order. Hash is the SHA-256 of the others' values.</param>
@@ -87,8 +85,7 @@ public sealed class ModelSignature
 }
 
 /// <summary>The role of a tensor in a <see cref="ModelSignature"/>.</summary>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public enum TensorRole
+internal enum TensorRole
 {
     /// <summary>A parameter that rounds transmit.</summary>
     Trainable,

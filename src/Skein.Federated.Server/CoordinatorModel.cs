@@ -2,8 +2,10 @@ using System.Runtime.InteropServices;
 using Grpc.Core;
 using Skein.Federated.Devices;
 using Skein.Federated.Devices.Protocol;
+using Skein.Federated.Devices.Statistics;
 using Skein.Federated.Server.Grains;
 using Skein.Federated.Server.Storage;
+using Skein.Federated.Strategies;
 using Skein.Training;
 using static TorchSharp.torch;
 
@@ -83,13 +85,13 @@ internal sealed class CoordinatorModel : IDisposable
 /// <summary>Holds this process's model, which does not exist while column statistics are being computed. Thread-safe.</summary>
 /// <param name="plan">The column statistics; null if the model does not depend on any.</param>
 /// <param name="run">See <see cref="FederatedServerOptions.Run"/>.</param>
-internal sealed class ModelSlot(Statistics.StatisticsPlan? plan, int run = 0)
+internal sealed class ModelSlot(StatisticsPlan? plan, int run = 0)
 {
     private static readonly TimeSpan StartTime = TimeSpan.FromSeconds(10);
 
     private readonly TaskCompletionSource filled = new(TaskCreationOptions.RunContinuationsAsynchronously);
 
-    public Statistics.StatisticsPlan? Plan => plan;
+    public StatisticsPlan? Plan => plan;
 
     /// <summary>Whether a device with its own data has joined through this process.</summary>
     public bool HasSeenOwnData { get; set; }

@@ -7,7 +7,7 @@ namespace Skein.Federated.Server;
 /// <param name="Target">The number of clients selected for that round.</param>
 /// <param name="Arrived">The number of selected clients that have delivered their update.</param>
 /// <param name="Present">The number of clients waiting for the next round.</param>
-public sealed record CoordinatorStatus(int Rounds, int Last, int? Open, int Target, int Arrived, int Present)
+internal sealed record CoordinatorStatus(int Rounds, int Last, int? Open, int Target, int Arrived, int Present)
 {
     /// <summary>The latest published model; null if there is none, or the rounds have not begun.</summary>
     public PublishedModel? Published { get; init; }
@@ -19,4 +19,4 @@ public sealed record CoordinatorStatus(int Rounds, int Last, int? Open, int Targ
 /// <param name="Enrolled">The time at which the device enrolled.</param>
 /// <param name="IsRevoked">Whether the device's access was revoked.</param>
 /// <param name="LastRound">The last round for which the device has sent an update; null for none.</param>
-public sealed record DeviceStatus(int Client, string Name, DateTimeOffset Enrolled, bool IsRevoked, int? LastRound);
+internal sealed record DeviceStatus(int Client, string Name, DateTimeOffset Enrolled, bool IsRevoked, int? LastRound);

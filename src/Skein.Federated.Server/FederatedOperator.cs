@@ -13,7 +13,7 @@ namespace Skein.Federated.Server;
 /// An admin client that queries a running federated coordinator and revokes its devices. Use it from the user account that runs the
 /// coordinator. Thread-safe.
 /// </summary>
-public sealed class FederatedOperator : IDisposable
+internal sealed class FederatedOperator : IDisposable
 {
     private static readonly TimeSpan Timeout = TimeSpan.FromSeconds(30);
 

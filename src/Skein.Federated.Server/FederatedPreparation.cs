@@ -1,4 +1,4 @@
-using Skein.Federated.Statistics;
+using Skein.Federated.Devices.Statistics;
 using static TorchSharp.torch;
 
 namespace Skein.Federated.Server;
@@ -9,5 +9,5 @@ namespace Skein.Federated.Server;
 /// Builds the model with its initial parameters, and the text from which devices rebuild it and its preprocessing. Each coordinator
 /// process calls it once, so it must be deterministic.
 /// </param>
-public sealed record FederatedPreparation(
+internal sealed record FederatedPreparation(
     StatisticsPlan Plan, Func<PooledStatistics, (nn.Module<Tensor, Tensor> Model, string Preprocessing)> CreateModel);

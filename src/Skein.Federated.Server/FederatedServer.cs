@@ -5,12 +5,15 @@ using System.Security.Cryptography;
 using System.Security.Cryptography.X509Certificates;
 using System.Text;
 using Microsoft.Extensions.Logging;
+using Skein.Core.Notices;
+using Skein.Federated.Devices.Statistics;
+using Skein.Federated.Ledger;
 using Skein.Federated.Privacy;
 using Skein.Federated.Server.FrontEnd;
 using Skein.Federated.Server.Grains;
+using Skein.Federated.Server.Migrations;
 using Skein.Federated.Server.Sites;
 using Skein.Federated.Server.Storage;
-using Skein.Federated.Statistics;
 using Skein.Training;
 using static TorchSharp.torch;
 
@@ -134,7 +137,7 @@ public sealed partial class FederatedServer : IAsyncDisposable
     /// <exception cref="FederatedException">
     /// The state is invalid, unreachable, in use or from another run, or the address is unavailable.
     /// </exception>
-    public static async Task<FederatedServer> StartWithStatisticsAsync(
+    internal static async Task<FederatedServer> StartWithStatisticsAsync(
         FederatedPreparation preparation, Func<Tensor, Tensor, Tensor> loss, FederatedServerOptions options,
         CancellationToken cancellationToken = default)
     {
@@ -186,7 +189,7 @@ public sealed partial class FederatedServer : IAsyncDisposable
 
     /// <summary>Returns the name and status of a device; null if no device has that number.</summary>
     /// <exception cref="FederatedException">The coordinator's other processes declared this one dead.</exception>
-    public async Task<DeviceStatus?> FindDeviceAsync(int client, CancellationToken cancellationToken = default) =>
+    internal async Task<DeviceStatus?> FindDeviceAsync(int client, CancellationToken cancellationToken = default) =>
         (await AskAsync(host.Grains.GetGrain<IDeviceGrain>(client).DescribeAsync, cancellationToken).ConfigureAwait(false))
             ?.ToStatus(client);
 

@@ -1,10 +1,14 @@
 using System.Net;
 using Microsoft.Extensions.Logging;
 using Microsoft.Extensions.Logging.Abstractions;
-using Skein.Collectives.Files;
+using Skein.Core.Files;
+using Skein.Federated.Devices;
+using Skein.Federated.Devices.Privacy;
+using Skein.Federated.Devices.Scoring;
+using Skein.Federated.Devices.Statistics;
 using Skein.Federated.Privacy;
 using Skein.Federated.Privacy.SecureAggregation;
-using Skein.Federated.Statistics;
+using Skein.Federated.Server.Migrations;
 using Skein.Training.Checkpointing;
 using Skein.Training.Compression;
 using Skein.Training.Data;
@@ -255,7 +259,7 @@ public sealed record FederatedServerOptions
     /// <summary>Has devices choose the best round and score it; null for neither. Called once the model exists.</summary>
     internal Func<Grains.ScoringPlan>? CreateScoring { get; init; }
 
-    /// <summary>Whether the run may be scored by a <see cref="Devices.CompactQuery"/>.</summary>
+    /// <summary>Whether the run may be scored by a <see cref="CompactQuery"/>.</summary>
     internal bool HasCompactScore { get; init; }
 
     /// <summary>Whether devices without test data hold rows out for it, each by its own hash.</summary>

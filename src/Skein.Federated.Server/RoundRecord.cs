@@ -1,5 +1,6 @@
 using System.Text.Json.Serialization;
 using Skein.Training;
+using Skein.Training.Checkpointing;
 
 namespace Skein.Federated.Server;
 
@@ -13,7 +14,7 @@ public sealed record RoundRecord(FederatedRound Round, EvaluationReport? Evaluat
 
     /// <summary>The clients' evaluation of the round's starting model on their own test data; null if none reported one.</summary>
     [JsonInclude]
-    public ClientEvaluation? ClientsBefore { get; init; }
+    internal ClientEvaluation? ClientsBefore { get; init; }
 
     /// <summary>The number of selected clients that delivered no usable update in time.</summary>
     public int Dropped => Round.Selected - Round.Arrived;

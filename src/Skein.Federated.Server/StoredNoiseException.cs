@@ -1,5 +1,5 @@
 using Skein.Collectives;
-using Skein.Federated.Privacy;
+using Skein.Federated.Devices.Privacy;
 
 namespace Skein.Federated.Server;
 

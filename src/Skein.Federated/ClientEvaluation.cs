@@ -8,7 +8,7 @@ namespace Skein.Federated;
 /// <param name="Accuracy">The mean accuracy, weighted by samples; null if the task is not classification.</param>
 /// <param name="Variance">The unweighted variance of the clients' accuracies.</param>
 /// <param name="WorstDecile">The mean accuracy of the worst 10% of the clients.</param>
-public sealed record ClientEvaluation(int Clients, double? Loss, double? Accuracy, double? Variance, double? WorstDecile)
+internal sealed record ClientEvaluation(int Clients, double? Loss, double? Accuracy, double? Variance, double? WorstDecile)
 {
     /// <summary>Summarizes the clients' reports; returns null if there are none.</summary>
     public static ClientEvaluation? Of(IReadOnlyCollection<EvaluationReport> reports)

@@ -1,4 +1,5 @@
 using System.Diagnostics.Metrics;
+using Skein.Federated.Ledger;
 using Skein.Federated.Privacy;
 using Skein.Training;
 

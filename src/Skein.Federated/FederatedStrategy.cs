@@ -1,3 +1,6 @@
+using Skein.Federated.Devices.Updates;
+using Skein.Federated.Strategies;
+
 namespace Skein.Federated;
 
 /// <summary>
@@ -65,7 +68,7 @@ public abstract class FederatedStrategy
     /// be called concurrently.
     /// </summary>
     /// <param name="client">The client, from 0.</param>
-    public virtual GradientTerm? TermOf(int client) => null;
+    internal virtual GradientTerm? TermOf(int client) => null;
 
     /// <summary>
     /// Modifies the gradient before each local step. Called concurrently, and only in simulations: devices receive <see cref="TermOf"/>
@@ -95,7 +98,7 @@ public abstract class FederatedStrategy
     }
 
     /// <summary>The part of the model that each client keeps; null for none.</summary>
-    public Personalization? Personalization { get; private protected init; }
+    internal Personalization? Personalization { get; private protected init; }
 
     /// <summary>Whether only the clients train the last layers, so that the global model is incomplete.</summary>
     internal bool HasPersonalHead => Personalization is { Layers: > 0 };

@@ -1,3 +1,5 @@
+using Skein.Federated.Clients;
+using Skein.Federated.Strategies;
 using Skein.Training;
 using Skein.Training.Data;
 using static TorchSharp.torch;
@@ -5,7 +7,7 @@ using static TorchSharp.torch;
 namespace Skein.Federated;
 
 /// <summary>A coordinator's copy of the model, whose trainable parameters are read and written as one vector. Not thread-safe.</summary>
-public sealed class GlobalModel : IDisposable
+internal sealed class GlobalModel : IDisposable
 {
     private readonly ClientModel model;
 

@@ -1,14 +1,19 @@
-using System.ComponentModel;
 using Microsoft.Extensions.Logging;
 using Skein.Collectives;
 using Skein.Collectives.Rendezvous;
 using Skein.Core;
-using Skein.Core.Runs;
-using Skein.Data;
-using Skein.Hosting;
-using Skein.Jobs.Functions;
+using Skein.Data.Storage;
+using Skein.Data.Storage.Lake;
+using Skein.Hosting.Launching;
+using Skein.Jobs.Federated;
+using Skein.Jobs.Launching;
 using Skein.Jobs.RemoteRuns;
-using Skein.Training;
+using Skein.Jobs.Resolving;
+using Skein.Jobs.Settings;
+using Skein.Jobs.Status;
+using Skein.Jobs.Strategies;
+using Skein.Jobs.Strategies.Functions;
+using Skein.Jobs.Workers;
 using Skein.Training.Checkpointing;
 using Skein.Training.Telemetry;
 
@@ -58,20 +63,16 @@ public sealed record JobRunner
     public bool Json { get => Host.Json; init => Host = Host with { Json = value }; }
 
     /// <summary>The complete command line of a worker, if it should differ from <see cref="Command"/> followed by <c>train</c>.</summary>
-    [EditorBrowsable(EditorBrowsableState.Never)]
-    public IReadOnlyList<string>? WorkerCommand { get => Host.WorkerCommand; init => Host = Host with { WorkerCommand = value }; }
+    internal IReadOnlyList<string>? WorkerCommand { get => Host.WorkerCommand; init => Host = Host with { WorkerCommand = value }; }
 
     /// <summary>Starts a live display of a run directory, or returns null if there is no terminal.</summary>
-    [EditorBrowsable(EditorBrowsableState.Never)]
-    public Func<string, IJobView?> StartView { get => Host.StartView; init => Host = Host with { StartView = value }; }
+    internal Func<string, IJobView?> StartView { get => Host.StartView; init => Host = Host with { StartView = value }; }
 
     /// <summary>Installs LibTorch if it is missing. Called once the specification has been validated.</summary>
-    [EditorBrowsable(EditorBrowsableState.Never)]
-    public Func<Task> InstallLibTorch { get => Host.InstallLibTorch; init => Host = Host with { InstallLibTorch = value }; }
+    internal Func<Task> InstallLibTorch { get => Host.InstallLibTorch; init => Host = Host with { InstallLibTorch = value }; }
 
     /// <summary>Prints the summary of a job whose rank 0 is this process.</summary>
-    [EditorBrowsable(EditorBrowsableState.Never)]
-    public Action<TrainSummary> Finished { get; init; } = static _ => { };
+    internal Action<TrainSummary> Finished { get; init; } = static _ => { };
 
     /// <summary>The settings that the layers below read.</summary>
     internal HostSettings Host { get; private init; } = new() { HandleSignals = LauncherEnvironment.HasRank() };

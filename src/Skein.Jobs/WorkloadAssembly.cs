@@ -1,12 +1,11 @@
 using System.Collections.Concurrent;
 using System.Reflection;
 using System.Runtime.Loader;
-using Skein.Workloads;
 
 namespace Skein.Jobs;
 
 /// <summary>Loads custom workloads from a .NET assembly, as <c>skein --workloads FILE</c> does. This runs the assembly's code.</summary>
-public static class WorkloadAssembly
+internal static class WorkloadAssembly
 {
     private const BindingFlags PublicStatic = BindingFlags.Public | BindingFlags.Static | BindingFlags.DeclaredOnly;
 

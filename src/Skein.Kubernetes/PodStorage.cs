@@ -1,5 +1,6 @@
 using k8s.Models;
-using Skein.Collectives.Files;
+using Skein.Core.Files;
+using Skein.Core.Notices;
 using Skein.Hosting.Clusters;
 
 namespace Skein.Kubernetes;

@@ -7,10 +7,10 @@ namespace Skein.ParameterServer;
 /// <returns>
 /// The payload for a <see cref="GradientDecoder"/>, at most 64 bytes larger than the values; empty to send them uncompressed.
 /// </returns>
-public delegate ReadOnlyMemory<byte> GradientEncoder(int parameter, long start, ReadOnlySpan<float> gradient);
+internal delegate ReadOnlyMemory<byte> GradientEncoder(int parameter, long start, ReadOnlySpan<float> gradient);
 
 /// <summary>Decompresses a payload produced by a <see cref="GradientEncoder"/>.</summary>
 /// <param name="payload">The payload received from a worker.</param>
 /// <param name="gradient">Receives the decoded values.</param>
 /// <exception cref="InvalidDataException">The payload is not valid for this number of values.</exception>
-public delegate void GradientDecoder(ReadOnlySpan<byte> payload, Span<float> gradient);
+internal delegate void GradientDecoder(ReadOnlySpan<byte> payload, Span<float> gradient);

@@ -1,10 +1,12 @@
 using System.Text.Json;
-using Skein.Collectives;
+using Skein.Collectives.Connections;
+using Skein.Collectives.Primitives;
+using Skein.ParameterServer.Optimizers;
 
 namespace Skein.ParameterServer;
 
 /// <summary>The settings shared by all servers and workers of a job, distributed by the coordinator. Immutable.</summary>
-public sealed record JobSettings
+internal sealed record JobSettings
 {
     /// <summary>The consistency model: <c>bsp</c>, <c>ssp:BOUND</c> or <c>async</c>.</summary>
     public string Consistency { get; init; } = "bsp";

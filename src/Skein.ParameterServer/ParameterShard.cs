@@ -3,6 +3,8 @@ using System.Net;
 using Microsoft.Extensions.Logging;
 using Microsoft.Extensions.Logging.Abstractions;
 using Skein.Collectives;
+using Skein.Collectives.Connections;
+using Skein.Collectives.Primitives;
 using Skein.Collectives.Rendezvous;
 using Skein.ParameterServer.Control;
 using Skein.ParameterServer.Shards;
@@ -11,7 +13,7 @@ using Skein.ParameterServer.Wire;
 namespace Skein.ParameterServer;
 
 /// <summary>The settings of one parameter server, including its listening address and how to reach the coordinator. Immutable.</summary>
-public sealed record ParameterShardOptions
+internal sealed record ParameterShardOptions
 {
     /// <summary>The coordinator's host.</summary>
     public required string CoordinatorHost { get; init; }
@@ -54,7 +56,7 @@ public sealed record ParameterShardOptions
 /// A parameter server: the primary or backup of one shard, as assigned by the coordinator. A single thread owns all state and processes
 /// messages in order; each connection has its own thread.
 /// </summary>
-public sealed class ParameterShard : IAsyncDisposable
+internal sealed class ParameterShard : IAsyncDisposable
 {
     private static readonly TimeSpan TickInterval = TimeSpan.FromMilliseconds(250);
     private static readonly TimeSpan ToStop = TimeSpan.FromSeconds(2);

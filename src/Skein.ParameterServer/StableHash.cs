@@ -1,4 +1,5 @@
 using System.Text;
+using Skein.Core.Numerics;
 
 namespace Skein.ParameterServer;
 
@@ -14,5 +15,5 @@ internal static class StableHash
     }
 
     /// <summary>SplitMix64 (Steele et al. 2014): a bijection after which neighbours are far apart.</summary>
-    public static ulong Mix(ulong value) => Training.SplitMix64.Hash(value);
+    public static ulong Mix(ulong value) => SplitMix64.Hash(value);
 }

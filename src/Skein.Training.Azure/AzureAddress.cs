@@ -1,6 +1,7 @@
 using System.Text.RegularExpressions;
+using Skein.Training.Checkpointing.Buckets;
 
-namespace Skein.Training.Checkpointing;
+namespace Skein.Training.Azure;
 
 /// <summary>The parts of an Azure Storage or OneLake URL.</summary>
 /// <remarks>Only the path of an <c>https://</c> URL is percent-decoded, and messages show such a URL as <c>wasbs://</c>.</remarks>

@@ -7,8 +7,9 @@ using Azure.Storage.Blobs;
 using Azure.Storage.Blobs.Models;
 using Azure.Storage.Blobs.Specialized;
 using Microsoft.Extensions.Logging;
+using Skein.Training.Checkpointing.Buckets;
 
-namespace Skein.Training.Checkpointing;
+namespace Skein.Training.Azure;
 
 /// <summary>The requests of Azure's Blob API. Thread-safe.</summary>
 internal sealed class AzureContainer(BlobContainerClient client, string url, string prefix, BucketTimeouts timeouts, ILogger logger)

@@ -6,7 +6,7 @@ using Azure.Identity;
 using Azure.Storage;
 using Azure.Storage.Blobs;
 
-namespace Skein.Training.Checkpointing;
+namespace Skein.Training.Azure;
 
 /// <summary>Chooses the account and the credentials of an address from environment variables. No message quotes their values.</summary>
 /// <param name="variables">Returns a variable, or null.</param>

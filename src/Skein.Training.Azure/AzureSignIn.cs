@@ -2,7 +2,7 @@ using Azure;
 using Azure.Identity;
 using Microsoft.Identity.Client;
 
-namespace Skein.Training.Checkpointing;
+namespace Skein.Training.Azure;
 
 /// <summary>Tells an outage of the identity service from credentials that are missing or wrong.</summary>
 internal static class AzureSignIn

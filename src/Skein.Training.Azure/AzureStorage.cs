@@ -4,6 +4,7 @@ using Azure.Identity;
 using Azure.Storage.Blobs;
 using Microsoft.Extensions.Logging.Abstractions;
 using Skein.Collectives.Rendezvous;
+using Skein.Training.Azure;
 
 namespace Skein.Training.Checkpointing;
 

@@ -4,9 +4,10 @@ using Amazon.Runtime;
 using Amazon.S3;
 using Amazon.S3.Model;
 using Microsoft.Extensions.Logging;
-using Skein.Collectives;
+using Skein.Collectives.Primitives;
+using Skein.Training.Checkpointing.Buckets;
 
-namespace Skein.Training.Checkpointing;
+namespace Skein.Training.S3;
 
 /// <summary>The requests of Amazon S3 and compatible services. Thread-safe.</summary>
 /// <remarks>

@@ -2,7 +2,7 @@ using System.Diagnostics.CodeAnalysis;
 using System.Security.Cryptography;
 using Amazon.S3;
 
-namespace Skein.Training.Checkpointing;
+namespace Skein.Training.S3;
 
 /// <summary>
 /// Chooses the checksum of an upload. <c>Content-MD5</c> satisfies Object Lock, and unlike Amazon's newer checksums, every S3-compatible

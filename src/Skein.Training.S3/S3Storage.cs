@@ -1,9 +1,10 @@
-using System.ComponentModel;
 using System.Text.RegularExpressions;
 using Amazon.Runtime;
 using Amazon.S3;
 using Microsoft.Extensions.Logging.Abstractions;
 using Skein.Collectives.Rendezvous;
+using Skein.Training.Checkpointing.Buckets;
+using Skein.Training.S3;
 
 namespace Skein.Training.Checkpointing;
 
@@ -112,23 +113,20 @@ public sealed partial class S3Storage : CheckpointStorage
 
     /// <summary>Lists the objects whose keys start with a prefix, at any depth, with their sizes and ETags.</summary>
     /// <exception cref="FileNotFoundException">The bucket does not exist.</exception>
-    [EditorBrowsable(EditorBrowsableState.Never)]
-    public IEnumerable<(string Key, long Length, string Version)> ListObjects(string prefix) =>
+    internal IEnumerable<(string Key, long Length, string Version)> ListObjects(string prefix) =>
         bucket.ListObjects(prefix).Select(static file => (file.Key, file.Length, file.Version));
 
     /// <summary>Lists one level of the storage.</summary>
     /// <param name="folder">Empty for the top level, or a path that ends with a slash.</param>
     /// <exception cref="FileNotFoundException">The bucket does not exist.</exception>
-    [EditorBrowsable(EditorBrowsableState.Never)]
-    public S3Folder ListFolder(string folder)
+    internal S3Folder ListFolder(string folder)
     {
         BucketListing found = bucket.ListFolder(folder);
         return new([.. found.Files.Select(static file => new S3File(file.Key, file.Length, file.Version, file.Modified))], found.Folders);
     }
 
     /// <summary>Reads a byte range of an object that <see cref="ListObjects"/> returned, and fails if it has changed since.</summary>
-    [EditorBrowsable(EditorBrowsableState.Never)]
-    public Stream OpenObject(string key, string version, long offset, long length) =>
+    internal Stream OpenObject(string key, string version, long offset, long length) =>
         new BucketDownload(bucket, key, offset, length, version);
 
     private static Uri? EndpointIn(string variable) => Environment.GetEnvironmentVariable(variable) switch

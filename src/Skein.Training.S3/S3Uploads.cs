@@ -1,8 +1,9 @@
 using Amazon.S3;
 using Amazon.S3.Model;
 using Microsoft.Extensions.Logging;
+using Skein.Training.Checkpointing.Buckets;
 
-namespace Skein.Training.Checkpointing;
+namespace Skein.Training.S3;
 
 /// <summary>Uploads large objects in parts, and aborts abandoned multipart uploads, whose parts are billed. Thread-safe.</summary>
 internal sealed class S3Uploads(Bucket bucket, IAmazonS3 client, string name)

@@ -1,8 +1,13 @@
 using System.Runtime.CompilerServices;
 using Microsoft.Extensions.Logging;
-using Skein.Collectives;
+using Skein.Collectives.Primitives;
 using Skein.Training.Checkpointing;
 using Skein.Training.Data;
+using Skein.Training.Launched;
+using Skein.Training.Loop;
+using Skein.Training.Loop.Balancing;
+using Skein.Training.Loop.Sources;
+using Skein.Training.Strategies;
 using static TorchSharp.torch;
 
 namespace Skein.Training;

@@ -1,3 +1,4 @@
+using Skein.Training.Loop;
 using static TorchSharp.torch;
 
 namespace Skein.Training;

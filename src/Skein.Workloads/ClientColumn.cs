@@ -1,4 +1,3 @@
-using Skein.Training.Data;
 using static TorchSharp.torch;
 
 namespace Skein.Workloads;

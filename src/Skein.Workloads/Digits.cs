@@ -1,6 +1,5 @@
 using System.Text.Json.Nodes;
 using Skein.Training;
-using Skein.Training.Data;
 using Skein.Workloads.Models;
 using static TorchSharp.torch;
 

@@ -1,6 +1,6 @@
 using System.Globalization;
 using System.Reflection;
-using Skein.Data.Csv;
+using Skein.Preprocessing.Csv;
 
 namespace Skein.Workloads;
 

@@ -1,9 +1,7 @@
 using System.Text.Json.Nodes;
 using Skein.Training;
-using Skein.Training.Data;
-using Skein.Workloads.Images;
+using Skein.Training.LibTorch;
 using Skein.Workloads.Models;
-using Skein.Workloads.Tasks;
 using static TorchSharp.torch;
 
 namespace Skein.Workloads;

@@ -1,5 +1,4 @@
 using System.Text.Json.Nodes;
-using Skein.Training.Data;
 using Skein.Workloads.Models;
 using static TorchSharp.torch;
 

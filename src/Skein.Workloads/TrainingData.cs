@@ -1,7 +1,5 @@
-using Skein.Data.Prediction;
-using Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Splitting;
 using Skein.Training;
-using Skein.Training.Data;
 using static TorchSharp.torch;
 
 namespace Skein.Workloads;

@@ -1,9 +1,9 @@
 using System.Collections.Frozen;
 using Skein.Training;
-using Skein.Training.Data;
+using Skein.Training.Models;
+using Skein.Workloads.Fetching;
 using Skein.Workloads.Language;
 using Skein.Workloads.Ratings;
-using Skein.Workloads.Tasks;
 using static TorchSharp.torch;
 
 namespace Skein.Workloads;
@@ -78,7 +78,7 @@ public sealed record Workload
     public IReadOnlyList<long> SampleShape { get; init; } = [];
 
     /// <summary>The data that must be downloaded, or null if all data is bundled with Skein.</summary>
-    public ExternalData? External { get; init; }
+    internal ExternalData? External { get; init; }
 
     /// <summary>The default hyperparameters, used by every model that does not define its own.</summary>
     public required Hyperparameters Defaults { get; init; }
@@ -109,7 +109,7 @@ public sealed record Workload
     public Func<InMemoryDataset, IReadOnlyList<IReadOnlyList<int>>>? NaturalClients { get; init; }
 
     /// <summary>The text and tokenizer settings of a language-model workload; null for other workloads.</summary>
-    public LanguageOptions? Language { get; init; }
+    internal LanguageOptions? Language { get; init; }
 
     /// <summary>
     /// Describes the named model for <c>model.json</c>, with its task, preprocessing and labels. Null records only the names and the input

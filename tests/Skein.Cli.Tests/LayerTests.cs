@@ -1,6 +1,8 @@
 using System.Text.RegularExpressions;
+using Skein.Jobs.Federated.Tasks;
 using Skein.TestKit;
 using Skein.Workloads.Tasks;
+using Skein.Workloads.Trained;
 
 namespace Skein.Cli.Tests;
 

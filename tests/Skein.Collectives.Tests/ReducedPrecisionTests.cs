@@ -1,4 +1,4 @@
-using Skein.Collectives.Reduction;
+using Skein.Core.Numerics;
 
 namespace Skein.Collectives.Tests;
 

@@ -1,5 +1,6 @@
 using System.Runtime.ExceptionServices;
 using System.Text.Json;
+using Skein.Data.Storage;
 
 namespace Skein.Data.Tests;
 

@@ -1,3 +1,4 @@
+using Skein.Federated.Ledger;
 using Skein.Federated.Privacy;
 
 namespace Skein.Federated.Tests;

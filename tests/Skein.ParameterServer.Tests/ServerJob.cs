@@ -2,7 +2,10 @@ using System.Numerics.Tensors;
 using System.Runtime.InteropServices;
 using Skein.Collectives.Rendezvous;
 using Skein.Hosting.ParameterServers;
+using Skein.ParameterServer.Client;
 using Skein.ParameterServer.Control;
+using Skein.ParameterServer.Placement;
+using Skein.ParameterServer.Tables;
 
 namespace Skein.ParameterServer.Tests;
 

@@ -1,6 +1,6 @@
 using System.Reflection;
 using System.Text.RegularExpressions;
-using Skein.Training;
+using Skein.Training.Models;
 
 namespace Skein.TestKit;
 

@@ -1,5 +1,5 @@
 using System.Net.Sockets;
-using Skein.Collectives.Rendezvous;
+using Skein.Collectives.Connections;
 
 namespace Skein.TestKit;
 

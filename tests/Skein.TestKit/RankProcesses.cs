@@ -3,7 +3,9 @@ using System.Globalization;
 using System.Net;
 using System.Text;
 using Skein.Collectives;
+using Skein.Collectives.Primitives;
 using Skein.Collectives.Rendezvous;
+using Skein.Collectives.Stores;
 using Skein.Core.Platform;
 
 namespace Skein.TestKit;

@@ -1,7 +1,7 @@
 using System.Reflection;
 using System.Runtime.InteropServices;
 using System.Text.Json;
-using Skein.Collectives.Chaos;
+using Skein.Core.Chaos;
 
 namespace Skein.TestWorker;
 
@@ -52,7 +52,7 @@ internal static class Commands
         SetStaticField(typeof(Environment), "s_commandLineArgs", commandLine);
 
         // It also drops a line that repeats the last one.
-        SetStaticField(Type.GetType("Skein.Hosting.WorkerOutput, Skein.Hosting", throwOnError: true)!, "lastShown", Array.Empty<byte>());
+        SetStaticField(Type.GetType("Skein.Hosting.Launching.WorkerOutput, Skein.Hosting", throwOnError: true)!, "lastShown", Array.Empty<byte>());
         ReloadInjectedFaults();
         ForgetHeartbeats();
     }
@@ -60,7 +60,7 @@ internal static class Commands
     // The others wait less for a process whose earlier heartbeats were regular.
     private static void ForgetHeartbeats()
     {
-        Type timeout = Type.GetType("Skein.Collectives.Rendezvous.AdaptiveTimeout, Skein.Collectives", throwOnError: true)!;
+        Type timeout = Type.GetType("Skein.Collectives.Membership.AdaptiveTimeout, Skein.Collectives", throwOnError: true)!;
         object histories = timeout.GetField("ByClock", BindingFlags.NonPublic | BindingFlags.Static)!.GetValue(null)!;
         histories.GetType().GetMethod("Clear")!.Invoke(histories, null);
     }

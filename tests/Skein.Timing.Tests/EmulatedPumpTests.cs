@@ -1,4 +1,4 @@
-using Skein.Collectives;
+using Skein.Collectives.Connections;
 using Skein.Collectives.Transports;
 using Skein.Collectives.Transports.Emulated;
 

@@ -2,6 +2,8 @@ using System.Diagnostics;
 using System.Net;
 using System.Net.Sockets;
 using Skein.Collectives;
+using Skein.Collectives.Connections;
+using Skein.Collectives.Primitives;
 using Skein.TestKit;
 
 namespace Skein.Timing.Tests;

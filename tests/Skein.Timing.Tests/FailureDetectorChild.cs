@@ -1,6 +1,7 @@
 using System.Diagnostics;
 using System.Globalization;
 using System.Runtime.CompilerServices;
+using Skein.Collectives.Membership;
 using Skein.Collectives.Rendezvous;
 
 namespace Skein.Timing.Tests;

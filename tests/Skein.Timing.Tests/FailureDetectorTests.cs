@@ -1,6 +1,8 @@
 using System.Diagnostics;
 using System.Net;
 using Skein.Collectives;
+using Skein.Collectives.Connections;
+using Skein.Collectives.Membership;
 using Skein.Collectives.Rendezvous;
 
 namespace Skein.Timing.Tests;

@@ -1,6 +1,6 @@
 using Skein.Training.Data;
+using Skein.Training.LibTorch;
 using Skein.Training.Optimizers;
-using Skein.Training.Planning;
 using static TorchSharp.torch;
 
 namespace Skein.Training.Tests;

@@ -1,7 +1,9 @@
 using Skein.ParameterServer;
 using Skein.ParameterServer.Control;
+using Skein.ParameterServer.Optimizers;
 using Skein.TestKit;
 using Skein.Training.Data;
+using Skein.Training.Strategies.ParameterServers;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 

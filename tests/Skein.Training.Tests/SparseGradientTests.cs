@@ -1,5 +1,7 @@
 using Skein.ParameterServer;
+using Skein.ParameterServer.Optimizers;
 using Skein.Training.Data;
+using Skein.Training.Strategies.ParameterServers;
 using TorchSharp;
 using TorchSharp.Modules;
 using static TorchSharp.torch;

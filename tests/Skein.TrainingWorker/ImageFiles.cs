@@ -1,5 +1,6 @@
 using Skein.Collectives;
 using Skein.Training;
+using Skein.Training.Checkpointing;
 using Skein.Training.Data;
 using SkiaSharp;
 using static TorchSharp.torch;

@@ -1,6 +1,7 @@
 using System.Diagnostics;
 using Skein.Collectives;
 using Skein.Training;
+using Skein.Training.Checkpointing;
 using Skein.Training.Data;
 using TorchSharp;
 using static TorchSharp.torch;

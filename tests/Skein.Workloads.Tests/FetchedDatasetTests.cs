@@ -1,11 +1,14 @@
 using System.Net;
 using Skein.Collectives;
+using Skein.Collectives.Primitives;
 using Skein.Collectives.Rendezvous;
+using Skein.Collectives.Stores;
 using Skein.Data.Images;
 using Skein.TestKit;
 using Skein.Training;
 using Skein.Training.Data;
 using Skein.Workloads.Images;
+using Skein.Workloads.Recovery;
 using static TorchSharp.torch;
 
 namespace Skein.Workloads.Tests;

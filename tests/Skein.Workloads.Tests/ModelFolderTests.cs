@@ -1,5 +1,5 @@
 using System.Text.Json.Nodes;
-using Skein.Training;
+using Skein.Training.Checkpointing;
 using Skein.Workloads.Language;
 using static TorchSharp.torch;
 

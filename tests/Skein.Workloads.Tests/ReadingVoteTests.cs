@@ -1,6 +1,8 @@
 using System.Net;
 using Skein.Collectives;
+using Skein.Collectives.Membership;
 using Skein.Collectives.Rendezvous;
+using Skein.Collectives.Stores;
 using Skein.Workloads.Tasks;
 
 namespace Skein.Workloads.Tests;

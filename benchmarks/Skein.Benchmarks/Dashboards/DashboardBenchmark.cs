@@ -3,7 +3,7 @@ using System.Diagnostics;
 using System.Globalization;
 using System.Net;
 using Microsoft.Playwright;
-using Skein.Hosting.Observability;
+using Skein.Hosting.Observability.Dashboard;
 
 namespace Skein.Benchmarks.Dashboards;
 

@@ -2,7 +2,7 @@ using System.Diagnostics;
 using System.Net;
 using System.Text.Json;
 using Microsoft.Playwright;
-using Skein.Hosting.Observability;
+using Skein.Hosting.Observability.Dashboard;
 
 namespace Skein.Benchmarks.Dashboards;
 

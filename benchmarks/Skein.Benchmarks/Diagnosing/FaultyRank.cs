@@ -4,6 +4,7 @@ using Skein.Collectives;
 using Skein.Training;
 using Skein.Training.Checkpointing;
 using Skein.Training.Data;
+using Skein.Training.Telemetry;
 using static TorchSharp.torch;
 
 namespace Skein.Benchmarks.Diagnosing;

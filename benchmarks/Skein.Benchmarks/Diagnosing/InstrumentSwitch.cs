@@ -1,6 +1,7 @@
 using System.Diagnostics;
 using System.Diagnostics.Metrics;
 using System.Reflection;
+using Skein.Collectives.Operations;
 using Skein.Training.Telemetry;
 
 namespace Skein.Benchmarks.Diagnosing;
@@ -31,7 +32,7 @@ internal sealed class InstrumentSwitch
     public void Set(bool isOn)
     {
         foreach ((FieldInfo field, object owner, object? on, object? off) in places) field.SetValue(owner, isOn ? on : off);
-        if (TrainingInstruments.Activities.HasListeners() != isOn || Collectives.CollectiveInstruments.AreHeard != isOn)
+        if (TrainingInstruments.Activities.HasListeners() != isOn || CollectiveInstruments.AreHeard != isOn)
         {
             throw new InvalidOperationException("this runtime keeps the listeners of instruments elsewhere");
         }

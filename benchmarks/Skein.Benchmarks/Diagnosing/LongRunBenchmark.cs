@@ -3,11 +3,12 @@ using System.Globalization;
 using System.Security.Cryptography;
 using System.Text.Json;
 using Skein.Core.Runs;
-using Skein.Hosting.Observability;
 using Skein.Jobs.RemoteRuns;
 using Skein.Training;
 using Skein.Training.LibTorch;
 using Skein.Training.Recording;
+using Skein.Training.Reports;
+using Skein.Training.Telemetry;
 
 namespace Skein.Benchmarks.Diagnosing;
 

@@ -6,10 +6,12 @@ using System.Runtime.CompilerServices;
 using System.Text.Json;
 using Skein.Collectives;
 using Skein.Collectives.Recording;
-using Skein.Hosting;
+using Skein.Core.Runs;
+using Skein.Hosting.Launching;
 using Skein.Hosting.Observability;
 using Skein.Training;
 using Skein.Training.Data;
+using Skein.Training.Telemetry;
 using static TorchSharp.torch;
 
 namespace Skein.Benchmarks.Diagnosing;

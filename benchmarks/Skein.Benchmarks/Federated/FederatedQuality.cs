@@ -1,7 +1,7 @@
 using System.CommandLine;
 using System.Globalization;
 using Skein.Data;
-using Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Splitting;
 using Skein.Jobs;
 
 namespace Skein.Benchmarks.Federated;

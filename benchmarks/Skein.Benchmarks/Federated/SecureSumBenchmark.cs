@@ -3,6 +3,7 @@ using System.Globalization;
 using System.Numerics.Tensors;
 using System.Runtime.InteropServices;
 using System.Security.Cryptography;
+using Skein.Federated.Devices.Privacy.SecureAggregation;
 using Skein.Federated.Privacy.SecureAggregation;
 
 namespace Skein.Benchmarks.Federated;

@@ -2,6 +2,7 @@ using System.CommandLine;
 using System.Diagnostics;
 using System.Globalization;
 using Skein.Federated;
+using Skein.Federated.Simulation;
 using Skein.Workloads;
 
 namespace Skein.Benchmarks.Federated;

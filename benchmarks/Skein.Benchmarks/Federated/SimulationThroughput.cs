@@ -2,6 +2,8 @@ using System.CommandLine;
 using System.Diagnostics;
 using System.Globalization;
 using Skein.Federated;
+using Skein.Federated.Clients;
+using Skein.Federated.Simulation;
 using Skein.Training.Data;
 using Skein.Workloads;
 using TorchSharp;

@@ -1,3 +1,5 @@
+using Skein.Core.Numerics;
+
 namespace Skein.Benchmarks.Federated;
 
 /// <summary>Generated records of watches. A few are alerts, and the schema lists none of the fifty models of watch.</summary>
@@ -21,7 +23,7 @@ internal static class Wearables
     /// <summary>Returns the twelve records of one person.</summary>
     public static IEnumerable<Dictionary<string, object?>> Generate(int person)
     {
-        var random = new Training.SplitMix64(person, stream: 0);
+        var random = new SplitMix64(person, stream: 0);
         int age = 18 + random.Next(68);
         int watch = person % 50;
         for (int row = 0; row < 12; row++)

@@ -2,6 +2,7 @@ using System.CommandLine;
 using System.Diagnostics;
 using System.Text.Json;
 using Skein.Edge;
+using Skein.Preprocessing.Images;
 
 namespace Skein.Benchmarks.Images;
 
@@ -49,7 +50,7 @@ internal static class DetectBenchmark
         int height = (int)network.Inputs[0].Shape[1];
         int width = (int)network.Inputs[0].Shape[2];
         var pixels = new byte[height * width * 3];
-        Data.Images.BilinearResize.Fit(frame.Pixels.Span, frame.Height, frame.Width, range: null, pixels, height, width);
+        BilinearResize.Fit(frame.Pixels.Span, frame.Height, frame.Width, range: null, pixels, height, width);
         Dictionary<string, OnnxTensor> inputs = new() { ["image"] = new(pixels, 1, height, width, 3) };
         List<double> whole = [], alone = [];
         for (int call = 0; call < Calls; call++)

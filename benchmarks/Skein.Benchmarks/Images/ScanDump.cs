@@ -1,6 +1,7 @@
 using System.CommandLine;
 using System.Runtime.InteropServices;
 using Skein.Data.Images;
+using Skein.Data.Images.Volumes;
 
 namespace Skein.Benchmarks.Images;
 

@@ -1,6 +1,6 @@
 using System.Runtime.InteropServices;
-using Skein.Collectives.Memory;
-using Skein.ParameterServer;
+using Skein.Core.Memory;
+using Skein.ParameterServer.Client;
 
 namespace Skein.Benchmarks.ParameterServers;
 

@@ -2,7 +2,10 @@ using System.Diagnostics;
 using Skein.Collectives.Rendezvous;
 using Skein.Hosting.ParameterServers;
 using Skein.ParameterServer;
+using Skein.ParameterServer.Client;
 using Skein.ParameterServer.Control;
+using Skein.ParameterServer.Placement;
+using Skein.ParameterServer.Tables;
 
 namespace Skein.Benchmarks.ParameterServers;
 

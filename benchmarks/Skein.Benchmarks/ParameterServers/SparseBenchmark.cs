@@ -2,6 +2,8 @@ using System.CommandLine;
 using System.Diagnostics;
 using System.Globalization;
 using Skein.ParameterServer;
+using Skein.ParameterServer.Client;
+using Skein.ParameterServer.Tables;
 
 namespace Skein.Benchmarks.ParameterServers;
 

@@ -3,6 +3,7 @@ using System.Diagnostics;
 using System.Globalization;
 using System.Text.Json;
 using Skein.ParameterServer;
+using Skein.ParameterServer.Client;
 
 namespace Skein.Benchmarks.ParameterServers;
 

@@ -1,7 +1,7 @@
 using System.CommandLine;
 using System.Diagnostics;
 using System.Globalization;
-using Skein.Collectives.Erasure;
+using Skein.Core.Erasure;
 
 namespace Skein.Benchmarks.Redundant;
 

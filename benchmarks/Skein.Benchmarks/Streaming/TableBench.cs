@@ -2,6 +2,7 @@ using System.Diagnostics;
 using System.Globalization;
 using System.Text.Json;
 using Skein.Data;
+using Skein.Data.Tables.Writing;
 
 namespace Skein.Benchmarks.Streaming;
 

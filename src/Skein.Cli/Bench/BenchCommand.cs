@@ -1,9 +1,11 @@
 using System.CommandLine;
 using System.Text.Json;
 using Skein.Collectives;
+using Skein.Collectives.Algorithms;
+using Skein.Collectives.Primitives;
 using Skein.Collectives.Rendezvous;
 using Skein.Core.Platform;
-using Skein.Hosting;
+using Skein.Hosting.Launching;
 
 namespace Skein.Cli.Bench;
 

@@ -2,6 +2,7 @@ using System.CommandLine;
 using System.CommandLine.Parsing;
 using Skein.Cli.Train;
 using Skein.Core.Units;
+using Skein.Hosting.Launching;
 using Skein.Jobs.Benchmark;
 
 namespace Skein.Cli.Bench;

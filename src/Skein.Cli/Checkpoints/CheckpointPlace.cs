@@ -1,6 +1,7 @@
 using System.CommandLine;
-using Skein.Collectives.Files;
+using Skein.Core.Files;
 using Skein.Core.Runs;
+using Skein.Jobs.Settings;
 using Skein.Training.Checkpointing;
 
 namespace Skein.Cli.Checkpoints;

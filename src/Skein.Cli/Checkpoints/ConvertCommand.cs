@@ -1,7 +1,7 @@
 using System.CommandLine;
 using Skein.Cli.LibTorch;
-using Skein.Training;
 using Skein.Training.Checkpointing;
+using Skein.Training.Strategies.ParameterServers;
 
 namespace Skein.Cli.Checkpoints;
 

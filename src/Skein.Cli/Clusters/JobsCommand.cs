@@ -1,6 +1,7 @@
 using System.CommandLine;
 using System.Text.Json.Nodes;
 using Skein.Hosting.Clusters;
+using Skein.Hosting.Launching;
 
 namespace Skein.Cli.Clusters;
 

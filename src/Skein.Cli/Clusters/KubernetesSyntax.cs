@@ -1,5 +1,5 @@
 using System.CommandLine;
-using Skein.Collectives.Files;
+using Skein.Core.Files;
 using Skein.Hosting.Clusters;
 using Skein.Kubernetes;
 

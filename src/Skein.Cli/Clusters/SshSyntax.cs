@@ -1,6 +1,7 @@
 using System.CommandLine;
-using Skein.Collectives;
+using Skein.Collectives.Primitives;
 using Skein.Hosting.Clusters;
+using Skein.Jobs.Workers;
 using Skein.Training.LibTorch;
 using Skein.Workloads.Ratings;
 

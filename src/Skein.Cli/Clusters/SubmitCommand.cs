@@ -2,6 +2,7 @@ using System.CommandLine;
 using Skein.Cli.Launch;
 using Skein.Collectives;
 using Skein.Hosting.Clusters;
+using Skein.Hosting.Launching;
 
 namespace Skein.Cli.Clusters;
 

@@ -3,9 +3,11 @@ using System.CommandLine.Invocation;
 using System.CommandLine.Parsing;
 using Skein.Cli.Launch;
 using Skein.Cli.Train;
-using Skein.Collectives.Files;
+using Skein.Core.Files;
 using Skein.Core.Runs;
 using Skein.Hosting.Clusters;
+using Skein.Jobs.Settings;
+using Skein.Jobs.Specification;
 using Skein.Training.Checkpointing;
 
 namespace Skein.Cli.Clusters;

@@ -2,9 +2,14 @@ using System.CommandLine;
 using System.Text.Json.Nodes;
 using Skein.Cli.Checkpoints;
 using Skein.Data;
-using Skein.Data.Csv;
 using Skein.Data.Images;
 using Skein.Data.Schemas;
+using Skein.Data.Storage;
+using Skein.Data.Storage.Lake;
+using Skein.Data.Tables.Inference;
+using Skein.Data.Tables.Writing;
+using Skein.Jobs.Federated;
+using Skein.Preprocessing.Csv;
 
 namespace Skein.Cli.Data;
 

@@ -2,6 +2,7 @@ using System.CommandLine;
 using Skein.Workloads;
 using Skein.Workloads.FineTuning;
 using Skein.Workloads.Pretrained;
+using Skein.Workloads.Trained.Checkpoints;
 
 namespace Skein.Cli.Data;
 

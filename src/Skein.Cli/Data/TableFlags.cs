@@ -1,5 +1,6 @@
 using System.CommandLine;
 using Skein.Data;
+using Skein.Jobs.Settings;
 
 namespace Skein.Cli.Data;
 

@@ -1,9 +1,11 @@
 using System.Collections.Concurrent;
 using System.CommandLine;
 using Skein.Collectives;
-using Skein.Hosting;
-using Skein.Training;
+using Skein.Collectives.Primitives;
+using Skein.Hosting.Launching;
+using Skein.Training.Backends.Nccl;
 using Skein.Training.LibTorch;
+using Skein.Training.LibTorch.Cuda;
 
 namespace Skein.Cli.Doctor;
 

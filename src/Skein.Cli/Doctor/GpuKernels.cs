@@ -1,5 +1,6 @@
 using System.Runtime.InteropServices;
 using Skein.Training;
+using Skein.Training.LibTorch.Cuda;
 using Skein.Training.Optimizers;
 using TorchSharp;
 using TorchSharp.Modules;

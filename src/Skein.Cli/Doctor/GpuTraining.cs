@@ -3,6 +3,7 @@ using Skein.Collectives;
 using Skein.Training;
 using Skein.Training.Data;
 using Skein.Training.Elastic;
+using Skein.Training.Replication;
 using TorchSharp;
 using TorchSharp.Modules;
 using static TorchSharp.torch;

@@ -5,6 +5,9 @@ using Skein.Collectives;
 using Skein.Collectives.Rendezvous;
 using Skein.Core.Platform;
 using Skein.Training;
+using Skein.Training.Backends;
+using Skein.Training.Backends.Nccl;
+using Skein.Training.LibTorch.Cuda;
 using static TorchSharp.torch;
 
 namespace Skein.Cli.Doctor;

@@ -1,5 +1,6 @@
 using System.CommandLine;
 using Skein.Collectives;
+using Skein.Collectives.Primitives;
 using Skein.Training;
 
 namespace Skein.Cli.Doctor;

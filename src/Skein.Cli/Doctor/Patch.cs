@@ -1,9 +1,10 @@
 using Skein.Export.Capture;
 using Skein.Training;
 using Skein.Training.LibTorch;
+using Skein.Training.LibTorch.Platforms;
+using Skein.Training.Models;
 using Skein.Training.Optimizers;
-using Skein.Training.Planning;
-using Skein.Workloads.Trees;
+using Skein.Workloads.Trees.Federated;
 using TorchSharp;
 
 namespace Skein.Cli.Doctor;

@@ -1,7 +1,8 @@
 using System.Net;
 using System.Net.Sockets;
 using Skein.Collectives;
-using Skein.Collectives.Rendezvous;
+using Skein.Collectives.Primitives;
+using Skein.Collectives.Stores;
 using Skein.Core.Platform;
 
 namespace Skein.Cli.Doctor;

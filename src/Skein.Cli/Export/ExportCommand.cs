@@ -4,10 +4,11 @@ using System.Text.Json;
 using Skein.Cli.Checkpoints;
 using Skein.Cli.LibTorch;
 using Skein.Cli.Predict;
+using Skein.Core.Files;
 using Skein.Edge;
 using Skein.Export;
 using Skein.Export.Models;
-using Skein.Jobs.RemoteRuns;
+using Skein.Hosting.Launching;
 using Skein.Workloads;
 using Skein.Workloads.Pretrained;
 
@@ -67,9 +68,9 @@ internal static class ExportCommand
         if (prune is not (>= 0 and < 1)) throw new UsageException($"--prune is {prune}, but must be at least 0 and below 1, such as 0.5");
         if (steps is not null && prune == 0) throw new UsageException("--fine-tune-steps needs --prune FRACTION");
         Usage.AtLeast("--fine-tune-steps", steps ?? 0, 0);
-        if (parsed.GetValue(DataEncoding) is { } encoding && Core.TextDecoding.FindEncoding(encoding) is null)
+        if (parsed.GetValue(DataEncoding) is { } encoding && TextDecoding.FindEncoding(encoding) is null)
         {
-            throw new UsageException(Core.TextDecoding.DescribeUnknown(encoding));
+            throw new UsageException(TextDecoding.DescribeUnknown(encoding));
         }
 
         // Wrong paths are reported before LibTorch is downloaded or loaded.

@@ -4,6 +4,7 @@ using Skein.Core.Units;
 using Skein.Export.Models;
 using Skein.Workloads;
 using Skein.Workloads.Pretrained;
+using Skein.Workloads.Trained;
 using static TorchSharp.torch;
 
 namespace Skein.Cli.Export;

@@ -2,7 +2,9 @@ using System.CommandLine;
 using Skein.Cli.LibTorch;
 using Skein.Core.Units;
 using Skein.Export.Models;
+using Skein.Hosting.Launching;
 using Skein.Workloads.Pretrained;
+using Skein.Workloads.Trained.Gguf;
 
 namespace Skein.Cli.Export;
 

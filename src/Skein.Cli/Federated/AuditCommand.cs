@@ -1,8 +1,9 @@
 using System.CommandLine;
 using System.Text.Json;
 using Skein.Core.Runs;
-using Skein.Federated;
+using Skein.Federated.Ledger;
 using Skein.Federated.Privacy;
+using Skein.Jobs.Federated.Results;
 
 namespace Skein.Cli.Federated;
 

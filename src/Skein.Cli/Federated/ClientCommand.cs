@@ -5,9 +5,13 @@ using System.Text;
 using Skein.Cli.Data;
 using Skein.Cli.LibTorch;
 using Skein.Cli.Train;
-using Skein.Collectives.Files;
 using Skein.Collectives.Rendezvous;
+using Skein.Core.Files;
 using Skein.Federated;
+using Skein.Hosting.Launching;
+using Skein.Jobs.Federated;
+using Skein.Jobs.Federated.Programs;
+using Skein.Jobs.Settings;
 
 namespace Skein.Cli.Federated;
 

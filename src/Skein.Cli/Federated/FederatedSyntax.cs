@@ -1,4 +1,6 @@
 using System.CommandLine;
+using Skein.Jobs.Specification;
+using Skein.Jobs.Strategies;
 using Skein.Workloads;
 
 namespace Skein.Cli.Federated;

@@ -1,5 +1,8 @@
 using System.CommandLine;
 using Skein.Cli.LibTorch;
+using Skein.Jobs.Federated.Data;
+using Skein.Jobs.Settings;
+using Skein.Jobs.Workers;
 using Skein.Workloads;
 
 namespace Skein.Cli.Federated;

@@ -1,5 +1,5 @@
 using System.CommandLine;
-using Skein.Federated.Privacy.Accounting;
+using Skein.Federated.Devices.Privacy.Accounting;
 
 namespace Skein.Cli.Federated;
 

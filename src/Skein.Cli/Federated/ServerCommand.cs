@@ -5,7 +5,10 @@ using Skein.Cli.LibTorch;
 using Skein.Core.Units;
 using Skein.Export;
 using Skein.Federated.Server;
+using Skein.Hosting.Launching;
 using Skein.Hosting.Observability;
+using Skein.Jobs.Settings;
+using Skein.Jobs.Specification;
 
 namespace Skein.Cli.Federated;
 

@@ -1,5 +1,6 @@
 using System.CommandLine;
 using Skein.Cli.Train;
+using Skein.Jobs.Specification;
 
 namespace Skein.Cli.Federated;
 

@@ -4,8 +4,10 @@ using Microsoft.Extensions.Logging.Abstractions;
 using Skein.Cli.Checkpoints;
 using Skein.Cli.LibTorch;
 using Skein.Workloads.FineTuning;
+using Skein.Workloads.FineTuning.Answers;
 using Skein.Workloads.Language;
 using Skein.Workloads.Pretrained;
+using Skein.Workloads.Trained.Language;
 using static TorchSharp.torch;
 
 namespace Skein.Cli.Generate;

@@ -1,6 +1,9 @@
 using System.CommandLine;
 using Skein.Cli.Train;
-using Skein.Workloads.Tasks;
+using Skein.Jobs.Settings;
+using Skein.Jobs.Specification;
+using Skein.Jobs.Strategies;
+using Skein.Workloads.Trained;
 
 namespace Skein.Cli.Help;
 

@@ -1,8 +1,9 @@
 using System.CommandLine;
 using Skein.Cli.Servers;
-using Skein.Hosting;
 using Skein.Hosting.Clusters;
+using Skein.Hosting.Launching;
 using Skein.Training;
+using Skein.Training.CustomLoops.Check;
 
 namespace Skein.Cli.Launch;
 

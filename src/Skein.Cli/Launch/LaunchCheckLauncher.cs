@@ -1,8 +1,10 @@
 using System.Collections.Concurrent;
 using Skein.Core;
 using Skein.Core.Platform;
-using Skein.Hosting;
+using Skein.Hosting.Launching;
 using Skein.Training;
+using Skein.Training.CustomLoops.Check;
+using Skein.Training.Strategies;
 
 namespace Skein.Cli.Launch;
 

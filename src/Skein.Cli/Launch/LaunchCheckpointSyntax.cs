@@ -1,9 +1,13 @@
 using System.CommandLine;
 using System.Globalization;
-using Skein.Collectives.Files;
-using Skein.Core;
+using Skein.Core.Files;
+using Skein.Core.Migrations;
 using Skein.Core.Runs;
+using Skein.Hosting.Launching;
+using Skein.Jobs.Settings;
 using Skein.Training.Checkpointing;
+using Skein.Training.Checkpointing.Buckets;
+using Skein.Training.Migrations;
 
 namespace Skein.Cli.Launch;
 
@@ -29,7 +33,7 @@ internal static class LaunchCheckpointSyntax
     public static IReadOnlyList<Option> All { get; } = [Every, Interval, OnExit, Directory, Keep, Resume];
 
     /// <summary>Returns whether a launch may continue a run. A program or its configuration file can resume without any option.</summary>
-    public static bool MayResume(Hosting.LaunchOptions launch) => launch.Environment.GetValueOrDefault("SKEIN_RESUME") == "1"
+    public static bool MayResume(LaunchOptions launch) => launch.Environment.GetValueOrDefault("SKEIN_RESUME") == "1"
         || launch.Arguments.Any(static word => word.StartsWith(Resume.Name, StringComparison.Ordinal))
         || (launch.RunDirectory is { } run && Hosting.Observability.RunTimeline.Checkpoints(run).Count > 0);
 

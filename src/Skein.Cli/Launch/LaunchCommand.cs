@@ -1,12 +1,16 @@
 using System.CommandLine;
 using Skein.Cli.Servers;
 using Skein.Collectives;
-using Skein.Collectives.Chaos;
+using Skein.Collectives.Primitives;
 using Skein.Collectives.Rendezvous;
 using Skein.Core;
-using Skein.Hosting;
+using Skein.Core.Chaos;
+using Skein.Core.Wire;
 using Skein.Hosting.Clusters;
+using Skein.Hosting.Launching;
 using Skein.Hosting.ParameterServers;
+using Skein.Jobs.Launching;
+using Skein.Jobs.Settings;
 using Skein.ParameterServer.Control;
 
 namespace Skein.Cli.Launch;

@@ -1,7 +1,8 @@
 using System.CommandLine;
 using Skein.Core;
-using Skein.Hosting;
-using Skein.Training;
+using Skein.Hosting.Launching;
+using Skein.Jobs.Resolving;
+using Skein.Training.Strategies;
 
 namespace Skein.Cli.Launch;
 

@@ -1,7 +1,7 @@
 using System.CommandLine;
 using Skein.Cli.Checkpoints;
-using Skein.Hosting;
 using Skein.Hosting.Clusters;
+using Skein.Hosting.Launching;
 using Skein.Jobs.RemoteRuns;
 
 namespace Skein.Cli.Launch;

@@ -1,8 +1,12 @@
 using System.CommandLine;
 using Skein.Cli.Servers;
 using Skein.Hosting.Clusters;
+using Skein.Jobs.Resolving;
+using Skein.Jobs.Specification;
+using Skein.Jobs.Strategies;
 using Skein.Training;
 using Skein.Training.Compression;
+using Skein.Training.Strategies;
 
 namespace Skein.Cli.Launch;
 

@@ -1,4 +1,5 @@
 using System.CommandLine;
+using Skein.Jobs.Settings;
 using static TorchSharp.torch;
 
 namespace Skein.Cli.LibTorch;

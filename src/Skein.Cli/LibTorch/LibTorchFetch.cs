@@ -1,3 +1,4 @@
+using Skein.Hosting.Launching;
 using Skein.Training.LibTorch;
 using Skein.Workloads.Fetching;
 

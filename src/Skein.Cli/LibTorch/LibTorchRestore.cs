@@ -1,7 +1,6 @@
 using System.Diagnostics;
 using Skein.Core.Platform;
 using Skein.Training.LibTorch;
-using Skein.Workloads;
 using Skein.Workloads.Fetching;
 
 namespace Skein.Cli.LibTorch;

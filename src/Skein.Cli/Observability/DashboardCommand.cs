@@ -1,7 +1,8 @@
 using System.CommandLine;
 using System.Net;
 using Skein.Cli.Checkpoints;
-using Skein.Hosting.Observability;
+using Skein.Hosting.Launching;
+using Skein.Hosting.Observability.Dashboard;
 
 namespace Skein.Cli.Observability;
 

@@ -2,7 +2,7 @@ using System.CommandLine;
 using Skein.Cli.Checkpoints;
 using Skein.Core.Runs;
 using Skein.Hosting.Observability;
-using Skein.Jobs.RemoteRuns;
+using Skein.Jobs.Settings;
 using Skein.Training.Checkpointing;
 
 namespace Skein.Cli.Observability;

@@ -1,6 +1,6 @@
 using System.CommandLine;
 using Skein.Cli.Checkpoints;
-using Skein.Hosting.Observability;
+using Skein.Hosting.Observability.Dashboard;
 
 namespace Skein.Cli.Observability;
 

@@ -1,6 +1,6 @@
 using System.CommandLine;
-using Skein.Collectives.Files;
 using Skein.Collectives.Recording;
+using Skein.Core.Files;
 using Skein.Hosting.Observability;
 
 namespace Skein.Cli.Observability;

@@ -1,7 +1,7 @@
 using System.CommandLine;
 using Skein.Cli.Checkpoints;
+using Skein.Hosting.Launching;
 using Skein.Hosting.Observability;
-using Skein.Jobs.RemoteRuns;
 
 namespace Skein.Cli.Observability;
 

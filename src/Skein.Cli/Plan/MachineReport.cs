@@ -1,3 +1,5 @@
+using Skein.Jobs.Planning;
+
 namespace Skein.Cli.Plan;
 
 /// <summary>The part of <c>skein plan</c>'s output that says how many machines a job on a table should get.</summary>

@@ -1,8 +1,9 @@
 using System.CommandLine;
 using System.Text.Json;
-using Skein.Collectives;
+using Skein.Collectives.Primitives;
 using Skein.Collectives.Rendezvous;
 using Skein.Core.Units;
+using Skein.Jobs.Planning;
 using Skein.Training.Planning;
 
 namespace Skein.Cli.Plan;

@@ -1,3 +1,4 @@
+using Skein.Jobs.Planning;
 using Skein.Training.Planning;
 
 namespace Skein.Cli.Plan;

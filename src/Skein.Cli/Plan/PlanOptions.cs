@@ -1,4 +1,5 @@
-using Skein.Collectives;
+using Skein.Collectives.Primitives;
+using Skein.Jobs.Planning;
 
 namespace Skein.Cli.Plan;
 

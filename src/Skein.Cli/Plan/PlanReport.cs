@@ -1,4 +1,8 @@
 using Skein.Core.Units;
+using Skein.Jobs.Planning;
+using Skein.Jobs.Resolving.Plan;
+using Skein.Jobs.Specification;
+using Skein.Jobs.Strategies;
 using Skein.Training.Planning;
 
 namespace Skein.Cli.Plan;

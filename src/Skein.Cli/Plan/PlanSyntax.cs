@@ -1,6 +1,8 @@
 using System.CommandLine;
 using Skein.Cli.Train;
-using Skein.Collectives;
+using Skein.Collectives.Primitives;
+using Skein.Jobs.Planning;
+using Skein.Jobs.Specification;
 
 namespace Skein.Cli.Plan;
 

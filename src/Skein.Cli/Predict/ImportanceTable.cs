@@ -1,4 +1,5 @@
 using Skein.Data.Prediction;
+using Skein.Data.Prediction.Explaining;
 
 namespace Skein.Cli.Predict;
 

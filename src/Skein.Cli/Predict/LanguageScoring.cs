@@ -3,10 +3,14 @@ using Skein.Cli.Data;
 using Skein.Cli.Generate;
 using Skein.Cli.LibTorch;
 using Skein.Data.Prediction;
+using Skein.Data.Preprocessing;
+using Skein.Jobs.Results;
 using Skein.Workloads;
 using Skein.Workloads.FineTuning;
 using Skein.Workloads.Language;
 using Skein.Workloads.Pretrained;
+using Skein.Workloads.Trained;
+using Skein.Workloads.Trained.Language;
 using TorchSharp;
 using Device = TorchSharp.torch.Device;
 

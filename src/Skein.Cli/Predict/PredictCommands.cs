@@ -5,17 +5,21 @@ using Skein.Cli.Data;
 using Skein.Cli.Generate;
 using Skein.Cli.LibTorch;
 using Skein.Collectives;
-using Skein.Core.Video;
 using Skein.Data;
-using Skein.Data.Csv;
 using Skein.Data.Prediction;
+using Skein.Data.Storage.Lake;
 using Skein.Export;
+using Skein.Hosting.Launching;
 using Skein.Jobs.RemoteRuns;
+using Skein.Jobs.Workers;
+using Skein.Preprocessing.Csv;
+using Skein.Preprocessing.Video;
 using Skein.Workloads;
 using Skein.Workloads.Anomalies;
-using Skein.Workloads.FineTuning;
-using Skein.Workloads.Language;
 using Skein.Workloads.Pretrained;
+using Skein.Workloads.Texts;
+using Skein.Workloads.Trained;
+using Skein.Workloads.Trained.Language;
 using TorchSharp;
 using Device = TorchSharp.torch.Device;
 
@@ -179,7 +183,7 @@ internal static class PredictCommands
         TModel model = await open(parsed, path, workload);
         using var owned = model as IDisposable;
         using var interruption = new Interruption(InterruptGrace);
-        if (workload is not null) await Skein.Jobs.ExternalFiles.FetchAsync(workload, interruption.Token);
+        if (workload is not null) await ExternalFiles.FetchAsync(workload, interruption.Token);
         await using ProcessGroup? group = PredictionRanks.IsRank && parsed.CommandResult.Command.Options.Contains(LocalData)
             ? await ProcessGroup.InitializeAsync(null, interruption.Token)
             : null;

@@ -1,5 +1,6 @@
 using System.CommandLine;
 using Skein.Cli.Train;
+using Skein.Jobs.Replay;
 
 namespace Skein.Cli.Replay;
 

@@ -1,4 +1,5 @@
 using System.CommandLine;
+using Skein.Jobs.Settings;
 
 namespace Skein.Cli.Servers;
 

@@ -1,7 +1,10 @@
 using System.CommandLine;
 using Skein.Cli.Observability;
 using Skein.Collectives;
+using Skein.Collectives.Primitives;
 using Skein.Collectives.Simulation;
+using Skein.Hosting.Launching;
+using Skein.Jobs.Settings;
 
 namespace Skein.Cli.Simulate;
 

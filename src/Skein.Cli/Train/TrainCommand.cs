@@ -3,6 +3,8 @@ using System.Text.Json;
 using Skein.Cli.Help;
 using Skein.Cli.LibTorch;
 using Skein.Cli.Observability;
+using Skein.Jobs.Results;
+using Skein.Jobs.Settings;
 
 namespace Skein.Cli.Train;
 

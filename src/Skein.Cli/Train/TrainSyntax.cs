@@ -1,5 +1,7 @@
 using System.CommandLine;
 using Skein.Collectives.Rendezvous;
+using Skein.Jobs.Settings;
+using Skein.Jobs.Specification;
 using Skein.Workloads;
 
 namespace Skein.Cli.Train;

@@ -5,6 +5,7 @@ using Skein.Cli.Clusters;
 using Skein.Cli.Train;
 using Skein.Collectives.Rendezvous;
 using Skein.Hosting.Clusters;
+using Skein.Hosting.Launching;
 using Skein.Jobs.Tuning;
 
 namespace Skein.Cli.Tune;

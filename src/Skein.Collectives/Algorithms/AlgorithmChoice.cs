@@ -1,3 +1,6 @@
+using Skein.Collectives.Operations;
+using Skein.Collectives.Primitives;
+
 namespace Skein.Collectives.Algorithms;
 
 /// <summary>

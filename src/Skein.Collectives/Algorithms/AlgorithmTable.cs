@@ -1,8 +1,8 @@
 using System.Text.Json;
-using Skein.Collectives.Algorithms;
-using Skein.Collectives.Files;
+using Skein.Collectives.Primitives;
+using Skein.Core.Files;
 
-namespace Skein.Collectives;
+namespace Skein.Collectives.Algorithms;
 
 /// <summary>
 /// The table that <c>auto</c> uses to choose an all-reduce algorithm by message size. All ranks use rank 0's table. It changes only on
@@ -19,7 +19,7 @@ namespace Skein.Collectives;
 /// pairs and rounds at most once in each step, so the typical rounding error of its 16-bit averages does not grow with the number of ranks.
 /// </para>
 /// </remarks>
-public sealed class AlgorithmTable
+internal sealed class AlgorithmTable
 {
     /// <summary>Up to this many ranks, a ring's pipelining makes up for its extra steps.</summary>
     internal const int LargestRing = 4;

@@ -1,3 +1,4 @@
+using Skein.Collectives.Operations;
 using Skein.Collectives.Transports;
 
 namespace Skein.Collectives.Algorithms;

@@ -1,3 +1,5 @@
+using Skein.Collectives.Operations;
+using Skein.Collectives.Primitives;
 using Skein.Collectives.Transports;
 
 namespace Skein.Collectives.Algorithms;

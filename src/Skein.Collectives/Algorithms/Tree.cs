@@ -1,4 +1,5 @@
 using System.Numerics;
+using Skein.Collectives.Operations;
 using Skein.Collectives.Transports;
 
 namespace Skein.Collectives.Algorithms;

@@ -1,4 +1,6 @@
-namespace Skein.Collectives;
+using Skein.Collectives.Operations;
+
+namespace Skein.Collectives.Calls;
 
 /// <summary>
 /// Runs the calls of one group one at a time, in the order they were made. A blocking call runs on the caller's

@@ -1,6 +1,6 @@
 using System.Buffers;
 
-namespace Skein.Collectives;
+namespace Skein.Collectives.Calls;
 
 /// <summary>
 /// The bytes of a message that arrives before its receive. They lie in blocks that are rented as they arrive, so the message may be longer

@@ -1,8 +1,9 @@
 using System.Buffers;
 using System.Runtime.InteropServices;
+using Skein.Collectives.Primitives;
 using Skein.Collectives.Recording;
 
-namespace Skein.Collectives;
+namespace Skein.Collectives.Calls;
 
 // What is on the wire, and what the queue keeps of each operation.
 internal sealed unsafe partial class MessageQueue

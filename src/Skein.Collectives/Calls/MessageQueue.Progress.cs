@@ -1,8 +1,8 @@
 using System.Runtime.InteropServices;
-using Skein.Collectives.Rendezvous;
+using Skein.Collectives.Connections;
 using Skein.Collectives.Transports;
 
-namespace Skein.Collectives;
+namespace Skein.Collectives.Calls;
 
 /// <content>The bytes of messages, and the receives that they are for. All of it runs inside the gate.</content>
 internal sealed unsafe partial class MessageQueue

@@ -1,8 +1,10 @@
 using System.Buffers;
+using Skein.Collectives.Operations;
+using Skein.Collectives.Primitives;
 using Skein.Collectives.Recording;
 using Skein.Collectives.Transports;
 
-namespace Skein.Collectives;
+namespace Skein.Collectives.Calls;
 
 /// <summary>
 /// Messages between two ranks, matched by source and tag in the order they were sent, as MPI does. They keep no

@@ -1,6 +1,9 @@
 using System.Globalization;
 using Microsoft.Extensions.Logging;
-using Skein.Collectives.Files;
+using Skein.Collectives.Configuration;
+using Skein.Collectives.Connections;
+using Skein.Collectives.Primitives;
+using Skein.Core.Files;
 
 namespace Skein.Collectives.Rendezvous;
 

@@ -1,9 +1,9 @@
-using System.ComponentModel;
 using System.Text;
 using Microsoft.Extensions.Logging;
 using Microsoft.Extensions.Logging.Abstractions;
-using Skein.Collectives.Files;
+using Skein.Collectives.Primitives;
 using Skein.Collectives.Rendezvous;
+using Skein.Core.Files;
 
 namespace Skein.Collectives;
 
@@ -115,7 +115,7 @@ public sealed record ProcessGroupOptions
     public string? HostId { get; init; }
 
     /// <summary>Emulates a slower network, using TCP even within a host. Null disables emulation.</summary>
-    public NetworkEmulation? Emulation { get; init; }
+    internal NetworkEmulation? Emulation { get; init; }
 
     /// <summary>
     /// The directory for each rank's flight recorder, <c>rank-N.recorder</c>. If null, the recorder is written to the temporary directory
@@ -132,8 +132,7 @@ public sealed record ProcessGroupOptions
     /// Whether the flight recorder has a temporary name until <see cref="ProcessGroup.PublishFlightRecorder"/>, so that a job that is
     /// refused after the rendezvous leaves the previous run's file intact. Default false.
     /// </summary>
-    [EditorBrowsable(EditorBrowsableState.Never)]
-    public bool StagesFlightRecorder { get; init; }
+    internal bool StagesFlightRecorder { get; init; }
 
     /// <summary>Whether a failure leaves no flight recorder in the temporary directory, because the caller expects failures.</summary>
     internal bool DiscardsFlightRecorder { get; init; }

@@ -1,6 +1,7 @@
 using System.Globalization;
+using Skein.Collectives.Rendezvous;
 
-namespace Skein.Collectives.Rendezvous;
+namespace Skein.Collectives.Configuration;
 
 /// <summary>A task's place in a Slurm job step, from the variables that srun sets.</summary>
 /// <remarks>

@@ -1,13 +1,12 @@
-using System.ComponentModel;
 using Microsoft.Extensions.Logging;
 using Skein.Core;
+using Skein.Core.Notices;
 
-namespace Skein.Collectives;
+namespace Skein.Collectives.Configuration;
 
 /// <summary>A logger that writes messages at or above a minimum level to standard error, one line each. Thread-safe.</summary>
 /// <param name="lowest">The lowest level that is written.</param>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public sealed class StandardErrorLogger(LogLevel lowest) : ILogger
+internal sealed class StandardErrorLogger(LogLevel lowest) : ILogger
 {
     private readonly Action<string> writeLine = HostProcess.WriteLine;
     private readonly Action<Notice> writeNotice = HostProcess.WriteNotice;

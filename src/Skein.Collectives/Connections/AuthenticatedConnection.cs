@@ -1,15 +1,14 @@
-using System.ComponentModel;
 using System.Diagnostics;
 using System.Net;
 using System.Net.Sockets;
+using Skein.Collectives.Rendezvous;
 using Skein.Core;
 using Skein.Core.Platform;
 
-namespace Skein.Collectives.Rendezvous;
+namespace Skein.Collectives.Connections;
 
 /// <summary>Connects to an <see cref="AuthenticatedListener"/> of the same job. Thread-safe.</summary>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public static class AuthenticatedConnection
+internal static class AuthenticatedConnection
 {
     /// <summary>The time that a listener allows a connection to authenticate.</summary>
     public static TimeSpan HandshakeTimeout => Handshake.DefaultTimeout;

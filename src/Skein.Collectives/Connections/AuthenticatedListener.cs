@@ -1,20 +1,19 @@
 using System.Collections.Concurrent;
-using System.ComponentModel;
 using System.Net;
 using System.Net.Sockets;
 using Microsoft.Extensions.Logging;
 using Microsoft.Extensions.Logging.Abstractions;
+using Skein.Collectives.Rendezvous;
 using Skein.Core.Platform;
 
-namespace Skein.Collectives.Rendezvous;
+namespace Skein.Collectives.Connections;
 
 /// <summary>
 /// Accepts connections, authenticates them with the job secret, and passes each to the handler for its purpose. Unauthenticated peers use
 /// a bounded number of sockets (see <see cref="MaximumUnauthenticated"/>) and a few hundred bytes each, until the handshake timeout, and
 /// never delay the job's own processes. Thread-safe.
 /// </summary>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public sealed class AuthenticatedListener : IAsyncDisposable
+internal sealed class AuthenticatedListener : IAsyncDisposable
 {
     /// <summary>
     /// The number of concurrent handshakes that get the whole timeout. Older ones are dropped 5 seconds after they began, or at once if the

@@ -1,6 +1,6 @@
 using System.Net.Sockets;
 
-namespace Skein.Collectives.Rendezvous;
+namespace Skein.Collectives.Connections;
 
 /// <summary>Lets a measurement count what each rank uses. The handlers run in the execution context of that rank.</summary>
 internal static class ConnectionEvents

@@ -1,12 +1,9 @@
-using System.ComponentModel;
-
-namespace Skein.Collectives.Rendezvous;
+namespace Skein.Collectives.Connections;
 
 /// <summary>The one-byte codes that identify an authenticated connection's purpose and select its handler.</summary>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public static class ConnectionPurpose
+internal static class ConnectionPurpose
 {
-    /// <summary>A connection to the job's <see cref="Rendezvous.Store"/>.</summary>
+    /// <summary>A connection to the job's <see cref="Skein.Collectives.Rendezvous.Store"/>.</summary>
     public const byte Store = 1;
 
     /// <summary>A connection over which ranks learn of each other's failures.</summary>

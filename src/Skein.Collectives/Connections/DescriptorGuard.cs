@@ -1,7 +1,7 @@
 using System.Net.Sockets;
 using Skein.Core.Platform;
 
-namespace Skein.Collectives.Rendezvous;
+namespace Skein.Collectives.Connections;
 
 /// <summary>Keeps connections from taking a process's last <see cref="FileDescriptors"/>.</summary>
 internal static class DescriptorGuard

@@ -1,8 +1,7 @@
 using System.Diagnostics;
 using System.Net.Sockets;
-using Skein.Collectives.Rendezvous;
 
-namespace Skein.Collectives.Transports.Emulated;
+namespace Skein.Collectives.Connections;
 
 /// <summary>Holds back what one connection sends until it would have arrived over a slower network.</summary>
 internal sealed class EmulatedChannel : PairedChannel

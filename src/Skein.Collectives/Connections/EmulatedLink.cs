@@ -1,17 +1,14 @@
-using System.ComponentModel;
 using System.Diagnostics;
 using System.Net.Sockets;
-using Skein.Collectives.Rendezvous;
-using Skein.Collectives.Transports.Emulated;
+using Skein.Collectives.Primitives;
 
-namespace Skein.Collectives;
+namespace Skein.Collectives.Connections;
 
 /// <summary>
 /// An emulated outgoing link shared by all of a process's connections. It limits the rate with a clock-based token bucket, so timer errors
 /// do not accumulate. Thread-safe.
 /// </summary>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public sealed class EmulatedLink(NetworkEmulation network)
+internal sealed class EmulatedLink(NetworkEmulation network)
 {
     /// <summary>
     /// The bytes that may wait to leave, in seconds of the line: enough that a sender who looks again within a slice of a wait

@@ -1,7 +1,7 @@
 using System.Net.Sockets;
 using System.Runtime.CompilerServices;
 
-namespace Skein.Collectives.Rendezvous;
+namespace Skein.Collectives.Connections;
 
 /// <summary>A connection that carries <see cref="RecordCipher"/>'s records. It has no threads of its own.</summary>
 /// <param name="socket">Connected, past its handshake, and owned from now on.</param>

@@ -1,16 +1,15 @@
 using System.Buffers.Binary;
-using System.ComponentModel;
 using System.Net.Sockets;
 using System.Threading.Channels;
-using Skein.Collectives.Chaos;
+using Skein.Core.Chaos;
+using Skein.Core.Wire;
 
-namespace Skein.Collectives.Rendezvous;
+namespace Skein.Collectives.Connections;
 
 /// <summary>
 /// Length-prefixed frames on an authenticated connection. Sending is ordered and never blocks; one caller at a time receives.
 /// </summary>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public sealed class FrameConnection : IAsyncDisposable
+internal sealed class FrameConnection : IAsyncDisposable
 {
     private static readonly TimeSpan FlushLimit = TimeSpan.FromSeconds(1);
 

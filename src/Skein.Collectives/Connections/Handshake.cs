@@ -1,7 +1,8 @@
 using System.Buffers.Binary;
 using System.Security.Cryptography;
+using Skein.Collectives.Rendezvous;
 
-namespace Skein.Collectives.Rendezvous;
+namespace Skein.Collectives.Connections;
 
 /// <summary>The keys of one connection, one for each direction; both sides derive them from their handshake.</summary>
 internal sealed record TrafficKeys(byte[] ToListener, byte[] ToClient);

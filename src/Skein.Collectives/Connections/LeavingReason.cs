@@ -1,10 +1,9 @@
-using System.ComponentModel;
+using Skein.Collectives.Rendezvous;
 
-namespace Skein.Collectives.Rendezvous;
+namespace Skein.Collectives.Connections;
 
 /// <summary>Formats the reason for a rank's exit as one short line, which the other ranks show in their errors.</summary>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public static class LeavingReason
+internal static class LeavingReason
 {
     /// <summary>The length in characters at which a reason is truncated.</summary>
     public const int MaximumLength = 300;

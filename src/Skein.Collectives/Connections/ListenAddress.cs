@@ -1,4 +1,3 @@
-using System.ComponentModel;
 using System.Diagnostics;
 using System.Net;
 using System.Net.NetworkInformation;
@@ -6,7 +5,7 @@ using System.Net.Sockets;
 using Microsoft.Extensions.Logging;
 using Skein.Core;
 
-namespace Skein.Collectives.Rendezvous;
+namespace Skein.Collectives.Connections;
 
 /// <summary>The local address on which a job's processes listen, and the address through which they reach the master. Immutable.</summary>
 /// <param name="Address">The one address to listen at: that of the interface which leads to the master.</param>
@@ -14,8 +13,7 @@ namespace Skein.Collectives.Rendezvous;
 /// The master as it was named, but for a name that means loopback on this host while the job has others: then
 /// <paramref name="Address"/>, which the others can reach too.
 /// </param>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public sealed record ListenAddress(IPAddress Address, string Master)
+internal sealed record ListenAddress(IPAddress Address, string Master)
 {
     // A resolver may keep a negative answer for 30 seconds after a new pod has got its name. Slurm's nodes have had theirs for long.
     private static readonly TimeSpan LongestMiss = TimeSpan.FromSeconds(45), LongestNodeMiss = TimeSpan.FromSeconds(3);

@@ -1,8 +1,9 @@
 using System.Net;
 using System.Net.NetworkInformation;
 using System.Net.Sockets;
+using Skein.Collectives.Primitives;
 
-namespace Skein.Collectives.Rendezvous;
+namespace Skein.Collectives.Connections;
 
 /// <summary>How other nodes reach this one: the values of <c>--advertise</c> and <c>--ports</c>. Immutable.</summary>
 internal sealed record NodeAddress

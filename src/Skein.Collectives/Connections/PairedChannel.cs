@@ -3,7 +3,7 @@ using System.Diagnostics;
 using System.Net.Sockets;
 using Skein.Core.Platform;
 
-namespace Skein.Collectives.Rendezvous;
+namespace Skein.Collectives.Connections;
 
 /// <summary>
 /// Stands between a connection and its owner, who gets one end of a pair of local sockets and uses it as it would use the connection. What

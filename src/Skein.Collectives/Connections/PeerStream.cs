@@ -1,14 +1,12 @@
-using System.ComponentModel;
 using System.Net.Sockets;
 
-namespace Skein.Collectives.Rendezvous;
+namespace Skein.Collectives.Connections;
 
 /// <summary>
 /// An authenticated connection between two processes of a job. If the job encrypts, the thread that writes encrypts and the thread that
 /// reads decrypts. One caller at a time may read and one may write; disposing the stream ends the waits of both.
 /// </summary>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public class PeerStream : Stream
+internal class PeerStream : Stream
 {
     private NetworkStream network;
 

@@ -1,7 +1,7 @@
 using System.Net.Sockets;
 using Skein.Core.Platform;
 
-namespace Skein.Collectives.Rendezvous;
+namespace Skein.Collectives.Connections;
 
 /// <summary>
 /// A listener's connections that have not authenticated yet. A newcomer never waits, since strangers could then hold the job up: it

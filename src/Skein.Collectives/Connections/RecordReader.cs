@@ -1,6 +1,6 @@
-using static Skein.Collectives.Rendezvous.RecordCipher;
+using static Skein.Collectives.Connections.RecordCipher;
 
-namespace Skein.Collectives.Rendezvous;
+namespace Skein.Collectives.Connections;
 
 /// <summary>
 /// Collects received bytes into records and returns their content once it is authenticated. A record that fits the caller's buffer is

@@ -1,6 +1,6 @@
-using static Skein.Collectives.Rendezvous.RecordCipher;
+using static Skein.Collectives.Connections.RecordCipher;
 
-namespace Skein.Collectives.Rendezvous;
+namespace Skein.Collectives.Connections;
 
 /// <summary>
 /// Encrypts bytes into a batch of records and tracks how much of the batch the socket has accepted. Content counts as written only once

@@ -1,6 +1,6 @@
 using System.Runtime.CompilerServices;
 
-namespace Skein.Collectives.Rendezvous;
+namespace Skein.Collectives.Membership;
 
 /// <summary>
 /// Computes how long peers should wait for this process's next heartbeat. The timeout is short while heartbeats are regular, and grows

@@ -1,10 +1,12 @@
 using System.Net;
 using System.Security.Cryptography;
 using System.Text;
-using Skein.Collectives.Files;
+using Skein.Collectives.Rendezvous;
+using Skein.Collectives.Stores;
+using Skein.Core.Files;
 using Skein.Core.Platform;
 
-namespace Skein.Collectives.Rendezvous;
+namespace Skein.Collectives.Membership;
 
 /// <summary>
 /// The rendezvous of ranks that torchrun's agent started on one host. torchrun's own store occupies <c>MASTER_PORT</c>, so rank 0 starts

@@ -1,4 +1,4 @@
-namespace Skein.Collectives.Rendezvous;
+namespace Skein.Collectives.Membership;
 
 /// <summary>
 /// A snapshot of which processes wait to form an elastic job's next generation (a period with one fixed set of ranks), and which are still

@@ -1,6 +1,4 @@
-using Skein.Collectives.Rendezvous;
-
-namespace Skein.Collectives;
+namespace Skein.Collectives.Membership;
 
 /// <content>
 /// Supports elastic jobs, whose ranks may fail or join. Each <em>generation</em>, a period with one fixed set of ranks, has a new

@@ -1,8 +1,7 @@
 using System.Text;
-using Skein.Collectives.Chaos;
-using Skein.Collectives.Rendezvous;
+using Skein.Core.Chaos;
 
-namespace Skein.Collectives;
+namespace Skein.Collectives.Membership;
 
 /// <content>
 /// Joining a job: a process publishes its address, waits for the addresses of all other ranks, and connects its failure detector to rank 0.

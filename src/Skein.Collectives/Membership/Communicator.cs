@@ -1,10 +1,15 @@
 using System.Diagnostics;
 using System.Text;
 using Microsoft.Extensions.Logging;
+using Skein.Collectives.Connections;
+using Skein.Collectives.Operations;
+using Skein.Collectives.Primitives;
 using Skein.Collectives.Recording;
 using Skein.Collectives.Rendezvous;
+using Skein.Collectives.Stores;
+using Skein.Core;
 
-namespace Skein.Collectives;
+namespace Skein.Collectives.Membership;
 
 /// <summary>
 /// The communication state that all process groups of one rank share: the rendezvous store, the addresses of the other ranks, the listener
@@ -136,7 +141,7 @@ internal sealed partial class Communicator : IAsyncDisposable
         string? reason = error is null ? null : LeavingReason.Of(error, Options.Secret);
         IsLeavingAfterError = error is not null;
         Recorder.Explain(reason);
-        detector?.ReportLeaving(reason ?? "", hasDiverged: error is Core.DivergenceException);
+        detector?.ReportLeaving(reason ?? "", hasDiverged: error is DivergenceException);
     }
 
     /// <summary>Tells rank 0 in which collective this rank is waiting, so that it can detect mismatched calls.</summary>

@@ -1,6 +1,7 @@
 using System.Globalization;
+using Skein.Collectives.Rendezvous;
 
-namespace Skein.Collectives.Rendezvous;
+namespace Skein.Collectives.Membership;
 
 /// <summary>
 /// Leader election among the processes that wait for an elastic job's next generation (a period with one fixed set of ranks). Reading which

@@ -1,7 +1,8 @@
 using System.Globalization;
 using System.Text;
+using Skein.Collectives.Rendezvous;
 
-namespace Skein.Collectives.Rendezvous;
+namespace Skein.Collectives.Membership;
 
 /// <summary>
 /// The rendezvous of an elastic job, like torchrun's dynamic rendezvous. Whenever a rank is lost or a new process arrives, all live

@@ -1,7 +1,7 @@
 using System.Globalization;
 using System.Text;
 
-namespace Skein.Collectives.Rendezvous;
+namespace Skein.Collectives.Membership;
 
 /// <summary>
 /// A process that has entered a rendezvous. A "roster" is the list of entrants that became ranks, in rank order, which the rendezvous store

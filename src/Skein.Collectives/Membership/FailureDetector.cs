@@ -1,7 +1,10 @@
 using System.Diagnostics;
+using Skein.Collectives.Connections;
+using Skein.Collectives.Rendezvous;
 using Skein.Core;
+using Skein.Core.Notices;
 
-namespace Skein.Collectives.Rendezvous;
+namespace Skein.Collectives.Membership;
 
 /// <summary>
 /// Detects lost ranks, and propagates a job's first failure to every rank at once, so that no rank hangs in a collective. Each rank keeps

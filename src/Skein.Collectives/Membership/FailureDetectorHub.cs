@@ -1,5 +1,9 @@
 
-namespace Skein.Collectives.Rendezvous;
+using Skein.Collectives.Connections;
+using Skein.Core.Notices;
+using Skein.Core.Wire;
+
+namespace Skein.Collectives.Membership;
 
 /// <summary>
 /// The server on rank 0 to which every rank's <see cref="FailureDetector"/> connects. It notices lost ranks, detects ranks that wait in

@@ -1,4 +1,7 @@
-namespace Skein.Collectives.Rendezvous;
+using Skein.Collectives.Connections;
+using Skein.Core.Wire;
+
+namespace Skein.Collectives.Membership;
 
 /// <summary>A message between a rank and the hub of the <see cref="FailureDetector"/>.</summary>
 internal abstract record FailureDetectorMessage(FailureDetectorMessage.Tag Kind)

@@ -1,4 +1,4 @@
-namespace Skein.Collectives.Rendezvous;
+namespace Skein.Collectives.Membership;
 
 /// <summary>
 /// Monitors the ranks of an elastic job while they train, to find lost ranks and new processes that wait to join. Every rank reads the

@@ -1,7 +1,8 @@
 using System.Collections.Concurrent;
 using System.Text;
+using Skein.Collectives.Rendezvous;
 
-namespace Skein.Collectives.Rendezvous;
+namespace Skein.Collectives.Membership;
 
 /// <summary>The state of a process of an elastic job, judged by its heartbeats in the rendezvous store.</summary>
 internal enum Liveness

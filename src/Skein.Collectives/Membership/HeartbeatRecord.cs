@@ -1,6 +1,6 @@
 using System.Globalization;
 
-namespace Skein.Collectives.Rendezvous;
+namespace Skein.Collectives.Membership;
 
 /// <summary>The value that a process of an elastic job writes to the rendezvous store with each <see cref="Heartbeat"/>.</summary>
 /// <param name="Timestamp">The sender's clock reading. Readers only test whether it has changed, so clocks need not agree.</param>

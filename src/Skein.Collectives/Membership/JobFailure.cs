@@ -1,4 +1,4 @@
-namespace Skein.Collectives.Rendezvous;
+namespace Skein.Collectives.Membership;
 
 /// <summary>A rank's state, as the failure detector knows it.</summary>
 internal enum PeerState : byte

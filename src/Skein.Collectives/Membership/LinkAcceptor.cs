@@ -1,7 +1,7 @@
 using System.Text;
-using Skein.Collectives.Rendezvous;
+using Skein.Collectives.Connections;
 
-namespace Skein.Collectives;
+namespace Skein.Collectives.Membership;
 
 /// <summary>
 /// Routes each incoming connection from another rank to the process group that it is for. A connection may arrive before this rank has

@@ -1,9 +1,12 @@
 using System.Buffers.Binary;
 using System.Net;
 using System.Text;
+using Skein.Collectives.Connections;
+using Skein.Collectives.Native;
 using Skein.Collectives.Rendezvous;
+using Skein.Collectives.Stores;
 
-namespace Skein.Collectives.Transports.Mpi;
+namespace Skein.Collectives.Membership;
 
 /// <summary>
 /// The rendezvous of ranks that mpirun started without a store address or a secret. Rank 0 starts the store on a free port and generates

@@ -1,7 +1,7 @@
 using Skein.Core;
 using Skein.Core.Platform;
 
-namespace Skein.Collectives;
+namespace Skein.Collectives.Membership;
 
 /// <summary>
 /// Makes SIGQUIT dump a rank's diagnostics instead of ending its process. The handler is installed from before the rendezvous until the

@@ -1,15 +1,13 @@
-using System.ComponentModel;
 using System.Text;
 using Skein.Core.Platform;
 
-namespace Skein.Collectives;
+namespace Skein.Collectives.Membership;
 
 /// <summary>A rank's host identity and listening address.</summary>
 /// <param name="HostId">Equal for ranks that can share memory.</param>
 /// <param name="Host">The listener's address.</param>
 /// <param name="Port">The listener's port.</param>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public sealed record RankAddress(string HostId, string Host, int Port)
+internal sealed record RankAddress(string HostId, string Host, int Port)
 {
     /// <summary>
     /// Returns an identifier of this machine for the current boot. Containers with separate process namespaces count as different hosts.

@@ -1,11 +1,13 @@
-using System.ComponentModel;
 using System.Diagnostics;
 using System.Globalization;
 using System.Net;
 using Microsoft.Extensions.Logging;
-using Skein.Collectives.Transports.Mpi;
+using Skein.Collectives.Connections;
+using Skein.Collectives.Rendezvous;
+using Skein.Collectives.Stores;
+using Skein.Core.Wire;
 
-namespace Skein.Collectives.Rendezvous;
+namespace Skein.Collectives.Membership;
 
 /// <summary>
 /// This process's membership in a job: it publishes its address in the rendezvous store (hosted by the launcher or rank 0) and connects to
@@ -19,8 +21,7 @@ namespace Skein.Collectives.Rendezvous;
 /// store (<c>Heartbeat</c>). Gossip push keeps training without the failed worker, and lets a restarted one rejoin
 /// (<c>PeerExchangeServer</c>). Parameter servers use <c>JobRoster</c>.
 /// </remarks>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public sealed class RankMembership : IAsyncDisposable
+internal sealed class RankMembership : IAsyncDisposable
 {
     // A restarted rank listens at a new address, so each connection attempt is short, and reads the address from the store again.
     private static readonly TimeSpan ConnectAttemptTimeout = TimeSpan.FromSeconds(10);

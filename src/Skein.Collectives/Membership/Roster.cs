@@ -1,8 +1,8 @@
-using System.ComponentModel;
 using System.Globalization;
 using System.Text;
+using Skein.Collectives.Rendezvous;
 
-namespace Skein.Collectives.Rendezvous;
+namespace Skein.Collectives.Membership;
 
 /// <summary>
 /// Tracks in the rendezvous store which processes have joined a job or exited, for launchers and coordinators. If a join races with an exit
@@ -19,8 +19,7 @@ namespace Skein.Collectives.Rendezvous;
 /// (<see cref="ReportEndedAsync"/>).</item>
 /// </list>
 /// </remarks>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public static class Roster
+internal static class Roster
 {
     private const string HeldState = "held";
 

@@ -1,7 +1,8 @@
 using System.Security.Cryptography;
 using System.Text;
+using Skein.Collectives.Rendezvous;
 
-namespace Skein.Collectives.Rendezvous;
+namespace Skein.Collectives.Membership;
 
 /// <summary>
 /// Gives all ranks of a job a name that no earlier job has used. The name prefixes the job's keys in a store that outlives jobs, such as

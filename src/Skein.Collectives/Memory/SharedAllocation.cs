@@ -1,10 +1,11 @@
 using System.Runtime.InteropServices;
 using System.Text;
-using Skein.Collectives.Memory;
+using Skein.Collectives.Membership;
 using Skein.Collectives.Transports.SharedMemory;
+using Skein.Core.Memory;
 using Skein.Core.Platform;
 
-namespace Skein.Collectives;
+namespace Skein.Collectives.Memory;
 
 /// <summary>Makes the memory of <see cref="SharedBuffer{T}"/>: mapped by all ranks where they share memory, else this rank's own.</summary>
 internal static unsafe class SharedAllocation

@@ -1,4 +1,4 @@
-namespace Skein.Collectives.Transports.Mpi;
+namespace Skein.Collectives.Native;
 
 /// <summary>An operation under way in MPI; reusable once it has completed.</summary>
 internal sealed class MpiRequest

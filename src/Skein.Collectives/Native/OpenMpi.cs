@@ -4,7 +4,7 @@ using System.Runtime.InteropServices;
 using System.Text;
 using Skein.Core.Platform;
 
-namespace Skein.Collectives.Transports.Mpi;
+namespace Skein.Collectives.Native;
 
 /// <summary>
 /// The process's membership in the MPI world that <c>mpirun</c> made: Open MPI's library, called directly. Its handles are

@@ -2,8 +2,9 @@ using System.Diagnostics.CodeAnalysis;
 using System.Globalization;
 using System.Runtime.CompilerServices;
 using System.Runtime.InteropServices;
+using Skein.Collectives.Primitives;
 
-namespace Skein.Collectives;
+namespace Skein.Collectives.Operations;
 
 /// <summary>The collectives, as they are numbered on the wire, and the messages, which only a flight recorder numbers.</summary>
 internal enum CollectiveCode : byte

@@ -1,6 +1,8 @@
 using System.Buffers;
+using Skein.Collectives.Algorithms;
+using Skein.Collectives.Primitives;
 
-namespace Skein.Collectives;
+namespace Skein.Collectives.Operations;
 
 /// <summary>One call of a collective on one rank: its arguments as plain memory, and who waits for it.</summary>
 internal sealed unsafe class CollectiveCall
@@ -14,7 +16,7 @@ internal sealed unsafe class CollectiveCall
     public AllReduceAlgorithm Algorithm;
     public int Root;
 
-    /// <summary>Whether the parts cross the network in a <see cref="Algorithms.HostRing"/>.</summary>
+    /// <summary>Whether the parts cross the network in a <see cref="HostRing"/>.</summary>
     public bool UsesHostRing;
 
     /// <summary>Elements, as the signature shows them: the whole buffer that the ranks agree on.</summary>

@@ -1,6 +1,6 @@
 using System.Diagnostics.Metrics;
 
-namespace Skein.Collectives;
+namespace Skein.Collectives.Operations;
 
 /// <summary>The instruments of collectives: the meter <c>Skein.Collectives</c>. Thread-safe.</summary>
 /// <remarks>

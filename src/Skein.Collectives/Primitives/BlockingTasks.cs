@@ -1,12 +1,9 @@
-using System.ComponentModel;
-
-namespace Skein.Collectives;
+namespace Skein.Collectives.Primitives;
 
 /// <summary>
 /// Blocks on tasks from synchronous code, such as a training step, a LibTorch hook or Dispose. Prefer <c>await</c> where possible.
 /// </summary>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public static class BlockingTasks
+internal static class BlockingTasks
 {
     /// <summary>Blocks until <paramref name="task"/> completes, and rethrows its exception unwrapped.</summary>
     public static void Block(this Task task)

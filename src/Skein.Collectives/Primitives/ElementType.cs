@@ -1,10 +1,9 @@
-using System.ComponentModel;
 using System.Runtime.CompilerServices;
 
-namespace Skein.Collectives;
+namespace Skein.Collectives.Primitives;
 
 /// <summary>The element types that collectives carry.</summary>
-public enum ElementType : byte
+internal enum ElementType : byte
 {
     /// <summary><see cref="float"/>, 4 bytes.</summary>
     Float32,
@@ -15,7 +14,7 @@ public enum ElementType : byte
     /// <summary><see cref="System.Half"/>, 2 bytes.</summary>
     Float16,
 
-    /// <summary><see cref="Collectives.BFloat16"/>, 2 bytes.</summary>
+    /// <summary><see cref="Skein.Collectives.BFloat16"/>, 2 bytes.</summary>
     BFloat16,
 
     /// <summary><see cref="int"/>, 4 bytes.</summary>
@@ -29,8 +28,7 @@ public enum ElementType : byte
 }
 
 /// <summary>Helper methods for <see cref="ElementType"/>.</summary>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public static class ElementTypes
+internal static class ElementTypes
 {
     /// <summary>The element type of <typeparamref name="T"/>.</summary>
     /// <exception cref="NotSupportedException"><typeparamref name="T"/> is none of the seven supported types.</exception>

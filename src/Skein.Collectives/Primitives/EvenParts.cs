@@ -1,13 +1,10 @@
-using System.ComponentModel;
-
-namespace Skein.Collectives;
+namespace Skein.Collectives.Primitives;
 
 /// <summary>
 /// Splits a length into near-equal parts, as collectives do across ranks. The first parts get one extra element if it does not divide
 /// evenly.
 /// </summary>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public static class EvenParts
+internal static class EvenParts
 {
     /// <summary>Returns the offset at which a part starts.</summary>
     /// <param name="length">The length to cut, 0 or more.</param>

@@ -1,7 +1,7 @@
 using System.Buffers;
 using System.Runtime.InteropServices;
 
-namespace Skein.Collectives;
+namespace Skein.Collectives.Primitives;
 
 /// <summary>Elements in memory that does not move. Unlike a span's, their number may exceed <see cref="int.MaxValue"/>.</summary>
 /// <param name="address">The first element.</param>

@@ -1,13 +1,13 @@
 using Skein.Core.Units;
 
-namespace Skein.Collectives;
+namespace Skein.Collectives.Primitives;
 
 /// <summary>
 /// Emulates a slow network without special privileges: it limits each rank's total outgoing bandwidth and adds a fixed latency. Immutable.
 /// </summary>
 /// <param name="BytesPerSecond">The rate at which a rank's bytes leave, above 0; infinity for no limit.</param>
 /// <param name="Latency">The one-way delay, from 0 to one minute.</param>
-public sealed record NetworkEmulation(double BytesPerSecond, TimeSpan Latency)
+internal sealed record NetworkEmulation(double BytesPerSecond, TimeSpan Latency)
 {
     private static readonly TimeSpan LongestLatency = TimeSpan.FromMinutes(1);
 

@@ -1,10 +1,7 @@
-using System.ComponentModel;
-
-namespace Skein.Collectives;
+namespace Skein.Collectives.Primitives;
 
 /// <summary>The names of transports and algorithms in the environment and on the command line.</summary>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public static class OptionNames
+internal static class OptionNames
 {
     private static readonly Dictionary<string, TransportKind> Transports = new()
     {

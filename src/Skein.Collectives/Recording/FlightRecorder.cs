@@ -1,3 +1,5 @@
+using Skein.Collectives.Operations;
+
 namespace Skein.Collectives.Recording;
 
 /// <summary>

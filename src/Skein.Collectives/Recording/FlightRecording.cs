@@ -1,7 +1,7 @@
 using System.Diagnostics;
 using System.Runtime.InteropServices;
 using System.Text.Json;
-using Skein.Collectives.Files;
+using Skein.Core.Files;
 using Skein.Core.Runs;
 
 namespace Skein.Collectives.Recording;
@@ -13,7 +13,7 @@ namespace Skein.Collectives.Recording;
 /// <remarks>
 /// A rank's recorder keeps the last 2,048 collectives and 512 messages. A trace has at most two million entries, or about 300 MB.
 /// </remarks>
-public sealed record FlightRecording
+internal sealed record FlightRecording
 {
     private const int LongestPath = 1024;
     private const long MaxCalls = long.MaxValue / 2;
@@ -292,7 +292,7 @@ public sealed record FlightRecording
 /// <param name="To">The rank that the launcher assigned to the peer.</param>
 /// <param name="Bytes">The number of bytes delivered.</param>
 /// <param name="Seconds">The time spent sending, without the time in which the peer was not ready to receive.</param>
-public sealed record RecordedLink(int To, long Bytes, double Seconds)
+internal sealed record RecordedLink(int To, long Bytes, double Seconds)
 {
     /// <summary>The measured bandwidth; 0 if nothing was sent.</summary>
     public double BytesPerSecond => Seconds > 0 ? Bytes / Seconds : 0;
@@ -302,7 +302,7 @@ public sealed record RecordedLink(int To, long Bytes, double Seconds)
 /// <param name="Name">As <see cref="ProcessGroup.Name"/>.</param>
 /// <param name="Generation">As <see cref="ProcessGroup.Generation"/>.</param>
 /// <param name="Processes">As <see cref="ProcessGroup.Processes"/>.</param>
-public sealed record RecordedGroup(string Name, long Generation, IReadOnlyList<int> Processes)
+internal sealed record RecordedGroup(string Name, long Generation, IReadOnlyList<int> Processes)
 {
     /// <summary>Hashes the name and generation, which identify a group.</summary>
     public override int GetHashCode() => HashCode.Combine(Name, Generation);

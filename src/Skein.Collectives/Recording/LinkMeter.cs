@@ -1,4 +1,5 @@
 using System.Net.Sockets;
+using Skein.Collectives.Operations;
 using Skein.Core.Platform;
 
 namespace Skein.Collectives.Recording;

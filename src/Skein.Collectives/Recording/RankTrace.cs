@@ -1,7 +1,7 @@
 using System.Runtime.InteropServices;
 using System.Text;
 using System.Text.Json;
-using Skein.Collectives.Files;
+using Skein.Core.Files;
 using Skein.Core.Runs;
 
 namespace Skein.Collectives.Recording;
@@ -17,7 +17,7 @@ namespace Skein.Collectives.Recording;
 /// </param>
 /// <param name="Bytes">The size of the buffer that a collective's ranks agree on.</param>
 /// <param name="Group">The process group of a collective; null for other events.</param>
-public readonly record struct TraceEvent(
+internal readonly record struct TraceEvent(
     TraceKind Kind, string Name, string Thread, long Began, long Ended, long Number, long Bytes, RecordedGroup? Group)
 {
     /// <summary>The duration in seconds.</summary>
@@ -29,7 +29,7 @@ public readonly record struct TraceEvent(
 /// <param name="Host">The name of the host.</param>
 /// <param name="ProcessId">The process id on that host.</param>
 /// <param name="Events">The events, ordered by end time.</param>
-public sealed record RankTrace(int Rank, string Host, int ProcessId, IReadOnlyList<TraceEvent> Events)
+internal sealed record RankTrace(int Rank, string Host, int ProcessId, IReadOnlyList<TraceEvent> Events)
 {
     /// <summary>Reads all traces of a run in rank order, even while they are being written. Skips unreadable files.</summary>
     /// <param name="directory">The run's folder.</param>

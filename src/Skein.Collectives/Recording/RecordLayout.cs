@@ -2,6 +2,8 @@ using System.Runtime.CompilerServices;
 using System.Runtime.InteropServices;
 using System.Text;
 using System.Text.Json;
+using Skein.Collectives.Operations;
+using Skein.Collectives.Primitives;
 
 namespace Skein.Collectives.Recording;
 

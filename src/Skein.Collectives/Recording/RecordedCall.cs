@@ -1,9 +1,11 @@
 using System.Globalization;
+using Skein.Collectives.Operations;
+using Skein.Collectives.Primitives;
 
 namespace Skein.Collectives.Recording;
 
 /// <summary>The progress of a collective.</summary>
-public enum CallState
+internal enum CallState
 {
     /// <summary>The call is in progress, or was when the process exited.</summary>
     Running,
@@ -27,7 +29,7 @@ public enum CallState
 /// <param name="State">Whether the call is running, done or failed.</param>
 /// <param name="Began">The start in nanoseconds since 1970.</param>
 /// <param name="Ended">The end in nanoseconds since 1970; null while the call is running.</param>
-public sealed record RecordedCall(
+internal sealed record RecordedCall(
     long Number, RecordedGroup Group, long Sequence, string Collective, string Description, long Bytes, string File, int Line,
     CallState State, long Began, long? Ended)
 {

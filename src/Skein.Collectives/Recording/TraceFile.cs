@@ -1,7 +1,7 @@
 using System.Runtime.InteropServices;
 using System.Text;
 using System.Text.Json;
-using Skein.Collectives.Files;
+using Skein.Core.Files;
 
 namespace Skein.Collectives.Recording;
 

@@ -1,16 +1,16 @@
-using System.ComponentModel;
 using System.Diagnostics;
 using System.Diagnostics.CodeAnalysis;
 using System.Globalization;
 using Microsoft.Extensions.Logging;
+using Skein.Collectives.Operations;
+using Skein.Collectives.Primitives;
 using Skein.Collectives.Rendezvous;
 using Skein.Core.Runs;
 
 namespace Skein.Collectives.Recording;
 
 /// <summary>The category of a span in a trace.</summary>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public enum TraceKind
+internal enum TraceKind
 {
     /// <summary>A custom span recorded by user code.</summary>
     Other,
@@ -51,8 +51,7 @@ public enum TraceKind
 /// launcher merges the files into <c>trace.json</c>. With tracing off, a call costs one comparison. Thread-safe.
 /// </summary>
 [SuppressMessage("Design", "CA1001", Justification = "It lives as long as the process.")]
-[EditorBrowsable(EditorBrowsableState.Never)]
-public sealed class TraceLog
+internal sealed class TraceLog
 {
     /// <summary>The environment variable in which the launcher passes the <see cref="TraceSteps"/> to its ranks.</summary>
     public const string Variable = "SKEIN_TRACE";

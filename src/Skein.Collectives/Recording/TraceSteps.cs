@@ -5,7 +5,7 @@ namespace Skein.Collectives.Recording;
 /// <summary>The range of steps to trace.</summary>
 /// <param name="First">The first step. Each process counts its steps from 1.</param>
 /// <param name="Last">The last step, inclusive.</param>
-public readonly record struct TraceSteps(long First, long Last)
+internal readonly record struct TraceSteps(long First, long Last)
 {
     private const string Prefix = "steps=";
     private const string Between = "..";

@@ -1,5 +1,7 @@
 using System.Numerics;
 using System.Runtime.CompilerServices;
+using Skein.Collectives.Primitives;
+using Skein.Core.Numerics;
 
 namespace Skein.Collectives.Reduction;
 

@@ -1,6 +1,8 @@
 using System.Runtime.InteropServices;
-using Skein.Collectives.Memory;
+using Skein.Collectives.Operations;
+using Skein.Collectives.Primitives;
 using Skein.Collectives.Transports;
+using Skein.Core.Memory;
 
 namespace Skein.Collectives.Simulation;
 
@@ -12,7 +14,7 @@ namespace Skein.Collectives.Simulation;
 /// It models transfer times and the waits that they cause, but not the CPU time of reductions or contention for cores.
 /// <para>It does not model the <c>direct</c> algorithm of shared memory.</para>
 /// </remarks>
-public sealed class SimulatedCluster
+internal sealed class SimulatedCluster
 {
     /// <summary>The most ranks that can be simulated: each takes a thread.</summary>
     public const int MostRanks = 1024;

@@ -4,4 +4,4 @@ namespace Skein.Collectives.Simulation;
 /// <param name="Seconds">The time until the last rank finished.</param>
 /// <param name="BytesSent">The most bytes sent by any rank, including within its host.</param>
 /// <param name="NetworkBytes">The total bytes sent between hosts.</param>
-public readonly record struct SimulatedRun(double Seconds, long BytesSent, long NetworkBytes);
+internal readonly record struct SimulatedRun(double Seconds, long BytesSent, long NetworkBytes);

@@ -1,13 +1,14 @@
 using System.Buffers.Text;
 using System.Text;
+using Skein.Collectives.Rendezvous;
 
-namespace Skein.Collectives.Rendezvous;
+namespace Skein.Collectives.Stores;
 
 /// <summary>
 /// An in-memory rendezvous key-value store, for ranks that are threads of one process. <see cref="TcpStoreServer"/> exposes one to other
 /// processes.
 /// </summary>
-public sealed class InProcessStore : Store
+internal sealed class InProcessStore : Store
 {
     private readonly Dictionary<string, byte[]> values = [];
     private readonly Dictionary<string, Wait> waits = [];

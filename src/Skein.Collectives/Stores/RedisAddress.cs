@@ -1,9 +1,10 @@
 using System.Globalization;
 using System.Net;
 using System.Security.Cryptography;
+using Skein.Collectives.Connections;
 using StackExchange.Redis;
 
-namespace Skein.Collectives.Rendezvous;
+namespace Skein.Collectives.Stores;
 
 /// <summary>Parses the value of <c>SKEIN_REDIS_STORE</c>. No error quotes it, because it may contain a password.</summary>
 /// <remarks>

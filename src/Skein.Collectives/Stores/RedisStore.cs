@@ -1,13 +1,14 @@
 using System.Collections.Concurrent;
+using Skein.Collectives.Rendezvous;
 using StackExchange.Redis;
 
-namespace Skein.Collectives.Rendezvous;
+namespace Skein.Collectives.Stores;
 
 /// <summary>
 /// A rendezvous store in a Redis server or Redis Cluster, for jobs that must outlive rank 0. Keys are prefixed with the job id and expire
 /// 30 days after their last write. Outages shorter than 10 s are tolerated. <see cref="GetAsync"/> polls every 5 to 100 ms.
 /// </summary>
-public sealed class RedisStore : Store
+internal sealed class RedisStore : Store
 {
     private const string CompareAndSetScript =
         """

@@ -1,4 +1,7 @@
-namespace Skein.Collectives.Rendezvous;
+using Skein.Collectives.Rendezvous;
+using Skein.Core.Wire;
+
+namespace Skein.Collectives.Stores;
 
 internal enum StoreOperation : byte
 {

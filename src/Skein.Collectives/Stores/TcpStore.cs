@@ -1,12 +1,15 @@
 using System.Collections.Concurrent;
 using System.Text;
+using Skein.Collectives.Connections;
+using Skein.Collectives.Rendezvous;
+using Skein.Core.Wire;
 
-namespace Skein.Collectives.Rendezvous;
+namespace Skein.Collectives.Stores;
 
 /// <summary>
 /// A client of the rendezvous key-value store in a <see cref="TcpStoreServer"/>. Concurrent requests share one authenticated connection.
 /// </summary>
-public sealed class TcpStore : Store
+internal sealed class TcpStore : Store
 {
     // A busy server may say this much later than its own limit that nobody set a key.
     private static readonly TimeSpan AnswerGrace = TimeSpan.FromSeconds(5);

@@ -2,14 +2,16 @@ using System.Net;
 using System.Text;
 using Microsoft.Extensions.Logging;
 using Microsoft.Extensions.Logging.Abstractions;
+using Skein.Collectives.Connections;
+using Skein.Collectives.Rendezvous;
 
-namespace Skein.Collectives.Rendezvous;
+namespace Skein.Collectives.Stores;
 
 /// <summary>
 /// Serves a store in this process's memory to the job's ranks, who connect with <see cref="TcpStore"/>. Hosted by rank
 /// 0 or by the launcher; the values live as long as it does.
 /// </summary>
-public sealed class TcpStoreServer : IAsyncDisposable
+internal sealed class TcpStoreServer : IAsyncDisposable
 {
     // Every client of an elastic job asks at least once a second.
     private static readonly TimeSpan LongestRedirecting = TimeSpan.FromSeconds(3);

@@ -1,14 +1,16 @@
 using System.Diagnostics;
 using System.Globalization;
 using System.Text;
-using Skein.Collectives.Transports;
+using Skein.Collectives.Membership;
+using Skein.Collectives.Native;
+using Skein.Collectives.Operations;
 using Skein.Collectives.Transports.Emulated;
 using Skein.Collectives.Transports.Mpi;
 using Skein.Collectives.Transports.SharedMemory;
 using Skein.Collectives.Transports.Tcp;
 using Skein.Core.Platform;
 
-namespace Skein.Collectives;
+namespace Skein.Collectives.Transports;
 
 /// <summary>The connections of the ranks of one group: the transport that was chosen and what runs on it.</summary>
 internal sealed class GroupConnections : IDisposable

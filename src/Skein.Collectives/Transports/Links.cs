@@ -1,7 +1,9 @@
 using System.Runtime.InteropServices;
-using Skein.Collectives.Memory;
+using Skein.Collectives.Operations;
+using Skein.Collectives.Primitives;
 using Skein.Collectives.Recording;
 using Skein.Collectives.Reduction;
+using Skein.Core.Memory;
 
 namespace Skein.Collectives.Transports;
 

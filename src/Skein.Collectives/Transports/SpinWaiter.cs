@@ -1,12 +1,13 @@
 using System.Diagnostics;
 using System.Globalization;
+using Skein.Collectives.Membership;
+using Skein.Collectives.Operations;
 using Skein.Collectives.Recording;
-using Skein.Collectives.Rendezvous;
-using Skein.Collectives.Transports;
 using Skein.Collectives.Transports.SharedMemory;
+using Skein.Core.Notices;
 using Skein.Core.Platform;
 
-namespace Skein.Collectives;
+namespace Skein.Collectives.Transports;
 
 /// <summary>
 /// Waits inside a call. A rank spins briefly (a peer that runs on a core of its own answers within microseconds, and one that shares this

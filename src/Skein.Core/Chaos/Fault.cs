@@ -1,7 +1,7 @@
-namespace Skein.Collectives.Chaos;
+namespace Skein.Core.Chaos;
 
 /// <summary>The kinds of fault that can be injected into a job.</summary>
-public enum FaultKind
+internal enum FaultKind
 {
     /// <summary>A rank's process is killed (SIGKILL).</summary>
     Kill,
@@ -24,7 +24,7 @@ public enum FaultKind
 
 /// <summary>One scheduled fault to inject.</summary>
 /// <param name="Kind">The kind of fault.</param>
-public sealed record Fault(FaultKind Kind)
+internal sealed record Fault(FaultKind Kind)
 {
     /// <summary>The affected rank, as numbered by the launcher; null for all ranks.</summary>
     public int? Rank { get; init; }

@@ -1,10 +1,10 @@
 using System.Globalization;
 using System.Text.Json;
 using System.Text.Json.Serialization;
-using Skein.Collectives.Files;
+using Skein.Core.Files;
 using Skein.Core.Runs;
 
-namespace Skein.Collectives.Chaos;
+namespace Skein.Core.Chaos;
 
 /// <summary>
 /// A fault-injection schedule, determined only by the specification, the seed and the number of ranks. The launcher injects process faults,
@@ -19,7 +19,7 @@ namespace Skein.Collectives.Chaos;
 /// <c>partition</c> makes the job use TCP even on one host. It cuts the connections of process groups, but not those of parameter servers
 /// or push gossip. Network emulation throttles all three, but not the rendezvous store.
 /// </remarks>
-public sealed partial class FaultPlan
+internal sealed partial class FaultPlan
 {
     /// <summary>The name of the file in the run directory that logs each injected fault.</summary>
     public const string LogName = RunFiles.Faults;

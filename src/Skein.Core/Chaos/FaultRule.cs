@@ -1,7 +1,7 @@
 using System.Globalization;
 using Skein.Core.Units;
 
-namespace Skein.Collectives.Chaos;
+namespace Skein.Core.Chaos;
 
 /// <summary>One fault as it is written, as in <c>stop:every=60s,for=10s</c>. Immutable.</summary>
 internal sealed class FaultRule

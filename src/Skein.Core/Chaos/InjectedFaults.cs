@@ -1,16 +1,14 @@
-using System.ComponentModel;
 using System.Diagnostics;
 using System.Globalization;
-using Skein.Collectives.Files;
+using Skein.Core.Files;
 
-namespace Skein.Collectives.Chaos;
+namespace Skein.Core.Chaos;
 
 /// <summary>
 /// The faults injected into this process by its launcher (<c>--chaos</c>); none by default. Thread-safe, except for
 /// <see cref="BeforeStep"/>.
 /// </summary>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public sealed class InjectedFaults
+internal sealed class InjectedFaults
 {
     /// <summary>The environment variable in which the launcher passes the <see cref="FaultPlan"/> to its ranks.</summary>
     public const string Variable = "SKEIN_CHAOS";

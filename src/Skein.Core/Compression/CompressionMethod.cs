@@ -1,7 +1,8 @@
 using System.Globalization;
-using Skein.Training.Compression.Codecs;
+using Skein.Core.Compression.Codecs;
+using Skein.Training.Compression;
 
-namespace Skein.Training.Compression;
+namespace Skein.Core.Compression;
 
 /// <summary>
 /// Describes a gradient compression method: its name, its parameter and its codec. The built-in ones are the rows of <see cref="All"/>.

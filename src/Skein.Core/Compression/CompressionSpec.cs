@@ -1,5 +1,5 @@
-using System.ComponentModel;
 using System.Globalization;
+using Skein.Core.Compression;
 
 namespace Skein.Training.Compression;
 
@@ -47,12 +47,10 @@ public sealed record CompressionSpec
     public bool HasErrorFeedback => Method.HasErrorFeedback;
 
     /// <summary>Whether the method sends only some of the values.</summary>
-    [EditorBrowsable(EditorBrowsableState.Never)]
-    public bool IsSparse => Method.IsSparse;
+    internal bool IsSparse => Method.IsSparse;
 
     /// <summary>Whether the method wraps a custom codec, even one with a built-in method's name.</summary>
-    [EditorBrowsable(EditorBrowsableState.Never)]
-    public bool IsCustom => !CompressionMethod.All.Contains(Method);
+    internal bool IsCustom => !CompressionMethod.All.Contains(Method);
 
     /// <inheritdoc cref="CompressionMethod.NeedsAllReduce"/>
     internal bool NeedsAllReduce => Method.NeedsAllReduce;
@@ -60,8 +58,7 @@ public sealed record CompressionSpec
     private CompressionMethod Method { get; }
 
     /// <summary>The method's parameter, such as top-k's ratio; 0 if it has none.</summary>
-    [EditorBrowsable(EditorBrowsableState.Never)]
-    public double Parameter { get; }
+    internal double Parameter { get; }
 
     /// <summary>
     /// Parses a compression method as in <c>--compression</c>, such as <c>fp16</c>, <c>int8</c>, <c>topk:0.01</c> or <c>auto</c>. <c>skein
@@ -93,8 +90,7 @@ public sealed record CompressionSpec
         Method.Parameter is null ? Name : string.Create(CultureInfo.InvariantCulture, $"{Name}:{Parameter}");
 
     /// <summary>Creates a codec whose sparsity rises over its first <paramref name="warmupSteps"/> payloads, if it is top-k.</summary>
-    [EditorBrowsable(EditorBrowsableState.Never)]
-    public Codec CreateCodec(long seed, int warmupSteps) => Method.Codec?.Invoke(Parameter, seed, warmupSteps)
+    internal Codec CreateCodec(long seed, int warmupSteps) => Method.Codec?.Invoke(Parameter, seed, warmupSteps)
         ?? throw new NotSupportedException(
             $"compression {this} cannot encode individual messages: choose {CompressionMethod.PointToPointChoices}");
 }

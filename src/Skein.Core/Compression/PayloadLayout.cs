@@ -1,14 +1,12 @@
-using System.ComponentModel;
-using Skein.Training.Compression.Codecs;
+using Skein.Core.Compression.Codecs;
 
-namespace Skein.Training.Compression;
+namespace Skein.Core.Compression;
 
 /// <summary>
 /// Exposes the layout of the fp16 and random-k payloads. An all-reduce sums the values inside these payloads directly, without decoding
 /// them.
 /// </summary>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public static class PayloadLayout
+internal static class PayloadLayout
 {
     /// <summary>The bytes before the values in a random-k payload.</summary>
     public const int RandomKHead = RandomKCodec.HeaderLength;

@@ -2,7 +2,7 @@ using System.Runtime.InteropServices;
 using System.Runtime.Intrinsics;
 using System.Runtime.Intrinsics.X86;
 
-namespace Skein.Collectives.Erasure;
+namespace Skein.Core.Erasure;
 
 /// <summary>
 /// Arithmetic on bytes as elements of GF(2^8), modulo x^8 + x^4 + x^3 + x + 1, the polynomial of the processors' GFNI. A sum is an

@@ -1,6 +1,4 @@
-using System.ComponentModel;
-
-namespace Skein.Collectives.Erasure;
+namespace Skein.Core.Erasure;
 
 /// <summary>
 /// A Reed–Solomon erasure code over GF(2^8): it adds parity blocks to k data blocks so that any k blocks can reconstruct the rest.
@@ -12,8 +10,7 @@ namespace Skein.Collectives.Erasure;
 /// terms in any order. The first data block has coefficient 1 in every parity block, and all coefficients of the first parity block are 1,
 /// so the parity of a single block is a copy.
 /// </remarks>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public sealed class ReedSolomon
+internal sealed class ReedSolomon
 {
     private readonly byte[,] parity;
 

@@ -2,7 +2,7 @@ using System.Diagnostics;
 using System.Text.RegularExpressions;
 using Skein.Core.Platform;
 
-namespace Skein.Collectives.Files;
+namespace Skein.Core.Files;
 
 /// <summary>
 /// Deletes the temporary files and folders, named <c>NAME.NUMBER.tmp</c>, that a process has left because it was killed during a write. A

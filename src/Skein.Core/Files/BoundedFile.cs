@@ -1,12 +1,9 @@
-using System.ComponentModel;
 using System.Text;
-using Skein.Core;
 
-namespace Skein.Collectives.Files;
+namespace Skein.Core.Files;
 
 /// <summary>Reads files within size limits, so that a huge or damaged file is refused by name instead of exhausting memory.</summary>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public static class BoundedFile
+internal static class BoundedFile
 {
     /// <summary>The limit in bytes for a settings or summary file, and in characters for one line of a text file: 16 Mi.</summary>
     public const int DefaultLimit = 16 << 20;

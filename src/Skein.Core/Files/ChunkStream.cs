@@ -1,4 +1,4 @@
-namespace Skein.Core;
+namespace Skein.Core.Files;
 
 /// <summary>A stream of the bytes that an enumeration yields. Each chunk must stay valid until the next is requested.</summary>
 /// <param name="source">The chunks.</param>

@@ -1,12 +1,10 @@
-using System.ComponentModel;
 using System.Text;
 using Skein.Core.Platform;
 
-namespace Skein.Collectives.Files;
+namespace Skein.Core.Files;
 
 /// <summary>Writes files atomically and durably: after a crash, a file has either its old or its new content. Thread-safe.</summary>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public static unsafe class DurableFile
+internal static unsafe class DurableFile
 {
     private const int NoSpace = 28;
 
@@ -22,7 +20,6 @@ public static unsafe class DurableFile
     private static volatile bool simulatesFullDisk;
 
     /// <summary>Whether every write of a whole file in this process fails as on a full disk. Fault injection sets it.</summary>
-    [EditorBrowsable(EditorBrowsableState.Never)]
     public static bool SimulatesFullDisk { get => simulatesFullDisk; set => simulatesFullDisk = value; }
 
     /// <summary>

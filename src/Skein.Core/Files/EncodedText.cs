@@ -1,6 +1,6 @@
 using System.Text;
 
-namespace Skein.Core;
+namespace Skein.Core.Files;
 
 /// <summary>
 /// The one place where the bytes of a user's file become text. They are UTF-8, or what the byte order mark or else <c>--encoding</c> says.

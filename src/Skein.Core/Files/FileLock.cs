@@ -1,6 +1,6 @@
 using Skein.Core.Platform;
 
-namespace Skein.Collectives.Files;
+namespace Skein.Core.Files;
 
 /// <summary>
 /// Takes exclusive locks between processes. A lock is an open file, so the operating system releases it however its holder ends, and a

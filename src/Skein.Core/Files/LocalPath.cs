@@ -1,15 +1,13 @@
-using System.ComponentModel;
 using System.Runtime.CompilerServices;
 using System.Text.RegularExpressions;
 
-namespace Skein.Collectives.Files;
+namespace Skein.Core.Files;
 
 /// <summary>
 /// Tells local paths from URLs. The file system would accept <c>gs://bucket/run</c> as a folder named <c>gs:</c>, and the files would
 /// silently stay on this machine. Thread-safe.
 /// </summary>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public static partial class LocalPath
+internal static partial class LocalPath
 {
     /// <summary>Returns the URL scheme of <paramref name="text"/> in lower case, such as <c>s3</c>, or null for a local path.</summary>
     /// <remarks>

@@ -1,4 +1,4 @@
-namespace Skein.Core;
+namespace Skein.Core.Files;
 
 /// <summary>A stream that implements only reading, and cannot seek unless it overrides that.</summary>
 internal abstract class ReadOnlyStream : Stream

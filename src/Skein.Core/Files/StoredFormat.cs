@@ -1,8 +1,7 @@
-using System.ComponentModel;
 using System.Text;
 using System.Text.Json;
 
-namespace Skein.Collectives.Files;
+namespace Skein.Core.Files;
 
 /// <summary>
 /// The name and current version of a format that Skein stores. Readers accept every version up to the current one, and refuse a newer
@@ -10,8 +9,7 @@ namespace Skein.Collectives.Files;
 /// </summary>
 /// <param name="name">The format's name, such as <c>skein-run</c>.</param>
 /// <param name="version">The version that is written, from 1.</param>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public sealed class StoredFormat(string name, int version)
+internal sealed class StoredFormat(string name, int version)
 {
     /// <summary>The name of the JSON file that records a directory's storage format and version.</summary>
     public const string MarkerName = "format.json";

@@ -1,6 +1,6 @@
 using Skein.Core.Platform;
 
-namespace Skein.Core;
+namespace Skein.Core.Files;
 
 /// <summary>A new directory in the system's temporary folder. Disposing deletes it with its content.</summary>
 internal sealed class TemporaryDirectory(string prefix) : IDisposable

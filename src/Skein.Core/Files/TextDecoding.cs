@@ -1,6 +1,8 @@
 using System.Text;
+using Skein.Core.Migrations;
+using Skein.Core.Notices;
 
-namespace Skein.Core;
+namespace Skein.Core.Files;
 
 /// <summary>The user's choice of an encoding for files without a byte order mark, and the advice for a file that does not fit it.</summary>
 /// <param name="Name">The value of <c>--encoding</c>; null for UTF-8.</param>
@@ -49,7 +51,7 @@ internal sealed record TextDecoding(string? Name)
     {
         if (Name is not null) return Advise($"now {Name}");
         if (Trained is not null) return Advise($"{Trained} for the training data");
-        return Advise($"such as windows-1250 for Central Europe or windows-1252 for Western Europe. {Migrations.GuessedEncoding.Hint}");
+        return Advise($"such as windows-1250 for Central Europe or windows-1252 for Western Europe. {GuessedEncoding.Hint}");
     }
 
     /// <summary>Returns the remedy for zero bytes, which UTF-16 without a mark has.</summary>

@@ -1,14 +1,13 @@
-using System.ComponentModel;
+using Skein.Core.Notices;
 using Skein.Core.Platform;
 
-namespace Skein.Collectives.Files;
+namespace Skein.Core.Files;
 
 /// <summary>
 /// Locates the user's cache directory: <c>$XDG_CACHE_HOME/skein</c>, or else <c>~/.cache/skein</c>. If that is not writable, as in some
 /// containers, it falls back to a private directory under the temporary directory. Thread-safe.
 /// </summary>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public static class UserCache
+internal static class UserCache
 {
     private static int told;
 
@@ -41,7 +40,6 @@ public static class UserCache
     private static string Temporary => SystemFiles.Current.TemporaryDirectory("skein");
 
     /// <summary>Returns the cache directory in the user's home, whether or not it exists; null if there is no home.</summary>
-    [EditorBrowsable(EditorBrowsableState.Never)]
     public static string? Usual()
     {
         if (Environment.GetEnvironmentVariable("XDG_CACHE_HOME") is { Length: > 0 } given)

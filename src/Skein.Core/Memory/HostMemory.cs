@@ -2,7 +2,7 @@ using System.Globalization;
 using System.Runtime.InteropServices;
 using Skein.Core.Units;
 
-namespace Skein.Core;
+namespace Skein.Core.Memory;
 
 /// <summary>The memory of this process's machine, or of its cgroup or job object if that has less.</summary>
 internal static class HostMemory

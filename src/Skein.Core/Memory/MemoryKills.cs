@@ -1,6 +1,6 @@
 using Skein.Core.Platform;
 
-namespace Skein.Core;
+namespace Skein.Core.Memory;
 
 /// <summary>
 /// Tells a kill for lack of memory from any other SIGKILL, by the kernel's count of such kills in the container. The count names no

@@ -1,15 +1,13 @@
-using System.ComponentModel;
 using System.Runtime.InteropServices;
 using Skein.Core.Platform;
 
-namespace Skein.Collectives.Memory;
+namespace Skein.Core.Memory;
 
 /// <summary>
 /// Allocates page-aligned native memory, using huge pages where available, and pre-faults it so that first access is fast.
 /// </summary>
 /// <remarks>The first touch of a fresh 4 KiB page can cost microseconds: far more than the copy into it.</remarks>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public static unsafe class NativePages
+internal static unsafe class NativePages
 {
     // The size from which a block is worth calls to the system.
     private const int LargeBlock = 4 << 20;

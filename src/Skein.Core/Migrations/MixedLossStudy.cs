@@ -1,8 +1,9 @@
 using System.Text.Json;
 using System.Text.Json.Nodes;
 using System.Text.RegularExpressions;
+using Skein.Core.Runs;
 
-namespace Skein.Core.Runs;
+namespace Skein.Core.Migrations;
 
 /// <summary>
 /// Corrects a study of a release up to 347dc2e8 that ranked a regression's trees and networks by their losses, whose units differ. The

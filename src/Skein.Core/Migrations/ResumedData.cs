@@ -1,4 +1,4 @@
-namespace Skein.Core;
+namespace Skein.Core.Migrations;
 
 /// <summary>
 /// Tells a program's data classes how the release that began its run prepared the data. Up to 0.6.0 they had older rules than the command,

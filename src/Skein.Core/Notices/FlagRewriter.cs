@@ -1,6 +1,6 @@
 using System.Text.RegularExpressions;
 
-namespace Skein;
+namespace Skein.Core.Notices;
 
 /// <summary>
 /// Rewrites the flags in a message as properties, so <c>pass --task forecast</c> becomes <c>set Task = "forecast"</c>. Quoted text, paths,

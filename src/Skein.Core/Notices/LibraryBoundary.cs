@@ -1,8 +1,7 @@
 using System.Runtime.ExceptionServices;
-using Skein.Core;
-using Skein.Hosting;
+using Skein.Core.Runs;
 
-namespace Skein;
+namespace Skein.Core.Notices;
 
 /// <summary>An exception that can carry another message without losing its type and its properties.</summary>
 internal interface IRewordable

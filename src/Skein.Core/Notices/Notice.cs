@@ -1,5 +1,6 @@
 using System.Text.Json;
 using System.Text.Json.Serialization;
+using Skein.Core.Notices;
 
 namespace Skein;
 
@@ -53,18 +54,4 @@ public sealed record Notice(string Code, NoticeLevel Level, string Text)
 
     // Names and labels come from files, and must not control the terminal.
     internal static string Printable(string line) => string.Concat(line.Select(static letter => char.IsControl(letter) ? ' ' : letter));
-}
-
-/// <summary>Adds notices to lists and callbacks, and reads them as strings.</summary>
-internal static class NoticeExtensions
-{
-    public static void Add(this List<Notice> notices, NoticeCode code, string text) => notices.Add(new(code, text));
-
-    public static void Invoke(this Action<Notice> notify, NoticeCode code, string text) => notify(new(code, text));
-
-    public static Notice[] Reword(this IEnumerable<Notice> notices, Func<string, string> reword) =>
-        [.. notices.Select(notice => notice with { Text = reword(notice.Text) })];
-
-    public static string[] Texts(this IEnumerable<Notice> notices, NoticeLevel level) =>
-        [.. from notice in notices where notice.Level == level select notice.Text];
 }

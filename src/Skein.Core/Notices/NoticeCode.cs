@@ -1,4 +1,4 @@
-namespace Skein;
+namespace Skein.Core.Notices;
 
 /// <summary>
 /// The codes of notices. Their names are released in kebab case, so never rename one. Each declares its

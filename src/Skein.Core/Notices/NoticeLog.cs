@@ -1,6 +1,4 @@
-using Skein.Core;
-
-namespace Skein;
+namespace Skein.Core.Notices;
 
 /// <summary>The distinct notices of one job in this process. Like <see cref="HostProcess"/>, it flows to the job's threads.</summary>
 internal sealed class NoticeLog

@@ -1,4 +1,4 @@
-namespace Skein;
+namespace Skein.Core.Notices;
 
 /// <summary>
 /// Appends a notice's code to its printed line, as in <c>note: left out 'id' [unused-column]</c>. A host receives the messages of all of a

@@ -1,6 +1,6 @@
 using System.Reflection;
 
-namespace Skein;
+namespace Skein.Core.Notices;
 
 /// <summary>Declares how the notices of a <see cref="NoticeCode"/> are shown and published.</summary>
 [AttributeUsage(AttributeTargets.Field)]

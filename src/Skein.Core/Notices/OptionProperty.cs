@@ -3,7 +3,7 @@ using System.Globalization;
 using System.Reflection;
 using System.Text.Json;
 
-namespace Skein;
+namespace Skein.Core.Notices;
 
 /// <summary>The property that a program sets in place of a flag.</summary>
 /// <param name="Flag">Such as <c>--time-column</c>.</param>

@@ -1,6 +1,6 @@
 using System.Globalization;
 
-namespace Skein;
+namespace Skein.Core.Notices;
 
 /// <summary>Makes the words of a message agree with a number.</summary>
 internal static class Plural

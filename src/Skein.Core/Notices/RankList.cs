@@ -1,6 +1,6 @@
 using System.Globalization;
 
-namespace Skein;
+namespace Skein.Core.Notices;
 
 /// <summary>Keeps a message about many ranks or hosts short.</summary>
 internal static class RankList

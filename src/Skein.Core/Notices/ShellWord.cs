@@ -3,7 +3,7 @@ using System.Text;
 using System.Text.RegularExpressions;
 using Skein.Core.Platform;
 
-namespace Skein;
+namespace Skein.Core.Notices;
 
 /// <summary>Quotes the names and paths in a suggested command, so that it works when pasted into this system's shell.</summary>
 internal static partial class ShellWord

@@ -4,7 +4,7 @@ using System.Runtime.InteropServices;
 using System.Runtime.Intrinsics;
 using System.Runtime.Intrinsics.X86;
 
-namespace Skein.Training.Checkpointing;
+namespace Skein.Core.Numerics;
 
 /// <summary>
 /// The checksum of RFC 3720, appendix B.4 (Castagnoli's polynomial), by the processor's instruction for it. That takes three cycles, and

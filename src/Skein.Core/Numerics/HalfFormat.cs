@@ -2,7 +2,7 @@ using System.Numerics;
 using System.Runtime.CompilerServices;
 using System.Runtime.Intrinsics;
 
-namespace Skein.Collectives.Reduction;
+namespace Skein.Core.Numerics;
 
 /// <summary>
 /// A 16-bit floating-point format in the low half of 32-bit lanes. Widening is exact; narrowing rounds to nearest, ties

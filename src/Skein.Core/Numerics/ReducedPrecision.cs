@@ -1,14 +1,15 @@
 using System.Numerics;
 using System.Runtime.InteropServices;
 using System.Runtime.Intrinsics;
+using Skein.Collectives;
 
-namespace Skein.Collectives.Reduction;
+namespace Skein.Core.Numerics;
 
 /// <summary>
 /// Converts <see cref="float"/> vectors to 16-bit floating point, and accumulates 16-bit vectors into <see cref="float"/> vectors.
 /// Thread-safe.
 /// </summary>
-public static class ReducedPrecision
+internal static class ReducedPrecision
 {
     /// <summary>Converts to 16 bits, rounding to nearest with ties to even. Overflow becomes infinity, and NaN stays a quiet NaN.</summary>
     /// <param name="values">Any number of values.</param>

@@ -1,15 +1,13 @@
-using System.ComponentModel;
 using System.Numerics;
 using System.Runtime.CompilerServices;
 
-namespace Skein.Training;
+namespace Skein.Core.Numerics;
 
 /// <summary>
 /// A deterministic pseudorandom number generator (Steele, Lea and Flood 2014, "Fast splittable pseudorandom number generators"). Not
 /// thread-safe.
 /// </summary>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public struct SplitMix64
+internal struct SplitMix64
 {
     private const ulong GoldenGamma = 0x9E3779B97F4A7C15;
 

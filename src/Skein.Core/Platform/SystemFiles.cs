@@ -1,4 +1,7 @@
 using Microsoft.Win32.SafeHandles;
+using Skein.Core.Platform.Linux;
+using Skein.Core.Platform.Posix;
+using Skein.Core.Platform.Windows;
 
 namespace Skein.Core.Platform;
 

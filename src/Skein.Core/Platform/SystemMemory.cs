@@ -1,3 +1,7 @@
+using Skein.Core.Platform.Linux;
+using Skein.Core.Platform.Posix;
+using Skein.Core.Platform.Windows;
+
 namespace Skein.Core.Platform;
 
 /// <summary>The operating system's part of shared memory, of waiting on it, and of managing pages. Thread-safe.</summary>

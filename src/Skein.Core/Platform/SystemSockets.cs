@@ -1,4 +1,7 @@
 using System.Net.Sockets;
+using Skein.Core.Platform.Linux;
+using Skein.Core.Platform.Posix;
+using Skein.Core.Platform.Windows;
 
 namespace Skein.Core.Platform;
 

@@ -8,7 +8,7 @@ namespace Skein.Core.Runs;
 /// Finds a few fields by a vectorized search for their names, which is several times faster than tokenizing a line of thirty. It accepts
 /// only the layout that Skein writes, and leaves any other line to the JSON reader.
 /// </content>
-public sealed partial class MetricParser
+internal sealed partial class MetricParser
 {
     private const int MaxSought = 4;
 

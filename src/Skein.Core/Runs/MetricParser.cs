@@ -1,4 +1,3 @@
-using System.ComponentModel;
 using System.Runtime.CompilerServices;
 using System.Runtime.InteropServices;
 using System.Text;
@@ -12,16 +11,14 @@ namespace Skein.Core.Runs;
 /// <param name="Value">The value, or its mean per step in an aggregated line; NaN for null.</param>
 /// <param name="Min">The smallest value among the line's steps.</param>
 /// <param name="Max">The largest value among the line's steps.</param>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public readonly record struct MetricValue(int Id, string Name, double Value, double Min, double Max);
+internal readonly record struct MetricValue(int Id, string Name, double Value, double Min, double Max);
 
 /// <summary>
 /// Parses the lines of a metrics file without allocating. The properties describe the last line parsed. A line covers one step or round,
 /// or <c>aggregated_steps</c> steps that end at <c>step</c>, with their extremes in the objects <c>min</c> and <c>max</c>. Not thread-safe.
 /// </summary>
 /// <param name="only">The names to report; null for all.</param>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public sealed partial class MetricParser(IReadOnlyCollection<string>? only = null)
+internal sealed partial class MetricParser(IReadOnlyCollection<string>? only = null)
 {
     // Further names are ignored, so that a foreign file cannot exhaust memory.
     private const int MaxNames = 50_000;

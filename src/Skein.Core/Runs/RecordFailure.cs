@@ -1,3 +1,5 @@
+using Skein.Core.Notices;
+
 namespace Skein.Core.Runs;
 
 /// <summary>Turns a failed write of a run's metrics or logs into a warning, because training is worth more than its records.</summary>

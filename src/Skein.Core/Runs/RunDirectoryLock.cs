@@ -1,16 +1,13 @@
-using System.ComponentModel;
-using Skein.Collectives.Files;
+using Skein.Core.Files;
 using Skein.Core.Platform;
-using Skein.Core.Runs;
 
-namespace Skein.Hosting;
+namespace Skein.Core.Runs;
 
 /// <summary>
 /// An exclusive lock that stops two jobs from using the same run directory. The operating system releases it when the process exits or
 /// crashes; a leftover lock file is harmless.
 /// </summary>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public sealed class RunDirectoryLock : IDisposable
+internal sealed class RunDirectoryLock : IDisposable
 {
     // The launcher sets it for every process that it starts.
     private const string LaunchVariable = "SKEIN_LAUNCH_ID";

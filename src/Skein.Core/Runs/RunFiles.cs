@@ -1,6 +1,5 @@
-using System.ComponentModel;
 using System.Globalization;
-using Skein.Collectives.Files;
+using Skein.Core.Files;
 
 namespace Skein.Core.Runs;
 
@@ -10,8 +9,7 @@ namespace Skein.Core.Runs;
 /// appends to each log after a line <c>--- resumed at TIME ---</c>. In a bucket, <c>NAME.tail/</c> holds a large log's latest lines, as
 /// gzip files whose names start with their byte offset.
 /// </remarks>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public static class RunFiles
+internal static class RunFiles
 {
     /// <summary>The environment variable in which a launcher passes the run directory to its workers.</summary>
     public const string DirectoryVariable = "SKEIN_RUN_DIR";

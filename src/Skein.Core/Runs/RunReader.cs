@@ -1,7 +1,6 @@
-using System.ComponentModel;
 using System.Diagnostics.CodeAnalysis;
 using System.Text.Json;
-using Skein.Collectives.Files;
+using Skein.Core.Files;
 
 namespace Skein.Core.Runs;
 
@@ -9,8 +8,7 @@ namespace Skein.Core.Runs;
 /// Reads the files of a run directory, which the run may still be writing. Steps that were abandoned, because the run later resumed from an
 /// earlier step, are omitted. Incomplete and foreign lines are skipped. Thread-safe.
 /// </summary>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public static class RunReader
+internal static class RunReader
 {
     private const int BufferBytes = 64 << 10;
     private const long UsualTail = 32 << 10;

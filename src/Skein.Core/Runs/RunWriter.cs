@@ -1,11 +1,9 @@
-using System.ComponentModel;
 using System.Diagnostics.CodeAnalysis;
 using System.Globalization;
 using System.Text.Json;
 using System.Text.Json.Serialization;
-using Skein.Collectives.Files;
+using Skein.Core.Files;
 using Skein.Core.Platform;
-using Skein.Hosting;
 
 namespace Skein.Core.Runs;
 
@@ -14,8 +12,7 @@ namespace Skein.Core.Runs;
 /// it only after the run's options have been validated.
 /// </summary>
 /// <param name="directory">The run directory.</param>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public sealed partial class RunWriter(string directory) : IDisposable
+internal sealed partial class RunWriter(string directory) : IDisposable
 {
     internal const string UsesReflection = "The caller's type is serialized by reflection.";
 

@@ -1,5 +1,4 @@
 using System.Collections.Frozen;
-using System.ComponentModel;
 
 namespace Skein.Core.Runs;
 
@@ -7,8 +6,7 @@ namespace Skein.Core.Runs;
 /// The standard fields of a line of a metrics file. Times, counts and losses are means per step, so a sum over lines must weigh each by
 /// <see cref="Steps"/>. A missing field is 0 unless its type is nullable. Immutable.
 /// </summary>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public sealed class StepLine
+internal sealed class StepLine
 {
     // The first Means fields are averaged when lines are merged; the rest keep their last value.
     private const int Means = 14;

@@ -1,5 +1,7 @@
 using System.Text.Json;
-using Skein.Collectives.Files;
+using Skein.Core.Files;
+using Skein.Core.Migrations;
+using Skein.Core.Notices;
 
 namespace Skein.Core.Runs;
 

@@ -3,18 +3,17 @@ using System.Globalization;
 using System.Numerics;
 using Google.Protobuf;
 using Google.Protobuf.WellKnownTypes;
-using Skein.Collectives.Files;
-using Skein.Core.Runs;
-using Skein.Hosting.Observability.Events;
-using Skein.Training.Checkpointing;
+using Skein.Core.Files;
+using Skein.Core.Numerics;
+using Skein.Core.Runs.Events;
 
-namespace Skein.Hosting.Observability;
+namespace Skein.Core.Runs;
 
 /// <summary>
 /// Writes a TensorBoard event file with scalars, histograms, text, images and hyperparameters, like PyTorch's <c>SummaryWriter</c>. Events
 /// are buffered, and flushed every second and on disposal. Not thread-safe.
 /// </summary>
-public sealed class TensorBoardWriter : IDisposable
+internal sealed class TensorBoardWriter : IDisposable
 {
     // "Masked": a checksum of what contains checksums would else be a weak one.
     private const uint MaskDelta = 0xA282EAD8;

@@ -1,11 +1,9 @@
-using System.ComponentModel;
 using System.Globalization;
 
 namespace Skein.Core.Units;
 
 /// <summary>Parses and formats sizes, durations and bandwidths. Numbers are unsigned, and directly followed by their unit.</summary>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public static class Quantity
+internal static class Quantity
 {
     // The first matching suffix counts, so longer suffixes come first.
     private static readonly (string Suffix, double Factor)[] Sizes =

@@ -1,17 +1,15 @@
 using System.Buffers;
 using System.Buffers.Binary;
-using System.ComponentModel;
 using System.Runtime.CompilerServices;
 using System.Text;
 
-namespace Skein.Collectives.Rendezvous;
+namespace Skein.Core.Wire;
 
 /// <summary>
 /// Builds a length-prefixed network message (a frame). A 4-byte length is followed by the fields: little-endian numbers, and strings and
 /// byte arrays that each have their own length prefix.
 /// </summary>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public readonly struct FrameWriter
+internal readonly struct FrameWriter
 {
     /// <summary>The size of a frame's length prefix, in bytes.</summary>
     public const int PrefixLength = sizeof(uint);
@@ -63,8 +61,7 @@ public readonly struct FrameWriter
 }
 
 /// <summary>Reads the fields of a frame. Every read is checked against the remaining bytes and the field's size limit.</summary>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public ref struct FrameReader
+internal ref struct FrameReader
 {
     private ReadOnlySpan<byte> rest;
 

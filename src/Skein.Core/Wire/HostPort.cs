@@ -1,11 +1,9 @@
-using System.ComponentModel;
 using System.Globalization;
 
-namespace Skein.Collectives.Rendezvous;
+namespace Skein.Core.Wire;
 
 /// <summary>Parses HOST:PORT addresses, whose host is a name, an IPv4 address, or an IPv6 address in brackets.</summary>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public static class HostPort
+internal static class HostPort
 {
     /// <summary>Parses a <c>HOST:PORT</c> string into its host and port; returns null if it is invalid.</summary>
     /// <returns>The host without brackets, and the port from 1 to 65535; null if the text is not a valid address.</returns>

@@ -1,4 +1,4 @@
-namespace Skein.Core;
+namespace Skein.Core.Work;
 
 /// <summary>
 /// Hands out the work of one fit to workers that do not wait for each other. Each step's global batch has as many chunks as there are

@@ -1,6 +1,8 @@
-using Skein.Data.Csv;
 using Skein.Data.Preprocessing;
-using Skein.Data.Series;
+using Skein.Data.Preprocessing.Driver;
+using Skein.Data.Preprocessing.Encoders;
+using Skein.Data.Preprocessing.Stages;
+using Skein.Preprocessing.Series;
 
 namespace Skein.Data.Anomalies;
 

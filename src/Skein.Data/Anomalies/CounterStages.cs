@@ -1,5 +1,5 @@
-using Skein.Data.Csv;
-using Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Driver;
+using Skein.Data.Preprocessing.Stages;
 
 namespace Skein.Data.Anomalies;
 

@@ -1,5 +1,5 @@
-using Skein.Data.Preprocessing;
-using Skein.Data.Series;
+using Skein.Data.Preprocessing.Encoders;
+using Skein.Preprocessing.Series;
 
 namespace Skein.Data.Anomalies;
 

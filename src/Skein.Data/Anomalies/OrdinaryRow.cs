@@ -1,4 +1,5 @@
 using Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Encoders;
 
 namespace Skein.Data.Anomalies;
 

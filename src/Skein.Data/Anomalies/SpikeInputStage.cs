@@ -1,6 +1,5 @@
-using Skein.Data.Csv;
-using Skein.Data.Preprocessing;
-using Skein.Data.Series;
+using Skein.Data.Preprocessing.Driver;
+using Skein.Preprocessing.Series;
 
 namespace Skein.Data.Anomalies;
 

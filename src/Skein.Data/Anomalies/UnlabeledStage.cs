@@ -1,5 +1,7 @@
 using Skein.Data.Prediction;
-using Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Driver;
+using Skein.Data.Preprocessing.Encoders;
+using Skein.Data.Preprocessing.Stages;
 
 namespace Skein.Data.Anomalies;
 

@@ -1,6 +1,7 @@
 using System.Numerics;
 using Skein.Data.Images;
-using Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Splitting;
+using Skein.Preprocessing.Images;
 
 namespace Skein.Data.Detection;
 

@@ -1,4 +1,6 @@
 using Skein.Data.Images;
+using Skein.Data.Images.Clips;
+using Skein.Preprocessing.Images;
 
 namespace Skein.Data.Detection;
 

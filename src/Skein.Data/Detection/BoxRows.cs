@@ -1,5 +1,5 @@
-using Skein.Data.Images;
 using Skein.Data.Prediction;
+using Skein.Preprocessing.Images;
 
 namespace Skein.Data.Detection;
 

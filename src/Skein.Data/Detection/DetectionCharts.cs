@@ -1,6 +1,7 @@
 using System.Text.Json;
 using System.Text.Json.Nodes;
 using Skein.Data.Images;
+using Skein.Data.Images.Cases;
 
 namespace Skein.Data.Detection;
 

@@ -1,4 +1,8 @@
+using Skein.Data.Detection.Annotations;
 using Skein.Data.Images;
+using Skein.Data.Images.Cases;
+using Skein.Data.Images.Clips;
+using Skein.Data.Images.Volumes;
 using Skein.Data.Prediction;
 
 namespace Skein.Data.Detection;

@@ -1,6 +1,8 @@
-using Skein.Data.Csv;
+using Skein.Data.Detection.Annotations;
 using Skein.Data.Images;
-using Skein.Data.Preprocessing;
+using Skein.Data.Migrations;
+using Skein.Data.Preprocessing.Splitting;
+using Skein.Data.Tables;
 using static Skein.Data.Detection.AnnotatedImage;
 
 namespace Skein.Data.Detection;

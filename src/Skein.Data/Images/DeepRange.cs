@@ -1,3 +1,6 @@
+using Skein.Data.Images.Volumes;
+using Skein.Data.Migrations;
+
 namespace Skein.Data.Images;
 
 /// <summary>Chooses the <see cref="PixelRange"/> of scans and 16-bit images, and finds those that it does not suit. Collective.</summary>

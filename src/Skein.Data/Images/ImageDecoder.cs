@@ -1,4 +1,6 @@
 using System.Buffers;
+using Skein.Data.Images.Volumes;
+using Skein.Preprocessing.Images;
 using SkiaSharp;
 
 namespace Skein.Data.Images;
@@ -11,7 +13,7 @@ namespace Skein.Data.Images;
 /// It reads the first frame of a GIF. Resizing equals Pillow's bilinear filter, and a large JPEG is decoded at a reduced size, as by
 /// Pillow's <c>draft</c>.
 /// </remarks>
-public static unsafe class ImageDecoder
+internal static unsafe class ImageDecoder
 {
     /// <summary>The most pixels that an image may have: 100 million.</summary>
     public const long MaxPixels = 100_000_000;

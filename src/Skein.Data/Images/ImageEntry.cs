@@ -1,10 +1,14 @@
-using Skein.Collectives.Files;
-using Skein.Data.Preprocessing;
+using Skein.Core.Files;
+using Skein.Data.Images.Cases;
+using Skein.Data.Images.Volumes;
+using Skein.Data.Migrations;
+using Skein.Data.Preprocessing.Splitting;
+using Skein.Data.Tables;
 
 namespace Skein.Data.Images;
 
 /// <summary>One image of an <see cref="ImageSet"/>: a file, or a member of a tar shard. Immutable and thread-safe.</summary>
-public sealed class ImageEntry
+internal sealed class ImageEntry
 {
     private readonly Func<byte[]>? read;
 

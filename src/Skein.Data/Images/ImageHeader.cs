@@ -1,3 +1,6 @@
+using Skein.Data.Images.Volumes;
+using Skein.Preprocessing.Images;
+
 namespace Skein.Data.Images;
 
 /// <summary>The size and orientation of a picture or a single slice. It holds no references, so that ranks can exchange it.</summary>

@@ -1,3 +1,5 @@
+using Skein.Data.Images.Volumes;
+
 namespace Skein.Data.Images;
 
 /// <summary>Fits a classifier's input to its training images, or to a sample of them: its shape and its statistics.</summary>

@@ -1,4 +1,6 @@
-using Skein.Data.Csv;
+using Skein.Data.Images.Cases;
+using Skein.Data.Images.Clips;
+using Skein.Data.Images.Volumes;
 using Skein.Data.Prediction;
 using Skein.Data.Preprocessing;
 
@@ -45,7 +47,7 @@ public sealed class ImagePredictor(ImageShape shape, Target target, Func<byte[],
     }
 
     /// <inheritdoc/>
-    protected override PredictionInput Open(string data, PredictionOptions options, bool withTarget)
+    private protected override PredictionInput Open(string data, PredictionOptions options, bool withTarget)
     {
         ArgumentNullException.ThrowIfNull(options);
         if (options.CopyColumns.Count > 0) throw new ArgumentException("images have no columns to copy; the output has each one's path");

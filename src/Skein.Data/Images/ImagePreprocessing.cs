@@ -1,6 +1,6 @@
 using System.Text.Json;
 using System.Text.Json.Nodes;
-using Skein.Data.Csv;
+using Skein.Preprocessing.Images;
 
 namespace Skein.Data.Images;
 
@@ -14,7 +14,7 @@ namespace Skein.Data.Images;
 /// <param name="Shape">The size and channels that <see cref="ImageDecoder"/> produces.</param>
 /// <param name="Mean">Each channel's mean, of pixels scaled to 0..1.</param>
 /// <param name="Deviation">Each channel's standard deviation on the same scale; above 0.</param>
-public sealed record ImagePreprocessing(ImageShape Shape, IReadOnlyList<double> Mean, IReadOnlyList<double> Deviation)
+internal sealed record ImagePreprocessing(ImageShape Shape, IReadOnlyList<double> Mean, IReadOnlyList<double> Deviation)
 {
     /// <summary>The <c>kind</c> of this preprocessing in <c>model.json</c>.</summary>
     public const string Kind = "image";

@@ -1,4 +1,5 @@
 using System.Collections.Concurrent;
+using Skein.Data.Images.Cases;
 
 namespace Skein.Data.Images;
 

@@ -1,8 +1,14 @@
 using System.Globalization;
 using System.Runtime.CompilerServices;
 using System.Text.RegularExpressions;
-using Skein.Core.Video;
-using Skein.Data.Preprocessing;
+using Skein.Data.Images.Cases;
+using Skein.Data.Images.Volumes;
+using Skein.Data.Migrations;
+using Skein.Data.Preprocessing.Splitting;
+using Skein.Data.Storage.Lake;
+using Skein.Data.Tables;
+using Skein.Data.Tables.Formats;
+using Skein.Preprocessing.Video;
 
 namespace Skein.Data.Images;
 
@@ -11,7 +17,7 @@ namespace Skein.Data.Images;
 /// DICOM files may end in <c>.dcm</c>, <c>.dicom</c> or <c>.ima</c>, or have no extension. NIfTI files end in <c>.nii</c> or
 /// <c>.nii.gz</c>.
 /// </remarks>
-public static partial class ImageSet
+internal static partial class ImageSet
 {
     private const int MaxShards = 1_000_000, ClearLead = 500, ProbedNames = 32;
     private const string PinKind = "images";

@@ -1,3 +1,5 @@
+using Skein.Preprocessing.Images;
+
 namespace Skein.Data.Images;
 
 /// <summary>The size of decoded images, whose pixels are bytes in the order [height, width, channels].</summary>

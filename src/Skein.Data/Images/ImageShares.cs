@@ -1,5 +1,8 @@
 using System.Numerics;
 using System.Runtime.ExceptionServices;
+using Skein.Data.Images.Cases;
+using Skein.Data.Tables;
+using Skein.Data.Tables.Shares;
 
 namespace Skein.Data.Images;
 

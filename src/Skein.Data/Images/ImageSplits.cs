@@ -1,6 +1,8 @@
 using System.Text.RegularExpressions;
-using Skein.Data.Csv;
-using Skein.Data.Preprocessing;
+using Skein.Data.Images.Cases;
+using Skein.Data.Images.Volumes;
+using Skein.Data.Migrations;
+using Skein.Data.Preprocessing.Splitting;
 
 namespace Skein.Data.Images;
 

@@ -1,7 +1,10 @@
-using System.ComponentModel;
 using System.Numerics;
+using Skein.Data.Images.Streamed;
+using Skein.Data.Migrations;
 using Skein.Data.Prediction;
 using Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Decisions;
+using Skein.Data.Preprocessing.Splitting;
 
 namespace Skein.Data.Images;
 
@@ -57,8 +60,7 @@ public sealed record ImageTask
     public long CacheBytes { get; init; } = DefaultCacheBytes;
 
     /// <summary>The processes that divide the first decoding of the images.</summary>
-    [EditorBrowsable(EditorBrowsableState.Never)]
-    public ReadingGroup Group { get; init; } = ReadingGroup.Alone;
+    internal ReadingGroup Group { get; init; } = ReadingGroup.Alone;
 
     /// <summary>Takes lines about the progress of long passes; or null.</summary>
     internal Action<string>? Progress { get; init; }

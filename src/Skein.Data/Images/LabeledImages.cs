@@ -6,7 +6,7 @@ using Skein.Data.Preprocessing;
 namespace Skein.Data.Images;
 
 /// <summary>Images that are known to decode, with their classes. Immutable and thread-safe.</summary>
-public sealed class LabeledImages
+internal sealed class LabeledImages
 {
     private readonly ScannedImage[] images;
     private readonly ImageShape shape;

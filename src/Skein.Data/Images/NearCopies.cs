@@ -1,5 +1,5 @@
 using System.Runtime.CompilerServices;
-using Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Splitting;
 
 namespace Skein.Data.Images;
 

@@ -1,5 +1,8 @@
+using Skein.Data.Images.Streamed;
+using Skein.Data.Migrations;
 using Skein.Data.Prediction;
 using Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Splitting;
 
 namespace Skein.Data.Images;
 
@@ -7,7 +10,7 @@ namespace Skein.Data.Images;
 /// Labeled images, checked and split for training. Every image is decoded once, so that a bad one is found before training starts. The
 /// training images are ordered by class, so the result does not depend on how they are stored. Immutable.
 /// </summary>
-public sealed class PreparedImages
+internal sealed class PreparedImages
 {
     private const double MaxClassesPerImage = 0.75;
 

@@ -2,8 +2,10 @@ using System.Formats.Tar;
 using System.IO.Compression;
 using System.Runtime.CompilerServices;
 using System.Text.Json;
-using Skein.Core;
-using Skein.Data.Preprocessing;
+using Skein.Core.Files;
+using Skein.Data.Images.Volumes;
+using Skein.Data.Migrations;
+using Skein.Data.Preprocessing.Splitting;
 
 namespace Skein.Data.Images;
 

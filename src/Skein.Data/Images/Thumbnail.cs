@@ -1,3 +1,4 @@
+using Skein.Preprocessing.Images;
 using SkiaSharp;
 
 namespace Skein.Data.Images;

@@ -1,3 +1,6 @@
+using Skein.Data.Images.Volumes;
+using Skein.Preprocessing.Images;
+
 namespace Skein.Data.Images;
 
 /// <summary>Where the values of one image or volume lie.</summary>

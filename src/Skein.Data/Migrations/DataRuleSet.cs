@@ -1,4 +1,4 @@
-namespace Skein.Data;
+namespace Skein.Data.Migrations;
 
 /// <summary>
 /// How an earlier release read, split and preprocessed data. Its unfinished runs did not store their rows or features, so a resume computes

@@ -1,7 +1,8 @@
-using Skein.Core;
+using Skein.Core.Migrations;
 using Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Driver;
 
-namespace Skein.Data;
+namespace Skein.Data.Migrations;
 
 /// <summary>Chooses the rules of a program's data: today's, unless the program resumes a run with <see cref="ResumedData"/>.</summary>
 internal static class ProgramRules

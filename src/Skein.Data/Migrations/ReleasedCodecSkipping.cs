@@ -1,4 +1,7 @@
-namespace Skein.Data.Images;
+using Skein.Data.Images;
+using Skein.Data.Images.Volumes;
+
+namespace Skein.Data.Migrations;
 
 /// <summary>
 /// Under data rules 6, DICOM with RLE, lossless JPEG or JPEG 2000 was a bad image, although its header was read. A run that skipped it

@@ -1,6 +1,7 @@
-using Skein.Data.Preprocessing;
+using Skein.Data.Detection;
+using Skein.Data.Preprocessing.Splitting;
 
-namespace Skein.Data.Detection;
+namespace Skein.Data.Migrations;
 
 /// <summary>The split of a detector's images up to data rules 5, which leaves the copies of held-out images out of training.</summary>
 internal static class ReleasedDetectionSplit

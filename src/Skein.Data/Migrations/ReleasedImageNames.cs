@@ -1,4 +1,6 @@
-namespace Skein.Data.Images;
+using Skein.Data.Images.Volumes;
+
+namespace Skein.Data.Migrations;
 
 /// <summary>The listing of images up to data rules 5, which ignores every scan that is not named <c>.dcm</c>.</summary>
 internal static class ReleasedImageNames

@@ -1,6 +1,7 @@
-using Skein.Data.Preprocessing;
+using Skein.Data.Images;
+using Skein.Data.Preprocessing.Splitting;
 
-namespace Skein.Data.Images;
+namespace Skein.Data.Migrations;
 
 /// <summary>The split of a classifier's images up to data rules 5, which draws first and moves the copies afterwards.</summary>
 internal static class ReleasedImageSplit

@@ -1,6 +1,9 @@
 using Skein.Data.Detection;
+using Skein.Data.Images;
+using Skein.Data.Images.Cases;
+using Skein.Data.Images.Volumes;
 
-namespace Skein.Data.Images;
+namespace Skein.Data.Migrations;
 
 /// <summary>Up to data rules 5, a listed scan is a bad image. A run that skipped it must skip it again to resume.</summary>
 internal static class ReleasedScanSkipping

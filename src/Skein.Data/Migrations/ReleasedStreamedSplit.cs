@@ -1,6 +1,8 @@
-using Skein.Data.Preprocessing;
+using Skein.Data.Images;
+using Skein.Data.Images.Streamed;
+using Skein.Data.Preprocessing.Splitting;
 
-namespace Skein.Data.Images;
+namespace Skein.Data.Migrations;
 
 /// <summary>The split of a streamed set under data rules 5, which leaves the copies of held-out files out of training.</summary>
 internal static class ReleasedStreamedSplit

@@ -1,6 +1,7 @@
 using System.Numerics;
+using Skein.Data.Images;
 
-namespace Skein.Data.Images;
+namespace Skein.Data.Migrations;
 
 /// <summary>Fits the white level of 16-bit PNG files under data rules 2 to 5, which have no black level. Collective.</summary>
 internal static class ReleasedWhiteLevel

@@ -1,6 +1,7 @@
-using Skein.Data.Preprocessing;
+using Skein.Data.Anomalies;
+using Skein.Data.Preprocessing.Driver;
 
-namespace Skein.Data.Anomalies;
+namespace Skein.Data.Migrations;
 
 /// <summary>Leaves out numbers that rarely repeat and never fall. Later data rules use the <see cref="CounterStage"/> instead.</summary>
 internal sealed class RisingColumnStage : StatisticStage<RisingColumnStage.Trend>

@@ -1,4 +1,5 @@
 using Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Splitting;
 
 namespace Skein.Data.Prediction;
 

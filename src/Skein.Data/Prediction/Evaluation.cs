@@ -120,7 +120,7 @@ public sealed class Evaluation
     /// Returns about 100 points of a class's ROC and precision-recall curves, or none if they are undefined. Of two classes, only the
     /// positive one has curves.
     /// </summary>
-    public IReadOnlyList<CurvePoint> Curve(int label)
+    internal IReadOnlyList<CurvePoint> Curve(int label)
     {
         if (!curves.TryGetValue(label, out ScoreCurve? curve) || !curve.IsDefined) return [];
         var lastPoints = new OrderedDictionary<int, CurvePoint>();

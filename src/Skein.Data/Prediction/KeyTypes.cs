@@ -1,3 +1,7 @@
+using Skein.Data.Tables.Formats;
+using Skein.Data.Tables.Inference;
+using Skein.Data.Tables.Writing;
+
 namespace Skein.Data.Prediction;
 
 /// <summary>Finds the types with which keys are written. On a share, its methods are collective.</summary>

@@ -4,7 +4,7 @@ using System.Text;
 namespace Skein.Data.Prediction;
 
 /// <summary>Formats metrics for a terminal.</summary>
-public static class MetricTable
+internal static class MetricTable
 {
     /// <summary>The width of a standard terminal.</summary>
     internal const int LineWidth = 80;

@@ -1,6 +1,6 @@
 using System.Globalization;
-using Skein.Data.Csv;
 using Skein.Data.Preprocessing;
+using Skein.Preprocessing.Inputs;
 
 namespace Skein.Data.Prediction;
 

@@ -141,7 +141,7 @@ public sealed record PredictionOptions
 /// <param name="Files">The files that are read, none of which may be the output.</param>
 /// <param name="Columns">The columns that precede the predictions in the output, such as an image's path.</param>
 /// <param name="Chunks">The work in input order. It is enumerated on one thread, and each function is called once, on any thread.</param>
-public sealed record PredictionInput(
+internal sealed record PredictionInput(
     IReadOnlyList<string> Files, IReadOnlyList<ColumnSpec> Columns, IEnumerable<Func<PredictedRows>> Chunks)
 {
     /// <summary>Raises the notices that count the rows of all ranks, after the last row. Collective; null in a single process.</summary>
@@ -155,7 +155,7 @@ public sealed record PredictionInput(
 /// <param name="Predictions">For each row, the probability of every class or the predicted number; see <see cref="Target.Decode"/>.</param>
 /// <param name="Truth">For each row, the index of its class (-1 if unknown) or its number. Empty unless it was requested.</param>
 /// <param name="Columns">The values of <see cref="PredictionInput.Columns"/>.</param>
-public sealed record PredictedRows(float[] Predictions, double[] Truth, IReadOnlyList<Column> Columns)
+internal sealed record PredictedRows(float[] Predictions, double[] Truth, IReadOnlyList<Column> Columns)
 {
     /// <summary>The columns that a table model was given.</summary>
     internal IReadOnlyList<Column> Inputs { get; init; } = [];

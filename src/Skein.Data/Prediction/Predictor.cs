@@ -1,5 +1,9 @@
 using System.Globalization;
-using Skein.Core.Video;
+using Skein.Data.Prediction.Explaining;
+using Skein.Data.Preprocessing;
+using Skein.Data.Tables.Writing;
+using Skein.Preprocessing.Inputs;
+using Skein.Preprocessing.Video;
 
 namespace Skein.Data.Prediction;
 
@@ -160,7 +164,7 @@ public abstract class Predictor : IDisposable
     /// <param name="data">A file, a folder or a pattern.</param>
     /// <param name="options">The caller's options.</param>
     /// <param name="withTarget">Whether <see cref="PredictedRows.Truth"/> is needed.</param>
-    protected abstract PredictionInput Open(string data, PredictionOptions options, bool withTarget);
+    private protected abstract PredictionInput Open(string data, PredictionOptions options, bool withTarget);
 
     /// <summary>Returns whether it scores only the rows that its training has held out, or else warns by itself.</summary>
     private protected virtual bool ChoosesHeldOutRows(PredictionOptions options) => false;
@@ -293,7 +297,7 @@ public abstract class Predictor : IDisposable
             throw new ArgumentException("--fps needs a detector or an image classifier: remove the option"),
         _ when options.Given.Intersect(PredictionOptions.LanguageFlags).FirstOrDefault() is { } flag =>
             throw new ArgumentException($"{flag} needs a language model: remove the option"),
-        { TargetColumn: { } name } when Csv.NameLookup.Simplify(name) != Csv.NameLookup.Simplify(Target.Name) =>
+        { TargetColumn: { } name } when NameLookup.Simplify(name) != NameLookup.Simplify(Target.Name) =>
             throw new ArgumentException($"--target is '{name}', but the model predicts '{Target.Name}': remove the option"),
         _ => Target.DecidingAt(options.Threshold),
     };

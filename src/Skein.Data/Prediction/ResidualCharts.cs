@@ -1,4 +1,4 @@
-using Skein.Training;
+using Skein.Core.Numerics;
 
 namespace Skein.Data.Prediction;
 

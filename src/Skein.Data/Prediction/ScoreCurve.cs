@@ -2,6 +2,7 @@ using System.Numerics;
 using System.Runtime.CompilerServices;
 using System.Runtime.InteropServices;
 using Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Encoders;
 
 namespace Skein.Data.Prediction;
 
@@ -143,4 +144,4 @@ internal sealed class ScoreCurve(int capacity)
 /// <param name="FalsePositiveRate">The share of the other classes' rows for which it is predicted.</param>
 /// <param name="Recall">The share of its own rows for which it is predicted; the true positive rate.</param>
 /// <param name="Precision">The share of its predictions that are right.</param>
-public readonly record struct CurvePoint(float Threshold, double FalsePositiveRate, double Recall, double Precision);
+internal readonly record struct CurvePoint(float Threshold, double FalsePositiveRate, double Recall, double Precision);

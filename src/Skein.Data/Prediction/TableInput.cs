@@ -1,5 +1,5 @@
-using Skein.Data.Csv;
 using Skein.Data.Preprocessing;
+using Skein.Preprocessing.Inputs;
 
 namespace Skein.Data.Prediction;
 

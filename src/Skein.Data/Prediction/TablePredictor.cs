@@ -1,4 +1,6 @@
+using Skein.Data.Prediction.Explaining;
 using Skein.Data.Preprocessing;
+using Skein.Preprocessing.Inputs;
 
 namespace Skein.Data.Prediction;
 
@@ -55,7 +57,7 @@ public sealed class TablePredictor(TablePreprocessor preprocessor, Func<IReadOnl
         new(preprocessor, target, predict, options.CancellationToken);
 
     /// <inheritdoc/>
-    protected override PredictionInput Open(string data, PredictionOptions options, bool withTarget)
+    private protected override PredictionInput Open(string data, PredictionOptions options, bool withTarget)
     {
         ArgumentNullException.ThrowIfNull(options);
         TableOptions reading = preprocessor.Follow(options.Table) with { KeepsEmptyRows = !withTarget };

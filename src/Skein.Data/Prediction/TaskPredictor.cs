@@ -1,4 +1,4 @@
-using Skein.Collectives.Files;
+using Skein.Core.Files;
 
 namespace Skein.Data.Prediction;
 
@@ -21,7 +21,7 @@ internal abstract class TaskPredictor(string goal, IDisposable? model, params st
     /// <summary>Measures the model and its baseline on the data.</summary>
     protected abstract TaskScore Measure(string data, PredictionOptions options);
 
-    protected sealed override PredictionInput Open(string data, PredictionOptions options, bool withTarget) => throw Unsupported();
+    private protected sealed override PredictionInput Open(string data, PredictionOptions options, bool withTarget) => throw Unsupported();
 
     private protected PredictionOptions Checked(PredictionOptions options) =>
         options.Given.Except(accepted).FirstOrDefault() is { } option

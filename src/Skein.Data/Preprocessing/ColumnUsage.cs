@@ -1,3 +1,7 @@
+using Skein.Data.Preprocessing.Driver;
+using Skein.Data.Preprocessing.Plan;
+using Skein.Data.Tables.Inference;
+
 namespace Skein.Data.Preprocessing;
 
 /// <summary>What a job does with each column of its table. A column is in exactly one of the two dictionaries.</summary>

@@ -1,4 +1,6 @@
-namespace Skein.Data.Prediction;
+using Skein.Data.Prediction;
+
+namespace Skein.Data.Preprocessing;
 
 /// <summary>Applies the decision threshold that a user asks for.</summary>
 internal static class DecisionThresholds

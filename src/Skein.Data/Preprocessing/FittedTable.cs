@@ -1,3 +1,7 @@
+using Skein.Data.Preprocessing.Splitting;
+using Skein.Data.Preprocessing.Stages;
+using Skein.Data.Tables;
+
 namespace Skein.Data.Preprocessing;
 
 /// <summary>The part of a <see cref="PreparedTable"/> that encodes a rank's rows. A <see cref="TableFit"/> restores it.</summary>

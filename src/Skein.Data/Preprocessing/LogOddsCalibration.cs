@@ -1,4 +1,4 @@
-namespace Skein.Data.Prediction;
+namespace Skein.Data.Preprocessing;
 
 /// <summary>
 /// Maps a network's log-odds of the positive class to calibrated ones (Platt 1999, "Probabilistic outputs for support vector machines").

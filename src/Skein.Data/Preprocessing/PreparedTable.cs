@@ -1,3 +1,10 @@
+using Skein.Data.Migrations;
+using Skein.Data.Preprocessing.Decisions;
+using Skein.Data.Preprocessing.Driver;
+using Skein.Data.Preprocessing.Plan;
+using Skein.Data.Preprocessing.Splitting;
+using Skein.Data.Preprocessing.Stages;
+
 namespace Skein.Data.Preprocessing;
 
 /// <summary>
@@ -87,7 +94,7 @@ public sealed class PreparedTable
     internal bool IsLarge => split.Keys.IsLarge;
 
     /// <summary>Reads and encodes the training and validation rows in order, each with whether it is a validation row.</summary>
-    public IEnumerable<(EncodedRows Rows, bool[] IsHeldOut)> Read() => Fitted.Read(begin: null);
+    internal IEnumerable<(EncodedRows Rows, bool[] IsHeldOut)> Read() => Fitted.Read(begin: null);
 
     /// <summary>Runs all stages of a plan, or follows a run's decisions, and returns this rank's share of the table. Collective.</summary>
     internal static PreparedTable Prepare(TablePlan plan, OpenedTables files, ReadingGroup group, RunDecisions? decisions = null) =>

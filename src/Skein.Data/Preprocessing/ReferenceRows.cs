@@ -1,4 +1,6 @@
-using Skein.Training;
+using Skein.Core.Numerics;
+using Skein.Data.Preprocessing.Encoders;
+using Skein.Data.Preprocessing.Splitting;
 
 namespace Skein.Data.Preprocessing;
 

@@ -1,5 +1,7 @@
 using System.Text.Json.Nodes;
-using Skein.Data.Csv;
+using Skein.Data.Preprocessing.Plan;
+using Skein.Data.Preprocessing.Splitting;
+using Skein.Data.Preprocessing.Stages;
 
 namespace Skein.Data.Preprocessing;
 

@@ -1,8 +1,10 @@
 using System.Text.Json;
 using System.Text.Json.Nodes;
 using System.Text.Json.Serialization;
-using Skein.Data.Csv;
 using Skein.Data.Prediction;
+using Skein.Data.Preprocessing.Encoders;
+using Skein.Data.Preprocessing.Splitting;
+using Skein.Data.Tables;
 
 namespace Skein.Data.Preprocessing;
 
@@ -36,7 +38,7 @@ public sealed class TablePreprocessor
 
     /// <summary>Combines the encoders of the input columns with the target.</summary>
     /// <exception cref="ArgumentException">There is no encoder, one is invalid, or a row would have more than 262,144 features.</exception>
-    public TablePreprocessor(IReadOnlyList<ColumnEncoder> columns, Target target) : this(columns, target, NumberFeatures.Scaled) { }
+    internal TablePreprocessor(IReadOnlyList<ColumnEncoder> columns, Target target) : this(columns, target, NumberFeatures.Scaled) { }
 
     internal TablePreprocessor(IReadOnlyList<ColumnEncoder> columns, Target target, NumberFeatures numbers)
     {
@@ -68,7 +70,7 @@ public sealed class TablePreprocessor
     }
 
     /// <summary>The encoders of the input columns.</summary>
-    public IReadOnlyList<ColumnEncoder> Columns { get; }
+    internal IReadOnlyList<ColumnEncoder> Columns { get; }
 
     /// <summary>The column to predict.</summary>
     public Target Target { get; }
@@ -116,7 +118,7 @@ public sealed class TablePreprocessor
         new Stored(Kind, Target, Columns) { Numbers = Numbers, Reading = Reading?.ToJson(), Quantiles = Quantiles }, Json)!.AsObject();
 
     /// <summary>Returns the index of a column's first feature within a row.</summary>
-    public int OffsetOf(ColumnEncoder column) => offsets.TryGetValue(column, out int offset) ? offset : rawOffsets[column];
+    internal int OffsetOf(ColumnEncoder column) => offsets.TryGetValue(column, out int offset) ? offset : rawOffsets[column];
 
     /// <summary>Returns the features of a batch, row after row.</summary>
     /// <param name="columns">The columns of <see cref="Inputs"/>, in that order. Further columns are ignored.</param>
@@ -140,7 +142,7 @@ public sealed class TablePreprocessor
     /// <exception cref="InvalidDataException">
     /// A column is absent, a cell cannot be read, or a row has no target and <see cref="TableOptions.SkipBadRows"/> is off.
     /// </exception>
-    public IEnumerable<EncodedRows> Read(Table table)
+    internal IEnumerable<EncodedRows> Read(Table table)
     {
         ArgumentNullException.ThrowIfNull(table);
         return ReadLabeled(table.As(Reading)).Select(EncodeLabeled);
@@ -259,7 +261,7 @@ public sealed class TablePreprocessor
 /// <summary>Consecutive preprocessed rows.</summary>
 /// <param name="Features"><see cref="TablePreprocessor.Width"/> values for each row.</param>
 /// <param name="Targets">For each row, the index of its class (-1 for a label that the model lacks), or its unscaled number.</param>
-public sealed record EncodedRows(float[] Features, double[] Targets)
+internal sealed record EncodedRows(float[] Features, double[] Targets)
 {
     /// <summary>The rows' weights; null if they are equal.</summary>
     internal float[]? Weights { get; init; }

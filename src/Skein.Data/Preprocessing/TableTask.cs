@@ -1,4 +1,5 @@
-using System.ComponentModel;
+using Skein.Data.Migrations;
+using Skein.Data.Preprocessing.Plan;
 
 namespace Skein.Data.Preprocessing;
 
@@ -48,8 +49,7 @@ public sealed record TableTask(string Target)
     public long Seed { get; init; }
 
     /// <summary>The processes that divide the rows for type inference, the split and statistics. Each can then read all rows.</summary>
-    [EditorBrowsable(EditorBrowsableState.Never)]
-    public ReadingGroup Group { get; init; } = ReadingGroup.Alone;
+    internal ReadingGroup Group { get; init; } = ReadingGroup.Alone;
 
     /// <summary>The rules of the run that the program resumes; null for today's.</summary>
     internal DataRuleSet? Rules { get; init; }

@@ -1,4 +1,5 @@
 using System.Text.Json.Serialization;
+using Skein.Data.Preprocessing;
 
 namespace Skein.Data.Prediction;
 

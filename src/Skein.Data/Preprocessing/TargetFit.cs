@@ -1,4 +1,3 @@
-using Skein.Data.Csv;
 using Skein.Data.Prediction;
 
 namespace Skein.Data.Preprocessing;

@@ -1,6 +1,7 @@
 using System.Runtime.CompilerServices;
-using Skein.Data.Csv;
 using Skein.Data.Prediction;
+using Skein.Data.Preprocessing.Checks;
+using Skein.Data.Tables;
 
 namespace Skein.Data.Preprocessing;
 
@@ -8,7 +9,7 @@ namespace Skein.Data.Preprocessing;
 /// Converts a target column to class indices or numbers. A label matches exactly, or else by meaning: <c>1.0</c> is <c>1</c>, <c>TRUE</c>
 /// is <c>yes</c>, and letter case is ignored. Thread-safe.
 /// </summary>
-public sealed class TargetReader
+internal sealed class TargetReader
 {
     private readonly LabelLookup labels;
 

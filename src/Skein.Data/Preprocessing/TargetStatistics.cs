@@ -1,5 +1,6 @@
 using System.Globalization;
 using Skein.Data.Prediction;
+using Skein.Data.Preprocessing.Encoders;
 
 namespace Skein.Data.Preprocessing;
 

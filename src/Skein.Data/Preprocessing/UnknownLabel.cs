@@ -1,6 +1,6 @@
-using Skein.Data.Csv;
+using Skein.Data.Prediction;
 
-namespace Skein.Data.Prediction;
+namespace Skein.Data.Preprocessing;
 
 /// <summary>Chooses and words the example in a message about labels that a model does not know.</summary>
 internal static class UnknownLabel

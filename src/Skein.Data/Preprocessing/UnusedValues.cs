@@ -1,4 +1,5 @@
 using System.Text.Json.Nodes;
+using Skein.Data.Preprocessing.Encoders;
 
 namespace Skein.Data.Preprocessing;
 

@@ -1,5 +1,6 @@
 using Skein.Data.Detection;
 using Skein.Data.Images;
+using Skein.Preprocessing.Schemas;
 
 namespace Skein.Data.Schemas;
 

@@ -1,9 +1,10 @@
 using System.Text;
-using Skein.Collectives.Files;
-using Skein.Data.Csv;
+using Skein.Core.Files;
 using Skein.Data.Images;
 using Skein.Data.Prediction;
 using Skein.Data.Preprocessing;
+using Skein.Preprocessing.Inputs;
+using Skein.Preprocessing.Schemas;
 
 namespace Skein.Data.Schemas;
 

@@ -1,7 +1,10 @@
 using System.Globalization;
 using System.Text.Json.Nodes;
 using Skein.Data.Images;
+using Skein.Data.Images.Volumes;
 using Skein.Data.Segmentation;
+using Skein.Preprocessing.Images;
+using Skein.Preprocessing.Schemas;
 
 namespace Skein.Data.Schemas;
 

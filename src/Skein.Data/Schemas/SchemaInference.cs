@@ -1,7 +1,11 @@
 using System.Globalization;
 using Skein.Data.Images;
 using Skein.Data.Prediction;
-using Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Driver;
+using Skein.Data.Preprocessing.Encoders;
+using Skein.Data.Preprocessing.Plan;
+using Skein.Preprocessing.Inputs;
+using Skein.Preprocessing.Schemas;
 
 namespace Skein.Data.Schemas;
 

@@ -1,4 +1,4 @@
-using Skein.Data.Csv;
+using Skein.Preprocessing.Schemas;
 
 namespace Skein.Data.Schemas;
 

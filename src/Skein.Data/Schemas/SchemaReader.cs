@@ -2,7 +2,10 @@ using System.Globalization;
 using System.Text.Json;
 using Skein.Data.Anomalies;
 using Skein.Data.Images;
-using Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Encoders;
+using Skein.Data.Tables.Inference;
+using Skein.Preprocessing.Images;
+using Skein.Preprocessing.Schemas;
 
 namespace Skein.Data.Schemas;
 

@@ -1,6 +1,9 @@
 using System.Text.Encodings.Web;
 using System.Text.Json;
 using System.Text.Json.Nodes;
+using Skein.Data.Tables.Inference;
+using Skein.Preprocessing.Images;
+using Skein.Preprocessing.Schemas;
 
 namespace Skein.Data.Schemas;
 
@@ -24,7 +27,7 @@ internal static class SchemaWriter
         if (schema.Image is { } image)
         {
             (string, JsonNode?) range = (Images.PixelRange.Field, image.Range?.ToString());
-            (string, JsonNode?) turns = (Images.SliceGrid.TurnField, image.TurnsScans ? true : null);
+            (string, JsonNode?) turns = (SliceGrid.TurnField, image.TurnsScans ? true : null);
             string fields = Line([("height", image.Height), ("width", image.Width), ("channels", image.Channels), range, turns]);
             lines.Add($"\"image\": {fields}");
         }

@@ -1,4 +1,5 @@
-using Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Encoders;
+using Skein.Data.Tables.Inference;
 
 namespace Skein.Data.Schemas;
 

@@ -1,4 +1,5 @@
-using Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Driver;
+using Skein.Data.Preprocessing.Stages;
 
 namespace Skein.Data.Schemas;
 

@@ -1,4 +1,6 @@
 using Skein.Data.Images;
+using Skein.Data.Images.Volumes;
+using Skein.Preprocessing.Images;
 
 namespace Skein.Data.Segmentation;
 

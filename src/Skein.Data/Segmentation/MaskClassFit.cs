@@ -1,4 +1,5 @@
-using Skein.Data.Images;
+using Skein.Data.Images.Volumes;
+using Skein.Data.Segmentation.Layouts;
 
 namespace Skein.Data.Segmentation;
 

@@ -1,6 +1,5 @@
 using System.Runtime.CompilerServices;
-using Skein.Data.Csv;
-using Skein.Data.Images;
+using Skein.Data.Images.Volumes;
 
 namespace Skein.Data.Segmentation;
 

@@ -1,5 +1,7 @@
 using System.Runtime.CompilerServices;
 using Skein.Data.Images;
+using Skein.Data.Images.Volumes;
+using Skein.Preprocessing.Images;
 
 namespace Skein.Data.Segmentation;
 

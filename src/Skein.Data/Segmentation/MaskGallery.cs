@@ -1,6 +1,8 @@
 using System.Text.Json;
 using System.Text.Json.Nodes;
 using Skein.Data.Images;
+using Skein.Data.Images.Cases;
+using Skein.Data.Images.Volumes;
 
 namespace Skein.Data.Segmentation;
 

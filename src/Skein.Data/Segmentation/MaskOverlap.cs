@@ -85,7 +85,7 @@ internal sealed class MaskOverlap(IReadOnlyList<string> labels)
         MaskOverlap[] blocks = [.. dealt.Select(block => Sum(labels, block))];
         PairedMetrics[] withoutEach = Array.ConvertAll(blocks, block => Sum(labels, blocks.Except([block])).MeasureBoth());
         string[] absent = [.. labels.Skip(1).Except(from one in ByClass where one.Volumes > 0 select one.Label)];
-        string warning = $"no scored mask has {Csv.NameLookup.List(absent)}, so the metrics cannot show that it is found: add {unit}";
+        string warning = $"no scored mask has {NameLookup.List(absent)}, so the metrics cannot show that it is found: add {unit}";
         return new(Volumes, metrics.Model)
         {
             Unit = unit,

@@ -1,6 +1,8 @@
 using System.Numerics;
 using System.Runtime.InteropServices;
 using Skein.Data.Images;
+using Skein.Data.Images.Cases;
+using Skein.Data.Images.Volumes;
 
 namespace Skein.Data.Segmentation;
 

@@ -1,5 +1,8 @@
-using Skein.Collectives.Files;
+using Skein.Core.Files;
 using Skein.Data.Images;
+using Skein.Data.Images.Volumes;
+using Skein.Data.Segmentation.Layouts;
+using Skein.Data.Tables;
 
 namespace Skein.Data.Segmentation;
 

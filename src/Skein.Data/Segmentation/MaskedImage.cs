@@ -1,4 +1,6 @@
 using Skein.Data.Images;
+using Skein.Data.Segmentation.Layouts;
+using Skein.Preprocessing.Images;
 
 namespace Skein.Data.Segmentation;
 

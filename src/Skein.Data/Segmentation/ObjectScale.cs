@@ -2,6 +2,7 @@ using System.Globalization;
 using System.Numerics;
 using System.Runtime.CompilerServices;
 using Skein.Data.Images;
+using Skein.Preprocessing.Images;
 using static Skein.Data.Images.ImageInput;
 
 namespace Skein.Data.Segmentation;

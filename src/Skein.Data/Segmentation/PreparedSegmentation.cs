@@ -1,6 +1,7 @@
-using Skein.Data.Csv;
 using Skein.Data.Images;
-using Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Splitting;
+using Skein.Data.Segmentation.Layouts;
+using Skein.Preprocessing.Images;
 
 namespace Skein.Data.Segmentation;
 

@@ -1,6 +1,8 @@
 using System.Text.Json;
 using System.Text.Json.Nodes;
 using Skein.Data.Images;
+using Skein.Data.Segmentation.Layouts;
+using Skein.Preprocessing.Images;
 
 namespace Skein.Data.Segmentation;
 

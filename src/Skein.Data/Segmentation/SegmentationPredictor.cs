@@ -1,7 +1,10 @@
-using Skein.Collectives.Files;
+using Skein.Core.Files;
 using Skein.Data.Images;
+using Skein.Data.Images.Volumes;
 using Skein.Data.Prediction;
-using Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Splitting;
+using Skein.Data.Segmentation.Layouts;
+using Skein.Preprocessing.Images;
 
 namespace Skein.Data.Segmentation;
 

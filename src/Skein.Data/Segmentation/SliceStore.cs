@@ -3,6 +3,8 @@ using System.Runtime.CompilerServices;
 using Microsoft.Win32.SafeHandles;
 using Skein.Core.Units;
 using Skein.Data.Images;
+using Skein.Data.Tables.Shares;
+using Skein.Preprocessing.Images;
 
 namespace Skein.Data.Segmentation;
 

@@ -1,5 +1,6 @@
 using System.Numerics;
-using Skein.Data.Images;
+using Skein.Data.Images.Volumes;
+using Skein.Preprocessing.Images;
 
 namespace Skein.Data.Segmentation;
 

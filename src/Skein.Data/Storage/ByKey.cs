@@ -1,9 +1,9 @@
 using System.Numerics;
 using System.Runtime.CompilerServices;
 using System.Runtime.InteropServices;
-using Skein.Training;
+using Skein.Core.Numerics;
 
-namespace Skein.Data;
+namespace Skein.Data.Storage;
 
 /// <summary>
 /// An all-reduce over the rows that share a key. A rank sends each of its distinct keys to the key's owner (12 bytes) and receives the

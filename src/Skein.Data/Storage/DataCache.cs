@@ -1,11 +1,10 @@
-using System.ComponentModel;
 using System.Security.Cryptography;
 using System.Text;
-using Skein.Collectives.Files;
+using Skein.Core.Files;
 using Skein.Core.Platform;
 using Skein.Core.Units;
 
-namespace Skein.Data;
+namespace Skein.Data.Storage;
 
 /// <summary>
 /// A size-limited folder of immutable files, such as downloads and encoded tables, that processes share. An entry appears by rename, so a
@@ -18,8 +17,7 @@ namespace Skein.Data;
 /// </remarks>
 /// <param name="folder">The folder, which is created on the first write and which only its owner can read.</param>
 /// <param name="limit">The most bytes; null for half of the disk space that would be free without the cache.</param>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public sealed class DataCache(string folder, long? limit = null)
+internal sealed class DataCache(string folder, long? limit = null)
 {
     internal const string FolderVariable = "SKEIN_DATA_CACHE";
 

@@ -1,11 +1,10 @@
-using System.ComponentModel;
 using Skein.Core.Platform;
+using Skein.Data.Tables;
 
-namespace Skein.Data;
+namespace Skein.Data.Storage;
 
 /// <summary>Detects changes to a table's files from their metadata, without reading them.</summary>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public static class DataVersion
+internal static class DataVersion
 {
     /// <summary>Returns a text that changes when a file of the table is added, removed, replaced or modified.</summary>
     /// <param name="path">As for <see cref="Table.Open(string, TableOptions?)"/>.</param>

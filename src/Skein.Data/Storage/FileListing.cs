@@ -1,6 +1,8 @@
-using Skein.Collectives.Files;
+using Skein.Core.Files;
+using Skein.Data.Tables;
+using Skein.Data.Tables.Formats;
 
-namespace Skein.Data;
+namespace Skein.Data.Storage;
 
 /// <summary>The files that a table's path, pattern or URL names. Nothing is listed before it is needed. Not thread-safe.</summary>
 internal sealed class FileListing

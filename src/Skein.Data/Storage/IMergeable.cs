@@ -1,4 +1,4 @@
-namespace Skein.Data;
+namespace Skein.Data.Storage;
 
 /// <summary>A summary of some rows, to which the summaries of other ranks can be added.</summary>
 internal interface IMergeable

@@ -1,9 +1,9 @@
 using System.Numerics;
 using System.Runtime.CompilerServices;
 using System.Runtime.InteropServices;
-using Skein.Training;
+using Skein.Core.Numerics;
 
-namespace Skein.Data;
+namespace Skein.Data.Storage;
 
 /// <summary>
 /// Stands for the name of a user, an item or a series, in every process. Among a billion names, the chance that two have the same 96 bits

@@ -1,4 +1,4 @@
-namespace Skein.Data;
+namespace Skein.Data.Storage;
 
 /// <summary>The data that an elastic worker keeps between generations, so that it need not prepare all of it again.</summary>
 /// <remarks>

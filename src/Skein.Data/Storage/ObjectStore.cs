@@ -1,13 +1,13 @@
 using System.Collections.Concurrent;
-using Skein.Collectives.Files;
+using Skein.Core.Files;
 
-namespace Skein.Data;
+namespace Skein.Data.Storage;
 
 /// <summary>
 /// Remote storage, such as S3. Once it is registered, its URLs work wherever a table or images are opened by path. Objects are read in
 /// pieces through a size-limited local cache. Implementations must be thread-safe, and retry transient failures themselves.
 /// </summary>
-public abstract class ObjectStore
+internal abstract class ObjectStore
 {
     // An object is listed before the others that start with its name, so one page is enough to find it.
     private const int FirstPage = 1000;
@@ -53,7 +53,7 @@ public abstract class ObjectStore
 /// <param name="Url">The full URL.</param>
 /// <param name="Length">The size in bytes.</param>
 /// <param name="Version">A text that changes whenever the content does, such as an ETag.</param>
-public sealed record StoredObject(string Url, long Length, string Version);
+internal sealed record StoredObject(string Url, long Length, string Version);
 
 /// <summary>A failure to fetch a file, which says nothing about its content: it must not be reported, or skipped, as damage.</summary>
 internal sealed class DownloadException(string message, Exception cause) : IOException(message, cause)

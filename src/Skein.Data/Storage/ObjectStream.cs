@@ -1,6 +1,6 @@
-using Skein.Core;
+using Skein.Core.Files;
 
-namespace Skein.Data;
+namespace Skein.Data.Storage;
 
 /// <summary>
 /// A seekable view of a remote object. Pieces are downloaded once for all processes that share the cache, and prefetched while the object

@@ -1,4 +1,6 @@
-namespace Skein.Data;
+using Skein.Data.Tables;
+
+namespace Skein.Data.Storage;
 
 /// <summary>Names the files that a pattern leaves out only because of their letter case.</summary>
 /// <remarks>

@@ -1,7 +1,7 @@
 using System.Collections.Concurrent;
-using Skein.Collectives.Files;
+using Skein.Core.Files;
 
-namespace Skein.Data;
+namespace Skein.Data.Storage;
 
 /// <summary>
 /// Keeps a job on the files that it began with, while others arrive in its folders. Each folder or pattern is listed once. Thread-safe.

@@ -1,6 +1,6 @@
-using Skein.Core;
+using Skein.Core.Files;
 
-namespace Skein.Data;
+namespace Skein.Data.Storage;
 
 /// <summary>
 /// A seekable view of a remote object that bypasses the cache, and downloads only the ranges that are read. It suits objects that the

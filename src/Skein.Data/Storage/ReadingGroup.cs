@@ -1,8 +1,7 @@
-using System.ComponentModel;
 using System.Numerics;
 using System.Runtime.InteropServices;
 
-namespace Skein.Data;
+namespace Skein.Data.Storage;
 
 /// <summary>
 /// The processes that prepare or score the same data together, each doing a share of the work. All must make the same calls in the same
@@ -10,8 +9,7 @@ namespace Skein.Data;
 /// </summary>
 /// <param name="rank">This process's index, from 0.</param>
 /// <param name="size">The number of processes.</param>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public abstract class ReadingGroup(int rank, int size)
+internal abstract class ReadingGroup(int rank, int size)
 {
     /// <summary>A process that does all the work itself.</summary>
     public static ReadingGroup Alone { get; } = new OneProcess();

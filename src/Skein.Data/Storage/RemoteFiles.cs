@@ -1,6 +1,7 @@
 using System.IO.Enumeration;
+using Skein.Data.Tables;
 
-namespace Skein.Data;
+namespace Skein.Data.Storage;
 
 /// <summary>The objects that a URL names: one object, those below a prefix, or those that match a pattern, as for local paths.</summary>
 /// <remarks>

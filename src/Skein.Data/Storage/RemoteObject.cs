@@ -1,4 +1,6 @@
-namespace Skein.Data;
+using Skein.Data.Tables;
+
+namespace Skein.Data.Storage;
 
 /// <summary>A listed object with its store.</summary>
 internal sealed record RemoteObject(ObjectStore Store, StoredObject Source)

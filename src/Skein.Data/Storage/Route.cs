@@ -1,8 +1,8 @@
 using System.Runtime.CompilerServices;
 using System.Text.Json;
-using Skein.Training;
+using Skein.Core.Numerics;
 
-namespace Skein.Data;
+namespace Skein.Data.Storage;
 
 /// <summary>Sends the columns of some rows to the rows' owners, and results back. All of its calls are collective.</summary>
 internal sealed class Route

@@ -1,4 +1,6 @@
-namespace Skein.Data;
+using Skein.Data.Tables;
+
+namespace Skein.Data.Storage;
 
 /// <summary>Downloads small remote files into the cache side by side. Each download holds one piece in memory.</summary>
 internal static class SmallDownloads

@@ -1,8 +1,9 @@
 using System.Globalization;
 using System.Runtime.InteropServices;
-using Skein.Data.Csv;
+using Skein.Data.Tables.Formats;
+using Skein.Data.Tables.Notation;
 
-namespace Skein.Data;
+namespace Skein.Data.Tables;
 
 /// <summary>Converts stored cells to the requested kinds, by the same rules for every format.</summary>
 /// <remarks>

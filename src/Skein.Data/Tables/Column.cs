@@ -1,3 +1,6 @@
+using Skein.Data.Tables.Formats;
+using Skein.Data.Tables.Writing;
+
 namespace Skein.Data;
 
 /// <summary>The representation in which a column's cells are read or written.</summary>
@@ -77,7 +80,7 @@ public sealed record ColumnSpec(string Name, ColumnKind Kind)
     {
         if (KeepsEmptyTexts) return column.Texts[row];
         if (column.Format(row) is not { } text) return null;
-        if (HoldsSeconds) return Csv.TimeText.Format(column.Numbers[row]);
+        if (HoldsSeconds) return TimeText.Format(column.Numbers[row]);
         return IsUtc || ShowsMidnight ? text + (text.Contains('T') ? "" : "T00:00:00") + (IsUtc ? "Z" : "") : text;
     }
 }

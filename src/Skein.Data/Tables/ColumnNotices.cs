@@ -1,7 +1,6 @@
 using System.Text.RegularExpressions;
-using Skein.Data.Csv;
 
-namespace Skein.Data;
+namespace Skein.Data.Tables;
 
 /// <summary>Gives one cause one note, however many columns it affects.</summary>
 internal static partial class ColumnNotices

@@ -1,8 +1,11 @@
 using System.IO.Enumeration;
 using System.Text.RegularExpressions;
-using Skein.Core.Video;
+using Skein.Data.Storage.Lake;
+using Skein.Data.Tables.Formats;
+using Skein.Data.Tables.Writing;
+using Skein.Preprocessing.Video;
 
-namespace Skein.Data;
+namespace Skein.Data.Tables;
 
 /// <summary>A file of a table, in any storage.</summary>
 /// <param name="Name">The path or URL, whose extension helps to choose the format.</param>
@@ -11,7 +14,7 @@ namespace Skein.Data;
 /// <param name="Folder">
 /// The folders between the table's root and the file, joined by '/'. Those like <c>year=2024</c> become columns.
 /// </param>
-public sealed record DataFile(string Name, long Length, Func<Stream> Open, string Folder = "")
+internal sealed record DataFile(string Name, long Length, Func<Stream> Open, string Folder = "")
 {
     /// <summary>Changes whenever the content does; empty if unknown.</summary>
     internal string Version { get; init; } = "";

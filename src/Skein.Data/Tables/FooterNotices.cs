@@ -1,6 +1,6 @@
 using System.Text.RegularExpressions;
 
-namespace Skein.Data;
+namespace Skein.Data.Tables;
 
 /// <summary>Gives one kind of footer one note, however many files end with it.</summary>
 internal static partial class FooterNotices

@@ -1,6 +1,6 @@
-using Skein.Data.Csv;
+using Skein.Data.Tables.Formats;
 
-namespace Skein.Data;
+namespace Skein.Data.Tables;
 
 /// <summary>Decides for one text column which words such as NA are values, in the formats that cannot tell: CSV and Excel.</summary>
 /// <remarks>

@@ -1,6 +1,7 @@
 using System.Runtime.CompilerServices;
+using Skein.Data.Tables.Formats;
 
-namespace Skein.Data;
+namespace Skein.Data.Tables;
 
 /// <summary>Reuses the strings of short cells that repeat, which the garbage collector would otherwise move in every batch.</summary>
 internal sealed class RecentStrings

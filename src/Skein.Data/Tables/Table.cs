@@ -1,7 +1,13 @@
 using System.Collections.Concurrent;
 using Microsoft.ML;
-using Skein.Data.Csv;
-using Skein.Data.Series;
+using Skein.Data.Migrations;
+using Skein.Data.Tables;
+using Skein.Data.Tables.Formats;
+using Skein.Data.Tables.Notation;
+using Skein.Data.Tables.Series;
+using Skein.Data.Tables.Shares;
+using Skein.Preprocessing.Inputs;
+using Skein.Preprocessing.Series;
 
 namespace Skein.Data;
 
@@ -123,7 +129,7 @@ public sealed class Table
     /// <param name="files">At least one file.</param>
     /// <param name="options">Null for the defaults.</param>
     /// <exception cref="InvalidDataException">A file is not a table, or its columns differ from those of the first file.</exception>
-    public static Table FromFiles(string name, IReadOnlyList<DataFile> files, TableOptions? options = null) =>
+    internal static Table FromFiles(string name, IReadOnlyList<DataFile> files, TableOptions? options = null) =>
         Open(name, files, options, []);
 
     /// <summary>Creates a table from columns of equal length, without copying them.</summary>
@@ -173,7 +179,7 @@ public sealed class Table
 
     /// <summary>Reads the given columns of one part that <see cref="GetParts"/> returned. Parts can be read in any order.</summary>
     /// <exception cref="InvalidDataException">A column is absent, or a row is bad.</exception>
-    public IEnumerable<TableBatch> ReadPart(TablePart part, IReadOnlyList<ColumnSpec> columns)
+    internal IEnumerable<TableBatch> ReadPart(TablePart part, IReadOnlyList<ColumnSpec> columns)
     {
         BatchConverter converter = ConverterFor(columns);
         return Convert(Whole.Slices[part.File].Read(NamesOf(converter.Indices), missing, RowRange.Of(part)), converter);
@@ -185,7 +191,7 @@ public sealed class Table
     /// The columns that will be read, which decide the rows that <see cref="TableOptions.SkipBadRows"/> skips.
     /// </param>
     /// <exception cref="InvalidDataException">A column is absent, or a row is bad.</exception>
-    public IReadOnlyList<TablePart> GetParts(int file, IReadOnlyList<ColumnSpec> columns)
+    internal IReadOnlyList<TablePart> GetParts(int file, IReadOnlyList<ColumnSpec> columns)
     {
         if (!Options.SkipBadRows && Whole.Slices[file].Reader.KnownParts is { } known)
         {

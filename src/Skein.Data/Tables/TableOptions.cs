@@ -1,5 +1,9 @@
-using System.ComponentModel;
-using Skein.Data.Csv;
+using Skein.Core.Files;
+using Skein.Data.Migrations;
+using Skein.Data.Tables;
+using Skein.Data.Tables.Formats;
+using Skein.Data.Tables.Notation;
+using Skein.Preprocessing.Series;
 
 namespace Skein.Data;
 
@@ -7,8 +11,7 @@ namespace Skein.Data;
 public sealed record TableOptions
 {
     /// <summary>The command-line options that <see cref="Parse(Func{string, string})"/> reads.</summary>
-    [EditorBrowsable(EditorBrowsableState.Never)]
-    public static IReadOnlyList<string> Flags { get; } =
+    internal static IReadOnlyList<string> Flags { get; } =
         ["--separator", "--decimal", "--date-order", "--header", "--encoding", "--sheet", "--missing", "--quote", "--escape"];
 
     /// <summary>
@@ -125,7 +128,7 @@ public sealed record TableOptions
     internal TableReading? Trained { get; init; }
 
     /// <summary>The window whose statistics are added as columns; null for that of <see cref="Trained"/>, if any.</summary>
-    internal Series.SeriesWindow? Window { get; init; }
+    internal SeriesWindow? Window { get; init; }
 
     /// <summary>The inputs of an initial model, whose date orders hold wherever a request states none.</summary>
     internal IReadOnlyList<ColumnSpec> InitialInputs { get; init; } = [];
@@ -157,8 +160,7 @@ public sealed record TableOptions
     /// <summary>Parses the options as a command line or a job file spells them.</summary>
     /// <param name="valueOf">Returns the text of one of <see cref="Flags"/>, or null if it is not set.</param>
     /// <exception cref="FormatException">A value is invalid; the message names the option and the valid values.</exception>
-    [EditorBrowsable(EditorBrowsableState.Never)]
-    public static TableOptions Parse(Func<string, string?> valueOf)
+    internal static TableOptions Parse(Func<string, string?> valueOf)
     {
         ArgumentNullException.ThrowIfNull(valueOf);
         string?[] given = [.. Flags.Select(valueOf)];
@@ -232,8 +234,8 @@ public sealed record TableOptions
             var value => throw new FormatException($"{option} must be '{first}' or '{second}', but is '{value}'"),
         };
 
-        static string CheckEncoding(string name) => Core.TextDecoding.FindEncoding(name) is null
-            ? throw new FormatException(Core.TextDecoding.DescribeUnknown(name))
+        static string CheckEncoding(string name) => TextDecoding.FindEncoding(name) is null
+            ? throw new FormatException(TextDecoding.DescribeUnknown(name))
             : name;
     }
 

@@ -1,6 +1,6 @@
-using Skein.Data.Csv;
+using Skein.Data.Tables.Shares;
 
-namespace Skein.Data;
+namespace Skein.Data.Tables;
 
 /// <summary>Matches the columns of a table's files by name.</summary>
 internal sealed class TableSchema

@@ -1,15 +1,18 @@
+using Skein.Data.Migrations;
 using Skein.Data.Prediction;
 using Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Plan;
+using Skein.Data.Preprocessing.Splitting;
 
 namespace Skein.Data.Texts;
 
 /// <summary>A text and what a model is to predict for it.</summary>
 /// <param name="Text">The text; empty if the cell is.</param>
 /// <param name="Target">The index of its class, or its number.</param>
-public readonly record struct LabeledText(string Text, double Target);
+internal readonly record struct LabeledText(string Text, double Target);
 
 /// <summary>One text column of a table with its target, checked, split and held in memory. Immutable.</summary>
-public sealed class PreparedTexts
+internal sealed class PreparedTexts
 {
     /// <summary>
     /// Reads the table. The text column is the one that <see cref="TableTask.ColumnTypes"/> declares as text, or else the only column

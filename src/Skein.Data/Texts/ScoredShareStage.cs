@@ -1,5 +1,6 @@
 using System.Text;
 using Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Driver;
 
 namespace Skein.Data.Texts;
 

@@ -1,4 +1,3 @@
-using Skein.Data.Csv;
 using Skein.Data.Prediction;
 
 namespace Skein.Data.Texts;
@@ -8,7 +7,7 @@ namespace Skein.Data.Texts;
 /// <param name="target">What the model predicts.</param>
 /// <param name="predict">Maps texts to probabilities or numbers. It is called from several threads at once.</param>
 /// <param name="model">Disposed with this predictor, or null.</param>
-public sealed class TextPredictor(string column, Target target, Func<IReadOnlyList<string>, float[]> predict, IDisposable? model = null)
+internal sealed class TextPredictor(string column, Target target, Func<IReadOnlyList<string>, float[]> predict, IDisposable? model = null)
     : Predictor(model)
 {
     // Chunks of 16 rows: the texts of a chunk are padded to the longest.
@@ -26,7 +25,7 @@ public sealed class TextPredictor(string column, Target target, Func<IReadOnlyLi
     public RowPrediction Predict(string text) => RowPrediction.Of(target, predict([text]));
 
     /// <inheritdoc/>
-    protected override PredictionInput Open(string data, PredictionOptions options, bool withTarget)
+    private protected override PredictionInput Open(string data, PredictionOptions options, bool withTarget)
     {
         ArgumentNullException.ThrowIfNull(options);
         TableReading? trained = Reading?.Knowing(target.Name, target.Labels);

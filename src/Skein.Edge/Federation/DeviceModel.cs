@@ -2,10 +2,12 @@ using System.Runtime.InteropServices;
 using System.Text.Json;
 using System.Text.Json.Serialization;
 using Microsoft.Extensions.Logging;
-using Skein.Collectives.Files;
+using Skein.Core.Files;
 using Skein.Federated;
 using Skein.Federated.Devices;
+using Skein.Federated.Devices.Client;
 using Skein.Federated.Devices.Protocol;
+using Skein.Federated.Devices.Publishing;
 
 namespace Skein.Edge.Federation;
 

@@ -1,6 +1,6 @@
-using Skein.Data.Csv;
-using Skein.Data.Schemas;
 using Skein.Edge.Inputs;
+using Skein.Preprocessing.Csv;
+using Skein.Preprocessing.Schemas;
 
 namespace Skein.Edge.Federation;
 

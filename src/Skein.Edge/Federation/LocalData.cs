@@ -1,9 +1,9 @@
 using Microsoft.Extensions.Logging;
-using Skein.Data.Csv;
-using Skein.Data.Schemas;
 using Skein.Edge.Inputs;
-using Skein.Federated.Devices;
-using Skein.Federated.Statistics;
+using Skein.Federated.Devices.Client;
+using Skein.Federated.Devices.Statistics;
+using Skein.Preprocessing.Csv;
+using Skein.Preprocessing.Schemas;
 
 namespace Skein.Edge.Federation;
 

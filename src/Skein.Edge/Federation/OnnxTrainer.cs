@@ -1,7 +1,8 @@
 using System.Numerics.Tensors;
+using Skein.Core.Numerics;
 using Skein.Federated;
 using Skein.Federated.Devices;
-using Skein.Training;
+using Skein.Federated.Devices.Scoring;
 
 namespace Skein.Edge.Federation;
 

@@ -1,7 +1,7 @@
 using System.Globalization;
 using System.Text.Json;
 using System.Text.Json.Serialization;
-using Skein.Collectives.Files;
+using Skein.Core.Files;
 using Skein.Federated.Devices;
 
 namespace Skein.Edge.Federation;

@@ -1,9 +1,9 @@
 using System.Buffers.Binary;
 using System.Runtime.InteropServices;
 using System.Security.Cryptography;
-using Skein.Data.Schemas;
 using Skein.Edge.Inputs;
-using Skein.Federated.Devices;
+using Skein.Federated.Devices.Scoring;
+using Skein.Preprocessing.Schemas;
 
 namespace Skein.Edge.Federation;
 

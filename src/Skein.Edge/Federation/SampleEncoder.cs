@@ -1,8 +1,8 @@
 using System.Globalization;
-using Skein.Data.Csv;
 using Skein.Edge.Inputs;
 using Skein.Federated;
-using Skein.Federated.Devices;
+using Skein.Federated.Devices.Client;
+using Skein.Preprocessing.Csv;
 
 namespace Skein.Edge.Federation;
 

@@ -1,20 +1,18 @@
-using System.ComponentModel;
 using System.IO.Compression;
 using System.Runtime.InteropServices;
 using System.Text;
 using System.Text.Json;
 using System.Text.Json.Serialization;
-using Skein.Collectives.Files;
+using Skein.Core.Files;
 using Skein.Edge.Runtime;
-using Skein.Federated.Devices;
+using Skein.Federated.Devices.Publishing;
 
 namespace Skein.Edge.Federation;
 
 /// <summary>
 /// Everything that a device needs to train without LibTorch: a ZIP archive of a manifest and ONNX graphs, without trained weights.
 /// </summary>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public sealed partial class TrainingPackage
+internal sealed partial class TrainingPackage
 {
     /// <summary>The graph from raw columns or pixels to the features, float32 [n, ...].</summary>
     public const string Preprocessing = "preprocessing.onnx";
@@ -146,9 +144,8 @@ public sealed partial class TrainingPackage
 /// <param name="Center">For regression, the value that is subtracted from the target.</param>
 /// <param name="Spread">For regression, the value that the difference is divided by.</param>
 /// <param name="Version">The format's version.</param>
-[EditorBrowsable(EditorBrowsableState.Never)]
 #if NET9_0_OR_GREATER
-public
+internal
 #else
 // .NET 8 has no public OrderedDictionary, and only reads packages.
 internal

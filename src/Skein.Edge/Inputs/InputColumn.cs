@@ -1,8 +1,9 @@
 using System.Globalization;
 using System.Text.Json;
 using Skein.Data;
-using Skein.Data.Csv;
 using Skein.Edge.Runtime;
+using Skein.Preprocessing.Csv;
+using Skein.Preprocessing.Inputs;
 
 namespace Skein.Edge.Inputs;
 

@@ -1,6 +1,7 @@
 using System.Buffers;
 using Skein.Data.Images;
-using static Skein.Data.Images.RgbaPixels;
+using Skein.Preprocessing.Images;
+using static Skein.Preprocessing.Images.RgbaPixels;
 
 namespace Skein.Edge.Inputs;
 

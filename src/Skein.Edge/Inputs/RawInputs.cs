@@ -1,5 +1,5 @@
-using Skein.Data;
-using Skein.Data.Csv;
+using Skein.Preprocessing.Csv;
+using Skein.Preprocessing.Inputs;
 
 namespace Skein.Edge.Inputs;
 

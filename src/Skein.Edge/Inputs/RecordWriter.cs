@@ -1,7 +1,7 @@
 using System.Diagnostics.CodeAnalysis;
 using System.Text.Json;
-using Skein.Data;
-using Skein.Data.Records;
+using Skein.Preprocessing.Inputs;
+using Skein.Preprocessing.Records;
 
 namespace Skein.Edge.Inputs;
 

@@ -1,7 +1,7 @@
 using System.Text.Json;
-using Skein.Collectives.Files;
-using Skein.Data.Csv;
-using Skein.Data.Records;
+using Skein.Core.Files;
+using Skein.Preprocessing.Csv;
+using Skein.Preprocessing.Records;
 
 namespace Skein.Edge.Inputs;
 

@@ -1,7 +1,7 @@
 using System.Text.Json;
-using Skein.Data;
-using Skein.Data.Csv;
-using Skein.Data.Series;
+using Skein.Preprocessing.Csv;
+using Skein.Preprocessing.Inputs;
+using Skein.Preprocessing.Series;
 
 namespace Skein.Edge.Inputs;
 

@@ -1,9 +1,9 @@
 using System.Collections.Concurrent;
 using System.Text.Json;
 using System.Text.Json.Nodes;
-using Skein.Data;
-using Skein.Data.Csv;
 using Skein.Edge.Runtime;
+using Skein.Preprocessing.Csv;
+using Skein.Preprocessing.Inputs;
 
 namespace Skein.Edge.Inputs;
 

@@ -1,5 +1,6 @@
 using Skein.Data;
 using Skein.Edge.Runtime;
+using Skein.Preprocessing.Inputs;
 
 namespace Skein.Edge.Inputs;
 

@@ -2,7 +2,7 @@ using System.Security.Cryptography;
 using System.Text;
 using System.Text.Json;
 using System.Text.Json.Nodes;
-using Skein.Data;
+using Skein.Preprocessing.Inputs;
 using Tokenizer = Tokenizers.HuggingFace.Tokenizer.Tokenizer;
 
 namespace Skein.Edge.Runtime;

@@ -1,4 +1,4 @@
-using Skein.Data.Csv;
+using Skein.Preprocessing.Csv;
 
 namespace Skein.Edge.Serving;
 

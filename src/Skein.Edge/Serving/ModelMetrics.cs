@@ -2,6 +2,7 @@ using System.Collections.Concurrent;
 using System.Diagnostics.Metrics;
 using System.Runtime.CompilerServices;
 using Skein.Data;
+using Skein.Preprocessing.Inputs;
 using Tag = System.Collections.Generic.KeyValuePair<string, object?>;
 using Totals = System.Collections.Generic.Dictionary<Skein.Data.UnusualValue, (long Count, long Values)>;
 

@@ -1,10 +1,10 @@
 using System.Diagnostics.CodeAnalysis;
-using Skein.Data;
 using Skein.Data.Images;
-using Skein.Data.Records;
-using Skein.Data.Series;
 using Skein.Edge.Inputs;
 using Skein.Edge.Runtime;
+using Skein.Preprocessing.Inputs;
+using Skein.Preprocessing.Records;
+using Skein.Preprocessing.Series.Forecasting;
 
 namespace Skein.Edge.Serving;
 

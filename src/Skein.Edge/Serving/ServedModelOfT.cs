@@ -1,7 +1,7 @@
 using System.Diagnostics.CodeAnalysis;
 using Microsoft.Extensions.Diagnostics.HealthChecks;
-using Skein.Data.Records;
 using Skein.Edge.Serving;
+using Skein.Preprocessing.Records;
 
 namespace Skein.Edge;
 

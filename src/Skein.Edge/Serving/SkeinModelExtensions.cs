@@ -1,9 +1,9 @@
 using System.Diagnostics.CodeAnalysis;
 using Microsoft.Extensions.Diagnostics.HealthChecks;
 using Microsoft.Extensions.Hosting;
-using Skein.Data.Records;
 using Skein.Edge;
 using Skein.Edge.Serving;
+using Skein.Preprocessing.Records;
 
 namespace Microsoft.Extensions.DependencyInjection;
 

@@ -1,5 +1,5 @@
-using Skein.Core.Video;
 using Skein.Edge.Inputs;
+using Skein.Preprocessing.Video;
 
 namespace Skein.Edge.Video;
 

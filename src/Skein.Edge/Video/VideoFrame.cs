@@ -1,6 +1,6 @@
-using Skein.Core.Video;
 using Skein.Edge.Inputs;
 using Skein.Edge.Video;
+using Skein.Preprocessing.Video;
 
 namespace Skein.Edge;
 

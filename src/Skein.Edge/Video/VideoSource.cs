@@ -1,7 +1,7 @@
 using System.Runtime.CompilerServices;
 using System.Threading.Channels;
-using Skein.Core.Video;
 using Skein.Edge.Video;
+using Skein.Preprocessing.Video;
 
 namespace Skein.Edge;
 

@@ -1,3 +1,4 @@
+using Skein.Export.Options;
 using static TorchSharp.torch;
 
 namespace Skein.Export.Capture;

@@ -1,7 +1,8 @@
 using System.Runtime.InteropServices;
 using System.Text;
 using Skein.Training.LibTorch;
-using static Skein.Training.LibTorch.CppAbi;
+using Skein.Training.LibTorch.Platforms;
+using static Skein.Training.LibTorch.Platforms.CppAbi;
 using static TorchSharp.torch;
 
 namespace Skein.Export.Capture;

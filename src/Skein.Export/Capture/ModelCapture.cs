@@ -1,7 +1,8 @@
 using Onnx;
+using Skein.Core.Notices;
 using Skein.Edge;
-using Skein.Export.Graphs;
 using Skein.Export.Lowering;
+using Skein.Export.Options;
 using Skein.Export.Verification;
 using TorchSharp;
 using static TorchSharp.torch;

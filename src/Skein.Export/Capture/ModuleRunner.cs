@@ -1,7 +1,8 @@
 using System.Reflection;
-using Skein.Collectives.Memory;
-using Skein.Export.Graphs;
+using Skein.Core.Memory;
+using Skein.Export.Options;
 using Skein.Training;
+using Skein.Training.Models;
 using TorchSharp;
 using static TorchSharp.torch;
 
@@ -27,7 +28,7 @@ internal sealed class ModuleRunner : IDisposable
         [
             .. module.named_parameters().Select(static one => (one.name, Tensor: (Tensor)one.parameter)).Concat(module.named_buffers())
                 .Where(static one => one.Item2 is { IsInvalid: false })
-                .DistinctBy(static one => one.Item2, Training.ModelParameters.Identity),
+                .DistinctBy(static one => one.Item2, ModelParameters.Identity),
         ];
         // Before the copies, which double the memory.
         OnnxFormat.RequireFits(tensors.Sum(static one => one.Tensor.numel() * one.Tensor.element_size()));

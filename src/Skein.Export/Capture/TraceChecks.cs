@@ -1,4 +1,5 @@
 using System.Collections;
+using Skein.Export.Options;
 using static TorchSharp.torch;
 
 namespace Skein.Export.Capture;

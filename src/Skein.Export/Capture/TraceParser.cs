@@ -1,5 +1,6 @@
 using System.Globalization;
 using System.Text.RegularExpressions;
+using Skein.Export.Options;
 using static TorchSharp.torch;
 
 namespace Skein.Export.Capture;

@@ -1,5 +1,4 @@
 using Onnx;
-using Skein.Export.Graphs;
 
 namespace Skein.Export.Gradients;
 

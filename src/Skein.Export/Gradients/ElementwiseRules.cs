@@ -1,5 +1,3 @@
-using Skein.Export.Graphs;
-
 namespace Skein.Export.Gradients;
 
 /// <summary>The gradients of elementwise operators. At kinks they take the value that PyTorch takes.</summary>

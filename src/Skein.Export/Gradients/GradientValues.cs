@@ -1,5 +1,3 @@
-using Skein.Export.Graphs;
-
 namespace Skein.Export.Gradients;
 
 /// <summary>The operations on a <see cref="Value"/> that gradient rules share.</summary>

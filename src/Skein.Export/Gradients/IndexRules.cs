@@ -1,5 +1,3 @@
-using Skein.Export.Graphs;
-
 namespace Skein.Export.Gradients;
 
 /// <summary>The gradients of operators that rearrange, select or reduce elements.</summary>

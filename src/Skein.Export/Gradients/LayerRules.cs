@@ -1,4 +1,3 @@
-using Skein.Export.Graphs;
 using Skein.Export.Lowering;
 using static Skein.Export.Graphs.GraphBuilder;
 

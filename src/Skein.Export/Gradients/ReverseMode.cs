@@ -1,6 +1,5 @@
 using System.Collections.Frozen;
 using Onnx;
-using Skein.Export.Graphs;
 
 namespace Skein.Export.Gradients;
 

@@ -1,5 +1,3 @@
-using Skein.Export.Graphs;
-
 namespace Skein.Export.Gradients;
 
 /// <summary>The gradients of convolution and pooling over [n, channels, ...] with any number of spatial dimensions.</summary>

@@ -3,6 +3,7 @@ using System.Runtime.InteropServices;
 using Google.Protobuf;
 using Onnx;
 using Skein.Edge;
+using Skein.Export.Options;
 using Skein.Workloads.Tasks;
 using static TorchSharp.torch;
 

@@ -1,4 +1,4 @@
-using Skein.Export.Graphs;
+using Skein.Export.Options;
 
 namespace Skein.Export.Lowering;
 

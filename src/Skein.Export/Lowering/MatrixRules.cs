@@ -1,5 +1,3 @@
-using Skein.Export.Graphs;
-
 namespace Skein.Export.Lowering;
 
 /// <summary>Matrix products and attention.</summary>

@@ -1,4 +1,3 @@
-using Skein.Export.Graphs;
 using static Skein.Export.Graphs.GraphBuilder;
 
 namespace Skein.Export.Lowering;

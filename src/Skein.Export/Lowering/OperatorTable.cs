@@ -1,5 +1,3 @@
-using Skein.Export.Graphs;
-
 namespace Skein.Export.Lowering;
 
 /// <summary>Translates one ATen operator. A result is null if ONNX cannot compute it; that is an error only where it is used.</summary>

@@ -1,5 +1,3 @@
-using Skein.Export.Graphs;
-
 namespace Skein.Export.Lowering;
 
 /// <summary>RNN, LSTM and GRU, with any number of layers and both directions.</summary>

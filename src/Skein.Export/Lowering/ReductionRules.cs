@@ -1,5 +1,3 @@
-using Skein.Export.Graphs;
-
 namespace Skein.Export.Lowering;
 
 /// <summary>Reductions, norms and sorting. Overloads are told apart by their number of arguments.</summary>

@@ -1,9 +1,9 @@
 using Onnx;
-using Skein.Collectives;
+using Skein.Collectives.Primitives;
 using Skein.Data.Preprocessing;
 using Skein.Edge;
 using Skein.Export.Capture;
-using Skein.Export.Graphs;
+using Skein.Export.Options;
 using Skein.Export.Verification;
 using Skein.Workloads;
 using Skein.Workloads.Anomalies;

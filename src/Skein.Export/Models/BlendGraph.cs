@@ -1,5 +1,4 @@
 using Onnx;
-using Skein.Export.Graphs;
 using Skein.Workloads.Blending;
 using Skein.Workloads.Trees;
 using static TorchSharp.torch;

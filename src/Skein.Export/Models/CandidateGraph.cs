@@ -1,7 +1,6 @@
 using Onnx;
 using Skein.Data.Images;
 using Skein.Edge;
-using Skein.Export.Graphs;
 using Skein.Workloads.Detection;
 
 namespace Skein.Export.Models;

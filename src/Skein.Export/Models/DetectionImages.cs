@@ -1,4 +1,5 @@
 using Skein.Data.Detection;
+using Skein.Data.Detection.Annotations;
 using Skein.Workloads.Detection;
 using Skein.Workloads.Tasks;
 

@@ -1,8 +1,9 @@
 using System.Text.Json;
-using Skein.Collectives.Files;
+using Skein.Core.Files;
 using Skein.Core.Runs;
-using Skein.Data;
-using Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Decisions;
+using Skein.Data.Storage;
+using Skein.Data.Storage.Lake;
 using Skein.Workloads;
 using Skein.Workloads.Tasks;
 

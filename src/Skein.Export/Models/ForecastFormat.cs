@@ -1,10 +1,9 @@
 using Onnx;
-using Skein.Data;
 using Skein.Data.Prediction;
-using Skein.Data.Series;
+using Skein.Data.Storage;
 using Skein.Edge;
-using Skein.Export.Graphs;
 using Skein.Export.Verification;
+using Skein.Preprocessing.Series.Forecasting;
 using Skein.Workloads;
 using Skein.Workloads.Forecasting;
 using Skein.Workloads.Tasks;

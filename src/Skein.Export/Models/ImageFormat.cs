@@ -1,7 +1,7 @@
 using Skein.Data.Images;
+using Skein.Data.Images.Cases;
 using Skein.Data.Preprocessing;
 using Skein.Edge;
-using Skein.Export.Graphs;
 using Skein.Workloads;
 using Skein.Workloads.Images;
 using static TorchSharp.torch;

@@ -2,9 +2,9 @@ using System.Diagnostics;
 using System.Numerics.Tensors;
 using Skein.Data.Prediction;
 using Skein.Edge;
-using Skein.Export.Graphs;
+using Skein.Export.Options;
 using Skein.Export.Verification;
-using Skein.Workloads;
+using Skein.Workloads.Tasks;
 using static TorchSharp.torch;
 using Tensor = TorchSharp.torch.Tensor;
 

@@ -5,7 +5,6 @@ using Skein.Data.Images;
 using Skein.Data.Prediction;
 using Skein.Edge;
 using Skein.Edge.Federation;
-using Skein.Export.Graphs;
 using Skein.Workloads;
 
 namespace Skein.Export.Models;

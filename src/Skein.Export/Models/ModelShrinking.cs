@@ -1,6 +1,6 @@
 using Onnx;
+using Skein.Core.Notices;
 using Skein.Edge;
-using Skein.Export.Graphs;
 using Skein.Export.Quantizing;
 using Skein.Workloads;
 using static TorchSharp.torch;

@@ -1,5 +1,4 @@
 using Skein.Edge;
-using Skein.Export.Graphs;
 using Skein.Workloads;
 using static TorchSharp.torch;
 

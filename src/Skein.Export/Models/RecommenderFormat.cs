@@ -1,11 +1,10 @@
 using System.Text.Json;
 using Onnx;
-using Skein.Data.Csv;
+using Skein.Core.Numerics;
 using Skein.Data.Prediction;
 using Skein.Edge;
-using Skein.Export.Graphs;
 using Skein.Export.Verification;
-using Skein.Training;
+using Skein.Preprocessing.Csv;
 using Skein.Workloads;
 using Skein.Workloads.Recommending;
 using Skein.Workloads.Tasks;

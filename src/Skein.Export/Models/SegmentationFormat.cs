@@ -1,12 +1,11 @@
 using System.Text.Json;
 using Onnx;
-using Skein.Collectives.Memory;
+using Skein.Core.Memory;
 using Skein.Data.Images;
 using Skein.Data.Prediction;
 using Skein.Data.Segmentation;
 using Skein.Edge;
 using Skein.Export.Capture;
-using Skein.Export.Graphs;
 using Skein.Export.Verification;
 using Skein.Training.LibTorch;
 using Skein.Workloads;

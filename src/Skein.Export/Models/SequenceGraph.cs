@@ -1,7 +1,6 @@
 using System.Numerics;
 using System.Text;
-using Skein.Data.Preprocessing;
-using Skein.Export.Graphs;
+using Skein.Data.Preprocessing.Encoders;
 
 namespace Skein.Export.Models;
 

@@ -1,6 +1,8 @@
-using Skein.Data.Csv;
 using Skein.Data.Preprocessing;
-using Skein.Data.Series;
+using Skein.Data.Preprocessing.Encoders;
+using Skein.Preprocessing.Csv;
+using Skein.Preprocessing.Series;
+using Skein.Preprocessing.Series.Forecasting;
 using Skein.Workloads;
 using Skein.Workloads.Anomalies;
 using Skein.Workloads.Recommending;

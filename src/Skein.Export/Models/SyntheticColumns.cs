@@ -1,5 +1,5 @@
 using Skein.Data;
-using Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Encoders;
 
 namespace Skein.Export.Models;
 

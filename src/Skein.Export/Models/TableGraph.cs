@@ -1,5 +1,6 @@
 using Skein.Data.Preprocessing;
-using Skein.Export.Graphs;
+using Skein.Data.Preprocessing.Encoders;
+using Skein.Export.Options;
 
 namespace Skein.Export.Models;
 

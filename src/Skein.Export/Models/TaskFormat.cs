@@ -1,12 +1,13 @@
 using System.Text;
 using Onnx;
-using Skein.Collectives.Files;
-using Skein.Collectives.Memory;
+using Skein.Core.Files;
+using Skein.Core.Memory;
 using Skein.Edge;
 using Skein.Edge.Runtime;
-using Skein.Export.Graphs;
+using Skein.Export.Options;
 using Skein.Export.Verification;
 using Skein.Workloads;
+using Skein.Workloads.Trained;
 using static TorchSharp.torch;
 using Predictor = Skein.Data.Prediction.Predictor;
 
@@ -100,7 +101,7 @@ internal abstract class TaskFormat
         OriginalAndExport<double> latency = ModelComparison.Time(check.RunOriginal, check.RunExport);
         options.CancellationToken.ThrowIfCancellationRequested();
         DurableFile.Write(path, file => file.Write(content));
-        var files = Workloads.Tasks.TaskRegistry.Of(model.Description).Traits.Files.Append(ModelFolder.WeightsFile);
+        var files = TaskRegistry.Of(model.Description).Traits.Files.Append(ModelFolder.WeightsFile);
         return new ModelExportResult
         {
             Bytes = content.Length,

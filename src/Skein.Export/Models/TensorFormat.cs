@@ -1,6 +1,5 @@
 using System.Text.Json;
 using Skein.Edge;
-using Skein.Export.Graphs;
 using Skein.Workloads;
 using static TorchSharp.torch;
 

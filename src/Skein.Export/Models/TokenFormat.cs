@@ -1,4 +1,3 @@
-using Skein.Export.Graphs;
 using Skein.Workloads;
 using Skein.Workloads.Language;
 using Skein.Workloads.Pretraining;

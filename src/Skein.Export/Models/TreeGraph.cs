@@ -1,5 +1,4 @@
 using Onnx;
-using Skein.Export.Graphs;
 using Skein.Workloads.Trees;
 
 namespace Skein.Export.Models;

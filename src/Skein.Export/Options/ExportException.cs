@@ -1,7 +1,9 @@
-namespace Skein.Export;
+using Skein.Core.Notices;
+
+namespace Skein.Export.Options;
 
 /// <summary>A model cannot be exported, or its export differs from it. No file was written or replaced.</summary>
-public sealed class ExportException : Exception, IRewordable
+internal sealed class ExportException : Exception, IRewordable
 {
     /// <summary>Creates the exception.</summary>
     public ExportException(ExportFailure failure, string message, Exception? inner = null) : base(message, inner) => Failure = failure;
@@ -13,7 +15,7 @@ public sealed class ExportException : Exception, IRewordable
 }
 
 /// <summary>The reasons for refusing an export.</summary>
-public enum ExportFailure
+internal enum ExportFailure
 {
     /// <summary>The model uses an operator, an argument or a type that has no translation to ONNX.</summary>
     Unsupported,

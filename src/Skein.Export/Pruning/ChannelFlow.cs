@@ -1,7 +1,6 @@
 using System.Runtime.InteropServices;
 using Onnx;
 using Skein.Export.Capture;
-using Skein.Export.Graphs;
 
 namespace Skein.Export.Pruning;
 

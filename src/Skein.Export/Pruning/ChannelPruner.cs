@@ -1,5 +1,5 @@
 using Skein.Export.Capture;
-using Skein.Export.Graphs;
+using Skein.Export.Options;
 using Skein.Export.Pruning;
 using Skein.Export.Verification;
 using static TorchSharp.torch;

@@ -1,4 +1,4 @@
-using Skein.Training;
+using Skein.Training.Models;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 

@@ -1,5 +1,5 @@
-using Skein.Training;
 using Skein.Training.LibTorch;
+using Skein.Training.Models;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 

@@ -1,5 +1,4 @@
 using Onnx;
-using Skein.Export.Graphs;
 using static TorchSharp.torch;
 
 namespace Skein.Export.Quantizing;

@@ -1,5 +1,5 @@
 using Onnx;
-using Skein.Export.Graphs;
+using Skein.Export.Options;
 using static TorchSharp.torch;
 
 namespace Skein.Export.Quantizing;

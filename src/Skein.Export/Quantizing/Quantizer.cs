@@ -1,6 +1,5 @@
 using Onnx;
 using Skein.Edge;
-using Skein.Export.Graphs;
 using Skein.Training;
 using static TorchSharp.torch;
 

@@ -1,5 +1,4 @@
 using Onnx;
-using Skein.Export.Graphs;
 using Skein.Training;
 using static TorchSharp.torch;
 

@@ -1,6 +1,6 @@
 using Skein.Edge;
 using Skein.Export.Capture;
-using Skein.Export.Graphs;
+using Skein.Export.Options;
 using static TorchSharp.torch;
 
 namespace Skein.Export.Verification;

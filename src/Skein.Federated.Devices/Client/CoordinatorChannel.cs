@@ -4,10 +4,10 @@ using System.Security.Authentication;
 using Grpc.Core;
 using Grpc.Net.Client;
 using Microsoft.Extensions.Logging;
-using Skein.Collectives.Files;
 using Skein.Core;
+using Skein.Core.Files;
 
-namespace Skein.Federated.Devices;
+namespace Skein.Federated.Devices.Client;
 
 /// <summary>
 /// The TLS channel to a coordinator. Calls are retried with exponential backoff and jitter, so that many devices do not reconnect at once.

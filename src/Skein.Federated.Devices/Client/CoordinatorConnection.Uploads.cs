@@ -3,7 +3,7 @@ using Grpc.Core;
 using Skein.Federated.Devices.Protocol;
 using static Skein.Federated.Devices.Protocol.UpdateReply.Types;
 
-namespace Skein.Federated.Devices;
+namespace Skein.Federated.Devices.Client;
 
 // Sends answers and updates in pieces, one for each request, because proxies limit a request's size. A piece is a stream of parts.
 internal sealed partial class CoordinatorConnection

@@ -3,12 +3,15 @@ using System.Security.Cryptography;
 using Google.Protobuf;
 using Grpc.Core;
 using Grpc.Core.Interceptors;
+using Skein.Federated.Devices.Privacy.SecureAggregation;
 using Skein.Federated.Devices.Protocol;
-using Skein.Federated.Privacy.SecureAggregation;
+using Skein.Federated.Devices.Publishing;
+using Skein.Federated.Devices.Scoring;
+using Skein.Federated.Devices.Updates;
 using Skein.Training.Compression;
 using static Skein.Federated.Devices.Protocol.JoinRequest.Types;
 
-namespace Skein.Federated.Devices;
+namespace Skein.Federated.Devices.Client;
 
 /// <summary>A device's calls to its coordinator.</summary>
 internal sealed partial class CoordinatorConnection : IDisposable

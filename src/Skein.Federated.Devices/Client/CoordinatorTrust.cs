@@ -2,7 +2,7 @@ using System.Net.Security;
 using System.Security.Cryptography;
 using System.Security.Cryptography.X509Certificates;
 
-namespace Skein.Federated.Devices;
+namespace Skein.Federated.Devices.Client;
 
 /// <summary>Decides which certificates a device accepts from its coordinator.</summary>
 internal static class CoordinatorTrust

@@ -1,7 +1,8 @@
+using Skein.Federated.Devices.Privacy;
 using Skein.Federated.Devices.Protocol;
 using Skein.Federated.Privacy;
 
-namespace Skein.Federated.Devices;
+namespace Skein.Federated.Devices.Client;
 
 /// <summary>Finds the protection that a device can vouch for. Client sampling does not count, because the coordinator sees it.</summary>
 /// <param name="KnowsMembers">Whether the device has its own list of the members of secure sums.</param>

@@ -5,11 +5,11 @@ using System.Text.Json;
 using System.Text.Json.Serialization;
 using Google.Protobuf;
 using Microsoft.Extensions.Logging;
-using Skein.Collectives.Files;
+using Skein.Core.Files;
+using Skein.Federated.Devices.Privacy.SecureAggregation;
 using Skein.Federated.Devices.Protocol;
-using Skein.Federated.Privacy.SecureAggregation;
 
-namespace Skein.Federated.Devices;
+namespace Skein.Federated.Devices.Client;
 
 /// <summary>The files of a device: who it is, and the update that it has still to deliver. Held by one client at a time.</summary>
 internal sealed class DeviceState : IDisposable

@@ -1,6 +1,6 @@
 using System.Net;
 
-namespace Skein.Federated.Devices;
+namespace Skein.Federated.Devices.Client;
 
 /// <summary>Finds the proxy through which a device reaches its coordinator.</summary>
 /// <remarks>

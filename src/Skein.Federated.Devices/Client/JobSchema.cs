@@ -1,8 +1,8 @@
 using System.Text.Json;
 using System.Text.Json.Nodes;
-using Skein.Data.Schemas;
+using Skein.Preprocessing.Schemas;
 
-namespace Skein.Federated.Devices;
+namespace Skein.Federated.Devices.Client;
 
 /// <summary>Reads the schema of a coordinator's job, and holds the job to <see cref="FederatedClientOptions.Schema"/>.</summary>
 /// <remarks>

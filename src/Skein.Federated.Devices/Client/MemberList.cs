@@ -1,6 +1,6 @@
 using System.Text.RegularExpressions;
 
-namespace Skein.Federated.Devices;
+namespace Skein.Federated.Devices.Client;
 
 /// <summary>A file of <see cref="DeviceState.DescribeMember"/> lines, which people join, mail and edit.</summary>
 /// <remarks>

@@ -1,8 +1,8 @@
 using Skein.Federated.Devices.Protocol;
+using Skein.Federated.Devices.Statistics;
 using Skein.Federated.Privacy;
-using Skein.Federated.Statistics;
 
-namespace Skein.Federated.Devices;
+namespace Skein.Federated.Devices.Client;
 
 /// <summary>A device's protection of its answer to a query that may have noise.</summary>
 internal static class NoisyAnswer

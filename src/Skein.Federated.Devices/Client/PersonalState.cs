@@ -5,7 +5,7 @@ using Google.Protobuf;
 using Microsoft.Extensions.Logging;
 using Skein.Federated.Devices.Protocol;
 
-namespace Skein.Federated.Devices;
+namespace Skein.Federated.Devices.Client;
 
 /// <summary>A trainer that can keep a personal model.</summary>
 internal interface IPersonalTrainer : ILocalTrainer

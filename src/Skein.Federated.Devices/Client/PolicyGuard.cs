@@ -1,10 +1,14 @@
 using Microsoft.Extensions.Logging;
+using Skein.Federated.Devices.Privacy;
+using Skein.Federated.Devices.Privacy.Accounting;
 using Skein.Federated.Devices.Protocol;
+using Skein.Federated.Devices.Scoring;
+using Skein.Federated.Devices.Sites;
+using Skein.Federated.Devices.Updates;
 using Skein.Federated.Privacy;
-using Skein.Federated.Privacy.Accounting;
 using Skein.Federated.Privacy.SecureAggregation;
 
-namespace Skein.Federated.Devices;
+namespace Skein.Federated.Devices.Client;
 
 /// <summary>Enforces a <see cref="DevicePolicy"/> on the coordinator's tasks, and keeps the device's own privacy account on disk.</summary>
 internal sealed class PolicyGuard

@@ -1,9 +1,10 @@
 using System.Text.Json;
 using System.Text.Json.Serialization;
+using Skein.Federated.Devices.Privacy;
+using Skein.Federated.Devices.Privacy.Accounting;
 using Skein.Federated.Privacy;
-using Skein.Federated.Privacy.Accounting;
 
-namespace Skein.Federated.Devices;
+namespace Skein.Federated.Devices.Client;
 
 /// <summary>The content of a device's <c>privacy.json</c>: its policy, and all that it has sent with noise. Immutable.</summary>
 /// <param name="Policy">The policy.</param>

@@ -1,6 +1,6 @@
 using System.Net;
 
-namespace Skein.Federated.Devices;
+namespace Skein.Federated.Devices.Client;
 
 /// <summary>
 /// The revision of the protocol, which every request and every reply names. A site and a coordinator work together only if theirs are

@@ -1,9 +1,10 @@
 using MathNet.Numerics.Distributions;
+using Skein.Federated.Devices.Privacy.Accounting;
 using Skein.Federated.Devices.Protocol;
+using Skein.Federated.Devices.Scoring;
 using Skein.Federated.Privacy;
-using Skein.Federated.Privacy.Accounting;
 
-namespace Skein.Federated.Devices;
+namespace Skein.Federated.Devices.Client;
 
 /// <summary>
 /// Checks the rest of a private run against a device's policy, so that the device spends nothing on a run that it cannot finish. The device

@@ -1,6 +1,6 @@
 using Microsoft.Extensions.Logging;
 
-namespace Skein.Federated.Devices;
+namespace Skein.Federated.Devices.Client;
 
 /// <summary>
 /// Keeps a device in its coordinator's latest training. Every call names the run that the device has entered, and a later run refuses it.

@@ -1,6 +1,6 @@
 using Grpc.Core;
 
-namespace Skein.Federated.Devices;
+namespace Skein.Federated.Devices.Client;
 
 /// <summary>Why a coordinator that has begun another run refuses a device. The names are part of the protocol.</summary>
 internal enum RunRefusal

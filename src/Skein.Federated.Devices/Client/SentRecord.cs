@@ -4,8 +4,9 @@ using Google.Protobuf;
 using Grpc.Core;
 using Grpc.Core.Interceptors;
 using Skein.Federated.Devices.Protocol;
+using Skein.Federated.Devices.Scoring;
 
-namespace Skein.Federated.Devices;
+namespace Skein.Federated.Devices.Client;
 
 /// <summary>
 /// Appends a line to a site's <c>sent.jsonl</c> before each message leaves. It intercepts the channel, so no call can bypass it. Lines wait

@@ -1,7 +1,7 @@
 using Skein.Federated.Devices.Protocol;
-using Skein.Federated.Statistics;
+using Skein.Federated.Devices.Statistics;
 
-namespace Skein.Federated.Devices;
+namespace Skein.Federated.Devices.Client;
 
 /// <summary>Answers a coordinator's queries for column statistics. It owns none of its arguments.</summary>
 internal sealed class StatisticsMember(

@@ -2,11 +2,12 @@ using System.Runtime.InteropServices;
 using System.Security.Cryptography;
 using Google.Protobuf;
 using Microsoft.Extensions.Logging;
+using Skein.Federated.Devices.Privacy.SecureAggregation;
 using Skein.Federated.Devices.Protocol;
+using Skein.Federated.Devices.Statistics;
 using Skein.Federated.Privacy.SecureAggregation;
-using Skein.Federated.Statistics;
 
-namespace Skein.Federated.Devices;
+namespace Skein.Federated.Devices.Client;
 
 /// <summary>A device's part in the secure sum of a round: it hides its numbers, and later helps to take the masks off the sum.</summary>
 internal sealed class SumMember

@@ -2,9 +2,9 @@ using System.Net.Sockets;
 using System.Text.Json;
 using System.Text.Json.Serialization;
 using Microsoft.Extensions.Logging;
-using Skein.Collectives.Files;
+using Skein.Core.Files;
 
-namespace Skein.Federated.Devices;
+namespace Skein.Federated.Devices.Client;
 
 /// <summary>
 /// Enforces <see cref="FederatedClientOptions.MaxBytesPerDay"/> on the bytes that cross the device's sockets. Thread-safe.

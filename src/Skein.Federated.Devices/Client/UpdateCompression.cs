@@ -1,8 +1,9 @@
 using System.Numerics.Tensors;
 using Skein.Federated.Devices.Protocol;
+using Skein.Federated.Devices.Updates;
 using Skein.Training.Compression;
 
-namespace Skein.Federated.Devices;
+namespace Skein.Federated.Devices.Client;
 
 /// <summary>Makes a device's updates smaller, as the coordinator asks. What that loses is added to the next one.</summary>
 internal static class UpdateCompression

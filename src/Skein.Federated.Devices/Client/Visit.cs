@@ -1,7 +1,7 @@
 using System.Diagnostics;
 using Skein.Federated.Devices.Protocol;
 
-namespace Skein.Federated.Devices;
+namespace Skein.Federated.Devices.Client;
 
 /// <summary>The stay of a device that does at most one round. Not thread-safe.</summary>
 /// <param name="wait">The limit of each wait: for the coordinator, a query, a round, and the queries that follow the round.</param>

@@ -1,9 +1,10 @@
 using System.Text.Json;
 using System.Text.Json.Serialization;
-using Skein.Federated.Privacy.Accounting;
+using Skein.Federated.Devices.Privacy.Accounting;
+using Skein.Federated.Privacy;
 using static System.FormattableString;
 
-namespace Skein.Federated.Privacy;
+namespace Skein.Federated.Devices.Privacy;
 
 /// <summary>Writes the <see cref="PrivacyStatement"/> of a training, and carries it from the coordinator to the sites.</summary>
 internal static partial class PrivacyStatements

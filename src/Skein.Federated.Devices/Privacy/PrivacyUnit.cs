@@ -1,4 +1,6 @@
-namespace Skein.Federated.Privacy;
+using Skein.Federated.Privacy;
+
+namespace Skein.Federated.Devices.Privacy;
 
 /// <summary>The names of the data that an ε protects, as in the field <c>privacy_unit</c>.</summary>
 internal static class PrivacyUnit

@@ -1,7 +1,7 @@
-using System.ComponentModel;
 using System.Text.Json.Serialization;
-using Skein.Federated.Privacy.Accounting;
-using Skein.Federated.Statistics;
+using Skein.Federated.Devices.Privacy;
+using Skein.Federated.Devices.Privacy.Accounting;
+using Skein.Federated.Devices.Statistics;
 
 namespace Skein.Federated.Privacy;
 
@@ -82,12 +82,10 @@ public sealed record RoundPrivacy(
     /// Returns the number of steps of sensitivity 1 that cost as much as these. Two clipped updates can be 2 × clip apart, and one Gaussian
     /// release of sensitivity 2 is exactly four of sensitivity 1.
     /// </summary>
-    [EditorBrowsable(EditorBrowsableState.Never)]
-    public static long AccountedSteps(PrivacyScope scope, long steps) => scope == PrivacyScope.Updates ? 4 * steps : steps;
+    internal static long AccountedSteps(PrivacyScope scope, long steps) => scope == PrivacyScope.Updates ? 4 * steps : steps;
 
     /// <summary>Adds this round to an accountant, and returns the accountant.</summary>
-    [EditorBrowsable(EditorBrowsableState.Never)]
-    public PrivacyAccountant SpendOn(PrivacyAccountant accountant)
+    internal PrivacyAccountant SpendOn(PrivacyAccountant accountant)
     {
         if (StatisticsNoiseMultiplier is { } noise) StatisticsNoise.SpendOn(accountant, noise);
         if (ScoreNoiseMultiplier is { } score) accountant.Spend(new SampledGaussian(1, score), 1);

@@ -1,4 +1,4 @@
-namespace Skein.Federated.Privacy;
+namespace Skein.Federated.Devices.Privacy;
 
 /// <summary>The noise multipliers of a private run.</summary>
 /// <param name="Training">That of the rounds.</param>

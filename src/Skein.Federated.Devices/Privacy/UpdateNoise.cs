@@ -1,14 +1,13 @@
-using System.ComponentModel;
-using Skein.Federated.Privacy.Noise;
+using Skein.Federated.Devices.Privacy.Noise;
+using Skein.Federated.Devices.Updates;
 
-namespace Skein.Federated.Privacy;
+namespace Skein.Federated.Devices.Privacy;
 
 /// <summary>The clipping and noise that a client applies before anyone else sees its update. Immutable.</summary>
 /// <param name="Clip">The norm that updates are scaled down to.</param>
 /// <param name="Multiplier">The noise's standard deviation over that norm.</param>
 /// <param name="IsLocal">Whether it hides each update, rather than the sum of all.</param>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public sealed record UpdateNoise(double Clip, double Multiplier, bool IsLocal)
+internal sealed record UpdateNoise(double Clip, double Multiplier, bool IsLocal)
 {
     /// <summary>The variance that a secure sum's members add together, over the variance needed: a third of them may drop out.</summary>
     public const double Surplus = 1.5;

@@ -1,6 +1,7 @@
+using Skein.Federated.Devices.Client;
 using Skein.Federated.Devices.Protocol;
 
-namespace Skein.Federated.Devices;
+namespace Skein.Federated.Devices.Publishing;
 
 /// <summary>Keeps the model that a device serves at its coordinator's latest publication. Not thread-safe.</summary>
 internal abstract class ModelSubscriber

@@ -1,4 +1,4 @@
-namespace Skein.Federated.Devices;
+namespace Skein.Federated.Devices.Scoring;
 
 /// <summary>The round with the lowest validation loss so far, in a simulation or on a coordinator. Immutable.</summary>
 /// <remarks>

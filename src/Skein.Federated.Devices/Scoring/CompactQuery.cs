@@ -1,10 +1,10 @@
 using System.Numerics.Tensors;
 using System.Text.Json;
 using System.Text.Json.Serialization;
+using Skein.Federated.Devices.Statistics;
 using Skein.Federated.Privacy;
-using Skein.Federated.Statistics;
 
-namespace Skein.Federated.Devices;
+namespace Skein.Federated.Devices.Scoring;
 
 /// <summary>Answers a <see cref="CompactQuery"/> about a global model, without its noise.</summary>
 internal delegate Task<long[]> CompactScorer(float[] parameters, CompactQuery query, CancellationToken cancellationToken);

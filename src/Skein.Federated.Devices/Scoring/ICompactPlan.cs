@@ -1,4 +1,4 @@
-namespace Skein.Federated.Devices;
+namespace Skein.Federated.Devices.Scoring;
 
 /// <summary>The task's side of a coordinator's compact queries. The coordinator chooses their noise.</summary>
 internal interface ICompactPlan

@@ -1,4 +1,6 @@
-namespace Skein.Federated.Devices;
+using Skein.Federated.Devices.Protocol;
+
+namespace Skein.Federated.Devices.Scoring;
 
 /// <summary>Measures global models on a device's held-out rows. Calls never overlap.</summary>
 internal interface IHeldOutScorer
@@ -6,7 +8,7 @@ internal interface IHeldOutScorer
     /// <summary>Returns the sum of the losses of the validation rows, and their number.</summary>
     Task<(double Loss, long Rows)> ValidateAsync(float[] parameters, CancellationToken cancellationToken);
 
-    /// <summary>Returns the device's answer in the stage <see cref="Protocol.ScoringStage.Normalization"/>.</summary>
+    /// <summary>Returns the device's answer in the stage <see cref="ScoringStage.Normalization"/>.</summary>
     Task<long[]> MeasureStatisticsAsync(float[] parameters, CancellationToken cancellationToken);
 
     /// <summary>Lets further rounds train on the held-out rows too.</summary>

@@ -1,6 +1,6 @@
-using Skein.Federated.Statistics;
+using Skein.Federated.Devices.Statistics;
 
-namespace Skein.Federated.Devices;
+namespace Skein.Federated.Devices.Scoring;
 
 /// <summary>
 /// Divides the privacy budget that a run has charged for its scores among the models that it publishes. Gaussian releases compose by their

@@ -1,6 +1,7 @@
+using Skein.Federated.Devices.Client;
 using Skein.Federated.Devices.Protocol;
 
-namespace Skein.Federated.Devices;
+namespace Skein.Federated.Devices.Scoring;
 
 /// <summary>A site's part in a run that only scores a model. It owns none of its arguments.</summary>
 internal sealed class ScoreOnlyMember(

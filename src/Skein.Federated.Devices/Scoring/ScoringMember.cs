@@ -1,9 +1,10 @@
 using System.Runtime.InteropServices;
 using Google.Protobuf;
 using Microsoft.Extensions.Logging;
+using Skein.Federated.Devices.Client;
 using Skein.Federated.Devices.Protocol;
 
-namespace Skein.Federated.Devices;
+namespace Skein.Federated.Devices.Scoring;
 
 /// <summary>Answers a coordinator's queries about held-out rows. It owns none of its arguments.</summary>
 internal sealed class ScoringMember(

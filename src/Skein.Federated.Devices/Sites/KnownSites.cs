@@ -1,7 +1,8 @@
 using System.Text;
+using Skein.Federated.Devices.Client;
 using Skein.Federated.Devices.Protocol;
 
-namespace Skein.Federated.Devices;
+namespace Skein.Federated.Devices.Sites;
 
 /// <summary>
 /// The sites with which this one has grown trees under required secure aggregation, in the file <c>sites</c> of its state. The difference

@@ -1,10 +1,11 @@
 using System.Runtime.InteropServices;
 using System.Security.Cryptography;
 using Google.Protobuf;
+using Skein.Federated.Devices.Client;
+using Skein.Federated.Devices.Privacy.SecureAggregation;
 using Skein.Federated.Devices.Protocol;
-using Skein.Federated.Privacy.SecureAggregation;
 
-namespace Skein.Federated.Devices;
+namespace Skein.Federated.Devices.Sites;
 
 /// <summary>
 /// Secure aggregation for a series of sums over the same sites: the pairwise masks of Bonawitz et al. 2017, from one key agreement. No

@@ -3,9 +3,10 @@ using System.Security.Cryptography;
 using System.Text;
 using Google.Protobuf;
 using Microsoft.Extensions.Logging;
+using Skein.Federated.Devices.Client;
 using Skein.Federated.Devices.Protocol;
 
-namespace Skein.Federated.Devices;
+namespace Skein.Federated.Devices.Sites;
 
 /// <summary>
 /// A device's part in a computation that all sites run in lockstep, as trees are grown. They add up vectors through the coordinator, and

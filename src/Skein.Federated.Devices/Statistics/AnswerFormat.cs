@@ -2,7 +2,7 @@ using System.Numerics.Tensors;
 using System.Runtime.InteropServices;
 using Google.Protobuf;
 
-namespace Skein.Federated.Statistics;
+namespace Skein.Federated.Devices.Statistics;
 
 /// <summary>The dense and the sparse encoding of an answer, which <c>AnswerPart</c> in <c>federation.proto</c> describes.</summary>
 internal static class AnswerFormat

@@ -4,7 +4,7 @@ using System.Text;
 using System.Text.Json.Serialization;
 using System.Text.Unicode;
 
-namespace Skein.Federated.Statistics;
+namespace Skein.Federated.Devices.Statistics;
 
 /// <summary>A sum with one block for each requested prefix of the categories' hashes. Known categories are left out.</summary>
 /// <param name="Column">The column.</param>

@@ -1,7 +1,7 @@
 using System.Numerics;
 using System.Text.Json.Serialization;
 
-namespace Skein.Federated.Statistics;
+namespace Skein.Federated.Devices.Statistics;
 
 /// <summary>One part of a <see cref="StatisticsQuery"/>: a vector that is a sum over rows, and so can be summed over devices.</summary>
 [JsonPolymorphic(TypeDiscriminatorPropertyName = "kind")]

@@ -1,9 +1,7 @@
-using Skein.Federated.Devices;
-
-namespace Skein.Federated.Statistics;
+namespace Skein.Federated.Devices.Statistics;
 
 /// <summary>A device's part in the column statistics that a federation computes before it trains. Does not need LibTorch.</summary>
-public static class DeviceStatistics
+internal static class DeviceStatistics
 {
     /// <summary>
     /// Enrols the device if necessary, and answers the coordinator's queries until the statistics are complete. The answers have the

@@ -2,7 +2,7 @@ using System.Runtime.InteropServices;
 using System.Text;
 using System.Text.Unicode;
 
-namespace Skein.Federated.Statistics;
+namespace Skein.Federated.Devices.Statistics;
 
 /// <summary>The kind of devices that answer a survey without noise. A coordinator stores it, because it shapes the queries.</summary>
 internal enum SurveyAudience

@@ -1,4 +1,4 @@
-namespace Skein.Federated.Statistics;
+namespace Skein.Federated.Devices.Statistics;
 
 /// <summary>
 /// Finds a number column's histogram without knowing its range, from counts that add up over devices. Each of at most eight steps divides

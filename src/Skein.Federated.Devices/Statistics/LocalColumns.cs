@@ -1,7 +1,7 @@
-namespace Skein.Federated.Statistics;
+namespace Skein.Federated.Devices.Statistics;
 
 /// <summary>One device's values of the columns in a <see cref="StatisticsPlan"/>. Only sums over them leave the device.</summary>
-public sealed class LocalColumns
+internal sealed class LocalColumns
 {
     // Lazily read numbers are kept for later queries up to this count: 8 MiB.
     private const int CachedNumbers = 1 << 20;

@@ -1,9 +1,9 @@
-using System.ComponentModel;
+using Skein.Federated.Devices.Privacy;
+using Skein.Federated.Devices.Privacy.Accounting;
+using Skein.Federated.Devices.Privacy.Noise;
 using Skein.Federated.Privacy;
-using Skein.Federated.Privacy.Accounting;
-using Skein.Federated.Privacy.Noise;
 
-namespace Skein.Federated.Statistics;
+namespace Skein.Federated.Devices.Statistics;
 
 /// <summary>
 /// The Gaussian mechanism of a <see cref="StatisticsQuery"/>. A row's contribution has a norm of at most 1. Unless single samples are
@@ -12,8 +12,7 @@ namespace Skein.Federated.Statistics;
 /// <param name="Scope">The protected unit.</param>
 /// <param name="Multiplier">The noise's standard deviation divided by the sensitivity.</param>
 /// <param name="IsSecure">Whether the answers go through secure aggregation.</param>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public sealed record StatisticsNoise(PrivacyScope Scope, double Multiplier, bool IsSecure)
+internal sealed record StatisticsNoise(PrivacyScope Scope, double Multiplier, bool IsSecure)
 {
     /// <summary>The number of queries that a survey with noise makes at most, and that it is always charged for.</summary>
     public const int Queries = 2;

@@ -1,11 +1,11 @@
 using System.Text.Json.Serialization;
 
-namespace Skein.Federated.Statistics;
+namespace Skein.Federated.Devices.Statistics;
 
 /// <summary>The columns whose statistics a federation computes before it trains. The plan is public: every device receives it.</summary>
 /// <param name="Numbers">The columns whose mean and standard deviation are needed.</param>
 /// <param name="Categories">The columns whose vocabulary is needed.</param>
-public sealed record StatisticsPlan(IReadOnlyList<NumberPlan> Numbers, IReadOnlyList<CategoryPlan> Categories)
+internal sealed record StatisticsPlan(IReadOnlyList<NumberPlan> Numbers, IReadOnlyList<CategoryPlan> Categories)
 {
     /// <summary>The longest category that devices can contribute to a vocabulary, in UTF-8 bytes. List longer ones in the plan.</summary>
     public const int LongestCategory = 100;
@@ -30,12 +30,12 @@ public sealed record StatisticsPlan(IReadOnlyList<NumberPlan> Numbers, IReadOnly
 /// <param name="Name">The column's name.</param>
 /// <param name="Minimum">A public lower bound. Differential privacy requires it, and clamps values to it; otherwise it is unused.</param>
 /// <param name="Maximum">The matching upper bound.</param>
-public sealed record NumberPlan(string Name, double? Minimum = null, double? Maximum = null);
+internal sealed record NumberPlan(string Name, double? Minimum = null, double? Maximum = null);
 
 /// <summary>A category column of a <see cref="StatisticsPlan"/>.</summary>
 /// <param name="Name">The column's name.</param>
 /// <param name="Known">Public categories, which are in the vocabulary however often they occur.</param>
-public sealed record CategoryPlan(string Name, IReadOnlyList<string> Known)
+internal sealed record CategoryPlan(string Name, IReadOnlyList<string> Known)
 {
     /// <summary>Whether the categories are the tokens of a text or sequence, which edge devices cannot find. Default false.</summary>
     public bool HasTokens { get; init; }
@@ -45,7 +45,7 @@ public sealed record CategoryPlan(string Name, IReadOnlyList<string> Known)
 /// <param name="Rows">The number of rows; null under differential privacy.</param>
 /// <param name="Numbers">The statistics of each number column, by name.</param>
 /// <param name="Categories">Each category column's known and frequent categories in ordinal order, by name.</param>
-public sealed record PooledStatistics(
+internal sealed record PooledStatistics(
     long? Rows, IReadOnlyDictionary<string, NumberStatistics> Numbers, IReadOnlyDictionary<string, IReadOnlyList<string>> Categories)
 {
     /// <summary>Whether a stored survey has left the histograms out, because one of its devices could not count them.</summary>
@@ -67,7 +67,7 @@ public sealed record PooledStatistics(
 /// <param name="Count">The number of values that are not missing; null under differential privacy.</param>
 /// <param name="Mean">Their mean.</param>
 /// <param name="Deviation">Their population standard deviation.</param>
-public sealed record NumberStatistics(long? Count, double Mean, double Deviation)
+internal sealed record NumberStatistics(long? Count, double Mean, double Deviation)
 {
     /// <summary>The filled buckets in ascending order; null under differential privacy, and with too few values.</summary>
     [JsonInclude]

@@ -1,17 +1,15 @@
-using System.ComponentModel;
 using System.Text.Json;
 using System.Text.Json.Serialization;
+using Skein.Federated.Devices.Privacy.Accounting;
 using Skein.Federated.Privacy;
-using Skein.Federated.Privacy.Accounting;
 
-namespace Skein.Federated.Statistics;
+namespace Skein.Federated.Devices.Statistics;
 
 /// <summary>
 /// One request of a coordinator to its devices. Each answers with a vector of integers, of which only the sum over all devices is used.
 /// Immutable.
 /// </summary>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public sealed partial class StatisticsQuery
+internal sealed partial class StatisticsQuery
 {
     /// <summary>The largest number of integers in an answer: 128 MiB.</summary>
     internal const int LargestLength = 1 << 24;

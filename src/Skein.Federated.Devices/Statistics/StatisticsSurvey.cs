@@ -1,8 +1,7 @@
-using System.ComponentModel;
+using Skein.Federated.Devices.Privacy.Noise;
 using Skein.Federated.Privacy;
-using Skein.Federated.Privacy.Noise;
 
-namespace Skein.Federated.Statistics;
+namespace Skein.Federated.Devices.Statistics;
 
 /// <summary>
 /// The coordinator's side of the column statistics: a sequence of queries, each chosen from the sums of the earlier ones. It is
@@ -15,8 +14,7 @@ namespace Skein.Federated.Statistics;
 /// Without noise, at most 400 sites contribute, or a round's sites or twice <c>--min-clients</c> if either is more. Beyond that, a sample
 /// contributes, with a warning.
 /// </remarks>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public sealed partial class StatisticsSurvey
+internal sealed partial class StatisticsSurvey
 {
     // In standard deviations of the noise: what a bucket needs to be spelled, and each digit of the spelling to be believed.
     private const double BucketSignal = 5, DigitSignal = 3;

@@ -1,5 +1,5 @@
-using System.ComponentModel;
 using System.Numerics.Tensors;
+using Skein.Federated.Devices.Updates;
 
 namespace Skein.Federated;
 
@@ -18,8 +18,7 @@ public sealed record ClientUpdate(
 {
     /// <summary>Throws unless the update can be aggregated.</summary>
     /// <exception cref="ArgumentException">The update is invalid or has a NaN, infinite or too large value.</exception>
-    [EditorBrowsable(EditorBrowsableState.Never)]
-    public void Check() => Check(this);
+    internal void Check() => Check(this);
 
     private static void Check(ClientUpdate update)
     {

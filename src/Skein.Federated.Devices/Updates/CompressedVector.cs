@@ -1,16 +1,14 @@
 using System.Buffers;
-using System.ComponentModel;
 using System.Runtime.InteropServices;
 using Skein.Training.Compression;
 
-namespace Skein.Federated;
+namespace Skein.Federated.Devices.Updates;
 
 /// <summary>
 /// Compresses and decompresses the models and updates exchanged in federated learning. Simulations and real devices get identical
 /// results.
 /// </summary>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public static class CompressedVector
+internal static class CompressedVector
 {
     /// <summary>Compresses a vector and returns the bytes to send.</summary>
     /// <param name="method">The method.</param>

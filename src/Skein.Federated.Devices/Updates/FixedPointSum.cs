@@ -1,15 +1,13 @@
-using System.ComponentModel;
 using System.Numerics;
 using System.Numerics.Tensors;
 
-namespace Skein.Federated;
+namespace Skein.Federated.Devices.Updates;
 
 /// <summary>
 /// A weighted mean of vectors that is bitwise independent of their order. Values are rounded to multiples of 2⁻³² (2.3·10⁻¹⁰) and summed
 /// exactly in 64 bits. Not thread-safe.
 /// </summary>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public sealed class FixedPointSum
+internal sealed class FixedPointSum
 {
     /// <summary>The bound on input values: every value's magnitude must be below it.</summary>
     public const float Limit = 128;
@@ -18,7 +16,6 @@ public sealed class FixedPointSum
     public const long LargestWeight = (1L << 24) - 1;
 
     /// <summary>The unit that every value is rounded to a multiple of.</summary>
-    [EditorBrowsable(EditorBrowsableState.Never)]
     public const double Unit = 1 / Scale;
 
     private const double Scale = 1L << 32;
@@ -32,7 +29,6 @@ public sealed class FixedPointSum
     public long Weight { get; private set; }
 
     /// <summary>The sums, in units of 2⁻³²; empty before the first vector.</summary>
-    [EditorBrowsable(EditorBrowsableState.Never)]
     public Span<long> Numbers => sums;
 
     /// <summary>Adds the values, scaled by <paramref name="factor"/>, to the sum with the given <paramref name="weight"/>.</summary>
@@ -66,7 +62,6 @@ public sealed class FixedPointSum
     /// <param name="numbers">In units of 2⁻³².</param>
     /// <param name="weight">The sum of their weights, 1 or more.</param>
     /// <exception cref="ArgumentException">The weights are too large; nothing is added then.</exception>
-    [EditorBrowsable(EditorBrowsableState.Never)]
     public void Add(ReadOnlySpan<long> numbers, long weight)
     {
         CheckWeight(weight);

@@ -1,6 +1,4 @@
-using System.ComponentModel;
-
-namespace Skein.Federated;
+namespace Skein.Federated.Devices.Updates;
 
 /// <summary>
 /// A correction that a client adds to every gradient in a round, so that devices can run a strategy without its code. A gradient g
@@ -9,10 +7,9 @@ namespace Skein.Federated;
 /// </summary>
 /// <param name="Proximity">The weight μ of the pull towards the global model; 0 for none.</param>
 /// <param name="Correction">The vector c, as long as the model; empty for none.</param>
-public sealed record GradientTerm(float Proximity, ReadOnlyMemory<float> Correction)
+internal sealed record GradientTerm(float Proximity, ReadOnlyMemory<float> Correction)
 {
     /// <summary>Adds it to a gradient.</summary>
-    [EditorBrowsable(EditorBrowsableState.Never)]
     public void AddTo(Span<float> gradient, ReadOnlySpan<float> parameters, ReadOnlySpan<float> model)
     {
         ReadOnlySpan<float> correction = Correction.Span;

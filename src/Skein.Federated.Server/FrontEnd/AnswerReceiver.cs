@@ -1,9 +1,9 @@
 using Grpc.Core;
 using Skein.Federated.Devices.Protocol;
+using Skein.Federated.Devices.Statistics;
 using Skein.Federated.Server.Grains;
 using Skein.Federated.Server.Storage;
-using Skein.Federated.Statistics;
-using static Skein.Federated.Devices.CoordinatorConnection;
+using static Skein.Federated.Devices.Client.CoordinatorConnection;
 using static Skein.Federated.Devices.Protocol.UpdateReply.Types;
 
 namespace Skein.Federated.Server.FrontEnd;

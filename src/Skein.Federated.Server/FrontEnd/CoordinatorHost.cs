@@ -12,7 +12,7 @@ using Microsoft.Extensions.Logging;
 using Orleans.Configuration;
 using Orleans.Connections.Security;
 using Orleans.Serialization;
-using Skein.Federated.Devices;
+using Skein.Federated.Devices.Client;
 using Skein.Federated.Server.Grains;
 using Skein.Federated.Server.Publishing;
 using Skein.Federated.Server.Storage;

@@ -1,8 +1,8 @@
-using Skein.Federated.Devices;
+using Skein.Federated.Devices.Client;
 using Skein.Federated.Devices.Protocol;
+using Skein.Federated.Devices.Statistics;
 using Skein.Federated.Privacy;
 using Skein.Federated.Server.Grains;
-using Skein.Federated.Statistics;
 
 namespace Skein.Federated.Server.FrontEnd;
 

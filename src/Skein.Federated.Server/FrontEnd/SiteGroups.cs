@@ -1,7 +1,7 @@
 using System.Collections.Concurrent;
 using Grpc.Core;
 using Microsoft.Extensions.Logging;
-using Skein.Federated.Devices;
+using Skein.Federated.Devices.Client;
 using Skein.Federated.Privacy;
 using Skein.Federated.Server.Grains;
 using Skein.Federated.Server.Storage;

@@ -2,6 +2,7 @@ using Microsoft.Extensions.Logging;
 using Skein.Federated.Privacy;
 using Skein.Federated.Server.Storage;
 using Skein.Training;
+using Skein.Training.Checkpointing;
 
 namespace Skein.Federated.Server.Grains;
 

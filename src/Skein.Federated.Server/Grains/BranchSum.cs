@@ -1,5 +1,6 @@
 using Orleans.Placement;
 using Skein.Core;
+using Skein.Federated.Devices.Updates;
 
 namespace Skein.Federated.Server.Grains;
 

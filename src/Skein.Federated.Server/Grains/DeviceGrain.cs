@@ -1,5 +1,6 @@
 using System.Security.Cryptography;
 using System.Text;
+using Skein.Federated.Devices.Scoring;
 using Skein.Training;
 
 namespace Skein.Federated.Server.Grains;
@@ -120,7 +121,7 @@ internal sealed record DeviceRecord
     /// <summary>Whether that process answers queries about its held-out rows.</summary>
     public bool Scores { get; init; }
 
-    /// <summary>Whether it answers a <see cref="Devices.CompactQuery"/>.</summary>
+    /// <summary>Whether it answers a <see cref="CompactQuery"/>.</summary>
     public bool ScoresCompactly { get; init; }
 
     /// <summary>The fewest members of a secure sum that its policy accepts.</summary>

@@ -1,4 +1,4 @@
-using Skein.Federated.Statistics;
+using Skein.Federated.Devices.Statistics;
 
 namespace Skein.Federated.Server.Grains;
 

@@ -1,6 +1,6 @@
 using Microsoft.Extensions.Logging;
+using Skein.Federated.Devices.Privacy.Accounting;
 using Skein.Federated.Privacy;
-using Skein.Federated.Privacy.Accounting;
 
 namespace Skein.Federated.Server.Grains;
 

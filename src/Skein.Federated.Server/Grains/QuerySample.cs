@@ -1,5 +1,5 @@
+using Skein.Core.Numerics;
 using Skein.Federated.Privacy.SecureAggregation;
-using Skein.Training;
 
 namespace Skein.Federated.Server.Grains;
 

@@ -1,3 +1,5 @@
+using Skein.Federated.Devices;
+using Skein.Federated.Devices.Updates;
 using Skein.Federated.Privacy;
 using Skein.Federated.Server.FrontEnd;
 using Skein.Federated.Server.Storage;

@@ -1,7 +1,7 @@
 using Microsoft.Extensions.Logging;
+using Skein.Federated.Devices.Statistics;
 using Skein.Federated.Privacy;
 using Skein.Federated.Server.Storage;
-using Skein.Federated.Statistics;
 
 namespace Skein.Federated.Server.Grains;
 

@@ -1,6 +1,6 @@
 using System.Runtime.InteropServices;
-using Skein.Federated.Devices;
 using Skein.Federated.Devices.Protocol;
+using Skein.Federated.Devices.Scoring;
 using Skein.Federated.Server.Storage;
 
 namespace Skein.Federated.Server.Grains;

@@ -5,6 +5,7 @@ using System.Reflection;
 using System.Text;
 using System.Text.Json;
 using System.Text.Json.Serialization;
+using Skein.Federated.Devices.Updates;
 using static TorchSharp.torch;
 
 namespace Skein.Federated.Server.Grains;

@@ -4,6 +4,7 @@ using System.Text.Json;
 using Google.Protobuf;
 using Microsoft.Extensions.Logging;
 using Skein.Core;
+using Skein.Federated.Devices.Privacy.SecureAggregation;
 using Skein.Federated.Devices.Protocol;
 using Skein.Federated.Privacy.SecureAggregation;
 using Skein.Federated.Server.Storage;

@@ -1,7 +1,7 @@
-using Skein.Federated.Devices;
 using Skein.Federated.Devices.Protocol;
+using Skein.Federated.Devices.Scoring;
+using Skein.Federated.Devices.Statistics;
 using Skein.Federated.Privacy;
-using Skein.Federated.Statistics;
 
 namespace Skein.Federated.Server.Grains;
 

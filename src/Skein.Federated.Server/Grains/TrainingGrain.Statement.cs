@@ -1,4 +1,4 @@
-using Skein.Federated.Privacy;
+using Skein.Federated.Devices.Privacy;
 
 namespace Skein.Federated.Server.Grains;
 

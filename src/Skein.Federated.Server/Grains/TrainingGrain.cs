@@ -1,6 +1,7 @@
 using Microsoft.Extensions.Hosting;
 using Microsoft.Extensions.Logging;
 using Orleans.Concurrency;
+using Skein.Federated.Server.Migrations;
 using Skein.Federated.Server.Publishing;
 using Skein.Federated.Server.Storage;
 using Skein.Training;

@@ -1,9 +1,11 @@
 using System.Globalization;
 using System.Text;
 using System.Text.Json;
+using Skein.Federated.Devices.Privacy;
+using Skein.Federated.Devices.Statistics;
 using Skein.Federated.Privacy;
+using Skein.Federated.Server.Migrations;
 using Skein.Federated.Server.Storage;
-using Skein.Federated.Statistics;
 using static System.FormattableString;
 
 namespace Skein.Federated.Server.Grains;

@@ -1,7 +1,7 @@
 using Skein.Federated.Privacy;
 using Skein.Federated.Server.Grains;
 
-namespace Skein.Federated.Server;
+namespace Skein.Federated.Server.Migrations;
 
 /// <summary>
 /// Early releases accounted <see cref="PrivacyScope.Updates"/> at half its sensitivity. They thus stored too small an epsilon, and derived

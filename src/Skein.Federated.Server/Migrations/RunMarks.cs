@@ -1,6 +1,6 @@
 using Skein.Federated.Server.Storage;
 
-namespace Skein.Federated.Server;
+namespace Skein.Federated.Server.Migrations;
 
 /// <summary>
 /// Recognizes the stored trainings of early releases by their marks. Such a training keeps its sites' split, its privacy unit

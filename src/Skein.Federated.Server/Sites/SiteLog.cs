@@ -1,5 +1,5 @@
 using System.Text.Json;
-using Skein.Collectives.Files;
+using Skein.Core.Files;
 using Skein.Federated.Server.Storage;
 
 namespace Skein.Federated.Server.Sites;

@@ -4,7 +4,7 @@ using System.Text.Json;
 using System.Text.Json.Serialization;
 using Orleans.Providers;
 using Orleans.Runtime.Hosting;
-using Skein.Collectives.Files;
+using Skein.Core.Files;
 
 namespace Skein.Federated.Server.Storage;
 

@@ -1,4 +1,4 @@
-using Skein.Collectives.Files;
+using Skein.Core.Files;
 
 namespace Skein.Federated.Server.Storage;
 

@@ -1,5 +1,6 @@
 using System.Text;
-using Skein.Collectives.Files;
+using Skein.Core.Files;
+using Skein.Federated.Ledger;
 
 namespace Skein.Federated.Server.Storage;
 

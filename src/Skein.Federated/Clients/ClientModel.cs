@@ -1,15 +1,18 @@
 using System.Numerics.Tensors;
 using System.Runtime.InteropServices;
+using Skein.Core.Numerics;
 using Skein.Federated.Devices;
-using Skein.Training;
+using Skein.Federated.Devices.Updates;
+using Skein.Federated.Strategies;
 using Skein.Training.Data;
 using Skein.Training.LibTorch;
+using Skein.Training.Loop;
 using TorchSharp;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 using Tensor = TorchSharp.torch.Tensor;
 
-namespace Skein.Federated;
+namespace Skein.Federated.Clients;
 
 /// <summary>
 /// A model that trains for one client at a time. Its trainable parameters and then its <see cref="RunningStatistics"/> are read and written

@@ -1,7 +1,7 @@
 using Skein.Training.Data;
 using static TorchSharp.torch;
 
-namespace Skein.Federated;
+namespace Skein.Federated.Clients;
 
 /// <summary>Limits the batches outside training, because the activations of a thousand large images would take gigabytes.</summary>
 internal static class EvaluationBatch

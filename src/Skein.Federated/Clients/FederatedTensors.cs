@@ -1,9 +1,9 @@
 using System.Security.Cryptography;
 using Skein.Federated.Devices;
-using Skein.Training.Checkpointing;
+using Skein.Training.State;
 using static TorchSharp.torch;
 
-namespace Skein.Federated;
+namespace Skein.Federated.Clients;
 
 /// <summary>The conventions by which every kind of federated client describes a module's tensors, and sends running statistics.</summary>
 internal static class FederatedTensors

@@ -1,7 +1,7 @@
-using Skein.Training;
+using Skein.Training.State;
 using static TorchSharp.torch;
 
-namespace Skein.Federated;
+namespace Skein.Federated.Clients;
 
 /// <summary>
 /// Keeps the buffers that clients do not send constant during federated training. A normalization layer that is in evaluation mode when the

@@ -1,8 +1,8 @@
-using Skein.Training;
+using Skein.Core.Numerics;
 using Skein.Training.Data;
 using static TorchSharp.torch;
 
-namespace Skein.Federated;
+namespace Skein.Federated.Clients;
 
 /// <summary>Batches samples of similar <see cref="InMemoryDataset.Lengths"/> together, so that little time is spent on padding.</summary>
 internal static class LengthBatches

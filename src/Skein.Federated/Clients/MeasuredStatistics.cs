@@ -1,9 +1,11 @@
-using Skein.Training;
+using Skein.Federated.Devices.Updates;
+using Skein.Federated.Strategies;
 using Skein.Training.Data;
+using Skein.Training.Models;
 using TorchSharp;
 using static TorchSharp.torch;
 
-namespace Skein.Federated;
+namespace Skein.Federated.Clients;
 
 /// <summary>
 /// Measures the <see cref="RunningStatistics"/> of an averaged model on a client's samples. Those that the clients send with their updates

@@ -1,4 +1,4 @@
-namespace Skein.Federated;
+namespace Skein.Federated.Clients;
 
 /// <summary>The results of a model on some samples, as sums.</summary>
 /// <param name="Loss">The sum of the losses.</param>

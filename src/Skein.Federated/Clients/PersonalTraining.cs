@@ -1,6 +1,7 @@
 using System.Numerics.Tensors;
+using Skein.Federated.Strategies;
 
-namespace Skein.Federated;
+namespace Skein.Federated.Clients;
 
 /// <summary>Trains a client's personal parameters, in a simulation and on a device alike. The caller stores them. Immutable.</summary>
 /// <param name="HeadLength">The number of values of the head and the running statistics, which end the vector; 0 without a head.</param>

@@ -3,7 +3,7 @@ using System.Runtime.InteropServices;
 using TorchSharp.Modules;
 using Tensor = TorchSharp.torch.Tensor;
 
-namespace Skein.Federated;
+namespace Skein.Federated.Clients;
 
 /// <summary>
 /// SGD without momentum or weight decay, for dense float32 parameters on the CPU. It updates their memory directly, which is faster than

@@ -1,7 +1,7 @@
-using Skein.Training;
+using Skein.Training.Losses;
 using static TorchSharp.torch;
 
-namespace Skein.Federated;
+namespace Skein.Federated.Clients;
 
 /// <summary>Turns a model's outputs into predicted classes.</summary>
 /// <remarks>

@@ -1,8 +1,9 @@
+using Skein.Core.Notices;
 using Skein.Training.Data;
 using TorchSharp;
 using static TorchSharp.torch;
 
-namespace Skein.Federated;
+namespace Skein.Federated.Clients;
 
 /// <summary>
 /// Finds a loss that compares the rows of a batch, which DP-SGD cannot train with, because it computes the loss of each row alone. The loss

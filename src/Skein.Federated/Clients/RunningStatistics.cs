@@ -1,11 +1,13 @@
 using System.Numerics.Tensors;
 using System.Runtime.InteropServices;
-using Skein.Training;
+using Skein.Federated.Devices.Updates;
+using Skein.Training.Models;
+using Skein.Training.State;
 using TorchSharp;
 using static TorchSharp.torch;
 using Tensor = TorchSharp.torch.Tensor;
 
-namespace Skein.Federated;
+namespace Skein.Federated.Clients;
 
 /// <summary>
 /// The running means and variances of a model's normalization layers, which follow the parameters in its vector. A layer that is in

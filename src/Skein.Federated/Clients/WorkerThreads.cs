@@ -1,7 +1,7 @@
 using System.Collections.Concurrent;
 using static TorchSharp.torch;
 
-namespace Skein.Federated;
+namespace Skein.Federated.Clients;
 
 /// <summary>
 /// Threads that each have a model, and compute for whichever client is next. LibTorch has one thread in each of them, so that what is

@@ -1,10 +1,9 @@
-using System.ComponentModel;
+using Skein.Federated.Simulation;
 
-namespace Skein.Federated;
+namespace Skein.Federated.Devices;
 
 /// <summary>Samples the devices of each round, in the same way as a simulation with the same seed.</summary>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public static class ClientDraw
+internal static class ClientDraw
 {
     /// <summary>Randomly selects a fraction of the available clients for a round, and returns their numbers in ascending order.</summary>
     /// <param name="seed">With the round it decides everything.</param>

@@ -1,4 +1,5 @@
 using System.Runtime.InteropServices;
+using Skein.Federated.Clients;
 using Skein.Training.Data;
 using TorchSharp;
 using static TorchSharp.torch;

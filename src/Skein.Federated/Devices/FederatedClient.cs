@@ -1,5 +1,9 @@
 using Microsoft.Extensions.Logging;
+using Skein.Federated.Clients;
 using Skein.Federated.Devices;
+using Skein.Federated.Devices.Client;
+using Skein.Federated.Devices.Scoring;
+using Skein.Federated.Devices.Statistics;
 using Skein.Training;
 using Skein.Training.Data;
 using static TorchSharp.torch;
@@ -139,7 +143,7 @@ public sealed class FederatedClient : IDisposable
     /// disposes that client, and prepares and runs another.
     /// </summary>
     /// <param name="prepare">
-    /// Fetches the preprocessing with <see cref="Statistics.DeviceStatistics.ContributeAsync"/> if the federation has one, and creates a
+    /// Fetches the preprocessing with <see cref="DeviceStatistics.ContributeAsync"/> if the federation has one, and creates a
     /// client with a model and samples for it. The samples stay the caller's; those of an earlier call are no longer in use.
     /// </param>
     /// <param name="cancellationToken">Stops the preparation and the training.</param>

@@ -1,13 +1,14 @@
-using System.ComponentModel;
 using System.Security.Cryptography;
+using Skein.Federated.Clients;
 using Skein.Training;
+using Skein.Training.Adapters;
+using Skein.Training.State;
 using static TorchSharp.torch;
 
 namespace Skein.Federated.Devices;
 
 /// <summary>Reads the <see cref="ModelSignature"/> of a TorchSharp module.</summary>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public static class ModuleSignature
+internal static class ModuleSignature
 {
     /// <summary>Describes a module's parameters and persistent buffers. Normalization layers in evaluation mode are frozen.</summary>
     public static ModelSignature Of(nn.Module model)

@@ -1,3 +1,7 @@
+using Skein.Federated.Clients;
+using Skein.Federated.Devices.Client;
+using Skein.Federated.Devices.Scoring;
+using Skein.Federated.Devices.Updates;
 using Skein.Training;
 using Skein.Training.Data;
 using static TorchSharp.torch;
@@ -161,6 +165,6 @@ internal sealed class TorchTrainer(
     /// <summary>Stands in for the coordinator's strategy.</summary>
     private sealed class GivenTerm(GradientTerm? term) : FedAvg
     {
-        public override GradientTerm? TermOf(int client) => term;
+        internal override GradientTerm? TermOf(int client) => term;
     }
 }

@@ -1,7 +1,8 @@
 using System.Text.Json.Serialization;
 using Skein.Federated.Privacy;
+using Skein.Training.Checkpointing;
 
-namespace Skein.Federated;
+namespace Skein.Federated.Ledger;
 
 /// <summary>One round's entry in a <see cref="RoundLedger"/>.</summary>
 /// <param name="Round">The round number, from 1.</param>
@@ -11,8 +12,8 @@ namespace Skein.Federated;
 /// <param name="IsApplied">False if too few updates arrived, so that the model did not change.</param>
 /// <param name="IsSecure">Whether the round used secure aggregation.</param>
 /// <param name="Privacy">The round's privacy parameters and the cumulative ε; null without differential privacy.</param>
-/// <param name="Model">The SHA-256 of the parameters after the round, as <see cref="Training.ParameterChecksum"/> computes it.</param>
-public sealed record LedgerEntry(
+/// <param name="Model">The SHA-256 of the parameters after the round, as <see cref="ParameterChecksum"/> computes it.</param>
+internal sealed record LedgerEntry(
     int Round, IReadOnlyList<string> Members, int Arrived, IReadOnlyList<string> Dropped, bool IsApplied, bool IsSecure,
     RoundPrivacy? Privacy, string Model)
 {

@@ -1,12 +1,12 @@
 using System.Security.Cryptography;
 using System.Text;
 using System.Text.Json;
-using Skein.Collectives.Files;
+using Skein.Core.Files;
 using Skein.Core.Runs;
+using Skein.Federated.Devices.Privacy.Accounting;
 using Skein.Federated.Privacy;
-using Skein.Federated.Privacy.Accounting;
 
-namespace Skein.Federated;
+namespace Skein.Federated.Ledger;
 
 /// <summary>
 /// An append-only record of a run's rounds. Each line ends with a hash of itself and all earlier lines, so any edit, omission or insertion
@@ -22,7 +22,7 @@ namespace Skein.Federated;
 /// <c>has_result</c> is false.
 /// </para>
 /// </remarks>
-public sealed class RoundLedger : IDisposable
+internal sealed class RoundLedger : IDisposable
 {
     /// <summary>The file's name in the directory of a run.</summary>
     public const string FileName = RunFiles.Ledger;

@@ -1,4 +1,6 @@
-using Skein.Federated.Privacy.Accounting;
+using Skein.Federated.Devices.Privacy;
+using Skein.Federated.Devices.Privacy.Noise;
+using Skein.Federated.Devices.Updates;
 using Skein.Federated.Privacy.Noise;
 
 namespace Skein.Federated.Privacy;
@@ -34,7 +36,7 @@ public sealed class ClientPrivacy : DifferentialPrivacy
         : base(noiseMultiplier, delta, random) => noise = new GaussianNoise(random);
 
     /// <summary>An adaptive clipping norm that replaces <see cref="DifferentialPrivacy.Clip"/>. Default null.</summary>
-    public AdaptiveNorm? AdaptiveClip { get; init; }
+    internal AdaptiveNorm? AdaptiveClip { get; init; }
 
     /// <summary>
     /// True for local differential privacy: each client adds all of the noise to its own update. ε then covers any change of one client's

@@ -1,7 +1,7 @@
-using System.ComponentModel;
-using Skein.Federated.Privacy.Accounting;
-using Skein.Federated.Privacy.Noise;
-using Skein.Federated.Statistics;
+using Skein.Federated.Devices.Privacy.Accounting;
+using Skein.Federated.Devices.Privacy.Noise;
+using Skein.Federated.Devices.Statistics;
+using Skein.Federated.Devices.Updates;
 
 namespace Skein.Federated.Privacy;
 
@@ -95,8 +95,7 @@ public abstract class DifferentialPrivacy
     /// <summary>Returns the mechanism that protects the column statistics.</summary>
     /// <param name="isSecure">Whether the run uses secure aggregation.</param>
     /// <exception cref="ArgumentException"><see cref="StatisticsNoiseMultiplier"/> is not set.</exception>
-    [EditorBrowsable(EditorBrowsableState.Never)]
-    public StatisticsNoise NoiseOfStatistics(bool isSecure) => new(
+    internal StatisticsNoise NoiseOfStatistics(bool isSecure) => new(
         this is ClientPrivacy clients ? clients.Scope : PrivacyScope.Samples,
         StatisticsNoiseMultiplier ?? throw new ArgumentException(
             $"the column statistics need noise too: set {nameof(DifferentialPrivacy)}.{nameof(StatisticsNoiseMultiplier)}"),

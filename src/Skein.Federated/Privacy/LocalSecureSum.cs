@@ -1,7 +1,9 @@
 using System.Runtime.InteropServices;
 using System.Security.Cryptography;
+using Skein.Federated.Devices.Privacy.SecureAggregation;
+using Skein.Federated.Privacy.SecureAggregation;
 
-namespace Skein.Federated.Privacy.SecureAggregation;
+namespace Skein.Federated.Privacy;
 
 /// <summary>
 /// A secure sum whose clients are all in this process. Each does what it would do on a device of its own, and those that drop out do so

@@ -1,4 +1,6 @@
-using System.ComponentModel;
+using Skein.Federated.Devices.Privacy;
+using Skein.Federated.Devices.Privacy.SecureAggregation;
+using Skein.Federated.Devices.Updates;
 using Skein.Federated.Privacy.SecureAggregation;
 
 namespace Skein.Federated.Privacy;
@@ -7,8 +9,7 @@ namespace Skein.Federated.Privacy;
 /// The sum of a round's updates under clipping and noise, secure aggregation, or both. With both, each client adds its share of the noise,
 /// so the server never sees a sum without noise. Updates may arrive on several threads.
 /// </summary>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public sealed class ProtectedSum
+internal sealed class ProtectedSum
 {
     private readonly ClientPrivacy? privacy;
     private readonly LocalSecureSum? secure;

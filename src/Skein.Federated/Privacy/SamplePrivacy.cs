@@ -1,4 +1,4 @@
-using Skein.Federated.Privacy.Noise;
+using Skein.Federated.Devices.Privacy.Noise;
 
 namespace Skein.Federated.Privacy;
 

@@ -1,9 +1,10 @@
 using System.Diagnostics.CodeAnalysis;
 using Skein.Core;
 using Skein.Training;
+using Skein.Training.CustomLoops;
 using static TorchSharp.torch;
 
-namespace Skein.Federated;
+namespace Skein.Federated.Programs;
 
 /// <summary>
 /// Makes a <see cref="DistributedLoop"/> a site of a federation. The program's first loop over <c>Epochs</c> becomes the federation's

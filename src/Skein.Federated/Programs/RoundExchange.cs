@@ -1,8 +1,8 @@
 using System.Threading.Channels;
-using Skein.Collectives;
+using Skein.Collectives.Primitives;
 using Skein.Federated.Devices;
 
-namespace Skein.Federated;
+namespace Skein.Federated.Programs;
 
 /// <summary>
 /// Hands a federation's rounds to the program's thread. A <see cref="DeviceClient"/> expects to call the training code, but here the user's

@@ -1,13 +1,15 @@
 using System.Numerics.Tensors;
 using System.Runtime.InteropServices;
+using Skein.Federated.Clients;
 using Skein.Federated.Devices;
-using Skein.Training;
-using Skein.Training.Checkpointing;
+using Skein.Federated.Devices.Updates;
+using Skein.Training.CustomLoops;
+using Skein.Training.State;
 using TorchSharp;
 using static TorchSharp.torch;
 using Tensor = TorchSharp.torch.Tensor;
 
-namespace Skein.Federated;
+namespace Skein.Federated.Programs;
 
 /// <summary>
 /// Converts between the tensors of a federation's initial weights and the float32 vector that its rounds exchange. A site applies it to its

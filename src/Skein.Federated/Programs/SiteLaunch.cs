@@ -1,11 +1,11 @@
 using System.Text.Json;
 using System.Text.Json.Serialization.Metadata;
-using Skein.Collectives.Files;
 using Skein.Collectives.Rendezvous;
-using Skein.Federated.Devices;
-using Skein.Training;
+using Skein.Core.Files;
+using Skein.Federated.Devices.Client;
+using Skein.Training.CustomLoops;
 
-namespace Skein.Federated;
+namespace Skein.Federated.Programs;
 
 /// <summary>
 /// The settings that <c>skein federated client</c> passes to its program, as JSON in an environment variable. They name the token's file,

@@ -1,11 +1,13 @@
-using Skein.Federated.Devices;
+using Skein.Federated.Devices.Client;
 using Skein.Training;
 using Skein.Training.Checkpointing;
+using Skein.Training.CustomLoops;
+using Skein.Training.State;
 using TorchSharp;
 using static TorchSharp.torch;
 using OptimizerState = Skein.Training.Optimizers.OptimizerState;
 
-namespace Skein.Federated;
+namespace Skein.Federated.Programs;
 
 /// <summary>
 /// Stores the state that a site carries from round to round besides the shared weights: its optimizers, schedules and

@@ -1,8 +1,11 @@
-using Skein.Training;
-using Skein.Training.Optimizers;
+using Skein.Federated.Clients;
+using Skein.Training.CustomLoops;
+using Skein.Training.Models;
+using Skein.Training.State;
+using Skein.Training.Strategies;
 using static TorchSharp.torch;
 
-namespace Skein.Federated;
+namespace Skein.Federated.Programs;
 
 /// <summary>Matches a site's model against the coordinator's initial weights, and finds the role of each tensor.</summary>
 /// <remarks>

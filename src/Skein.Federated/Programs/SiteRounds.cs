@@ -1,11 +1,13 @@
 using System.Numerics.Tensors;
 using System.Runtime.InteropServices;
-using Skein.Collectives;
+using Skein.Collectives.Primitives;
 using Skein.Core;
+using Skein.Core.Notices;
 using Skein.Federated.Devices;
-using Skein.Training;
+using Skein.Federated.Devices.Client;
+using Skein.Training.CustomLoops;
 
-namespace Skein.Federated;
+namespace Skein.Federated.Programs;
 
 /// <summary>
 /// Supplies the epochs of a program that is a site of a federation. Before a round's first epoch it loads the shared weights into the

@@ -1,11 +1,12 @@
 using System.Text;
-using Skein.Collectives.Files;
+using Skein.Core.Files;
 using Skein.Training;
 using Skein.Training.Checkpointing;
+using Skein.Training.State;
 using TorchSharp;
 using static TorchSharp.torch;
 
-namespace Skein.Federated;
+namespace Skein.Federated.Programs;
 
 /// <summary>The tensors of a file that <see cref="DistributedLoop.Save"/> wrote, in either format and without a model class.</summary>
 internal sealed class WeightsFile : IDisposable

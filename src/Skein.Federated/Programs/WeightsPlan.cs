@@ -1,7 +1,8 @@
 using System.Text.Json;
+using Skein.Federated.Clients;
 using static TorchSharp.torch;
 
-namespace Skein.Federated;
+namespace Skein.Federated.Programs;
 
 /// <summary>The description that a coordinator with <c>--weights</c> publishes. A site checks its model by it before it enrols.</summary>
 /// <param name="Weights">The tensors of the coordinator's file, in its order.</param>

@@ -1,4 +1,4 @@
-namespace Skein.Federated;
+namespace Skein.Federated.Simulation;
 
 /// <summary>
 /// Records which test samples a model classified correctly, and estimates from that the model's accuracy on one client's data.

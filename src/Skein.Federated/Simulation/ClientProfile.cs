@@ -1,9 +1,9 @@
-namespace Skein.Federated;
+namespace Skein.Federated.Simulation;
 
 /// <summary>
 /// The behaviour of a simulated client. By default it is always available and completes all of its local training.
 /// </summary>
-public sealed record ClientProfile
+internal sealed record ClientProfile
 {
     /// <summary>
     /// The client's relative probability of being selected, above 0 and at most 1. Its update is weighted inversely, so that the mean over

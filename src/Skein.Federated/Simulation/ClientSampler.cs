@@ -1,6 +1,6 @@
-using Skein.Training;
+using Skein.Core.Numerics;
 
-namespace Skein.Federated;
+namespace Skein.Federated.Simulation;
 
 /// <summary>Samples a federated round's clients uniformly without replacement, and decides which of them drop out.</summary>
 internal static class ClientSampler

@@ -1,15 +1,13 @@
 using System.Collections;
-using System.ComponentModel;
-using Skein.Training;
+using Skein.Core.Numerics;
 
-namespace Skein.Federated;
+namespace Skein.Federated.Simulation;
 
 /// <summary>
 /// A list of simulated clients, each a list of sample indices drawn from the data set on demand. Nothing is stored per client, so there
 /// can be millions of clients, even more than samples. Immutable.
 /// </summary>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public sealed class DrawnClients : IReadOnlyList<IReadOnlyList<int>>
+internal sealed class DrawnClients : IReadOnlyList<IReadOnlyList<int>>
 {
     private readonly int available;
     private readonly int samples;

@@ -1,5 +1,8 @@
 using System.Globalization;
+using Skein.Federated.Ledger;
 using Skein.Federated.Privacy;
+using Skein.Federated.Simulation;
+using Skein.Training.Checkpointing;
 
 namespace Skein.Federated;
 
@@ -44,9 +47,9 @@ public sealed record FederatedRound(
     public RoundPrivacy? Privacy { get; init; }
 
     /// <summary>Returns the round's entry for a <see cref="RoundLedger"/>.</summary>
-    /// <param name="model">The <see cref="Training.ParameterChecksum"/> of the global model after the round.</param>
+    /// <param name="model">The <see cref="ParameterChecksum"/> of the global model after the round.</param>
     /// <param name="isSecure">Whether updates went through secure aggregation.</param>
-    public LedgerEntry ForLedger(string model, bool isSecure) =>
+    internal LedgerEntry ForLedger(string model, bool isSecure) =>
         new(Round, [.. Members.Select(Name)], Arrived, [.. Dropped.Select(Name)], IsApplied, isSecure, Privacy, model);
 
     /// <summary>

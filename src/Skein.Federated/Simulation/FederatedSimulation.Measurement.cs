@@ -1,4 +1,7 @@
 using System.Numerics.Tensors;
+using Skein.Federated.Clients;
+using Skein.Federated.Simulation;
+using Skein.Federated.Strategies;
 using Skein.Training;
 using Skein.Training.Data;
 using TorchSharp;
@@ -65,7 +68,7 @@ public sealed partial class FederatedSimulation
     /// <param name="samples">For each client, the indices of the test samples that match its distribution, or null.</param>
     /// <param name="cancellationToken">Cancels the evaluation.</param>
     /// <returns>The combined result; null if the labels are not class indices or no client was evaluated.</returns>
-    public async Task<ClientEvaluation?> EvaluateClientsAsync(
+    internal async Task<ClientEvaluation?> EvaluateClientsAsync(
         IReadOnlyList<int> members, InMemoryDataset test, IReadOnlyList<IReadOnlyList<int>>? samples = null,
         CancellationToken cancellationToken = default)
     {

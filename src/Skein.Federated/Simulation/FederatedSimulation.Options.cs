@@ -1,5 +1,7 @@
+using Skein.Federated.Clients;
 using Skein.Federated.Privacy;
 using Skein.Federated.Privacy.SecureAggregation;
+using Skein.Federated.Simulation;
 using Skein.Training.Compression;
 
 namespace Skein.Federated;
@@ -81,7 +83,7 @@ public sealed partial class FederatedSimulation
     /// Returns a client's profile by its index. It is called on demand and must be deterministic. If null, all clients have the same
     /// profile.
     /// </summary>
-    public Func<int, ClientProfile>? Profiles { get; init; }
+    internal Func<int, ClientProfile>? Profiles { get; init; }
 
     /// <summary>
     /// The factor, 1 or more, by which more clients are selected than a round needs. The round uses the updates that finish first in

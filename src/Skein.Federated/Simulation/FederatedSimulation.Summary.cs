@@ -1,4 +1,5 @@
 using Skein.Federated.Privacy;
+using Skein.Federated.Simulation;
 
 namespace Skein.Federated;
 

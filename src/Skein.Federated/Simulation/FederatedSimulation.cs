@@ -1,9 +1,13 @@
 using System.Collections.Concurrent;
 using System.Diagnostics.CodeAnalysis;
 using System.Numerics.Tensors;
+using Skein.Core.Numerics;
+using Skein.Federated.Clients;
 using Skein.Federated.Devices;
+using Skein.Federated.Devices.Updates;
 using Skein.Federated.Privacy;
-using Skein.Training;
+using Skein.Federated.Simulation;
+using Skein.Federated.Strategies;
 using Skein.Training.Data;
 using static TorchSharp.torch;
 using Tensor = TorchSharp.torch.Tensor;

@@ -1,9 +1,10 @@
+using Skein.Federated.Devices.Statistics;
 using Skein.Federated.Privacy;
 
-namespace Skein.Federated.Statistics;
+namespace Skein.Federated.Simulation;
 
 /// <summary>Computes a federation's column statistics in one process, with the queries and the noise that devices would use.</summary>
-public static class SimulatedStatistics
+internal static class SimulatedStatistics
 {
     /// <summary>Returns the statistics of the clients' rows together.</summary>
     /// <param name="plan">The columns.</param>

@@ -1,8 +1,9 @@
 using System.Collections.Concurrent;
 using System.Numerics.Tensors;
+using Skein.Federated.Devices.Updates;
 using Skein.Training.Compression;
 
-namespace Skein.Federated;
+namespace Skein.Federated.Simulation;
 
 /// <summary>
 /// Simulates a compressed transfer of a model or an update: encodes the vector, and returns what the receiver would decode. Thread-safe for

@@ -1,6 +1,6 @@
-using Skein.Training;
+using Skein.Core.Numerics;
 
-namespace Skein.Federated;
+namespace Skein.Federated.Simulation;
 
 /// <summary>
 /// Decides which simulated clients contribute to each federated round, by simulating how long each one trains. Its clock is virtual: the

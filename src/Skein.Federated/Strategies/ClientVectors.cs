@@ -1,7 +1,7 @@
 using System.Collections.Concurrent;
 using System.Numerics.Tensors;
 
-namespace Skein.Federated;
+namespace Skein.Federated.Strategies;
 
 /// <summary>A vector for each client that has taken part. Thread-safe for different clients.</summary>
 internal sealed class ClientVectors

@@ -1,4 +1,5 @@
 using System.Numerics.Tensors;
+using Skein.Federated.Devices.Updates;
 
 namespace Skein.Federated;
 

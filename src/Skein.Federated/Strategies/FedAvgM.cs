@@ -1,11 +1,11 @@
-namespace Skein.Federated;
+namespace Skein.Federated.Strategies;
 
 /// <summary>
 /// Federated averaging with momentum on the server (Hsu et al. 2019, "Measuring the effects of non-identical data distribution for
 /// federated visual classification").
 /// </summary>
 /// <param name="momentum">In [0, 1). The effective step size is 1 / (1 - momentum) times as large.</param>
-public sealed class FedAvgM(double momentum) : FedAvg
+internal sealed class FedAvgM(double momentum) : FedAvg
 {
     private readonly float momentum = momentum is >= 0 and < 1
         ? (float)momentum

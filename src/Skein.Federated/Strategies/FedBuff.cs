@@ -1,11 +1,11 @@
-namespace Skein.Federated;
+namespace Skein.Federated.Strategies;
 
 /// <summary>
 /// Buffered asynchronous averaging: clients never wait for each other, and the server computes a new model whenever its buffer is full. An
 /// update with staleness τ is scaled by 1/√(1 + τ) (Nguyen et al. 2022, "Federated learning with buffered asynchronous aggregation").
 /// </summary>
 /// <param name="updates">The buffer size, 1 or more. Updates are weighted only by staleness.</param>
-public sealed class FedBuff(int updates) : FedAvg
+internal sealed class FedBuff(int updates) : FedAvg
 {
     private readonly int updates = updates >= 1
         ? updates

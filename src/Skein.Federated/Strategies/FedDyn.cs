@@ -1,4 +1,6 @@
 using System.Numerics.Tensors;
+using Skein.Federated.Devices.Updates;
+using Skein.Federated.Strategies;
 
 namespace Skein.Federated;
 
@@ -40,7 +42,7 @@ public sealed class FedDyn : FedAvg
     public override int VectorsSent => 2;
 
     /// <inheritdoc/>
-    public override GradientTerm? TermOf(int client)
+    internal override GradientTerm? TermOf(int client)
     {
         float[] correction = [.. moved.Find(client) ?? []];
         TensorPrimitives.Multiply(correction, weight, correction);

@@ -1,4 +1,4 @@
-namespace Skein.Federated;
+namespace Skein.Federated.Strategies;
 
 /// <summary>
 /// <see cref="FedAdam"/> with one second moment for the whole model. Its steps do not depend on the scale of the mean change either, but

@@ -1,3 +1,5 @@
+using Skein.Federated.Devices.Updates;
+
 namespace Skein.Federated;
 
 /// <summary>
@@ -15,5 +17,5 @@ public sealed class FedProx(double weight) : FedAvg
     public override IReadOnlyList<float> Settings => [weight];
 
     /// <inheritdoc/>
-    public override GradientTerm TermOf(int client) => new(weight, default);
+    internal override GradientTerm TermOf(int client) => new(weight, default);
 }

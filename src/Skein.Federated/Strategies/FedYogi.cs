@@ -1,4 +1,4 @@
-namespace Skein.Federated;
+namespace Skein.Federated.Strategies;
 
 /// <summary>
 /// Federated averaging with Yogi as the server optimizer, with momentum 0.9 (Reddi et al. 2021, "Adaptive federated optimization"). The
@@ -6,7 +6,7 @@ namespace Skein.Federated;
 /// shrink.
 /// </summary>
 /// <param name="learningRate">The server's learning rate, above 0.</param>
-public sealed class FedYogi(double learningRate) : FedOpt(learningRate, momentum: 0.9)
+internal sealed class FedYogi(double learningRate) : FedOpt(learningRate, momentum: 0.9)
 {
     private protected override float NextSquare(float square, float changeSquared) =>
         square - (0.01f * changeSquared * MathF.Sign(square - changeSquared));

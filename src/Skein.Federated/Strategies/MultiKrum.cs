@@ -1,11 +1,11 @@
-namespace Skein.Federated;
+namespace Skein.Federated.Strategies;
 
 /// <summary>
 /// Robust aggregation that averages the updates closest to the others (Blanchard et al. 2017, "Machine learning with adversaries:
 /// Byzantine tolerant gradient descent"). With n updates and up to f Byzantine clients, each update is scored by the sum of its squared
 /// distances to its n - f - 2 nearest neighbours.
 /// </summary>
-public class MultiKrum : RobustStrategy
+internal class MultiKrum : RobustStrategy
 {
     private readonly int hostile;
     private readonly int? selected;

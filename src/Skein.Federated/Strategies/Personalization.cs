@@ -1,10 +1,7 @@
-using System.ComponentModel;
-
-namespace Skein.Federated;
+namespace Skein.Federated.Strategies;
 
 /// <summary>The part of the model that a strategy leaves to each client. Immutable.</summary>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public sealed class Personalization
+internal sealed class Personalization
 {
     internal Personalization(int layers, float proximity)
     {

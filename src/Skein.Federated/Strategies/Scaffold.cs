@@ -1,4 +1,6 @@
 using System.Numerics.Tensors;
+using Skein.Federated.Devices.Updates;
+using Skein.Federated.Strategies;
 
 namespace Skein.Federated;
 
@@ -44,7 +46,7 @@ public sealed class Scaffold : FedAvg
     public ReadOnlySpan<float> VariateOf(int client) => variates.Find(client);
 
     /// <inheritdoc/>
-    public override GradientTerm? TermOf(int client)
+    internal override GradientTerm? TermOf(int client)
     {
         if (common.Length == 0) return null;
         float[] correction = [.. common];

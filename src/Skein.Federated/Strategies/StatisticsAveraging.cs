@@ -1,4 +1,7 @@
-namespace Skein.Federated;
+using Skein.Federated.Clients;
+using Skein.Federated.Devices.Updates;
+
+namespace Skein.Federated.Strategies;
 
 /// <summary>
 /// Aggregates updates that end with <see cref="RunningStatistics"/>. The strategy gets only the parameters, because a server optimizer's

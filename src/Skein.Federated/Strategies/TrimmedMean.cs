@@ -1,11 +1,11 @@
-namespace Skein.Federated;
+namespace Skein.Federated.Strategies;
 
 /// <summary>
 /// Robust aggregation by the coordinate-wise mean after dropping the largest and smallest values (Yin et al. 2018, "Byzantine-robust
 /// distributed learning: towards optimal statistical rates").
 /// </summary>
 /// <param name="share">The fraction of values to trim at each end, in [0, 0.5), rounded down to whole clients.</param>
-public sealed class TrimmedMean(double share) : RobustStrategy
+internal sealed class TrimmedMean(double share) : RobustStrategy
 {
     private readonly double share = share is >= 0 and < 0.5
         ? share

@@ -1,9 +1,11 @@
+using Skein.Core.Notices;
+
 namespace Skein.Hosting.Clusters;
 
 /// <summary>A cluster refused a request or could not be reached.</summary>
 /// <param name="message">One line with the cause and the remedy.</param>
 /// <param name="inner">The underlying error, if any.</param>
-public sealed class ClusterException(string message, Exception? inner = null) : Exception(message, inner), IRewordable
+internal sealed class ClusterException(string message, Exception? inner = null) : Exception(message, inner), IRewordable
 {
     /// <summary>Whether the request itself is wrong, as with an unknown partition or job name. <c>skein</c> then exits with 2.</summary>
     public bool IsBadRequest { get; init; }

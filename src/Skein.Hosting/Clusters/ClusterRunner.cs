@@ -15,7 +15,7 @@ public sealed record ClusterRunner(IClusterBackend Backend)
     public Action<string> Progress { get; init; } = Console.Error.WriteLine;
 
     /// <summary>Where jobs are recorded for <c>skein jobs</c>. Default: the user's registry. Null records nothing.</summary>
-    public JobRegistry? Registry { get; init; } = JobRegistry.Default;
+    internal JobRegistry? Registry { get; init; } = JobRegistry.Default;
 
     /// <summary>Submits a job, follows it to its end and cleans up. A job with <see cref="ClusterJob.Detach"/> is only submitted.</summary>
     /// <param name="job">The job.</param>

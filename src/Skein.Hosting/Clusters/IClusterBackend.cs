@@ -1,3 +1,5 @@
+using Skein.Core.Notices;
+
 namespace Skein.Hosting.Clusters;
 
 /// <summary>

@@ -1,6 +1,6 @@
 using System.Text.Json;
 using System.Text.Json.Serialization;
-using Skein.Collectives.Files;
+using Skein.Core.Files;
 
 namespace Skein.Hosting.Clusters;
 
@@ -17,7 +17,7 @@ public sealed record JobRecord(SubmittedJob Job, JobStatus? Result = null);
 /// other Skein jobs on Slurm, and all of those in the Kubernetes namespace.
 /// </remarks>
 /// <param name="directory">The folder of the records, which is created when needed.</param>
-public sealed class JobRegistry(string directory)
+internal sealed class JobRegistry(string directory)
 {
     private static readonly StoredFormat Format = new("skein-job", 1);
 

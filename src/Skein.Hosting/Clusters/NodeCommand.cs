@@ -8,7 +8,7 @@ namespace Skein.Hosting.Clusters;
 /// </summary>
 /// <param name="NodeRank">The node's index, from 0.</param>
 /// <param name="Rendezvous">Node 0's <c>HOST:PORT</c>.</param>
-public sealed record NodePlace(string NodeRank, string Rendezvous)
+internal sealed record NodePlace(string NodeRank, string Rendezvous)
 {
     /// <summary>The number of nodes, if the engine decides it; null for <see cref="ClusterJob.Nodes"/>.</summary>
     public string? Nodes { get; init; }
@@ -18,7 +18,7 @@ public sealed record NodePlace(string NodeRank, string Rendezvous)
 }
 
 /// <summary>Builds the <c>skein launch</c> command and the environment that every back end runs on each node.</summary>
-public static class NodeCommand
+internal static class NodeCommand
 {
     /// <summary>The options of <c>skein train</c> that only a launcher can carry out. The seed also seeds faults.</summary>
     internal static readonly string[] WatchOptions = ["--chaos", "--chaos-seed", "--seed", "--hang-after", "--on-hang", "--trace"];

@@ -2,7 +2,7 @@ using System.Globalization;
 using System.Text;
 using Skein.Core;
 
-namespace Skein.Hosting;
+namespace Skein.Hosting.Launching;
 
 /// <summary>Tells a job's other launchers why it ends: the exit code, whether SIGTERM arrived, any cause, and a message.</summary>
 internal static class FailureRecord

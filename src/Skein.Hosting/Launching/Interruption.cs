@@ -1,18 +1,15 @@
-using System.ComponentModel;
 using Skein.Collectives.Rendezvous;
 using Skein.Core;
 using Skein.Core.Platform;
-using Skein.Hosting;
 
-namespace Skein.Jobs;
+namespace Skein.Hosting.Launching;
 
 /// <summary>
 /// Cancels a token on SIGINT and SIGTERM, until it is disposed. SIGHUP counts as SIGTERM unless it is ignored.
 /// Only a second Ctrl-C shortens a grace period.
 /// </summary>
 /// <remarks>A launcher and a job treat the caller's token like SIGTERM, except that the token never ends the process.</remarks>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public sealed class Interruption : IDisposable
+internal sealed class Interruption : IDisposable
 {
     private readonly TaskCompletionSource<ProcessSignal> first = new(TaskCreationOptions.RunContinuationsAsynchronously);
     private readonly TaskCompletionSource second = new(TaskCreationOptions.RunContinuationsAsynchronously);

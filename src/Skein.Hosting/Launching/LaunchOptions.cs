@@ -1,16 +1,19 @@
 using Microsoft.Extensions.Logging;
 using Microsoft.Extensions.Logging.Abstractions;
 using Skein.Collectives;
-using Skein.Collectives.Chaos;
+using Skein.Collectives.Connections;
 using Skein.Collectives.Recording;
 using Skein.Collectives.Rendezvous;
+using Skein.Core;
+using Skein.Core.Chaos;
 using Skein.Core.Platform;
+using Skein.Hosting.Launching.Hangs;
 using Skein.Hosting.ParameterServers;
 
-namespace Skein.Hosting;
+namespace Skein.Hosting.Launching;
 
 /// <summary>Selects which worker output the launcher prints while the job runs.</summary>
-public enum LaunchOutput
+internal enum LaunchOutput
 {
     /// <summary>Prints every rank's output, with each line prefixed by <c>[rank] </c>.</summary>
     Prefixed,
@@ -23,7 +26,7 @@ public enum LaunchOutput
 }
 
 /// <summary>The settings for launching a distributed job's processes on this node. Immutable.</summary>
-public sealed record LaunchOptions
+internal sealed record LaunchOptions
 {
     /// <summary>The program of every rank: a path, or a name to be found on PATH.</summary>
     public required string Program { get; init; }
@@ -173,7 +176,7 @@ public sealed record LaunchOptions
 /// </summary>
 /// <param name="Name">Names its log, <c>NAME.log</c>.</param>
 /// <param name="Arguments">The program's arguments.</param>
-public sealed record CompanionProcess(string Name, IReadOnlyList<string> Arguments)
+internal sealed record CompanionProcess(string Name, IReadOnlyList<string> Arguments)
 {
     /// <summary>The executable to run; null runs the same program as the ranks.</summary>
     public string? Program { get; init; }
@@ -183,7 +186,7 @@ public sealed record CompanionProcess(string Name, IReadOnlyList<string> Argumen
 /// <param name="ExitCode">0 when every rank succeeded, 130 when interrupted, else the first failing rank's (128 + n for signal n).</param>
 /// <param name="FailedRank">The first rank that failed on this node, or null.</param>
 /// <param name="Failure">What happened, in words and without a full stop; null when the job succeeded.</param>
-public sealed record LaunchOutcome(int ExitCode, int? FailedRank, string? Failure)
+internal sealed record LaunchOutcome(int ExitCode, int? FailedRank, string? Failure)
 {
     /// <summary>The last lines that each rank of this node wrote.</summary>
     public IReadOnlyDictionary<int, IReadOnlyList<string>> LastLines { get; init; } = new Dictionary<int, IReadOnlyList<string>>();
@@ -192,13 +195,13 @@ public sealed record LaunchOutcome(int ExitCode, int? FailedRank, string? Failur
     public bool IsInterrupted { get; private init; }
 
     /// <summary>The events that each rank of this node has reported.</summary>
-    internal IReadOnlyDictionary<int, Core.WorkerEvents> Events { get; init; } = new Dictionary<int, Core.WorkerEvents>();
+    internal IReadOnlyDictionary<int, WorkerEvents> Events { get; init; } = new Dictionary<int, WorkerEvents>();
 
     /// <summary>The events of the <see cref="FailedRank"/>.</summary>
-    internal Core.WorkerEvents FailureEvents => Events.GetValueOrDefault(FailedRank ?? -1, Core.WorkerEvents.None);
+    internal WorkerEvents FailureEvents => Events.GetValueOrDefault(FailedRank ?? -1, WorkerEvents.None);
 
     /// <summary>The cause as far as a launcher knows it; null if only the ranks' events and the exit code tell.</summary>
-    internal Core.FailureCause? Cause { get; init; }
+    internal FailureCause? Cause { get; init; }
 
     /// <summary>Whether the attempt ended because another node was preempted or lost, and is to be repeated.</summary>
     internal bool HasLostNode { get; init; }
@@ -210,7 +213,7 @@ public sealed record LaunchOutcome(int ExitCode, int? FailedRank, string? Failur
     internal bool? EndsJob { get; init; }
 
     /// <summary>Whether a signal to any launcher or rank has stopped the job.</summary>
-    internal bool IsStopped => IsInterrupted || ExitCode == Signals.TryAgain || Cause == Core.FailureCause.Interruption;
+    internal bool IsStopped => IsInterrupted || ExitCode == Signals.TryAgain || Cause == FailureCause.Interruption;
 
     /// <summary>The run directory or URL that a stopped <c>skein train</c> can resume; null if it had not begun.</summary>
     internal string? ResumableRun { get; init; }
@@ -220,10 +223,10 @@ public sealed record LaunchOutcome(int ExitCode, int? FailedRank, string? Failur
 
     /// <summary>A SIGTERM has stopped a node that will be replaced.</summary>
     internal static LaunchOutcome Preempted { get; } =
-        new(Signals.TryAgain, null, "preempted") { IsInterrupted = true, Cause = Core.FailureCause.Preemption };
+        new(Signals.TryAgain, null, "preempted") { IsInterrupted = true, Cause = FailureCause.Preemption };
 
     internal static LaunchOutcome Interrupted { get; } =
-        new(130, null, "interrupted") { IsInterrupted = true, Cause = Core.FailureCause.Interruption };
+        new(130, null, "interrupted") { IsInterrupted = true, Cause = FailureCause.Interruption };
 
     /// <summary>All ranks have heeded a SIGTERM and say that they can go on later (EX_TEMPFAIL of sysexits.h).</summary>
     internal static LaunchOutcome Saved { get; } = new(Signals.TryAgain, null, "stopped after saving") { IsInterrupted = true };

@@ -1,22 +1,25 @@
 using System.Security.Cryptography;
 using System.Text.RegularExpressions;
 using Microsoft.Extensions.Logging;
-using Skein.Collectives.Chaos;
-using Skein.Collectives.Files;
 using Skein.Collectives.Rendezvous;
 using Skein.Core;
+using Skein.Core.Chaos;
+using Skein.Core.Files;
+using Skein.Core.Memory;
+using Skein.Core.Platform;
 using Skein.Core.Runs;
-using Skein.Hosting.Observability;
+using Skein.Hosting.Launching.Chaos;
+using Skein.Hosting.Launching.Hangs;
+using Skein.Hosting.Observability.Traces;
 using Skein.Hosting.ParameterServers;
-using Skein.Jobs;
 
-namespace Skein.Hosting;
+namespace Skein.Hosting.Launching;
 
 /// <summary>
 /// Starts a job's processes on this node and supervises them until all have exited, like <c>torchrun</c>. While it runs, it handles this
 /// process's SIGINT, SIGTERM, SIGHUP and SIGQUIT, and forwards them to the workers.
 /// </summary>
-public static partial class Launcher
+internal static partial class Launcher
 {
     /// <summary>
     /// Runs the job to its end. When a rank fails, or the launcher is interrupted, every process of the job is ended
@@ -147,7 +150,7 @@ public static partial class Launcher
 
             // A child process inherits the CPU affinity of the thread that starts it.
             int[]? cores = options.Placement?.Cores?[localRank];
-            using IDisposable? pinning = cores is null ? null : Core.Platform.SystemMemory.Current.PinThread(cores);
+            using IDisposable? pinning = cores is null ? null : SystemMemory.Current.PinThread(cores);
             return WorkerProcess.Start(rank, restarts, options, environment, memoryKills);
         }
     }

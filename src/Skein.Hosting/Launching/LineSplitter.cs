@@ -1,6 +1,6 @@
 using System.Buffers;
 
-namespace Skein.Hosting;
+namespace Skein.Hosting.Launching;
 
 /// <summary>Cuts a stream of bytes into lines. Not thread-safe.</summary>
 internal sealed class LineSplitter

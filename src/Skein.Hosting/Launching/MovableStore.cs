@@ -2,10 +2,13 @@ using System.Net;
 using System.Text;
 using Microsoft.Extensions.Logging;
 using Skein.Collectives;
+using Skein.Collectives.Connections;
 using Skein.Collectives.Rendezvous;
+using Skein.Collectives.Stores;
 using Skein.Core.Runs;
+using Skein.Core.Wire;
 
-namespace Skein.Hosting;
+namespace Skein.Hosting.Launching;
 
 /// <summary>
 /// A node's part in a rendezvous store that outlives preempted nodes. Every launcher runs a store server, and one of them holds the values;

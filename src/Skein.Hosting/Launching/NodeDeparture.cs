@@ -1,7 +1,8 @@
 using Skein.Collectives;
+using Skein.Collectives.Membership;
 using Skein.Collectives.Rendezvous;
 
-namespace Skein.Hosting;
+namespace Skein.Hosting.Launching;
 
 /// <summary>
 /// Decides whether a node of an elastic job that has got SIGTERM leaves alone, or makes the whole job save and stop. Every such node

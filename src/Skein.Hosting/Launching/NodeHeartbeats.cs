@@ -1,6 +1,6 @@
 using Skein.Collectives.Rendezvous;
 
-namespace Skein.Hosting;
+namespace Skein.Hosting.Launching;
 
 /// <summary>
 /// A launcher's view of the counters that all launchers raise about once a second. A node is silent if its counter is the same in two

@@ -1,18 +1,16 @@
-using System.ComponentModel;
 using System.Globalization;
 using Skein.Collectives;
-using Skein.Collectives.Rendezvous;
 using Skein.Core.Platform;
+using Skein.Core.Wire;
 
-namespace Skein.Hosting;
+namespace Skein.Hosting.Launching;
 
 /// <summary>
 /// A node's place in its job, from the <c>PET_*</c> variables that Kubeflow Trainer sets for torchrun, and the
 /// <c>JOB_COMPLETION_INDEX</c> of an indexed Kubernetes Job. A variable is checked only when its value is asked for.
 /// </summary>
 /// <param name="variable">Looks up a variable; null for this process's environment.</param>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public sealed class NodeLayout(Func<string, string?>? variable = null)
+internal sealed class NodeLayout(Func<string, string?>? variable = null)
 {
     private const int DefaultPort = 29500;
 

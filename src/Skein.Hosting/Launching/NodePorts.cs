@@ -1,7 +1,7 @@
 using Skein.Collectives;
-using Skein.Collectives.Rendezvous;
+using Skein.Collectives.Connections;
 
-namespace Skein.Hosting;
+namespace Skein.Hosting.Launching;
 
 /// <summary>Settles a node's <c>--ports</c> and <c>--advertise</c>, so that a mistake is refused before any process starts.</summary>
 /// <remarks>

@@ -1,9 +1,12 @@
 using System.Net.Sockets;
 using System.Text;
 using Skein.Collectives;
+using Skein.Collectives.Membership;
 using Skein.Collectives.Rendezvous;
+using Skein.Collectives.Stores;
+using Skein.Core.Runs;
 
-namespace Skein.Hosting;
+namespace Skein.Hosting.Launching;
 
 /// <content>
 /// What an elastic job's launchers tell each other. They go on without nodes that are gone, whose ranks the others miss by themselves,

@@ -1,9 +1,11 @@
 using System.Net;
 using System.Text;
 using Skein.Collectives;
+using Skein.Collectives.Membership;
 using Skein.Collectives.Rendezvous;
+using Skein.Core.Runs;
 
-namespace Skein.Hosting;
+namespace Skein.Hosting.Launching;
 
 /// <summary>
 /// The rendezvous of a job's launchers, in the store that the workers use too. Through it the launchers agree on the job's name, and tell

@@ -2,9 +2,9 @@ using Skein.Collectives;
 using Skein.Collectives.Rendezvous;
 using Skein.Core;
 using Skein.Core.Platform;
-using Skein.Jobs;
+using Skein.Core.Runs;
 
-namespace Skein.Hosting;
+namespace Skein.Hosting.Launching;
 
 /// <summary>
 /// One attempt of a job whose nodes a scheduler replaces (<see cref="LaunchOptions.WaitForNodes"/>). A worker that loses its peer fails

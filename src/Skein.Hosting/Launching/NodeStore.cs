@@ -1,8 +1,11 @@
 using System.Net;
 using Skein.Collectives;
+using Skein.Collectives.Connections;
 using Skein.Collectives.Rendezvous;
+using Skein.Collectives.Stores;
+using Skein.Core.Runs;
 
-namespace Skein.Hosting;
+namespace Skein.Hosting.Launching;
 
 /// <summary>
 /// A launcher's connection to its job's store. Node 0 hosts the store, unless an elastic job has it in Redis, or node 0 is preemptible and

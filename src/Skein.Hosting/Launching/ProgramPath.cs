@@ -1,6 +1,8 @@
+using Skein.Core.Notices;
 using Skein.Core.Platform;
+using Skein.Core.Runs;
 
-namespace Skein.Hosting;
+namespace Skein.Hosting.Launching;
 
 /// <summary>Finds programs before any process is started, so that a misspelt one is one clear error.</summary>
 internal static class ProgramPath

@@ -1,6 +1,6 @@
 using System.Globalization;
 
-namespace Skein.Hosting;
+namespace Skein.Hosting.Launching;
 
 /// <summary>
 /// Decides whether and when an elastic job restarts a worker. A crash (an error code, an unhandled exception, a segmentation fault) counts

@@ -1,7 +1,6 @@
 using Skein.Collectives;
-using Skein.Jobs;
 
-namespace Skein.Hosting;
+namespace Skein.Hosting.Launching;
 
 /// <summary>
 /// Tells the launchers of a job that SIGTERM stops whether any node has saved it. One worker may save alone, as during scoring, and a

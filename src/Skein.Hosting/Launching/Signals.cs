@@ -1,6 +1,6 @@
 using Skein.Core.Platform;
 
-namespace Skein.Hosting;
+namespace Skein.Hosting.Launching;
 
 /// <summary>Interprets the exit codes of workers, which carry signals as POSIX shells report them.</summary>
 internal static class Signals

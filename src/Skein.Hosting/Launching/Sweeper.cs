@@ -1,15 +1,15 @@
 using System.ComponentModel;
 using Skein.Core.Platform;
+using Skein.Core.Runs;
 
-namespace Skein.Hosting;
+namespace Skein.Hosting.Launching;
 
 /// <summary>
 /// A small process that outlives the launcher, whatever ends it: when the launcher closes the pipe between them or
 /// dies, it kills every process that still carries the launch's mark in its environment. Beyond its reach is only a
 /// process that cleared its own environment and left its group. On Windows no such process is needed, because workers run in job objects.
 /// </summary>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public sealed class Sweeper : IAsyncDisposable
+internal sealed class Sweeper : IAsyncDisposable
 {
     /// <summary>The variable by which the processes of one launcher are recognised.</summary>
     public const string Mark = "SKEIN_LAUNCH_ID";

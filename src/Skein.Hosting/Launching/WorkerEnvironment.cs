@@ -1,16 +1,16 @@
-using System.ComponentModel;
 using System.Globalization;
 using System.Net;
-using Skein.Collectives.Chaos;
+using Skein.Collectives.Connections;
 using Skein.Collectives.Recording;
 using Skein.Collectives.Rendezvous;
+using Skein.Core;
+using Skein.Core.Chaos;
 using Skein.Core.Platform;
 
-namespace Skein.Hosting;
+namespace Skein.Hosting.Launching;
 
 /// <summary>Builds the environment variables, such as <c>RANK</c> and <c>WORLD_SIZE</c>, that the launcher sets for each worker.</summary>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public static class WorkerEnvironment
+internal static class WorkerEnvironment
 {
     internal static Dictionary<string, string> Create(
         LaunchOptions options, int localRank, int restarts, DnsEndPoint store, JobSecret secret, string jobId)
@@ -25,7 +25,7 @@ public static class WorkerEnvironment
         environment["MASTER_PORT"] = Number(store.Port);
         environment[LauncherEnvironment.LauncherStoreVariable] = "1";
         if (options.Elastic is { } size) environment["SKEIN_ELASTIC"] = size.ToString();
-        if (options.SurvivesLossOf(rank)) environment[Core.WorkerEvents.DispensableVariable] = "1";
+        if (options.SurvivesLossOf(rank)) environment[WorkerEvents.DispensableVariable] = "1";
         if (restarts > 0) environment["SKEIN_RESTARTS"] = Number(restarts);
         if (options.Faults is { } faults) environment[InjectedFaults.Variable] = faults.ToString();
         if (options.Trace is { } steps) environment[TraceLog.Variable] = steps.ToString();

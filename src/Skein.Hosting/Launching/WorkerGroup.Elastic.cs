@@ -1,7 +1,6 @@
 using Skein.Core.Platform;
-using Skein.Jobs;
 
-namespace Skein.Hosting;
+namespace Skein.Hosting.Launching;
 
 /// <content>The watch over workers that come and go.</content>
 internal sealed partial class WorkerGroup

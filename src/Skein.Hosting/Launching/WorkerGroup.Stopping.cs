@@ -1,8 +1,7 @@
 using Skein.Core;
 using Skein.Core.Platform;
-using Skein.Jobs;
 
-namespace Skein.Hosting;
+namespace Skein.Hosting.Launching;
 
 /// <content>The end of workers that have not stopped by themselves after a signal.</content>
 internal sealed partial class WorkerGroup

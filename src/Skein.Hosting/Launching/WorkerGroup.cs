@@ -2,9 +2,8 @@ using Skein.Core;
 using Skein.Core.Platform;
 using Skein.Hosting.Clusters;
 using Skein.Hosting.ParameterServers;
-using Skein.Jobs;
 
-namespace Skein.Hosting;
+namespace Skein.Hosting.Launching;
 
 /// <summary>
 /// The workers of this node: watches them, starts those again that may be lost, and ends them all when another fails or the

@@ -1,7 +1,8 @@
 using System.Text;
+using Skein.Core;
 using Skein.Core.Runs;
 
-namespace Skein.Hosting;
+namespace Skein.Hosting.Launching;
 
 /// <summary>
 /// Carries one process's two output streams to the console and to its log, and remembers its last lines.
@@ -92,7 +93,7 @@ internal sealed class WorkerOutput : IDisposable
     {
         string text = Encoding.UTF8.GetString(line.Span);
         // Logs are for people.
-        string? untagged = Core.OutputLine.Parse(text)?.ToString();
+        string? untagged = OutputLine.Parse(text)?.ToString();
         lock (gate)
         {
             lastLines.Enqueue(untagged ?? text);

@@ -1,4 +1,6 @@
-namespace Skein.Hosting;
+using Skein.Core.Notices;
+
+namespace Skein.Hosting.Launching;
 
 /// <summary>The workers that suit a host: one for each GPU, or else one for each NUMA node.</summary>
 /// <remarks>

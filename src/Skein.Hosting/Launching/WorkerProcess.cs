@@ -1,10 +1,11 @@
 using System.ComponentModel;
 using System.Diagnostics;
 using Skein.Core;
+using Skein.Core.Memory;
 using Skein.Core.Platform;
 using Skein.Core.Runs;
 
-namespace Skein.Hosting;
+namespace Skein.Hosting.Launching;
 
 /// <summary>One rank's or companion's process. A signal to it also reaches the processes that it starts.</summary>
 internal sealed class WorkerProcess : IDisposable

@@ -1,4 +1,5 @@
 using Skein.Collectives.Recording;
+using Skein.Core.Notices;
 using Skein.Core.Runs;
 
 namespace Skein.Hosting.Observability;

@@ -20,7 +20,7 @@ namespace Skein.Hosting.Observability;
 /// Speed is judged from the last 20,000 steps, or about 100 with 1,024 ranks. At most 131,072 calls are read from the flight recorders, but
 /// at least 64 of each rank. <c>skein recorder --json</c> reads all calls, which can take gigabytes of memory.
 /// </remarks>
-public static class Diagnosis
+internal static class Diagnosis
 {
     /// <summary>Diagnoses a live or finished run.</summary>
     /// <param name="directory">The run's folder.</param>

@@ -4,7 +4,7 @@ namespace Skein.Hosting.Observability;
 /// <param name="Cause">The kind of problem, for example <c>straggler</c>; docs/operate/monitoring.md lists all kinds.</param>
 /// <param name="Evidence">The observations that show the problem.</param>
 /// <param name="Remedy">What to do.</param>
-public sealed record Finding(string Cause, string Evidence, string Remedy)
+internal sealed record Finding(string Cause, string Evidence, string Remedy)
 {
     /// <summary>The rank where the problem started; null if it is not specific to one rank.</summary>
     public int? Rank { get; init; }
@@ -34,4 +34,4 @@ public sealed record Finding(string Cause, string Evidence, string Remedy)
 /// <summary>One possible remedy for a finding, with its expected gain.</summary>
 /// <param name="What">The suggested action.</param>
 /// <param name="ExpectedGain">The estimated fraction of the run's time, from 0 to 1, that this remedy would save.</param>
-public sealed record Remedy(string What, double ExpectedGain);
+internal sealed record Remedy(string What, double ExpectedGain);

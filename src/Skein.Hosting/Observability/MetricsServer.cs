@@ -6,6 +6,7 @@ using Microsoft.AspNetCore.Builder;
 using Microsoft.AspNetCore.Connections;
 using Microsoft.AspNetCore.Http;
 using Microsoft.Extensions.Hosting;
+using Skein.Hosting.Observability.Dashboard;
 
 namespace Skein.Hosting.Observability;
 

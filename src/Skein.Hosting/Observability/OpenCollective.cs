@@ -1,5 +1,5 @@
-using System.ComponentModel;
 using Skein.Collectives.Recording;
+using Skein.Core.Notices;
 
 namespace Skein.Hosting.Observability;
 
@@ -11,8 +11,7 @@ namespace Skein.Hosting.Observability;
 /// <param name="LeftOut">
 /// The rank and call that were skipped, if that rank's later calls match the others' shifted by one; otherwise null.
 /// </param>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public sealed record OpenCollective(
+internal sealed record OpenCollective(
     RecordedGroup Group, long Sequence, IReadOnlyDictionary<int, RecordedCall> Entered, IReadOnlyDictionary<int, RecordedCall?> Missing,
     (int Rank, RecordedCall Call)? LeftOut)
 {

@@ -1,3 +1,4 @@
+using Skein.Core.Notices;
 using Skein.Core.Runs;
 
 namespace Skein.Hosting.Observability;

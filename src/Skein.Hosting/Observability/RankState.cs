@@ -3,7 +3,7 @@ using Skein.Core.Runs;
 namespace Skein.Hosting.Observability;
 
 /// <summary>A snapshot of one rank's recent performance, read from its latest step metrics. Immutable.</summary>
-public sealed class RankState
+internal sealed class RankState
 {
     private RankState() { }
 

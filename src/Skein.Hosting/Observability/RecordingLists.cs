@@ -1,4 +1,5 @@
 using Skein.Collectives.Recording;
+using Skein.Core.Notices;
 
 namespace Skein.Hosting.Observability;
 

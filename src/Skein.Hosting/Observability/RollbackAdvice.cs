@@ -1,4 +1,5 @@
 using System.Text.Json;
+using Skein.Core.Notices;
 using Skein.Core.Runs;
 
 namespace Skein.Hosting.Observability;

@@ -1,7 +1,9 @@
 using System.Text.Json;
-using Skein.Collectives.Files;
 using Skein.Collectives.Recording;
+using Skein.Core.Files;
+using Skein.Core.Notices;
 using Skein.Core.Runs;
+using Skein.Hosting.Observability.Traces;
 
 namespace Skein.Hosting.Observability;
 

@@ -1,14 +1,14 @@
 using System.Text.Json;
 using System.Text.Json.Serialization;
-using Skein.Collectives.Files;
 using Skein.Collectives.Recording;
+using Skein.Core.Files;
 using Skein.Core.Runs;
 
 namespace Skein.Hosting.Observability;
 
 /// <summary>The status of a run: running, finished or stopped.</summary>
 [JsonConverter(typeof(JsonStringEnumConverter<RunPhase>))]
-public enum RunPhase
+internal enum RunPhase
 {
     /// <summary>The run's processes are alive or still writing.</summary>
     [JsonStringEnumMemberName("running")]
@@ -24,7 +24,7 @@ public enum RunPhase
 }
 
 /// <summary>A snapshot of a live or finished run's progress and speed, read from its run directory. Immutable.</summary>
-public sealed class RunState
+internal sealed class RunState
 {
     // Whoever writes nothing for longer, and is no process of this machine, does not run.
     private static readonly TimeSpan Silence = TimeSpan.FromSeconds(15);

@@ -3,7 +3,7 @@ using Skein.Core.Runs;
 namespace Skein.Hosting.Observability;
 
 /// <summary>Reads the per-step values of one metric of a run. Steps that a resume abandoned are omitted.</summary>
-public static class StepSeries
+internal static class StepSeries
 {
     /// <summary>Reads one metric from the first rank's metrics file, which may still be being written.</summary>
     /// <param name="directory">The run's folder.</param>

@@ -22,7 +22,7 @@ namespace Skein.Hosting.Observability;
 /// checkpoints are spans of the activity source <c>Skein.Training</c>. Parameter servers serve their metrics on the ports after the last
 /// rank's.
 /// </remarks>
-public sealed class TelemetryExport : IDisposable
+internal sealed class TelemetryExport : IDisposable
 {
     private const string Endpoint = "OTEL_EXPORTER_OTLP_ENDPOINT";
     private const int FinalExportMilliseconds = 5000;

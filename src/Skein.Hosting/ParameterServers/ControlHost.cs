@@ -1,4 +1,3 @@
-using System.ComponentModel;
 using System.Net;
 using Grpc.Health.V1;
 using Grpc.Reflection;
@@ -11,6 +10,7 @@ using Microsoft.Extensions.Diagnostics.HealthChecks;
 using Microsoft.Extensions.Logging;
 using Microsoft.Extensions.Logging.Abstractions;
 using Skein.Collectives;
+using Skein.Collectives.Connections;
 using Skein.Collectives.Rendezvous;
 using Skein.ParameterServer.Control;
 
@@ -20,8 +20,7 @@ namespace Skein.Hosting.ParameterServers;
 /// Hosts a job's gRPC service with the standard health and reflection services, using HTTP/2 without TLS on connections authenticated with
 /// the job secret. Reads no configuration and handles no signals.
 /// </summary>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public sealed class ControlHost : IAsyncDisposable
+internal sealed class ControlHost : IAsyncDisposable
 {
     /// <summary>The time for which calls may go on after the host was told to stop.</summary>
     private static readonly TimeSpan StopTimeout = TimeSpan.FromSeconds(2);

@@ -1,12 +1,13 @@
 using System.Net;
 using Skein.Collectives;
+using Skein.Collectives.Connections;
 using Skein.Collectives.Rendezvous;
 using Skein.ParameterServer.Control;
 
 namespace Skein.Hosting.ParameterServers;
 
 /// <summary>Runs the coordinator of a parameter-server job and serves it over gRPC. Thread-safe.</summary>
-public sealed class CoordinatorHost : IAsyncDisposable
+internal sealed class CoordinatorHost : IAsyncDisposable
 {
     private readonly Coordinator coordinator;
     private readonly ControlHost host;

@@ -1,4 +1,5 @@
 using System.Net;
+using Skein.Hosting.Launching;
 using Skein.ParameterServer;
 
 namespace Skein.Hosting.ParameterServers;
@@ -11,7 +12,7 @@ namespace Skein.Hosting.ParameterServers;
 /// Node 0's options apply to all servers. Servers that are started by hand become primaries in the order in which they register, unless
 /// <c>--number</c> orders them. Number them to keep a primary and its backup on different hosts.
 /// </remarks>
-public sealed record ServerLaunch
+internal sealed record ServerLaunch
 {
     /// <summary>The settings shared by all workers and servers, including the numbers of shards and workers.</summary>
     public required JobSettings Settings { get; init; }

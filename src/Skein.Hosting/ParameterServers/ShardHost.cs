@@ -4,7 +4,7 @@ using Skein.ParameterServer;
 namespace Skein.Hosting.ParameterServers;
 
 /// <summary>Runs one parameter server and serves its gRPC control service. Thread-safe.</summary>
-public sealed class ShardHost : IAsyncDisposable
+internal sealed class ShardHost : IAsyncDisposable
 {
     private readonly ParameterShard shard;
     private readonly ControlHost control;

@@ -1,6 +1,6 @@
 using System.IO.Pipelines;
 using Microsoft.AspNetCore.Connections;
-using Skein.Collectives.Rendezvous;
+using Skein.Collectives.Connections;
 
 namespace Skein.Hosting.ParameterServers;
 

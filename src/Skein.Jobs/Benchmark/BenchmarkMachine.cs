@@ -2,9 +2,9 @@ using System.Reflection;
 using System.Runtime.InteropServices;
 using System.Runtime.Intrinsics.X86;
 using System.Text;
-using Skein.Core;
-using Skein.Training;
+using Skein.Core.Memory;
 using Skein.Training.LibTorch;
+using Skein.Training.LibTorch.Cuda;
 
 namespace Skein.Jobs.Benchmark;
 
@@ -24,7 +24,7 @@ internal sealed record BenchmarkMachine(
         Environment.ProcessorCount,
         (long)HostMemory.Limit,
         [.. Enumerable.Range(0, setup.Gpus).Select(static gpu => GpuCard.Find(gpu) is null ? "unknown" : CudaRuntime.Describe(gpu))],
-        setup.Backend == BenchmarkSetup.Nccl ? Training.Nccl.Version() : null);
+        setup.Backend == BenchmarkSetup.Nccl ? Training.Backends.Nccl.Nccl.Version() : null);
 
     private static string NameProcessor()
     {

@@ -1,5 +1,5 @@
-using Skein.Core;
-using Skein.Data;
+using Skein.Data.Storage;
+using Skein.Jobs.Resolving;
 using Skein.Workloads.Benchmark;
 
 namespace Skein.Jobs.Benchmark;

@@ -1,6 +1,8 @@
 using Skein.Collectives.Rendezvous;
-using Skein.Training;
+using Skein.Jobs.Resolving;
+using Skein.Training.Backends.Nccl;
 using Skein.Training.LibTorch;
+using Skein.Training.LibTorch.Cuda;
 
 namespace Skein.Jobs.Benchmark;
 

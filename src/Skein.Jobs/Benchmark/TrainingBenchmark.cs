@@ -1,5 +1,5 @@
 using Skein.Collectives.Rendezvous;
-using Skein.Core;
+using Skein.Core.Memory;
 using Skein.Training.LibTorch;
 using Skein.Workloads.Benchmark;
 

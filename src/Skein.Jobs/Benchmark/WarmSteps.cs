@@ -1,5 +1,3 @@
-using Skein.Core.Runs;
-
 namespace Skein.Jobs.Benchmark;
 
 /// <summary>The speed of a run after the first third of its steps, which compile code, choose kernels and allocate memory.</summary>

@@ -1,10 +1,11 @@
 using System.Net.Sockets;
 using Skein.Collectives;
 using Skein.Core;
-using Skein.Hosting;
+using Skein.Core.Memory;
+using Skein.Hosting.Launching;
 using Skein.ParameterServer;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Commands;
 
 /// <summary>Finds the <see cref="FailureCause"/> of an exception, a process or a launch.</summary>
 internal static class FailureCauses

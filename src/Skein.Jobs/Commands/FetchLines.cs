@@ -1,16 +1,14 @@
-using System.ComponentModel;
 using System.Diagnostics;
 using Skein.Core;
-using Skein.Workloads;
+using Skein.Workloads.Fetching;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Commands;
 
 /// <summary>
 /// Reports downloads on stderr: on a terminal in one line that counts, else in a line at the start of each transfer, one every
 /// few seconds, and one at its end.
 /// </summary>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public sealed class FetchLines : IProgress<FetchProgress>, IDisposable
+internal sealed class FetchLines : IProgress<FetchProgress>, IDisposable
 {
     private const double Megabyte = 1e6;
     private static readonly TimeSpan Interval = TimeSpan.FromSeconds(5);

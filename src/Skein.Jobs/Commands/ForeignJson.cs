@@ -1,6 +1,6 @@
 using System.Text.Json;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Commands;
 
 /// <summary>Reads text from another process that may or may not be the expected JSON.</summary>
 internal static class ForeignJson

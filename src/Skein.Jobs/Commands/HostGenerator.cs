@@ -1,7 +1,7 @@
 using Skein.Core;
-using Skein.Training;
+using Skein.Training.Models;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Commands;
 
 /// <summary>Gives the host its random numbers back. Jobs seed LibTorch's generator, which the whole process shares.</summary>
 internal static class HostGenerator

@@ -1,7 +1,7 @@
 using Microsoft.Extensions.Logging;
 using Microsoft.Extensions.Logging.Abstractions;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Commands;
 
 /// <summary>The settings of the program that runs a job. <see cref="JobRunner"/> holds and documents them.</summary>
 internal sealed record HostSettings

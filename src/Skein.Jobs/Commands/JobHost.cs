@@ -1,8 +1,7 @@
 using Microsoft.Extensions.Logging.Abstractions;
-using Skein.Collectives.Files;
 using Skein.Core;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Commands;
 
 /// <summary>Applies a <see cref="JobRunner"/>'s settings for messages, progress and signals to all code that a job runs.</summary>
 internal static class JobHost

@@ -1,7 +1,7 @@
 using Microsoft.Extensions.Logging;
 using Skein.Core;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Commands;
 
 /// <summary>Turns the lines of one job's output into a logger's events.</summary>
 /// <param name="logger">Receives the events.</param>

@@ -1,4 +1,3 @@
-using Skein.Core.Runs;
 using static System.FormattableString;
 
 namespace Skein.Jobs;

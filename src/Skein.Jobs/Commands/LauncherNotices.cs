@@ -1,6 +1,6 @@
 using System.Text.Json;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Commands;
 
 /// <summary>
 /// Passes the launching process's notices to rank 0, which writes the result. It uses a temporary file, because some notices, such as a
@@ -40,7 +40,7 @@ internal sealed class LauncherNotices : IDisposable
     {
         try
         {
-            if (!File.Exists(FilePath)) Collectives.Files.DurableFile.Write(FilePath, static _ => { }, ownerOnly: true);
+            if (!File.Exists(FilePath)) DurableFile.Write(FilePath, static _ => { }, ownerOnly: true);
             File.AppendAllText(FilePath, JsonSerializer.Serialize(notice) + "\n");
         }
         catch (Exception error) when (error is IOException or UnauthorizedAccessException)

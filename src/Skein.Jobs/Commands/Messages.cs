@@ -1,14 +1,11 @@
-using System.ComponentModel;
 using System.Runtime.InteropServices;
-using Skein.Collectives.Files;
 using Skein.Core;
-using Skein.Jobs.RemoteRuns;
+using Skein.Core.Memory;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Commands;
 
 /// <summary>Writes errors and warnings to standard error as single lines.</summary>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public static class Messages
+internal static class Messages
 {
     /// <summary>The start of every such line.</summary>
     public const string Prefix = "skein: ";

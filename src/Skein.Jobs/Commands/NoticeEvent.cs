@@ -2,7 +2,7 @@ using System.Collections.ObjectModel;
 using System.Numerics;
 using Microsoft.Extensions.Logging;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Commands;
 
 /// <summary>A notice as the state of a logger's event, with the fields <c>Code</c> and <c>Text</c>.</summary>
 internal sealed class NoticeEvent(Notice notice) : ReadOnlyCollection<KeyValuePair<string, object?>>(

@@ -1,6 +1,6 @@
 using System.Reflection;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Commands;
 
 /// <summary>
 /// Checks for the packages that <c>Skein.Jobs.Slim</c> leaves out. The runtime needs an assembly as soon as it compiles a method that names

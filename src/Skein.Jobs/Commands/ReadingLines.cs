@@ -1,7 +1,6 @@
 using System.Diagnostics;
-using Skein.Collectives.Files;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Commands;
 
 /// <summary>Prints progress to stderr while a large table is prepared, which takes several passes over it.</summary>
 internal sealed class ReadingLines(string data)

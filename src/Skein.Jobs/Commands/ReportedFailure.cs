@@ -1,6 +1,6 @@
 using Skein.Core;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Commands;
 
 /// <summary>Finds the error that explains a job's failure, among the lines of all its processes. Not thread-safe.</summary>
 internal sealed class ReportedFailure

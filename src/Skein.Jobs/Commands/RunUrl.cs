@@ -1,13 +1,10 @@
 using System.Collections.Concurrent;
-using System.ComponentModel;
-using Skein.Core.Runs;
-using Skein.Training.Checkpointing;
+using Skein.Training.Checkpointing.Buckets;
 
-namespace Skein.Jobs.RemoteRuns;
+namespace Skein.Jobs.Commands;
 
 /// <summary>Relates run directories in object stores to the local directories that stand in for them. Thread-safe.</summary>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public static class RunUrl
+internal static class RunUrl
 {
     /// <summary>The variable in which a launcher tells its workers where it uploads <see cref="RunFiles.LauncherDirectory"/>.</summary>
     public const string Variable = "SKEIN_RUN_URL";

@@ -1,4 +1,4 @@
-namespace Skein.Jobs;
+namespace Skein.Jobs.Commands;
 
 /// <summary>Finds the command, option or key that a misspelt name was meant to be.</summary>
 internal static class Spelling

@@ -1,6 +1,6 @@
 using Skein.Core.Platform;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Commands;
 
 /// <summary>Breaks sentences and commands into lines for a terminal. A word that is longer than a line stays whole.</summary>
 internal static class TerminalText

@@ -1,11 +1,7 @@
-using System.ComponentModel;
-using Skein.Collectives.Files;
-
-namespace Skein.Jobs;
+namespace Skein.Jobs.Commands;
 
 /// <summary>Describes how this process was started: as its own executable when installed, or through <c>dotnet</c> in a checkout.</summary>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public static class ThisCommand
+internal static class ThisCommand
 {
     /// <summary>The number of arguments before the command's own: 1, the assembly, if <c>dotnet</c> runs it.</summary>
     public static int HostArguments => Path.GetFileNameWithoutExtension(Environment.ProcessPath) == "dotnet" ? 1 : 0;

@@ -1,24 +1,11 @@
-using System.ComponentModel;
 using System.Globalization;
 using System.Numerics;
 using Skein.Collectives;
-using Skein.Core;
 
-namespace Skein.Jobs;
-
-/// <summary>An option or input is invalid, so the job was refused. <c>skein</c> prints the message and exits with 2.</summary>
-/// <param name="message">Names the value and the remedy.</param>
-public sealed class UsageException(string message) : Exception(message), IRewordable
-{
-    /// <summary>The cause of the error that this refusal restates, such as a file that a node lacks.</summary>
-    internal FailureCause Cause { get; init; } = FailureCause.Job;
-
-    Exception IRewordable.WithMessage(string message) => new UsageException(message) { Cause = Cause };
-}
+namespace Skein.Jobs.Commands;
 
 /// <summary>Validates option values. A failed check throws a <see cref="UsageException"/>.</summary>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public static class Usage
+internal static class Usage
 {
     /// <summary>Calls a parser, and turns the format and range errors of libraries into a <see cref="UsageException"/>.</summary>
     public static T Of<T>(Func<T> read)

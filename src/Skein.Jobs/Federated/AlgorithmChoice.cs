@@ -1,7 +1,7 @@
 using Skein.Federated;
-using Skein.Workloads.Tasks;
+using Skein.Federated.Strategies;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Federated;
 
 /// <summary>Makes the algorithms of <c>--strategy</c> in federated commands: a name, for some with a number after a colon.</summary>
 internal static class AlgorithmChoice

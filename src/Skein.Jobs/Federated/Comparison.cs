@@ -1,7 +1,9 @@
 using System.Globalization;
 using Skein.Federated;
+using Skein.Jobs.Federated.Data;
+using Skein.Jobs.Federated.Tasks;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Federated;
 
 /// <summary>The baselines of a simulation: each client's accuracy if it had trained alone, and if all data had been pooled.</summary>
 /// <param name="Local">The accuracy of each client's own model, after as many epochs on its own data.</param>

@@ -1,13 +1,18 @@
 using System.Net;
 using Skein.Collectives.Rendezvous;
-using Skein.Data;
+using Skein.Data.Migrations;
 using Skein.Federated;
-using Skein.Federated.Devices;
+using Skein.Federated.Devices.Scoring;
 using Skein.Federated.Privacy;
 using Skein.Federated.Server;
+using Skein.Jobs.Federated;
+using Skein.Jobs.Federated.Plan;
+using Skein.Jobs.Federated.Programs;
+using Skein.Jobs.Federated.Results;
+using Skein.Jobs.Federated.ScoreOnly;
+using Skein.Jobs.Federated.Tasks;
 using Skein.Training.Checkpointing;
-using Skein.Workloads;
-using Skein.Workloads.Tasks;
+using Skein.Workloads.Migrations;
 using static TorchSharp.torch;
 
 namespace Skein.Jobs;

@@ -1,11 +1,11 @@
-using Skein.Core.Runs;
 using Skein.Federated;
 using Skein.Federated.Server;
 using Skein.Federated.Server.Publishing;
-using Skein.Workloads;
-using Skein.Workloads.Tasks;
+using Skein.Jobs.Federated.Publishing;
+using Skein.Jobs.Federated.Results;
+using Skein.Jobs.Federated.ScoreOnly;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Federated;
 
 /// <summary>Scores and packs the models that the server publishes, and reports them.</summary>
 internal sealed partial class CoordinatorRun

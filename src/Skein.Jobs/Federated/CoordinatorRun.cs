@@ -1,16 +1,16 @@
-using Skein.Collectives.Files;
-using Skein.Core.Runs;
 using Skein.Federated;
+using Skein.Federated.Devices.Statistics;
 using Skein.Federated.Privacy;
 using Skein.Federated.Server;
 using Skein.Federated.Server.Grains;
-using Skein.Federated.Statistics;
-using Skein.Training;
-using Skein.Workloads;
-using Skein.Workloads.Tasks;
+using Skein.Jobs.Federated.Plan;
+using Skein.Jobs.Federated.Results;
+using Skein.Jobs.Federated.Scoring;
+using Skein.Jobs.Federated.Tasks;
+using Skein.Jobs.Federated.Trees;
 using static TorchSharp.torch;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Federated;
 
 /// <summary>Starts the server of a validated coordinator job, and follows its rounds.</summary>
 internal sealed partial class CoordinatorRun(CoordinatorJob job, FederatedTask task, InitialModel? initial) : IDisposable

@@ -1,9 +1,15 @@
-using System.ComponentModel;
 using Skein.Data;
 using Skein.Data.Schemas;
 using Skein.Federated;
 using Skein.Federated.Devices;
-using Skein.Workloads;
+using Skein.Federated.Devices.Client;
+using Skein.Federated.Devices.Sites;
+using Skein.Federated.Programs;
+using Skein.Jobs.Federated;
+using Skein.Jobs.Federated.Data;
+using Skein.Jobs.Federated.Publishing;
+using Skein.Jobs.Federated.Results;
+using Skein.Jobs.Federated.Tasks;
 
 namespace Skein.Jobs;
 
@@ -93,8 +99,7 @@ public sealed record DeviceJob
     public string? RunDirectory { get; init; }
 
     /// <inheritdoc cref="FederatedJob.InstallLibTorch"/>
-    [EditorBrowsable(EditorBrowsableState.Never)]
-    public Func<Task> InstallLibTorch { get; init; } = static () => Task.CompletedTask;
+    internal Func<Task> InstallLibTorch { get; init; } = static () => Task.CompletedTask;
 
     /// <inheritdoc cref="FederationInfo.WasFinished"/>
     internal bool WasFinished { get; private init; }

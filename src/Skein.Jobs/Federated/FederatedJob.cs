@@ -1,12 +1,16 @@
-using System.ComponentModel;
 using Skein.Data.Prediction;
 using Skein.Data.Schemas;
 using Skein.Federated;
 using Skein.Federated.Privacy;
-using Skein.Training;
+using Skein.Jobs.Federated;
+using Skein.Jobs.Federated.Plan;
+using Skein.Jobs.Federated.Scoring;
+using Skein.Jobs.Federated.Tasks;
+using Skein.Jobs.Federated.Trees;
+using Skein.Jobs.Migrations;
+using Skein.Jobs.Resolving;
+using Skein.Jobs.Settings;
 using Skein.Training.Compression;
-using Skein.Workloads;
-using Skein.Workloads.Tasks;
 
 namespace Skein.Jobs;
 
@@ -146,8 +150,7 @@ public abstract record FederatedJob
     public string? RunDirectory { get => Spec.RunDirectory; init => Spec = Spec with { RunDirectory = value }; }
 
     /// <summary>Installs LibTorch if it is missing. Called once the settings have been validated.</summary>
-    [EditorBrowsable(EditorBrowsableState.Never)]
-    public Func<Task> InstallLibTorch { get; init; } = static () => Task.CompletedTask;
+    internal Func<Task> InstallLibTorch { get; init; } = static () => Task.CompletedTask;
 
     internal JobSpec Spec { get; init; } = new();
 

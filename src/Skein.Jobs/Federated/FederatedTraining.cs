@@ -1,12 +1,16 @@
-using Skein.Collectives.Files;
 using Skein.Data;
 using Skein.Data.Images;
 using Skein.Data.Schemas;
+using Skein.Hosting.Launching;
 using Skein.Hosting.Observability;
+using Skein.Jobs.Federated.Data;
+using Skein.Jobs.Federated.Trees;
+using Skein.Jobs.Migrations;
+using Skein.Jobs.Settings;
+using Skein.Jobs.Strategies;
 using Skein.Training.LibTorch;
-using Skein.Workloads;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Federated;
 
 /// <summary><c>--strategy federated</c>: runs a job as a <see cref="SimulationJob"/>, in which an epoch is a round.</summary>
 internal static class FederatedTraining

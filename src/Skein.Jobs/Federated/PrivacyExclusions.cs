@@ -1,7 +1,9 @@
-using Skein.Federated;
+using Skein.Federated.Ledger;
 using Skein.Federated.Privacy;
+using Skein.Jobs.Federated.Tasks;
+using Skein.Jobs.Settings;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Federated;
 
 /// <summary>The entries of <see cref="PrivacyStatement.NotCovered"/> that follow from a job's settings.</summary>
 internal static class PrivacyExclusions

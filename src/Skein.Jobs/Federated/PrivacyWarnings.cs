@@ -1,9 +1,11 @@
 using MathNet.Numerics.Distributions;
 using Skein.Federated;
+using Skein.Federated.Devices.Updates;
+using Skein.Federated.Ledger;
 using Skein.Federated.Privacy;
 using Skein.Federated.Privacy.SecureAggregation;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Federated;
 
 /// <summary>The warnings printed before the first round: what the run's epsilon does not cover, and settings that defeat it.</summary>
 /// <remarks>

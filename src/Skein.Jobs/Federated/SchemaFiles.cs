@@ -1,9 +1,10 @@
 using Skein.Data.Images;
-using Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Plan;
 using Skein.Data.Schemas;
-using Skein.Workloads.Tasks;
+using Skein.Jobs.Settings;
+using Skein.Workloads.Trained;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Federated;
 
 /// <summary>Reads, drafts and writes a federation's schema.</summary>
 internal static class SchemaFiles

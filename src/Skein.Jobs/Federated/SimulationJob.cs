@@ -1,8 +1,15 @@
-using System.ComponentModel;
+using Skein.Core.Numerics;
 using Skein.Data;
 using Skein.Federated;
 using Skein.Federated.Privacy;
-using Skein.Training;
+using Skein.Federated.Simulation;
+using Skein.Jobs.Federated;
+using Skein.Jobs.Federated.Data;
+using Skein.Jobs.Federated.Plan;
+using Skein.Jobs.Federated.Results;
+using Skein.Jobs.Federated.ScoreOnly;
+using Skein.Jobs.Federated.Tasks;
+using Skein.Jobs.Federated.Trees;
 using Skein.Training.Data;
 
 namespace Skein.Jobs;
@@ -89,8 +96,7 @@ public sealed record SimulationJob : FederatedJob
     public bool Verbose { get; init; }
 
     /// <summary>The same job as <c>skein train</c> takes it, to be saved as <c>job.json</c>. Default null: none is saved.</summary>
-    [EditorBrowsable(EditorBrowsableState.Never)]
-    public JobSpec? Specification { get; init; }
+    internal JobSpec? Specification { get; init; }
 
     /// <summary>Whether a <see cref="JobRunner"/> runs it, whose notices it continues.</summary>
     internal bool HasRunner { get; init; }

@@ -1,14 +1,18 @@
 using System.Diagnostics;
-using Skein.Core.Runs;
 using Skein.Federated;
-using Skein.Federated.Devices;
+using Skein.Federated.Devices.Privacy;
+using Skein.Federated.Devices.Scoring;
+using Skein.Federated.Ledger;
 using Skein.Federated.Privacy;
-using Skein.Training;
+using Skein.Jobs.Federated.Data;
+using Skein.Jobs.Federated.Results;
+using Skein.Jobs.Federated.Scoring;
+using Skein.Jobs.Federated.Tasks;
+using Skein.Training.Checkpointing;
 using Skein.Training.Compression;
-using Skein.Workloads;
 using static TorchSharp.torch;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Federated;
 
 /// <summary>Runs the rounds of a validated simulation. It owns none of its arguments.</summary>
 internal sealed class SimulationRun(

@@ -1,6 +1,7 @@
 using System.Runtime.InteropServices;
 using System.Security.Cryptography;
 using Skein.Collectives.Rendezvous;
+using Skein.Jobs.Strategies.Functions;
 
 namespace Skein.Jobs.Functions;
 

@@ -6,6 +6,7 @@ using Microsoft.AspNetCore.Http;
 using Microsoft.Extensions.DependencyInjection;
 using Microsoft.Extensions.Hosting;
 using Skein.Collectives.Rendezvous;
+using Skein.Jobs.Strategies.Functions;
 
 namespace Skein.Jobs.Functions;
 
@@ -16,7 +17,7 @@ namespace Skein.Jobs.Functions;
 /// load code. The driver provides no platform authentication. After SIGTERM, the function saves, and another invocation continues the
 /// round. Cloud Run's disk is in memory, so add the temporary files to its memory limit.
 /// </remarks>
-public static class FunctionServer
+internal static class FunctionServer
 {
     // Platforms kill a container about ten seconds after SIGTERM, and the driver repeats whatever is cut off.
     private static readonly TimeSpan StopTimeout = TimeSpan.FromSeconds(8);

@@ -1,7 +1,9 @@
 using System.Diagnostics;
 using System.Runtime.InteropServices;
-using Skein.Training;
+using Skein.Jobs.Strategies;
+using Skein.Jobs.Strategies.Functions;
 using Skein.Training.Checkpointing;
+using Skein.Training.Strategies;
 using static TorchSharp.torch;
 
 namespace Skein.Jobs.Functions;

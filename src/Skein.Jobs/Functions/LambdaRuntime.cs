@@ -3,6 +3,7 @@ using System.Net.Http.Headers;
 using System.Text;
 using System.Text.Json;
 using Skein.Collectives.Rendezvous;
+using Skein.Jobs.Strategies.Functions;
 
 namespace Skein.Jobs.Functions;
 
@@ -16,7 +17,7 @@ namespace Skein.Jobs.Functions;
 /// needs more permissions than <c>deploy/aws/lambda.yaml</c> grants.
 /// </para>
 /// </remarks>
-public static class LambdaRuntime
+internal static class LambdaRuntime
 {
     /// <summary>The environment variable in which Lambda gives the address of its runtime API.</summary>
     public const string Variable = "AWS_LAMBDA_RUNTIME_API";

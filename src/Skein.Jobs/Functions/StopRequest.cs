@@ -1,3 +1,5 @@
+using Skein.Jobs.Strategies.Functions;
+
 namespace Skein.Jobs.Functions;
 
 /// <summary>Polls the storage for the driver's request to stop a round, in the background so that no step waits for it.</summary>

@@ -1,4 +1,5 @@
 using Skein.Hosting.Clusters;
+using Skein.Jobs.Settings;
 
 namespace Skein.Jobs;
 

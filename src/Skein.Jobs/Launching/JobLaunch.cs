@@ -1,11 +1,12 @@
 using Skein.Collectives.Rendezvous;
 using Skein.Core;
-using Skein.Core.Runs;
-using Skein.Hosting;
-using Skein.Jobs.RemoteRuns;
+using Skein.Hosting.Launching;
+using Skein.Jobs.Resolving;
+using Skein.Jobs.Settings;
+using Skein.Jobs.Workers;
 using Skein.Training.LibTorch;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Launching;
 
 /// <summary>Launches a job's workers on this machine, and reports how they ended.</summary>
 internal static class JobLaunch

@@ -2,12 +2,14 @@ using System.ComponentModel;
 using System.Diagnostics;
 using System.Text;
 using Skein.Core;
+using Skein.Core.Memory;
 using Skein.Core.Platform;
-using Skein.Core.Runs;
-using Skein.Hosting;
+using Skein.Hosting.Launching;
 using Skein.Jobs.RemoteRuns;
+using Skein.Jobs.Settings;
+using Skein.Jobs.Workers;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Launching;
 
 /// <summary>Selects which output of a job's process reaches this process's console.</summary>
 internal enum JobOutput

@@ -1,6 +1,7 @@
-using Skein.Hosting;
+using Skein.Hosting.Launching;
+using Skein.Jobs.Status;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Launching;
 
 /// <summary>Launches a program, and records in <c>status.json</c> that its workers' training has saved or failed.</summary>
 internal static class LaunchStatus
@@ -62,7 +63,7 @@ internal static class LaunchStatus
     {
         try
         {
-            Collectives.Files.DurableFile.Write(path, static _ => { }, ownerOnly: true);
+            DurableFile.Write(path, static _ => { }, ownerOnly: true);
         }
         catch (Exception error) when (error is IOException or UnauthorizedAccessException)
         {

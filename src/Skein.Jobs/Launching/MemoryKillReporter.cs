@@ -1,9 +1,10 @@
 using System.ComponentModel;
 using Skein.Core;
+using Skein.Core.Memory;
 using Skein.Core.Platform;
-using Skein.Hosting;
+using Skein.Hosting.Launching;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Launching;
 
 /// <summary>
 /// Reports that this process was killed for lack of memory, which it cannot do itself. A small shell outlives it, and writes one line if

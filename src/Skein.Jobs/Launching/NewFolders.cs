@@ -1,7 +1,4 @@
-using Skein.Collectives.Files;
-using Skein.Core.Runs;
-
-namespace Skein.Jobs;
+namespace Skein.Jobs.Launching;
 
 /// <summary>The folders that did not exist when a job started, so that a refused job can remove them again.</summary>
 internal sealed class NewFolders

@@ -1,8 +1,6 @@
-using Skein.Core.Runs;
-using Skein.Jobs.RemoteRuns;
 using Skein.Training.Telemetry;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Launching;
 
 /// <summary>Reports the progress and the loss gauge of workers in other processes, from the metrics that rank 0 writes.</summary>
 internal static class ProgressFollower

@@ -1,10 +1,10 @@
-using System.ComponentModel;
+using Skein.Core;
 using Skein.Core.Platform;
-using Skein.Core.Runs;
-using Skein.Hosting;
+using Skein.Hosting.Launching;
+using Skein.Jobs.Resolving;
 using Skein.Training.Checkpointing;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Launching;
 
 /// <summary>
 /// Restores a run directory if workers refuse a job. Workers write no result before their first step, but logs and flight recorders must
@@ -12,8 +12,7 @@ namespace Skein.Jobs;
 /// appends to the logs instead, so those are cut back.
 /// On several nodes, which may share the directory, each launcher restores the files of its own ranks, and node 0 all others too.
 /// </summary>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public sealed class StartRollback : IDisposable
+internal sealed class StartRollback : IDisposable
 {
     internal const string AsideName = ".previous-launch";
 
@@ -91,8 +90,8 @@ public sealed class StartRollback : IDisposable
     /// <summary>Restores the directory if a worker has refused the job. One that crashed without a message keeps its log.</summary>
     /// <returns>Whether the directory was restored.</returns>
     public bool RestoreIfRefused(LaunchOutcome outcome) => outcome.ExitCode is ExitCodes.Failed or ExitCodes.BadUsage
-        && (outcome.FailedRank is { } rank && outcome.Events.TryGetValue(rank, out Core.WorkerEvents? events)
-            ? events.Has(Core.WorkerEventKind.Error)
+        && (outcome.FailedRank is { } rank && outcome.Events.TryGetValue(rank, out WorkerEvents? events)
+            ? events.Has(WorkerEventKind.Error)
             : node is not null)
         && TryRestore();
 

@@ -1,6 +1,8 @@
-using Skein.Data;
+using Skein.Data.Tables.Shares;
+using Skein.Data.Tables.Writing;
+using Skein.Jobs.Records.Mapping;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Migrations;
 
 /// <summary>Version 1 of a map's manifest, which cut each file by bytes, and numbered the parts through all files.</summary>
 internal static class ByteCutMap

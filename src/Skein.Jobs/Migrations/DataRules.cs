@@ -1,10 +1,11 @@
 using System.Text.Json.Nodes;
-using Skein.Core.Runs;
-using Skein.Data;
+using Skein.Data.Migrations;
+using Skein.Jobs.Resolving;
+using Skein.Jobs.Settings;
 using Skein.Jobs.Tuning;
 using Skein.Training.Checkpointing;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Migrations;
 
 /// <summary>Gives a resumed run the <see cref="DataRuleSet"/> that it began with. Only its stored files can select earlier rules.</summary>
 internal static class DataRules

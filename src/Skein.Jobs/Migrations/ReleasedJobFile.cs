@@ -1,9 +1,8 @@
-using Skein.Core.Runs;
-using Skein.Data;
-using Skein.Workloads;
-using Skein.Workloads.Tasks;
+using Skein.Data.Migrations;
+using Skein.Jobs.Resolving;
+using Skein.Workloads.Migrations;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Migrations;
 
 /// <summary>Brings the <c>job.json</c> of an earlier release into today's form.</summary>
 /// <remarks>

@@ -1,8 +1,9 @@
 using System.Security.Cryptography;
 using System.Text;
+using Skein.Jobs.Resolving;
 using Skein.Training.Checkpointing;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Migrations;
 
 /// <summary>Recognizes a job's options in the checkpoints and folds of releases up to 0.4.0.</summary>
 internal static class ReleasedOptions

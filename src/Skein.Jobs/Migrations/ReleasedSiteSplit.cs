@@ -1,7 +1,9 @@
 using Skein.Data.Images;
-using Skein.Data.Preprocessing;
+using Skein.Data.Migrations;
+using Skein.Data.Preprocessing.Splitting;
+using Skein.Jobs.Federated.Data;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Migrations;
 
 /// <summary>The split of a federation's images up to data rules 5, which keeps masks, and moves the copies after its draw.</summary>
 internal static class ReleasedSiteSplit

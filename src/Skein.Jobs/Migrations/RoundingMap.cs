@@ -1,6 +1,7 @@
-using Skein.Data.Records;
+using Skein.Data.Tables.Records;
+using Skein.Jobs.Records.Mapping;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Migrations;
 
 /// <summary>Lets a map that a release up to 0.6.0 began finish with the conversions of its first parts.</summary>
 internal static class RoundingMap

@@ -1,6 +1,6 @@
-using Skein.Workloads.Tasks;
+using Skein.Workloads.Migrations;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Migrations;
 
 /// <summary>Fills in the resolved values of a run under data rules 1 to 5, whose releases stored none.</summary>
 internal static class ValuesOfRules

@@ -1,21 +1,22 @@
-using System.ComponentModel;
-using Skein.Collectives;
-using Skein.Core;
-using Skein.Core.Runs;
+using Skein.Collectives.Primitives;
+using Skein.Core.Memory;
 using Skein.Core.Units;
-using Skein.Training;
+using Skein.Jobs.Resolving;
+using Skein.Jobs.Settings;
+using Skein.Jobs.Strategies;
+using Skein.Jobs.Workers;
 using Skein.Training.LibTorch;
 using Skein.Training.Planning;
-using Skein.Workloads.Tasks;
+using Skein.Training.Strategies.Auto;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Planning;
 
 /// <summary>The plans for a job: the possible ones with their predictions, best first, and the impossible ones with the reason.</summary>
 /// <param name="Ranked">
 /// The predictions. Plans that fit into memory come first, fastest first, but those that cannot run the job's optimizer follow the others.
 /// </param>
 /// <param name="Impossible">The plans that the model or batch size rules out.</param>
-public sealed record JobPlans(IReadOnlyList<PlanPrediction> Ranked, IReadOnlyList<ImpossiblePlan> Impossible)
+internal sealed record JobPlans(IReadOnlyList<PlanPrediction> Ranked, IReadOnlyList<ImpossiblePlan> Impossible)
 {
     /// <summary>The gain of <c>--strategy auto</c> over data parallel; null unless that is bound by a given network.</summary>
     internal AutoForecast? Auto { get; init; }
@@ -27,7 +28,7 @@ public sealed record JobPlans(IReadOnlyList<PlanPrediction> Ranked, IReadOnlyLis
 /// <param name="StepSeconds">The measured median step time.</param>
 /// <param name="PredictedMemoryBytes">The predicted peak memory of a worker.</param>
 /// <param name="MemoryBytes">The measured peak memory of the largest worker.</param>
-public sealed record PlanCheck(int Steps, double PredictedStepSeconds, double StepSeconds, long PredictedMemoryBytes, long MemoryBytes);
+internal sealed record PlanCheck(int Steps, double PredictedStepSeconds, double StepSeconds, long PredictedMemoryBytes, long MemoryBytes);
 
 /// <summary>Measures a job's model and this machine, and ranks the ways to parallelize the job, as <c>skein plan</c> does.</summary>
 /// <remarks>
@@ -48,7 +49,7 @@ public sealed record PlanCheck(int Steps, double PredictedStepSeconds, double St
 /// <c>training_plan</c> is the plan of <c>skein train</c> with the same options.
 /// </para>
 /// </remarks>
-public sealed class JobPlanner
+internal sealed class JobPlanner
 {
     // The first steps compile code and touch memory for the first time.
     private const int WarmUpSteps = 2;
@@ -245,7 +246,6 @@ public sealed class JobPlanner
     }
 
     /// <summary>Profiles the model, in a process that <see cref="RankAsync"/> has started.</summary>
-    [EditorBrowsable(EditorBrowsableState.Never)]
     public Task ProfileAsRankAsync() => PlanWorker.RunAsync(options, Spec.Workers!.Value);
 
     /// <summary>Returns the <see cref="TrainingPlan"/> with its steps, for which a named workload must load its data.</summary>

@@ -1,7 +1,8 @@
+using Skein.Jobs.Resolving;
+using Skein.Jobs.Workers;
 using Skein.Training.Planning;
-using Skein.Workloads.Tasks;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Planning;
 
 /// <summary>Predicts the layouts of a job with one recipe, each with the micro-batches that fit. It measures nothing.</summary>
 /// <remarks>

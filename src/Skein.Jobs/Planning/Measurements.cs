@@ -1,9 +1,13 @@
 using System.Text.Json;
 using Skein.Core;
-using Skein.Hosting;
+using Skein.Core.Memory;
+using Skein.Hosting.Launching;
+using Skein.Jobs.Resolving;
+using Skein.Jobs.Workers;
+using Skein.Training.Backends;
 using Skein.Training.Planning;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Planning;
 
 /// <summary>Measures the inputs of a plan on this machine, in <c>skein</c> processes.</summary>
 /// <remarks>
@@ -95,7 +99,7 @@ internal static class Measurements
         if (outcome.ExitCode == ExitCodes.Interrupted) throw new OperationCanceledException();
         if (outcome.ExitCode != 0)
         {
-            string cause = outcome.FailureEvents.FindText(Core.WorkerEventKind.Error) ?? $"the measurement run failed: {outcome.Failure}";
+            string cause = outcome.FailureEvents.FindText(WorkerEventKind.Error) ?? $"the measurement run failed: {outcome.Failure}";
             cause = ThreadWorkers.Explain(cause, outcome.FailureEvents, runner.Host, spec);
             throw outcome.ExitCode == ExitCodes.BadUsage ? new UsageException(cause) : new InvalidOperationException(cause);
         }

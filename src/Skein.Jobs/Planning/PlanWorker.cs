@@ -1,17 +1,15 @@
 using System.Text.Json;
 using Skein.Collectives;
 using Skein.Collectives.Rendezvous;
-using Skein.Core.Runs;
-using Skein.Training;
+using Skein.Jobs.Resolving;
+using Skein.Jobs.Workers;
 using Skein.Training.Data;
 using Skein.Training.LibTorch;
 using Skein.Training.Planning;
-using Skein.Workloads;
 using Skein.Workloads.Language;
-using Skein.Workloads.Tasks;
 using static TorchSharp.torch;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Planning;
 
 /// <summary>Measures the model as one of the processes of <c>skein plan</c>, with the environment and the threads of a worker.</summary>
 internal static class PlanWorker

@@ -1,7 +1,10 @@
+using Skein.Jobs.Resolving;
+using Skein.Jobs.Resolving.Plan;
+using Skein.Jobs.Strategies;
+using Skein.Jobs.Workers;
 using Skein.Training.Planning;
-using Skein.Workloads.Tasks;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Planning;
 
 /// <summary>Resolves a prepared job as <c>skein train</c> would under other layouts, without reading its data again.</summary>
 internal sealed class PlannedRecipes

@@ -1,17 +1,17 @@
-using Skein.Collectives;
-using Skein.Core;
-using Skein.Data;
+using Skein.Collectives.Primitives;
+using Skein.Data.Storage;
+using Skein.Jobs.Resolving;
+using Skein.Jobs.Workers;
 using Skein.Training.LibTorch;
 using Skein.Workloads.Scheduling;
-using Skein.Workloads.Tasks;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Planning;
 
 /// <summary>The predicted duration of a whole <c>skein train</c> command on some machines like this one, with one worker on each.</summary>
 /// <param name="Machines">The number of machines.</param>
 /// <param name="FitWorkers">The number of them that would fit one model; see <see cref="JobSpec.FitWorkers"/>.</param>
 /// <param name="Seconds">The time from the command's start to its end.</param>
-public sealed record MachinePlan(int Machines, int FitWorkers, double Seconds);
+internal sealed record MachinePlan(int Machines, int FitWorkers, double Seconds);
 
 /// <summary>The measurements of a job on one machine.</summary>
 /// <param name="Phases">The seconds of the trial's phases.</param>

@@ -1,11 +1,11 @@
 using System.Globalization;
 using System.Reflection;
-using Skein.Collectives;
+using Skein.Collectives.Primitives;
 using Skein.Core;
 using Skein.Core.Platform;
 using Skein.Training.LibTorch;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Records;
 
 /// <summary>
 /// Starts a job's workers as processes of the running program, so that no tool has to be installed and the versions always match. A startup

@@ -1,9 +1,8 @@
-using Skein.Collectives.Files;
 using Skein.Core.Platform;
-using Skein.Data.Records;
+using Skein.Preprocessing.Records;
 using Skein.Training.Checkpointing;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Records;
 
 /// <summary>
 /// A file for a program's rows, in the user's cache, that only this user can read. It is deleted when it is disposed or the process exits.

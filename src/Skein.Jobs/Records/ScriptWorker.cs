@@ -2,10 +2,9 @@ using System.Reflection;
 using System.Security.Cryptography;
 using System.Text;
 using System.Text.Json.Nodes;
-using Skein.Collectives.Files;
 using Skein.Training.LibTorch;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Records;
 
 /// <summary>
 /// Starts a <see cref="ProgramWorker"/> for an F# script. The worker does not run the script, which is what loads the packages. It gets

@@ -1,11 +1,14 @@
 using System.Collections;
 using Skein.Data;
-using Skein.Data.Csv;
 using Skein.Data.Prediction;
-using Skein.Data.Records;
+using Skein.Data.Tables;
+using Skein.Data.Tables.Writing;
+using Skein.Jobs.Records;
 using Skein.Jobs.RemoteRuns;
-using Skein.Workloads;
-using Skein.Workloads.Tasks;
+using Skein.Preprocessing.Csv;
+using Skein.Preprocessing.Inputs;
+using Skein.Preprocessing.Records;
+using Skein.Workloads.Trained;
 
 namespace Skein.Jobs;
 

@@ -3,9 +3,10 @@ using System.Data.Common;
 using System.Globalization;
 using System.Runtime.CompilerServices;
 using Skein.Collectives.Rendezvous;
-using Skein.Data;
-using Skein.Data.Csv;
-using Skein.Data.Records;
+using Skein.Data.Tables.Writing;
+using Skein.Jobs.Records;
+using Skein.Preprocessing.Csv;
+using Skein.Preprocessing.Records;
 
 namespace Skein.Jobs;
 

@@ -1,7 +1,6 @@
-using Skein.Collectives.Files;
-using Skein.Core.Runs;
-using Skein.Training.Checkpointing;
-using Skein.Workloads.Tasks;
+using Skein.Data.Preprocessing.Decisions;
+using Skein.Training.Checkpointing.Buckets;
+using Skein.Workloads.Trained;
 
 namespace Skein.Jobs.RemoteRuns;
 
@@ -17,7 +16,7 @@ internal sealed class BucketResults(string directory, Bucket storage)
     private static readonly string[] History =
     [
         StoredFormat.MarkerName, RunFiles.Configuration, RunFiles.Metrics, RunFiles.Membership, RunFiles.CheckpointLog, RunFiles.Choices,
-        RunFiles.Folds, TrainedSamples.FileName, Data.Preprocessing.RunDecisions.FileName,
+        RunFiles.Folds, TrainedSamples.FileName, RunDecisions.FileName,
     ];
 
     private readonly Lock gate = new();

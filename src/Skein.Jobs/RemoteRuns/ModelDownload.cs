@@ -1,5 +1,4 @@
-using Skein.Core.Runs;
-using Skein.Training.Checkpointing;
+using Skein.Training.Checkpointing.Buckets;
 
 namespace Skein.Jobs.RemoteRuns;
 

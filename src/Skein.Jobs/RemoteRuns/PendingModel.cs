@@ -1,8 +1,7 @@
 using System.Globalization;
 using System.Text.Json;
-using Skein.Core;
-using Skein.Core.Runs;
 using Skein.Training.Checkpointing;
+using Skein.Training.Checkpointing.Buckets;
 
 namespace Skein.Jobs.RemoteRuns;
 

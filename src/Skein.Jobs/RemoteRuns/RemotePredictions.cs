@@ -1,6 +1,7 @@
-using Skein.Core;
-using Skein.Data;
 using Skein.Data.Prediction;
+using Skein.Data.Storage;
+using Skein.Data.Tables.Writing;
+using Skein.Jobs.Settings;
 using Skein.Training.Checkpointing;
 
 namespace Skein.Jobs.RemoteRuns;

@@ -1,6 +1,5 @@
 using System.Globalization;
 using System.Text;
-using Skein.Collectives.Files;
 
 namespace Skein.Jobs.RemoteRuns;
 

@@ -1,14 +1,15 @@
 using System.Diagnostics;
-using Skein.Core.Runs;
+using Skein.Jobs.Settings;
 using Skein.Training.Checkpointing;
-using Skein.Workloads;
+using Skein.Training.Checkpointing.Buckets;
+using Skein.Workloads.Trained.Checkpoints;
 
 namespace Skein.Jobs.RemoteRuns;
 
 /// <summary>
 /// A temporary local copy of part of a run directory in a bucket, for code that reads paths. Disposing it deletes the copy.
 /// </summary>
-public sealed class RunCopy : IDisposable
+internal sealed class RunCopy : IDisposable
 {
     // As deep as the dashboard looks, and few enough requests for a prefix that turns out to hold a dataset.
     private const int Depth = 3, MaxFolders = 500;

@@ -1,9 +1,8 @@
 using System.Runtime.ExceptionServices;
 using System.Text.RegularExpressions;
-using Skein.Collectives.Files;
 using Skein.Core.Platform;
-using Skein.Core.Runs;
-using Skein.Training.Checkpointing;
+using Skein.Jobs.Settings;
+using Skein.Training.Checkpointing.Buckets;
 
 namespace Skein.Jobs.RemoteRuns;
 

@@ -1,8 +1,7 @@
-using System.ComponentModel;
 using Skein.Collectives;
 using Skein.Collectives.Rendezvous;
-using Skein.Core.Runs;
-using Skein.Training.Checkpointing;
+using Skein.Jobs.Settings;
+using Skein.Training.Checkpointing.Buckets;
 
 namespace Skein.Jobs.RemoteRuns;
 
@@ -28,8 +27,7 @@ namespace Skein.Jobs.RemoteRuns;
 /// </remarks>
 /// <param name="Url">The run directory.</param>
 /// <param name="Endpoint">The URL of an S3-compatible service; null for the environment's, or Amazon S3.</param>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public sealed record StagedRun(string Url, string? Endpoint)
+internal sealed record StagedRun(string Url, string? Endpoint)
 {
     // The files that a new rank 0 of an elastic job continues.
     private static readonly string[] Shared =

@@ -2,8 +2,7 @@ using System.Diagnostics;
 using System.IO.Enumeration;
 using Skein.Core;
 using Skein.Core.Platform;
-using Skein.Core.Runs;
-using Skein.Training.Checkpointing;
+using Skein.Training.Checkpointing.Buckets;
 
 namespace Skein.Jobs.RemoteRuns;
 

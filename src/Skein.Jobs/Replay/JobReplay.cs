@@ -1,14 +1,18 @@
 using System.Globalization;
 using System.Text.Json;
-using Skein.Collectives.Files;
 using Skein.Core.Platform;
-using Skein.Core.Runs;
-using Skein.Data;
-using Skein.Training;
-using Skein.Training.Elastic;
-using Skein.Workloads.Tasks;
+using Skein.Data.Migrations;
+using Skein.Jobs.Launching;
+using Skein.Jobs.Resolving;
+using Skein.Jobs.Results;
+using Skein.Jobs.Settings;
+using Skein.Jobs.Strategies;
+using Skein.Training.Reports;
+using Skein.Training.Strategies;
+using Skein.Training.Strategies.Auto;
+using Skein.Workloads.Migrations;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Replay;
 
 /// <summary>
 /// Repeats a run with the world size and the choices by timing that it had in each step, but without its failures. The replay ends with the
@@ -22,7 +26,7 @@ namespace Skein.Jobs;
 /// unchanged. Dropout is reproduced only with <c>--redundancy</c> and a constant world size. To replay several hosts with several workers
 /// each on one machine, train with <c>--transport tcp --algorithm ring</c>.
 /// </remarks>
-public sealed class JobReplay
+internal sealed class JobReplay
 {
     // An interval so long that only a fit's last step is saved.
     private const long OnlyAtEnd = 1L << 40;

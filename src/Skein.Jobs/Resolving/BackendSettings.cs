@@ -1,9 +1,11 @@
 using Skein.Collectives;
 using Skein.Collectives.Rendezvous;
-using Skein.Training;
-using Skein.Workloads.Tasks;
+using Skein.Jobs.Resolving.Plan;
+using Skein.Jobs.Strategies;
+using Skein.Jobs.Workers;
+using Skein.Training.Backends.Nccl;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Resolving;
 
 /// <summary>Reads <c>--backend</c> or chooses its default, and checks it against the job's other options.</summary>
 /// <remarks>

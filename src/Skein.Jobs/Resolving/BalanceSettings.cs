@@ -1,4 +1,4 @@
-namespace Skein.Jobs;
+namespace Skein.Jobs.Resolving;
 
 /// <summary>Checks <see cref="JobSpec.Balance"/> for the strategies whose workers share each batch.</summary>
 internal static class BalanceSettings

@@ -1,8 +1,7 @@
 using System.Security.Cryptography;
-using Skein.Workloads;
-using Skein.Workloads.Tasks;
+using Skein.Jobs.Settings;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Resolving;
 
 /// <summary>Identifies the model that a job starts from: that of <c>--init-from</c>, or a pretrained <c>--model</c>.</summary>
 /// <remarks>

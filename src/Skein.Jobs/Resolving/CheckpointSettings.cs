@@ -1,13 +1,12 @@
 using Skein.Collectives;
 using Skein.Collectives.Rendezvous;
-using Skein.Core.Runs;
-using Skein.Hosting;
-using Skein.Jobs.RemoteRuns;
+using Skein.Jobs.Migrations;
+using Skein.Jobs.Results;
+using Skein.Jobs.Settings;
 using Skein.Training.Checkpointing;
-using Skein.Workloads;
-using Skein.Workloads.Tasks;
+using Skein.Training.Checkpointing.Buckets;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Resolving;
 
 /// <summary>A job's validated checkpoint options.</summary>
 /// <param name="Storage">Where checkpoints are; null for the run directory.</param>

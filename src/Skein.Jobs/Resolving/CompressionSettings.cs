@@ -1,8 +1,8 @@
+using Skein.Jobs.Strategies;
 using Skein.Training.Compression;
-using Skein.Workloads.Tasks;
 using static TorchSharp.torch;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Resolving;
 
 /// <summary>Validates the options of gradient compression.</summary>
 internal static class CompressionSettings

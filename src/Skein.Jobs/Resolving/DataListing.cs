@@ -1,10 +1,9 @@
 using System.Text.Json;
-using Skein.Collectives.Files;
-using Skein.Core.Runs;
-using Skein.Data;
+using Skein.Data.Storage;
+using Skein.Jobs.Results;
 using Skein.Training.Checkpointing;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Resolving;
 
 /// <summary>
 /// Passes the list of a job's files on to the workers that join it, and to a job that resumes it. The list lies beside the checkpoints

@@ -1,8 +1,6 @@
-using Skein.Data.Preprocessing;
-using Skein.Workloads;
-using Skein.Workloads.Tasks;
+using Skein.Data.Preprocessing.Decisions;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Resolving;
 
 /// <summary>
 /// Applies <see cref="JobSpec.Refit"/> where the split would keep frequent inputs from the saved model. The choice follows from the data

@@ -1,9 +1,11 @@
 using Skein.Collectives;
 using Skein.Collectives.Rendezvous;
 using Skein.Core;
+using Skein.Jobs.Settings;
+using Skein.Jobs.Strategies;
 using Skein.Training.Elastic;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Resolving;
 
 /// <summary>Validates the options of elastic training.</summary>
 /// <remarks>

@@ -1,9 +1,8 @@
 using System.Text;
-using Skein.Core.Runs;
-using Skein.Jobs.RemoteRuns;
-using Skein.Training.Checkpointing;
+using Skein.Jobs.Settings;
+using Skein.Training.Checkpointing.Buckets;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Resolving;
 
 /// <summary>Reads the <c>job.json</c> of a finished run, and compares a later job with it.</summary>
 internal static class FinishedJob

@@ -1,4 +1,4 @@
-namespace Skein.Jobs;
+namespace Skein.Jobs.Resolving;
 
 /// <summary>Reads and checks <see cref="JobSpec.FitWorkers"/>.</summary>
 internal static class FitWorkerSettings

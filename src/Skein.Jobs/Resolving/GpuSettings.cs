@@ -1,7 +1,7 @@
-using Skein.Training;
-using Skein.Workloads.Tasks;
+using Skein.Jobs.Workers;
+using Skein.Training.LibTorch.Cuda;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Resolving;
 
 /// <summary>The value of an option whose default depends on the GPUs.</summary>
 /// <param name="Value">The value.</param>

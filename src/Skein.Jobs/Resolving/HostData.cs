@@ -1,9 +1,8 @@
 using Skein.Collectives;
 using Skein.Collectives.Rendezvous;
-using Skein.Data;
-using Skein.Workloads.Tasks;
+using Skein.Data.Storage;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Resolving;
 
 /// <summary>Implements <see cref="JobSpec.LocalData"/>: finds the ranks that see the same files.</summary>
 /// <remarks>

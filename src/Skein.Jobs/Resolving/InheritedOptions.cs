@@ -1,11 +1,11 @@
 using System.Globalization;
 using System.Text.Json;
-using Skein.Data.Csv;
-using Skein.Data.Series;
-using Skein.Workloads;
-using Skein.Workloads.Tasks;
+using Skein.Jobs.Settings;
+using Skein.Preprocessing.Csv;
+using Skein.Preprocessing.Series;
+using Skein.Workloads.Trained;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Resolving;
 
 /// <summary>Gives a job with <c>--init-from</c> the options that its initial model fixes.</summary>
 internal static class InheritedOptions

@@ -1,7 +1,10 @@
 using Skein.Collectives;
-using Skein.Hosting;
+using Skein.Hosting.Launching;
+using Skein.Jobs.Results;
+using Skein.Jobs.Status;
+using Skein.Jobs.Workers;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Resolving;
 
 /// <summary>The process in which a job runs. All stages and copies of the job share it.</summary>
 internal sealed record JobContext

@@ -1,13 +1,17 @@
 using Skein.Collectives;
-using Skein.Collectives.Files;
+using Skein.Collectives.Primitives;
 using Skein.Collectives.Rendezvous;
-using Skein.Data;
-using Skein.Training;
+using Skein.Data.Storage;
+using Skein.Data.Storage.Lake;
+using Skein.Jobs.Migrations;
+using Skein.Jobs.Resolving.Plan;
+using Skein.Jobs.Settings;
+using Skein.Jobs.Strategies;
 using Skein.Training.Checkpointing;
-using Skein.Workloads;
-using Skein.Workloads.Tasks;
+using Skein.Training.Checkpointing.Buckets;
+using Skein.Training.Telemetry;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Resolving;
 
 /// <summary>
 /// Turns a <see cref="JobSpec"/> into a <see cref="ValidatedJob"/>, and that into a <see cref="PreparedJob"/>, in three stages:

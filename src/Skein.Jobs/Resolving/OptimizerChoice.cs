@@ -1,16 +1,13 @@
-using System.ComponentModel;
-using Skein.Training;
 using Skein.Training.Compression;
+using Skein.Training.Models;
 using Skein.Training.Optimizers;
-using Skein.Workloads;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Resolving;
 
 /// <summary>Makes the optimizers of <c>--optimizer</c>.</summary>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public static class OptimizerChoice
+internal static class OptimizerChoice
 {
     internal const string MuonName = "muon";
 

@@ -1,10 +1,10 @@
 using Skein.Collectives;
 using Skein.Collectives.Rendezvous;
-using Skein.Data;
 using Skein.Data.Images;
-using Skein.Workloads.Tasks;
+using Skein.Data.Storage;
+using Skein.Jobs.Settings;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Resolving;
 
 /// <summary>Whether workers that can train without a process group form one, to divide their data.</summary>
 /// <param name="Obstacle">The reason why they do not, with the remedy; null if they do.</param>

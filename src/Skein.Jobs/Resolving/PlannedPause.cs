@@ -1,6 +1,4 @@
-using Skein.Training;
-
-namespace Skein.Jobs;
+namespace Skein.Jobs.Resolving;
 
 /// <summary>
 /// Implements <see cref="JobSpec.PauseAt"/>. Unlike a step limit, it leaves the planned steps alone, so schedules are those of the whole

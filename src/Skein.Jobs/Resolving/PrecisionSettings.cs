@@ -1,9 +1,9 @@
 using Skein.Core;
-using Skein.Training;
-using Skein.Workloads.Tasks;
+using Skein.Jobs.Resolving.Plan;
+using Skein.Training.LibTorch.Cuda;
 using static TorchSharp.torch;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Resolving;
 
 /// <summary>Reads <c>--precision</c> or chooses its default, and reads <c>--tf32</c>.</summary>
 /// <remarks>

@@ -1,9 +1,10 @@
 using System.Diagnostics.CodeAnalysis;
-using Skein.Training;
-using Skein.Workloads.Tasks;
+using Skein.Jobs.Resolving.Plan;
+using Skein.Jobs.Results;
+using Skein.Training.Adapters;
 using static TorchSharp.torch;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Resolving;
 
 /// <summary>A job whose data is read, with the choices and, for a network, the training plan that follow from it.</summary>
 internal sealed record PreparedJob : ValidatedJob

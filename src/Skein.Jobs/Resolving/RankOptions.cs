@@ -2,12 +2,13 @@ using System.Globalization;
 using System.Security.Cryptography;
 using System.Text;
 using Skein.Collectives;
-using Skein.Collectives.Files;
-using Skein.Data.Csv;
+using Skein.Jobs.Migrations;
+using Skein.Jobs.Resolving.Plan;
+using Skein.Jobs.Settings;
+using Skein.Preprocessing.Csv;
 using Skein.Training.Checkpointing;
-using Skein.Workloads.Tasks;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Resolving;
 
 /// <summary>One rank's options, in the form in which <see cref="SharedOptions"/> sends them to the other ranks as JSON.</summary>
 /// <remarks>

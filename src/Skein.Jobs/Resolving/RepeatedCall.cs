@@ -1,7 +1,8 @@
-using Skein.Data.Records;
+using Skein.Jobs.Migrations;
+using Skein.Preprocessing.Records;
 using Skein.Training.Checkpointing;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Resolving;
 
 /// <summary>
 /// Lets a program repeat its call after any stop. A service has nobody to add <c>--resume</c> or to delete a folder, so its job continues

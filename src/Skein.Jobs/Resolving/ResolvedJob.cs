@@ -1,7 +1,7 @@
+using Skein.Jobs.Migrations;
 using Skein.Workloads.Language;
-using Skein.Workloads.Tasks;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Resolving;
 
 /// <summary>
 /// Implements <see cref="JobSpec.Resolved"/>. A value comes from the first of: its option, the resumed run's resolved values, those of

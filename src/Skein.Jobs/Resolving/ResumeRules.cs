@@ -1,7 +1,7 @@
-using Skein.Core.Runs;
+using Skein.Jobs.Migrations;
 using Skein.Training.Checkpointing;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Resolving;
 
 /// <summary>
 /// Compares a job's options with those of the checkpoint that it resumes. A network takes new settings from its next step on. A learner's

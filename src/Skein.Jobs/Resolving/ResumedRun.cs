@@ -1,11 +1,9 @@
 using System.Text.Json;
 using Skein.Collectives;
-using Skein.Core.Runs;
-using Skein.Training;
 using Skein.Training.Checkpointing;
-using Skein.Workloads.Tasks;
+using Skein.Workloads.Migrations;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Resolving;
 
 /// <summary>The resolved values of the run that a job resumes.</summary>
 /// <param name="Values">The text of its <see cref="ResolvedValues"/>.</param>

@@ -1,9 +1,11 @@
 using System.Security.Cryptography;
 using System.Text;
 using Skein.Core.Units;
+using Skein.Jobs.Migrations;
+using Skein.Jobs.Settings;
 using Skein.Training.Checkpointing;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Resolving;
 
 /// <summary>Tells a job that extends a finished run from one that trains again in the same directory, as a nightly command does.</summary>
 /// <remarks>

@@ -1,11 +1,13 @@
 using System.Text.Json;
 using Skein.Collectives;
 using Skein.Collectives.Rendezvous;
-using Skein.Data;
-using Skein.ParameterServer;
-using Skein.Training;
+using Skein.Data.Storage;
+using Skein.Jobs.Strategies;
+using Skein.ParameterServer.Staleness;
+using Skein.Training.Strategies;
+using Skein.Training.Strategies.ParameterServers;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Resolving;
 
 /// <summary>
 /// Refuses a job whose ranks have different options, which would mix their rows or make different collectives. Every option is compared,

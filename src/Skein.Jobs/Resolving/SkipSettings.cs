@@ -1,7 +1,7 @@
-using Skein.Training;
 using Skein.Training.Checkpointing;
+using Skein.Training.State;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Resolving;
 
 /// <summary>Implements <see cref="JobSpec.SkipSteps"/>. A job adds its ranges to those of the run that it resumes.</summary>
 /// <remarks>

@@ -1,10 +1,10 @@
 using System.Security.Cryptography;
-using Skein.Collectives.Files;
-using Skein.Data;
-using Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Decisions;
+using Skein.Data.Storage;
+using Skein.Jobs.Migrations;
 using Skein.Training.Checkpointing;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Resolving;
 
 /// <summary>
 /// Keeps a job's <see cref="RunDecisions"/> beside its checkpoints, and passes them on to a job that resumes it and to the workers that

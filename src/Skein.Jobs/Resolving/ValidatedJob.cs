@@ -1,15 +1,18 @@
 using Skein.Collectives;
-using Skein.Collectives.Chaos;
 using Skein.Collectives.Recording;
-using Skein.Data.Preprocessing;
-using Skein.Hosting;
-using Skein.Training;
+using Skein.Core.Chaos;
+using Skein.Data.Preprocessing.Decisions;
+using Skein.Hosting.Launching.Hangs;
+using Skein.Jobs.Migrations;
+using Skein.Jobs.Resolving.Plan;
+using Skein.Jobs.Settings;
+using Skein.Jobs.Strategies;
+using Skein.Jobs.Workers;
 using Skein.Training.Compression;
 using Skein.Training.Elastic;
-using Skein.Workloads;
-using Skein.Workloads.Tasks;
+using Skein.Training.Strategies;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Resolving;
 
 /// <summary>A job whose options are parsed and checked. It has read no data; see <see cref="PreparedJob"/>.</summary>
 internal record ValidatedJob
@@ -108,18 +111,18 @@ internal record ValidatedJob
     public required string? RunDirectory { get; init; }
 
     /// <summary>The run directory's URL, if it has one. <see cref="RunDirectory"/> then becomes a staging directory.</summary>
-    public string? RunUrl => RemoteRuns.RunUrl.OfJob(Spec.RunDirectory);
+    public string? RunUrl => Skein.Jobs.Commands.RunUrl.OfJob(Spec.RunDirectory);
 
     /// <summary>Whether the job trains on the user's own data, from which Skein chooses the default hyperparameters.</summary>
     public bool HasOwnData => !Task.Traits.HasFixedDefaults;
 
     /// <summary>Whether the workload is the user's. A copy of a built-in one may have other data, models or defaults.</summary>
-    public bool HasCustomWorkload => Task is NamedTask && !Workloads.Workload.All.Any(builtIn => builtIn.Name == Task.Name);
+    public bool HasCustomWorkload => Task is NamedTask && !Skein.Workloads.Workload.All.Any(builtIn => builtIn.Name == Task.Name);
 
     /// <summary>Whether the batch size need not divide among the workers.</summary>
     public bool AllowsUnevenShares => Task is not NamedTask || PlanChecks.HasDefaultBatch(this);
 
-    /// <summary>The workers' decision, if their strategy <see cref="Training.StrategyTraits.MayFormGroup"/>.</summary>
+    /// <summary>The workers' decision, if their strategy <see cref="StrategyTraits.MayFormGroup"/>.</summary>
     public OptionalGroup DataGroup { get; init; } = OptionalGroup.Unlaunched;
 
     /// <summary>Whether the workers are threads of this process; see <see cref="ThreadWorkers"/>.</summary>

@@ -1,6 +1,7 @@
-using Skein.Training;
+using Skein.Training.Reports;
+using Skein.Training.Telemetry;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Results;
 
 /// <summary>The table of <c>--where</c>: a row for each part of a mean step, a column for each worker.</summary>
 internal static class AccountTable

@@ -1,7 +1,6 @@
-using Skein.Core.Runs;
-using Skein.Training;
+using Skein.Training.Strategies;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Results;
 
 /// <summary>Keeps a strategy's <see cref="TimedChoices"/> in a run's <see cref="RunFiles.Choices"/>.</summary>
 /// <remarks>

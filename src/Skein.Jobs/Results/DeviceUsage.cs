@@ -1,8 +1,10 @@
-using Skein.Training;
+using Skein.Jobs.Resolving;
+using Skein.Training.LibTorch.Cuda;
+using Skein.Training.Telemetry;
 using TorchSharp;
 using static TorchSharp.torch;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Results;
 
 /// <summary>The share of its devices' arithmetic and memory that a network's fit has used.</summary>
 /// <remarks>

@@ -1,7 +1,6 @@
-using Skein.Workloads;
 using Skein.Workloads.Language;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Results;
 
 /// <summary>Adds to a summary what it says of a language model.</summary>
 internal static class LanguageUsage

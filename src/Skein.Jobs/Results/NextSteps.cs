@@ -1,9 +1,8 @@
-using Skein.Collectives.Files;
 using Skein.Data;
-using Skein.Workloads;
-using Skein.Workloads.Tasks;
+using Skein.Jobs.Settings;
+using Skein.Workloads.Trained;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Results;
 
 /// <summary>Ends a summary with the model's location, and a command that uses the model when pasted.</summary>
 internal static class NextSteps

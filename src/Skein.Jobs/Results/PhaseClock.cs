@@ -1,6 +1,6 @@
 using System.Diagnostics;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Results;
 
 /// <summary>The parts of a job, as <see cref="TrainSummary.PhaseSeconds"/> names them.</summary>
 internal enum JobPhase { Start, Prepare, Fit, Score, Save }

@@ -1,7 +1,7 @@
-using Skein.Data.Csv;
 using Skein.Data.Prediction;
+using Skein.Preprocessing.Csv;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Results;
 
 /// <summary>Writes the part of a summary that says how good a model is.</summary>
 internal static class QualityText

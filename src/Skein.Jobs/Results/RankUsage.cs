@@ -1,7 +1,6 @@
 using System.Diagnostics;
-using Skein.Training;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Results;
 
 /// <summary>The costs of training to one rank.</summary>
 internal sealed record RankUsage(

@@ -1,12 +1,10 @@
-using System.ComponentModel;
 using System.Text.Json;
-using Skein.Core.Runs;
+using Skein.Jobs.Status;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Results;
 
 /// <summary>The directory of a run without a trainer, such as a federated one, with its open metrics file. Not thread-safe.</summary>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public sealed class RunDirectory : IDisposable
+internal sealed class RunDirectory : IDisposable
 {
     private readonly RecordStream metrics;
     private readonly StatusFile status;

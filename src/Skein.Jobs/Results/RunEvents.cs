@@ -1,14 +1,10 @@
-using System.ComponentModel;
 using System.Text.Json.Nodes;
-using Skein.Hosting.Observability;
-using Skein.Training;
 using Skein.Training.Recording;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Results;
 
 /// <summary>Shows a run to TensorBoard, in a file of its folder. Not thread-safe.</summary>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public sealed class RunEvents : IDisposable
+internal sealed class RunEvents : IDisposable
 {
     /// <summary>Begins the file.</summary>
     /// <param name="directory">The run's folder.</param>

@@ -1,7 +1,6 @@
 using Skein.Data.Prediction;
-using Skein.Workloads;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Results;
 
 /// <summary>Writes a <see cref="TrainSummary"/> for a terminal, with only the figures that mean something for its task.</summary>
 internal static class SummaryText

@@ -1,9 +1,8 @@
-using Skein.Core.Runs;
+using Skein.Jobs.Resolving;
 using Skein.ParameterServer;
-using Skein.Training;
 using Skein.Workloads.Language;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Results;
 
 /// <summary>The options of a run as they are kept in <c>config.json</c>, in this order. What does not apply is null.</summary>
 internal sealed record TrainConfiguration

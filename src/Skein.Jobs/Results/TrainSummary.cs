@@ -3,10 +3,10 @@ using System.Text.Json.Nodes;
 using System.Text.Json.Serialization;
 using System.Text.Json.Serialization.Metadata;
 using Skein.Collectives;
-using Skein.Collectives.Files;
-using Skein.Core.Runs;
 using Skein.Data.Prediction;
-using Skein.Training;
+using Skein.Jobs.Resolving;
+using Skein.Jobs.Results;
+using Skein.Jobs.Settings;
 using Skein.Training.Compression;
 using Skein.Training.Elastic;
 
@@ -613,7 +613,7 @@ public sealed record TrainSummary
         Target = score.Target,
         Baseline = score.Evaluation is null ? score.Baseline : null,
         BaselineMetrics = score.BaselineMetrics,
-        Verdict = Jobs.Verdict.Decide(score, score.Loss ?? TestLoss),
+        Verdict = Skein.Jobs.Results.Verdict.Decide(score, score.Loss ?? TestLoss),
         DecisionThreshold = score.Evaluation?.Target.Threshold ?? score.BoxThreshold,
         TestCharts = score.Evaluation is null ? null : EvaluationCharts.Of(score.Evaluation),
         TestResiduals = score.Evaluation is null ? null : ResidualCharts.Of(score.Evaluation),

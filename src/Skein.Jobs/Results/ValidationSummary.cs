@@ -1,5 +1,4 @@
 using Skein.Data.Prediction;
-using Skein.Workloads.Tasks;
 
 namespace Skein.Jobs;
 

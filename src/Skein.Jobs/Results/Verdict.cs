@@ -1,8 +1,7 @@
 using Skein.Data.Prediction;
-using Skein.Workloads;
-using Skein.Workloads.Tasks;
+using Skein.Jobs.Results.Outcome;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Results;
 
 /// <summary>Decides whether a model beats its baseline. The summary stores the result, which the terminal and the report show.</summary>
 internal static class Verdict

@@ -1,9 +1,9 @@
 using Skein.Collectives.Rendezvous;
-using Skein.Core.Platform;
-using Skein.Hosting;
+using Skein.Core.Platform.Linux;
+using Skein.Hosting.Launching;
 using Skein.Training.LibTorch;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Settings;
 
 /// <summary>Implements <c>skein train --workers auto</c> and <c>skein launch -n auto</c> for this host.</summary>
 internal static class AutoWorkers

@@ -1,9 +1,8 @@
 using System.Collections.Concurrent;
-using Skein.Core.Runs;
-using Skein.Data;
-using Skein.Training.Checkpointing;
+using Skein.Data.Storage;
+using Skein.Training.Checkpointing.Buckets;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Settings;
 
 /// <summary>Lists and reads the objects of S3 and Azure buckets.</summary>
 /// <param name="endpoint">The URL of an S3-compatible service, or null.</param>

@@ -1,13 +1,11 @@
-using System.ComponentModel;
 using System.Globalization;
-using Skein.Collectives.Files;
 using Skein.Training.Checkpointing;
+using Skein.Training.Checkpointing.Buckets;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Settings;
 
 /// <summary>Resolves the paths and URLs that name checkpoints.</summary>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public static class CheckpointLocation
+internal static class CheckpointLocation
 {
     private const string StepPrefix = "step-";
 

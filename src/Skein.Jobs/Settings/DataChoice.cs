@@ -1,10 +1,10 @@
-using Skein.Collectives.Files;
 using Skein.Data;
-using Skein.Training.Checkpointing;
-using Skein.Workloads;
-using Skein.Workloads.Tasks;
+using Skein.Data.Storage;
+using Skein.Jobs.Migrations;
+using Skein.Training.Checkpointing.Buckets;
+using Skein.Workloads.Trained;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Settings;
 
 /// <summary>Finds the task of a job that trains on the user's own data.</summary>
 internal static class DataChoice

@@ -1,7 +1,7 @@
-using Skein.Training;
+using Skein.Training.LibTorch.Cuda;
 using static TorchSharp.torch;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Settings;
 
 /// <summary>Finds the devices of <c>--device</c>.</summary>
 internal static class DeviceChoice

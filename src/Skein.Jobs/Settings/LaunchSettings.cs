@@ -1,20 +1,18 @@
-using System.ComponentModel;
 using Skein.Collectives;
-using Skein.Collectives.Chaos;
 using Skein.Collectives.Recording;
 using Skein.Collectives.Rendezvous;
 using Skein.Core;
-using Skein.Hosting;
+using Skein.Core.Chaos;
+using Skein.Hosting.Launching.Hangs;
 using Skein.Hosting.Observability;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Settings;
 
 /// <summary>
 /// Parses the options of a <see cref="JobSpec"/> that concern the launcher, which <c>skein launch</c> has too. Invalid values throw a
 /// <see cref="UsageException"/> or a <see cref="FormatException"/>.
 /// </summary>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public static class LaunchSettings
+internal static class LaunchSettings
 {
     /// <summary>How often an elastic job restarts workers that exit with an error.</summary>
     public const int DefaultRestarts = 3;

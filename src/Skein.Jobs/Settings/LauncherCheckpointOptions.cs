@@ -1,8 +1,6 @@
 using Skein.Collectives.Rendezvous;
-using Skein.Core.Runs;
-using Skein.Jobs.RemoteRuns;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Settings;
 
 /// <summary>Applies the checkpoint options of <c>skein launch</c> to the <c>skein train</c> that it starts.</summary>
 internal static class LauncherCheckpointOptions

@@ -1,14 +1,9 @@
-using System.ComponentModel;
-using Skein.Training;
-using Skein.Workloads;
-using Skein.Workloads.Tasks;
 using static TorchSharp.torch;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Settings;
 
 /// <summary>Reads <c>--lora</c> and its options, and applies them to a model.</summary>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public static class LoraSettings
+internal static class LoraSettings
 {
     private const string AllTargets = "all";
 

@@ -1,9 +1,8 @@
 using System.Text.RegularExpressions;
-using Skein.Data.Detection;
+using Skein.Data.Detection.Annotations;
 using Skein.Data.Images;
-using Skein.Workloads.Tasks;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Settings;
 
 /// <summary>Refuses local data that would be taken for a table, whose errors would blame the target, an option or the weights.</summary>
 internal static partial class MistakenData

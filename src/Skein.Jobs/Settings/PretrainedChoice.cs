@@ -1,10 +1,8 @@
-using Skein.Collectives.Files;
-using Skein.Core.Runs;
-using Skein.Workloads;
 using Skein.Workloads.Language;
-using Skein.Workloads.Tasks;
+using Skein.Workloads.Trained;
+using Skein.Workloads.Trained.Checkpoints;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Settings;
 
 /// <summary>Recognizes a <c>--model</c> that names pretrained weights.</summary>
 internal static class PretrainedChoice

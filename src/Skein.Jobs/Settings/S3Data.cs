@@ -1,6 +1,7 @@
-using Skein.Core.Runs;
 using Skein.Data;
-using Skein.Training.Checkpointing;
+using Skein.Data.Storage;
+using Skein.Jobs.Settings;
+using Skein.Training.Checkpointing.Buckets;
 
 namespace Skein.Jobs;
 

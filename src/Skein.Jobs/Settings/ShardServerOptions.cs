@@ -1,17 +1,17 @@
-using System.ComponentModel;
 using System.Net;
 using Skein.Collectives;
 using Skein.Collectives.Rendezvous;
+using Skein.Core.Compression;
 using Skein.Hosting.ParameterServers;
 using Skein.ParameterServer;
-using Skein.Training;
+using Skein.ParameterServer.Optimizers;
+using Skein.ParameterServer.Staleness;
 using Skein.Training.Compression;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Settings;
 
 /// <summary>The options of a job with parameter servers, as they were written.</summary>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public sealed record ShardServerOptions
+internal sealed record ShardServerOptions
 {
     /// <summary>The number of shards, 1 or more.</summary>
     public int Servers { get; init; } = 1;
@@ -109,11 +109,11 @@ public sealed record ShardServerOptions
     {
         new JobSpec { Servers = Servers, DelayCompensation = DelayCompensation }.Check("--servers", "--delay-compensation");
         if (Replicas is not (1 or 2)) throw new UsageException($"--replicas is {Replicas}: it must be 1, or 2 for a backup of each shard");
-        Consistency consistency = ParameterServer.Consistency.Parse(Consistency);
-        StalenessWeighting weighting = ParameterServer.StalenessWeighting.Parse(StalenessWeighting);
+        Consistency consistency = Skein.ParameterServer.Staleness.Consistency.Parse(Consistency);
+        StalenessWeighting weighting = Skein.ParameterServer.Staleness.StalenessWeighting.Parse(StalenessWeighting);
         if (consistency.Synchronous)
         {
-            if (weighting != ParameterServer.StalenessWeighting.Parse("none"))
+            if (weighting != Skein.ParameterServer.Staleness.StalenessWeighting.Parse("none"))
             {
                 throw new UsageException("--staleness-weighting needs --consistency ssp:BOUND or async: with bsp no gradient is stale");
             }

@@ -1,9 +1,10 @@
+using Skein.Collectives;
 using Skein.Collectives.Rendezvous;
-using Skein.Data;
-using Skein.Workloads;
-using Skein.Workloads.Tasks;
+using Skein.Data.Images;
+using Skein.Data.Storage;
+using Skein.Jobs.Strategies;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Settings;
 
 /// <summary>Gives a task its view of a job.</summary>
 internal static class TaskOptionsOfJob
@@ -61,7 +62,7 @@ internal static class TaskOptionsOfJob
         Confidence = spec.Confidence,
         Regularization = spec.Regularization,
         ImageSize = spec.ImageSize,
-        PixelRange = spec.PixelRange is { } range ? Usage.Of(() => Data.Images.PixelRange.Parse(range)).ToString() : null,
+        PixelRange = spec.PixelRange is { } range ? Usage.Of(() => PixelRange.Parse(range)).ToString() : null,
         ImageColumn = spec.ImageColumn,
         Augment = spec.Augment,
         Text = spec.Text,
@@ -83,7 +84,7 @@ internal static class TaskOptionsOfJob
         bool namesData = DataChoice.NamesData(spec);
         if (!namesData && spec.Text is null) return spec.ToTaskOptions() with { Data = "" };
         int workers = Math.Max(spec.Workers ?? 1, LaunchSettings.ReadElastic(spec, null)?.Most ?? 1);
-        Collectives.ProcessGroupOptions? place = LauncherEnvironment.HasRank() ? LauncherEnvironment.Read() : null;
+        ProcessGroupOptions? place = LauncherEnvironment.HasRank() ? LauncherEnvironment.Read() : null;
         TaskOptions options = spec.ToTaskOptions() with
         {
             Group = group,
@@ -96,7 +97,7 @@ internal static class TaskOptionsOfJob
         {
             Pretrained = PretrainedChoice.PathOf(spec),
             NeedsFixedShapes = spec.SequenceParallel || spec.Strategy == MeshTraining.Pipeline
-                || (spec.Mesh is { } mesh && Training.MeshShape.Parse(mesh)[Training.MeshShape.Pipeline] > 1),
+                || (spec.Mesh is { } mesh && MeshShape.Parse(mesh)[MeshShape.Pipeline] > 1),
             DefersWeights = spec.Strategy is MeshTraining.Sharded or MeshTraining.Pipeline or MeshTraining.Tensor or MeshTraining.Mesh,
         };
     }

@@ -1,15 +1,13 @@
-using System.ComponentModel;
 using System.Net;
 using Skein.Collectives;
 using Skein.Hosting.Observability;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Settings;
 
 /// <summary>The destinations of a running job's metrics.</summary>
 /// <param name="PrometheusPort">The port of this machine's first rank; null for none.</param>
 /// <param name="Collector">An OpenTelemetry collector; null for none.</param>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public sealed record TelemetrySettings(int? PrometheusPort, Uri? Collector)
+internal sealed record TelemetrySettings(int? PrometheusPort, Uri? Collector)
 {
     private IPAddress Address { get; init; } = IPAddress.Loopback;
 

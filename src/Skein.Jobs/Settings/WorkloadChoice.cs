@@ -1,14 +1,12 @@
-using System.ComponentModel;
-using Skein.Data;
-using Skein.Workloads;
+using Skein.Core;
+using Skein.Data.Storage;
 using Skein.Workloads.Language;
-using Skein.Workloads.Tasks;
+using Skein.Workloads.Trained;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Settings;
 
 /// <summary>Finds the workload and the model that a job names.</summary>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public static class WorkloadChoice
+internal static class WorkloadChoice
 {
     /// <summary>The workload of a job that names none.</summary>
     public const string Default = "digits";
@@ -18,7 +16,7 @@ public static class WorkloadChoice
     public static Workload Find(string name)
     {
         string[] names = [.. Workload.All.Concat(Workload.Registered).Select(static known => known.Name)];
-        if (!names.Contains(name)) Core.WorkerEvents.Report(Core.WorkerEventKind.UnknownWorkload);
+        if (!names.Contains(name)) WorkerEvents.Report(WorkerEventKind.UnknownWorkload);
         return Workload.Find(Usage.OneOf("workload", name, names))!;
     }
 

@@ -3,7 +3,7 @@ using System.Text.Json;
 using YamlDotNet.Core;
 using YamlDotNet.Core.Events;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Specification;
 
 /// <summary>A value in a JSON or YAML document, with its line: a scalar, a list, a mapping, or null.</summary>
 /// <remarks>The libraries' document models lose line numbers or duplicate keys, and expand aliases, so this reads their tokens.</remarks>

@@ -1,4 +1,4 @@
-namespace Skein.Jobs;
+namespace Skein.Jobs.Specification;
 
 /// <summary>What another value of an option changes. Code that compares jobs names effects instead of options.</summary>
 [Flags]

@@ -1,4 +1,4 @@
-namespace Skein.Jobs;
+namespace Skein.Jobs.Specification;
 
 /// <summary>The sections of <c>skein train --help-all</c>, in order.</summary>
 internal enum HelpGroup

@@ -1,4 +1,4 @@
-namespace Skein.Jobs;
+namespace Skein.Jobs.Specification;
 
 /// <summary>Creates the <see cref="LibraryBoundary"/> of a job's entry points, from the options of <see cref="JobSpec"/>.</summary>
 internal static class JobBoundary

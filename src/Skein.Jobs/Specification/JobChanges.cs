@@ -1,6 +1,6 @@
-using Skein.Data.Records;
+using Skein.Preprocessing.Records;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Specification;
 
 /// <summary>Compares jobs by the declared effects of their options. No result depends on an option's help section.</summary>
 /// <remarks>

@@ -1,7 +1,6 @@
-using Skein.Collectives.Files;
-using Skein.Core.Runs;
+using Skein.Jobs.Migrations;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Specification;
 
 /// <summary>Reads a <see cref="JobSpec"/> from JSON or YAML, and reports every mistake with its line and key.</summary>
 internal sealed class JobFile(string source)

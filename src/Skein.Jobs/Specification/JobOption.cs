@@ -2,12 +2,13 @@ using System.Globalization;
 using System.Numerics;
 using System.Reflection;
 using System.Text.Json;
-using Skein.Hosting;
+using Skein.Hosting.Launching;
+using Skein.Jobs.Strategies;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Specification;
 
 /// <summary>Describes one option of a <see cref="JobSpec"/>, for command lines, tuners and other code that works by name.</summary>
-public sealed class JobOption
+internal sealed class JobOption
 {
     private readonly PropertyInfo property;
 

@@ -1,6 +1,6 @@
-using Skein.Training.Compression;
+using Skein.Core.Compression;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Specification;
 
 /// <summary>Declares a property of <see cref="JobSpec"/> as a flag of <c>skein train</c> and a key of <c>job.json</c>.</summary>
 /// <remarks>

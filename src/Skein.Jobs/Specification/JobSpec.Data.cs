@@ -1,3 +1,5 @@
+using Skein.Data.Migrations;
+
 namespace Skein.Jobs;
 
 // The options of a job whose Workload is a data file, a folder or a pattern.
@@ -124,8 +126,8 @@ public sealed partial record JobSpec
 
     /// <summary>The version of the rules that a resumed run began with; null for today's.</summary>
     [JobOption(
-        HelpGroup.Data, Effect.Rows, Jobs.DataRules.Option, "N", "How the run has split and preprocessed its data; a new run ignores it",
-        AtLeast = 1, AtMost = Skein.Data.DataRuleSet.LatestVersion, For = StrategySet.Train, IsKeptByRun = true)]
+        HelpGroup.Data, Effect.Rows, Skein.Jobs.Migrations.DataRules.Option, "N", "How the run has split and preprocessed its data; a new run ignores it",
+        AtLeast = 1, AtMost = DataRuleSet.LatestVersion, For = StrategySet.Train, IsKeptByRun = true)]
     internal int? DataRules { get; init; }
 
     /// <summary>

@@ -1,3 +1,6 @@
+using Skein.Preprocessing.Series;
+using Skein.Preprocessing.Series.Forecasting;
+
 namespace Skein.Jobs;
 
 // The options of data whose rows form series.
@@ -11,13 +14,13 @@ public sealed partial record JobSpec
     [JobOption(
         HelpGroup.Data, Effect.Rows | Effect.Model, "--window", "N",
         "Give each row statistics of the N rows up to it in its series (--group-column, --time-column) [default: none, or 30 for "
-        + "--task anomaly --model spikes]", AtLeast = 1, AtMost = Data.Series.SeriesWindow.MaxRows, For = StrategySet.Workers)]
+        + "--task anomaly --model spikes]", AtLeast = 1, AtMost = SeriesWindow.MaxRows, For = StrategySet.Workers)]
     public int? Window { get; init; }
 
     /// <summary>Number of steps, from 1 to 10,000, that the task <c>forecast</c> predicts for each series. That task needs it.</summary>
     [JobOption(
         HelpGroup.Data, Effect.Rows | Effect.Model, "--horizon", "H", "Steps to forecast for each series; required for --task forecast",
-        AtLeast = 1, AtMost = Data.Series.ForecastPlan.LongestHorizon, For = StrategySet.Workers)]
+        AtLeast = 1, AtMost = ForecastPlan.LongestHorizon, For = StrategySet.Workers)]
     public int? Horizon { get; init; }
 
     /// <summary>

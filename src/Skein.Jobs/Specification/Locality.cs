@@ -1,4 +1,4 @@
-namespace Skein.Jobs;
+namespace Skein.Jobs.Specification;
 
 /// <summary>Whether the hosts of one job may differ in an option. <c>SharedOptions</c> compares them by this declaration.</summary>
 internal enum Locality

@@ -1,4 +1,4 @@
-namespace Skein.Jobs;
+namespace Skein.Jobs.Specification;
 
 /// <summary>A set of strategies.</summary>
 [Flags]

@@ -1,7 +1,7 @@
 using System.Text.Json;
 using System.Text.Json.Serialization;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Status;
 
 /// <summary>How a run stands.</summary>
 internal enum RunStanding

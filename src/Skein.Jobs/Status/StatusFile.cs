@@ -1,8 +1,4 @@
-using Skein.Collectives.Files;
-using Skein.Core.Runs;
-using Skein.Jobs.RemoteRuns;
-
-namespace Skein.Jobs;
+namespace Skein.Jobs.Status;
 
 /// <summary>
 /// One process's access to a job's <c>status.json</c>, with the rules by which several processes share it: nothing replaces the job's

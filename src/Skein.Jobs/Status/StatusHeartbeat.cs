@@ -1,6 +1,6 @@
 using System.Diagnostics;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Status;
 
 /// <summary>Keeps a status at <c>running</c>, with a fresh step and time, until it is disposed or the status has ended.</summary>
 internal sealed class StatusHeartbeat : IDisposable

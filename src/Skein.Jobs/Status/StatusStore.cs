@@ -1,8 +1,7 @@
-using Skein.Collectives.Files;
-using Skein.Core.Runs;
-using Skein.Training.Checkpointing;
+using Skein.Jobs.Settings;
+using Skein.Training.Checkpointing.Buckets;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Status;
 
 /// <summary>Reads and replaces <c>status.json</c> in a local directory, or directly in a bucket. Thread-safe.</summary>
 internal sealed class StatusStore(StatusPlace place)

@@ -1,4 +1,4 @@
-namespace Skein.Jobs;
+namespace Skein.Jobs.Status;
 
 /// <summary>Hides the previous run's status during long work that may still end in a refusal.</summary>
 internal static class TentativeStatus

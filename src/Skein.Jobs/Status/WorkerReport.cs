@@ -1,8 +1,7 @@
 using System.Text.Json;
-using Skein.Collectives.Files;
 using Skein.Collectives.Rendezvous;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Status;
 
 /// <summary>
 /// What a worker tells its launcher about the run's status. Only the launcher knows whether a failure ends the job, and it outlives a

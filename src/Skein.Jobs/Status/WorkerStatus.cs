@@ -1,7 +1,7 @@
 using Skein.Collectives;
 using Skein.Collectives.Rendezvous;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Status;
 
 /// <summary>A worker process's part in <c>status.json</c>, through all its generations: its step, and how it ends. Thread-safe.</summary>
 internal sealed class WorkerStatus
@@ -84,7 +84,7 @@ internal sealed class WorkerStatus
         lock (gate)
         {
             if (report is null) return;
-            (report with { Step = Step, Error = Collectives.Files.LocalPath.HidePasswords(message) }).Send();
+            (report with { Step = Step, Error = LocalPath.HidePasswords(message) }).Send();
             if (recordsFailure) file!.Fail(Step, message, replacesPreviousRun: report.OwnsRun);
         }
     }

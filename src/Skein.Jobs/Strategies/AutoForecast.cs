@@ -1,6 +1,7 @@
-using Skein.Training;
+using Skein.Jobs.Resolving;
+using Skein.Training.Strategies.Auto;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Strategies;
 
 /// <summary>The predicted effect of <c>--strategy auto</c> on a job that the network slows down.</summary>
 /// <param name="Options">The options that repeat its expected choice by hand.</param>

@@ -1,8 +1,10 @@
 using System.Globalization;
-using Skein.Core.Runs;
-using Skein.Training;
+using Skein.Jobs.Resolving;
+using Skein.Jobs.Resolving.Plan;
+using Skein.Training.Strategies;
+using Skein.Training.Strategies.Auto;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Strategies;
 
 /// <summary><c>--strategy auto</c>: exact data parallel, compression or local steps, whichever the network needs.</summary>
 /// <remarks>

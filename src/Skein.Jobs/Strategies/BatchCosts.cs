@@ -1,7 +1,8 @@
-using Skein.Training;
+using Skein.Jobs.Workers;
+using Skein.Training.Strategies.Auto;
 using Skein.Workloads.Scheduling;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Strategies;
 
 /// <summary>Predicts the time that a fit takes to reach the same loss with a multiple of its batch.</summary>
 /// <remarks>

@@ -1,7 +1,9 @@
-using Skein.Training;
+using Skein.Jobs.Resolving;
 using Skein.Training.Compression;
+using Skein.Training.Strategies;
+using Skein.Training.Strategies.DataParallelism;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Strategies;
 
 /// <summary>The strategy <c>ddp</c>: each worker has the whole model, and all average their gradients.</summary>
 internal sealed class DataParallelTraining(ValidatedJob asked, int backups) : TrainStrategy(Ddp)

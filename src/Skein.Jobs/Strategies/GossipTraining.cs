@@ -1,10 +1,12 @@
 using System.Globalization;
-using Skein.Training;
+using Skein.Jobs.Resolving;
+using Skein.Jobs.Resolving.Plan;
+using Skein.Jobs.Results;
 using Skein.Training.Compression;
 using Skein.Training.Data;
-using Skein.Workloads.Tasks;
+using Skein.Training.Strategies;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Strategies;
 
 /// <summary><c>--strategy gossip</c>: workers average parameters with their neighbours, in step with each other.</summary>
 internal class GossipTraining(string mode, GossipOptions options, DataPartition? partition) : TrainStrategy(Gossip)

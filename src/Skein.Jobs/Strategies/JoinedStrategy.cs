@@ -1,7 +1,8 @@
-using Skein.Training;
+using Skein.Jobs.Resolving;
+using Skein.Jobs.Results;
 using static TorchSharp.torch;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Strategies;
 
 /// <summary>A strategy whose worker has joined the job, and what the command asks of it. Owns the strategy and what is beneath.</summary>
 /// <param name="worker">The worker.</param>

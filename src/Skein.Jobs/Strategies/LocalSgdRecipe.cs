@@ -1,8 +1,7 @@
-using Skein.Training;
+using Skein.Jobs.Resolving;
 using Skein.Training.Compression;
-using Skein.Workloads.Tasks;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Strategies;
 
 /// <summary>The rounds and the outer optimizer of local SGD. The defaults aim at the quality of one process.</summary>
 /// <remarks>

@@ -1,7 +1,10 @@
-using Skein.Jobs.Functions;
-using Skein.Training;
+using Skein.Jobs.Resolving;
+using Skein.Jobs.Resolving.Plan;
+using Skein.Jobs.Results;
+using Skein.Jobs.Strategies.Functions;
+using Skein.Training.Strategies;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Strategies;
 
 /// <summary><c>--strategy local-sgd</c>: workers train independently and synchronize periodically.</summary>
 internal sealed class LocalSgdTraining(LocalSgdRecipe recipe) : TrainStrategy(LocalSgd)

@@ -1,12 +1,15 @@
 using System.Globalization;
-using Skein.Training;
+using Skein.Jobs.Resolving;
+using Skein.Jobs.Resolving.Plan;
+using Skein.Jobs.Results;
+using Skein.Jobs.Settings;
+using Skein.Training.Models;
 using Skein.Training.Planning;
-using Skein.Workloads;
-using Skein.Workloads.Tasks;
+using Skein.Training.Strategies;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Strategies;
 
 /// <summary>The strategies <c>sharded</c>, <c>pipeline</c>, <c>tensor</c> and <c>mesh</c>: workers partition the model.</summary>
 internal sealed class MeshTraining : TrainStrategy

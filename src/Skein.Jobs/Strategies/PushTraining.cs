@@ -1,11 +1,13 @@
 using Skein.Collectives;
+using Skein.Collectives.Primitives;
 using Skein.Collectives.Rendezvous;
 using Skein.Core;
-using Skein.Hosting;
-using Skein.Training;
+using Skein.Hosting.Launching;
+using Skein.Jobs.Resolving;
 using Skein.Training.Data;
+using Skein.Training.Strategies;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Strategies;
 
 /// <summary>
 /// The strategy <c>gossip</c> with <c>--gossip push</c>: no step waits, and workers other than rank 0 may be lost and come back.

@@ -1,8 +1,11 @@
 using System.Text.Json;
 using Skein.Hosting.ParameterServers;
+using Skein.Jobs.Resolving;
 using Skein.ParameterServer;
+using Skein.ParameterServer.Staleness;
+using Skein.Training.Strategies;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Strategies;
 
 /// <summary>
 /// Decides whether the workers of parameter servers divide their data. They then form a process group to prepare it and to score the model,
@@ -38,13 +41,13 @@ internal sealed class ServerData
         IsReadTogether = WhyUndivided is null && job is { WorldSize: > 1, Task.Traits.DividesData: true };
     }
 
-    /// <inheritdoc cref="Training.StrategyTraits.MayFormGroup"/>
+    /// <inheritdoc cref="StrategyTraits.MayFormGroup"/>
     public bool MayFormGroup { get; }
 
     /// <inheritdoc cref="TrainStrategy.WhyUndivided"/>
     public string? WhyUndivided { get; }
 
-    /// <inheritdoc cref="Training.StrategyTraits.FetchesSamples"/>
+    /// <inheritdoc cref="StrategyTraits.FetchesSamples"/>
     public bool FetchesSamples { get; }
 
     /// <inheritdoc cref="TrainStrategy.NeedsAlikeShares"/>

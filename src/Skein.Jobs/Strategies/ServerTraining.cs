@@ -1,13 +1,20 @@
 using Skein.Collectives;
+using Skein.Collectives.Primitives;
 using Skein.Collectives.Rendezvous;
-using Skein.Hosting;
+using Skein.Hosting.Launching;
+using Skein.Jobs.Resolving;
+using Skein.Jobs.Resolving.Plan;
+using Skein.Jobs.Results;
+using Skein.Jobs.Settings;
 using Skein.ParameterServer;
 using Skein.ParameterServer.Control;
-using Skein.Training;
-using Skein.Workloads.Tasks;
+using Skein.ParameterServer.Optimizers;
+using Skein.ParameterServer.Staleness;
+using Skein.Training.Strategies;
+using Skein.Training.Strategies.ParameterServers;
 using static TorchSharp.torch;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Strategies;
 
 /// <summary>
 /// The strategy <c>parameter-server</c>: the parameters live on servers, to which workers push gradients and from which they pull.

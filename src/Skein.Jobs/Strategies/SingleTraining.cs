@@ -1,6 +1,6 @@
-using Skein.Training;
+using Skein.Training.Strategies;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Strategies;
 
 /// <summary>The strategy <c>single</c>: one process.</summary>
 internal sealed class SingleTraining() : TrainStrategy("single")

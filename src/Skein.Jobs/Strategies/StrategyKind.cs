@@ -1,4 +1,6 @@
-namespace Skein.Jobs;
+using Skein.Jobs.Resolving;
+
+namespace Skein.Jobs.Strategies;
 
 /// <summary>One value of <c>--strategy</c>.</summary>
 /// <param name="Name">The value.</param>

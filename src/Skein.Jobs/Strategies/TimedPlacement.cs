@@ -1,6 +1,6 @@
-using Skein.Data;
+using Skein.Data.Storage;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Strategies;
 
 /// <summary>Remembers how many ranks paid for one fit, so that an elastic job does not pause for trial steps after every loss.</summary>
 internal sealed class TimedPlacement

@@ -1,9 +1,12 @@
-using Skein.Hosting;
-using Skein.Training;
+using Skein.Hosting.Launching;
+using Skein.Jobs.Resolving;
+using Skein.Jobs.Resolving.Plan;
+using Skein.Jobs.Results;
 using Skein.Training.Data;
+using Skein.Training.Strategies;
 using static TorchSharp.torch;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Strategies;
 
 /// <summary>
 /// A strategy of <c>skein train</c> with its options, checked. It launches the workers and joins them. Other code reads its

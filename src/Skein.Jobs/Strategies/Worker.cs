@@ -1,13 +1,13 @@
 using Skein.Collectives;
-using Skein.Training;
+using Skein.Jobs.Resolving;
+using Skein.Jobs.Workers;
 using Skein.Training.Data;
 using Skein.Training.Elastic;
-using Skein.Workloads;
+using Skein.Training.Strategies.Auto;
 using Skein.Workloads.Scheduling;
-using Skein.Workloads.Tasks;
 using static TorchSharp.torch;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Strategies;
 
 /// <summary>One rank's view of a fit: the job, the other ranks, and the results of the earlier steps.</summary>
 /// <param name="Options">The job.</param>

@@ -1,7 +1,10 @@
-using Skein.Collectives.Files;
-using Skein.Core.Runs;
 using Skein.Hosting.Clusters;
-using Skein.Workloads;
+using Skein.Jobs.Resolving;
+using Skein.Jobs.Resolving.Plan;
+using Skein.Jobs.Settings;
+using Skein.Jobs.Tuning.Space;
+using Skein.Jobs.Tuning.Trials;
+using Skein.Jobs.Workers;
 
 namespace Skein.Jobs.Tuning;
 

@@ -1,3 +1,6 @@
+using Skein.Jobs.Tuning.Samplers;
+using Skein.Jobs.Tuning.Trials;
+
 namespace Skein.Jobs.Tuning;
 
 /// <summary>

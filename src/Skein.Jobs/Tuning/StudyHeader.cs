@@ -1,8 +1,10 @@
 using System.Security.Cryptography;
 using System.Text.Json;
 using System.Text.Json.Nodes;
-using Skein.Collectives.Files;
-using Skein.Core.Runs;
+using Skein.Core.Migrations;
+using Skein.Jobs.Migrations;
+using Skein.Jobs.Tuning.Space;
+using Skein.Jobs.Tuning.Trials;
 
 namespace Skein.Jobs.Tuning;
 

@@ -1,9 +1,8 @@
 using System.Text;
 using System.Text.Json;
 using System.Text.Json.Nodes;
-using Skein.Collectives.Files;
-using Skein.Core.Runs;
-using Skein.Hosting;
+using Skein.Core.Migrations;
+using Skein.Jobs.Tuning.Space;
 
 namespace Skein.Jobs.Tuning;
 

@@ -1,3 +1,7 @@
+using Skein.Jobs.Status;
+using Skein.Jobs.Tuning.Samplers;
+using Skein.Jobs.Tuning.Trials;
+
 namespace Skein.Jobs.Tuning;
 
 /// <summary>Runs a study: fills the free slots with promotions and new trials, and journals every change before acting on it.</summary>

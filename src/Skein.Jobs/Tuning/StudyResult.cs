@@ -1,3 +1,5 @@
+using Skein.Jobs.Tuning.Trials;
+
 namespace Skein.Jobs.Tuning;
 
 /// <summary>The outcome of a study. Immutable.</summary>

@@ -1,5 +1,6 @@
 using System.Globalization;
 using System.Text.Json.Serialization;
+using Skein.Jobs.Tuning.Space;
 
 namespace Skein.Jobs.Tuning;
 

@@ -1,6 +1,8 @@
+using Skein.Jobs.Resolving;
+using Skein.Jobs.Results;
 using Skein.Training.LibTorch;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Workers;
 
 /// <summary>Tells the user when a long fit leaves the processor's bfloat16 instructions unused.</summary>
 internal static class BFloat16Advice

@@ -1,8 +1,12 @@
 using Skein.Collectives;
-using Skein.Training;
+using Skein.Jobs.Resolving;
+using Skein.Jobs.Results;
+using Skein.Jobs.Strategies;
+using Skein.Training.Replication;
+using Skein.Training.Strategies.Auto;
 using Skein.Workloads.Scheduling;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Workers;
 
 /// <summary>Tells the user when the network slows a fit down, and whether fewer machines would be as fast.</summary>
 internal static class CommunicationAdvice

@@ -1,8 +1,9 @@
 using Skein.Core.Platform;
-using Skein.Training;
+using Skein.Jobs.Resolving;
+using Skein.Jobs.Results;
 using Skein.Training.LibTorch;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Workers;
 
 /// <summary>One worker's measurements of a network's fit on a CPU.</summary>
 /// <param name="Cores">Its share of the host's physical cores.</param>

@@ -1,12 +1,16 @@
 using System.Collections.Concurrent;
 using System.Text.Json;
 using Skein.Collectives;
-using Skein.Data.Preprocessing;
-using Skein.Training;
+using Skein.Collectives.Primitives;
+using Skein.Core;
+using Skein.Data.Preprocessing.Decisions;
+using Skein.Jobs.Resolving;
+using Skein.Jobs.Strategies;
+using Skein.Training.Loop;
+using Skein.Training.Strategies;
 using Skein.Workloads.Scheduling;
-using Skein.Workloads.Tasks;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Workers;
 
 /// <summary>
 /// Runs the fits that precede the final one: the folds of <see cref="JobSpec.Folds"/>, or the scored fit of <see cref="JobSpec.Refit"/>.
@@ -76,7 +80,7 @@ internal sealed class CrossValidation(FitControl control, CancellationToken canc
             string message = "training cannot continue: --resume continues the folds of the surviving workers, and a lost worker's fold "
                 + "from its last checkpoint, if there is one";
             Messages.Warn(NoticeCode.Checkpoint, message);
-            Core.WorkerEvents.Report(Core.WorkerEventKind.LastSave, message);
+            WorkerEvents.Report(WorkerEventKind.LastSave, message);
         }
 
         return failures == 0 && !hasLostSteps;

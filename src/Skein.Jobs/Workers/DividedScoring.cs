@@ -1,10 +1,11 @@
 using Skein.Collectives;
-using Skein.Data;
-using Skein.Training;
-using Skein.Workloads.Tasks;
+using Skein.Data.Storage;
+using Skein.Jobs.Strategies;
+using Skein.Training.Data;
+using Skein.Training.Models;
 using static TorchSharp.torch;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Workers;
 
 /// <summary>
 /// Lets rank 0 score a divided model as if it were whole. Each of its batches is broadcast, and all ranks run their parts of the model on
@@ -54,7 +55,7 @@ internal sealed class DividedScoring(Worker worker, Strategy strategy, nn.Module
     private IEnumerable<float> Predict(Tensor batch)
     {
         using var scope = NewDisposeScope();
-        (int start, int count) = Training.Data.DistributedSampler.Split((int)batch.shape[0], strategy.WorldSize, strategy.Rank);
+        (int start, int count) = DistributedSampler.Split((int)batch.shape[0], strategy.WorldSize, strategy.Rank);
         // A rank without rows still takes part in the collectives of the pass.
         Tensor input = (count > 0 ? batch.narrow(0, start, count) : batch.narrow(0, 0, 1)).to(worker.Device);
         if (input.is_floating_point() && model is not IFullPrecisionInput) input = input.to(model.parameters().First().dtype);

@@ -1,11 +1,7 @@
-using System.ComponentModel;
-using Skein.Workloads;
-
-namespace Skein.Jobs;
+namespace Skein.Jobs.Workers;
 
 /// <summary>Brings a workload's data to this machine.</summary>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public static class ExternalFiles
+internal static class ExternalFiles
 {
     /// <summary>Does nothing when the data are part of Skein or already here.</summary>
     public static async Task FetchAsync(Workload workload, CancellationToken cancellationToken)

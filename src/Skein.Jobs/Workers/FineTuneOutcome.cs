@@ -1,14 +1,16 @@
 using System.Text.Json.Nodes;
 using Skein.Data.Prediction;
-using Skein.Training;
+using Skein.Jobs.Resolving;
+using Skein.Jobs.Resolving.Plan;
+using Skein.Jobs.Results;
+using Skein.Jobs.Results.Outcome;
 using Skein.Workloads.Language;
-using Skein.Workloads.Tasks;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Workers;
 
 /// <summary>A language model's losses on the test split.</summary>
 /// <param name="All">The loss on all of its examples.</param>
-/// <param name="Unseen">The loss on <see cref="Workloads.TrainingData.UnseenTest"/>, or null.</param>
+/// <param name="Unseen">The loss on <see cref="TrainingData.UnseenTest"/>, or null.</param>
 internal sealed record TestLosses(double All, double? Unseen)
 {
     /// <summary>The loss on each of its <see cref="TextBlocks"/>; none if they were not measured.</summary>

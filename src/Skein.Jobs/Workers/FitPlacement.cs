@@ -1,12 +1,12 @@
 using System.Globalization;
 using System.Text.Json;
 using Skein.Collectives;
-using Skein.Core.Runs;
-using Skein.Data;
+using Skein.Data.Storage;
+using Skein.Jobs.Resolving;
+using Skein.Jobs.Strategies;
 using Skein.Workloads.Scheduling;
-using Skein.Workloads.Tasks;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Workers;
 
 /// <summary>Implements <see cref="JobSpec.FitWorkers"/>: chooses how many ranks fit one model. All ranks make the same calls.</summary>
 /// <remarks>

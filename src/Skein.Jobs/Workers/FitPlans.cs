@@ -1,8 +1,6 @@
-using Skein.Core.Runs;
-using Skein.Training;
-using Skein.Workloads.Tasks;
+using Skein.Jobs.Strategies;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Workers;
 
 /// <summary>Takes the <see cref="StepPlan"/> from a fit as it starts, because the options alone do not determine its length.</summary>
 internal static class FitPlans

@@ -1,11 +1,14 @@
 using Skein.Collectives;
-using Skein.Data;
-using Skein.Training;
+using Skein.Collectives.Primitives;
+using Skein.Data.Storage;
+using Skein.Jobs.Strategies;
 using Skein.Training.Checkpointing;
 using Skein.Training.Elastic;
-using Skein.Workloads.Tasks;
+using Skein.Training.Loop;
+using Skein.Training.Reports;
+using Skein.Training.Strategies;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Workers;
 
 /// <summary>
 /// Keeps all ranks in touch while some of them wait: for the team that fits a network, and for rank 0 to commit the model. Heartbeats on a

@@ -1,14 +1,17 @@
 using Skein.Collectives;
 using Skein.Core;
-using Skein.Data.Preprocessing;
-using Skein.Training;
+using Skein.Data.Preprocessing.Decisions;
+using Skein.Jobs.Resolving;
+using Skein.Jobs.Resolving.Plan;
+using Skein.Jobs.Strategies;
 using Skein.Training.Checkpointing;
 using Skein.Training.Elastic;
-using Skein.Workloads.Tasks;
+using Skein.Training.Loop;
+using Skein.Training.Replication;
 using TorchSharp;
 using static TorchSharp.torch;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Workers;
 
 /// <summary>One of the fits that precede the final one: a fold, or the fit that gives a refitted job its score.</summary>
 /// <param name="Index">Its number, from 0.</param>

@@ -1,6 +1,8 @@
-using Skein.Collectives;
+using Skein.Collectives.Primitives;
+using Skein.Jobs.Status;
+using Skein.Jobs.Strategies;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Workers;
 
 /// <summary>
 /// Keeps a run's status at <c>running</c> while its folds train, on rank 0. It starts late, because the first seconds of a fold may still

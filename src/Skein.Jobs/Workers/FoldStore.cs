@@ -1,16 +1,16 @@
 using System.Security.Cryptography;
 using System.Text;
 using System.Text.Json;
-using Skein.Collectives.Files;
-using Skein.Core.Runs;
-using Skein.Data;
-using Skein.Data.Preprocessing;
-using Skein.Training;
+using Skein.Core.Numerics;
+using Skein.Data.Preprocessing.Decisions;
+using Skein.Data.Preprocessing.Splitting;
+using Skein.Data.Storage;
+using Skein.Jobs.Migrations;
+using Skein.Jobs.Resolving;
+using Skein.Jobs.Settings;
 using Skein.Training.Checkpointing;
-using Skein.Workloads;
-using Skein.Workloads.Tasks;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Workers;
 
 /// <summary>
 /// Keeps the work of folds beside a job's checkpoints: a folder with a running fold's checkpoint, and a file with a finished fold's result.

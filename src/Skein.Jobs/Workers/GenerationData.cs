@@ -1,9 +1,10 @@
 using Skein.Collectives;
-using Skein.Data;
-using Skein.Training;
-using Skein.Workloads.Tasks;
+using Skein.Data.Storage;
+using Skein.Jobs.Resolving;
+using Skein.Jobs.Results;
+using Skein.Jobs.Strategies;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Workers;
 
 /// <summary>
 /// A worker's data. A rank's share depends on the number of ranks, so each generation of an elastic job divides the rows again: from the

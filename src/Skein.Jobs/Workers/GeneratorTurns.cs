@@ -1,7 +1,8 @@
-using Skein.Training;
+using Skein.Core.Numerics;
+using Skein.Training.Models;
 using static TorchSharp.torch;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Workers;
 
 /// <summary>
 /// Makes dropout reproducible among workers that are threads. They share LibTorch's generator, so they take turns in the forward pass, and

@@ -1,7 +1,10 @@
 using Skein.Collectives;
-using Skein.Training;
+using Skein.Jobs.Resolving;
+using Skein.Jobs.Settings;
+using Skein.Training.Backends.Nccl;
+using Skein.Training.LibTorch.Cuda;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Workers;
 
 /// <summary>Lowers the defaults of <see cref="GpuSettings"/> to what the GPUs of all workers can do.</summary>
 internal static class GpuAgreement

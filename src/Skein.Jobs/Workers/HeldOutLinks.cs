@@ -1,9 +1,9 @@
-using Skein.Training;
+using Skein.Jobs.Strategies;
 using Skein.Training.Data;
-using Skein.Workloads;
+using Skein.Workloads.Recovery;
 using static TorchSharp.torch;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Workers;
 
 /// <summary>
 /// Lets a trainer evaluate divided splits under pipeline or tensor parallelism. The ranks of one replica compute the same samples, so they

@@ -1,8 +1,7 @@
 using Skein.Core.Units;
-using Skein.Training;
-using Skein.Workloads.Tasks;
+using Skein.Jobs.Resolving;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Workers;
 
 /// <summary>Finds the options and the number of workers with which a job on the CPU fits into a host's memory.</summary>
 /// <param name="job">The job, whose data has an estimate.</param>

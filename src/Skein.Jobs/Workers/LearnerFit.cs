@@ -1,16 +1,19 @@
 using System.Diagnostics;
 using Skein.Collectives;
-using Skein.Collectives.Chaos;
-using Skein.Data;
-using Skein.Training;
+using Skein.Core.Chaos;
+using Skein.Data.Storage;
+using Skein.Jobs.Resolving;
+using Skein.Jobs.Results;
+using Skein.Jobs.Strategies;
 using Skein.Training.Checkpointing;
 using Skein.Training.Elastic;
+using Skein.Training.Loop;
+using Skein.Training.Strategies;
 using Skein.Training.Telemetry;
 using Skein.Workloads.Scheduling;
-using Skein.Workloads.Tasks;
 using static TorchSharp.torch;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Workers;
 
 /// <summary>Fits a task's model with its <see cref="ILearner"/>: records the steps, saves the state, and stops it.</summary>
 internal sealed class LearnerFit(Worker worker, JoinedStrategy job, string? run) : WorkerFit(worker, job, run)

@@ -1,9 +1,8 @@
-using Skein.Training;
 using Skein.Training.Checkpointing;
 using Skein.Training.Elastic;
 using static TorchSharp.torch;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Workers;
 
 /// <summary>A learner's state after a whole step, and its form as tensors, in which ranks exchange and save it.</summary>
 /// <param name="Bytes">The result of the learner's <c>Save</c>.</param>

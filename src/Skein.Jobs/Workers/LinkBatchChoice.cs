@@ -1,8 +1,9 @@
-using Skein.Data;
-using Skein.Training;
-using Skein.Workloads.Tasks;
+using Skein.Data.Storage;
+using Skein.Jobs.Resolving;
+using Skein.Jobs.Strategies;
+using Skein.Training.Strategies.Auto;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Workers;
 
 /// <summary>
 /// Chooses the <see cref="PreparedJob.BatchFactor"/> of <c>--strategy auto</c>. Where even compressed gradients keep the workers waiting,

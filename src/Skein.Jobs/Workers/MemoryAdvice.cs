@@ -1,8 +1,9 @@
 using Skein.Core.Units;
-using Skein.Training;
-using Skein.Workloads.Tasks;
+using Skein.Jobs.Resolving;
+using Skein.Jobs.Settings;
+using Skein.Jobs.Strategies;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Workers;
 
 /// <summary>Finds the options with which a job fits into memory, from its workload's estimate.</summary>
 /// <param name="job">The job.</param>

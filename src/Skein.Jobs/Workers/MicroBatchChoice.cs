@@ -1,9 +1,12 @@
 using System.Globalization;
-using Skein.Training;
+using Skein.Collectives;
+using Skein.Jobs.Resolving;
+using Skein.Jobs.Resolving.Plan;
+using Skein.Jobs.Strategies;
 using Skein.Training.LibTorch;
-using Skein.Workloads.Tasks;
+using Skein.Training.LibTorch.Cuda;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Workers;
 
 /// <summary>
 /// Chooses the <see cref="PlanLayout.LargestMicroBatch"/> from the memory estimate, for a model that learns the same from any split of its
@@ -53,7 +56,7 @@ internal static class MicroBatchChoice
         if (mayDiffer && worker.Group is { WorldSize: > 1 } group)
         {
             int[] min = [largest ?? int.MaxValue];
-            group.AllReduce<int>(min, Collectives.ReduceOperation.Min);
+            group.AllReduce<int>(min, ReduceOperation.Min);
             largest = min[0] == int.MaxValue ? null : min[0];
         }
 

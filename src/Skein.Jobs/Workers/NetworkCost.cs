@@ -1,7 +1,8 @@
-using Skein.Training;
+using Skein.Jobs.Resolving;
+using Skein.Training.Strategies.DataParallelism;
 using Skein.Workloads.Scheduling;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Workers;
 
 /// <summary>
 /// Estimates the cost of training a network from a <see cref="NetworkTrial"/>. Its batches grow only while they are cheap, so a large

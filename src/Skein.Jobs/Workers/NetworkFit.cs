@@ -1,20 +1,28 @@
 using System.Diagnostics.CodeAnalysis;
 using Skein.Collectives.Rendezvous;
-using Skein.Data;
 using Skein.Data.Prediction;
-using Skein.Training;
+using Skein.Data.Storage;
+using Skein.Jobs.Resolving;
+using Skein.Jobs.Resolving.Plan;
+using Skein.Jobs.Results;
+using Skein.Jobs.Results.Outcome;
+using Skein.Jobs.Settings;
+using Skein.Jobs.Strategies;
 using Skein.Training.Checkpointing;
 using Skein.Training.Data;
 using Skein.Training.Elastic;
-using Skein.Workloads;
+using Skein.Training.Loop;
+using Skein.Training.Loop.Balancing;
+using Skein.Training.Models;
+using Skein.Training.Telemetry;
 using Skein.Workloads.Language;
-using Skein.Workloads.Tasks;
+using Skein.Workloads.Recovery;
 using TorchSharp;
 using static TorchSharp.torch;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Workers;
 
-/// <summary>Fits a task's network with a <see cref="Training.Trainer"/>, under any strategy.</summary>
+/// <summary>Fits a task's network with a <see cref="Skein.Training.Trainer"/>, under any strategy.</summary>
 internal sealed class NetworkFit : WorkerFit
 {
     private const string TestPrefix = "test_";

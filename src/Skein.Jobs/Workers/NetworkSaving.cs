@@ -1,10 +1,15 @@
-using Skein.Data;
-using Skein.Training;
-using Skein.Workloads;
-using Skein.Workloads.Tasks;
+using Skein.Data.Storage;
+using Skein.Jobs.Resolving;
+using Skein.Jobs.Results;
+using Skein.Jobs.Settings;
+using Skein.Jobs.Strategies;
+using Skein.Training.Adapters;
+using Skein.Training.Models;
+using Skein.Training.Replication;
+using Skein.Training.Strategies.Sharded;
 using static TorchSharp.torch;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Workers;
 
 /// <summary>Scores and saves a trained network, and measures the model of <c>--init-from</c> beside it. Collective.</summary>
 /// <param name="worker">Has the model.</param>

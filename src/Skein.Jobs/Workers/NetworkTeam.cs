@@ -1,11 +1,10 @@
 using Skein.Collectives;
-using Skein.Training;
-using Skein.Workloads;
+using Skein.Jobs.Resolving;
+using Skein.Jobs.Strategies;
 using Skein.Workloads.Scheduling;
-using Skein.Workloads.Tasks;
 using static TorchSharp.torch;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Workers;
 
 /// <summary>
 /// The job's first ranks, which train a network exactly as a job of only those ranks would. The others wait. They then help to score the

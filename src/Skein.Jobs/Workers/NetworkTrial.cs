@@ -1,12 +1,17 @@
 using System.Diagnostics;
-using Skein.Training;
+using Skein.Jobs.Resolving;
+using Skein.Jobs.Settings;
 using Skein.Training.Data;
-using Skein.Workloads;
+using Skein.Training.LibTorch;
+using Skein.Training.Loop;
+using Skein.Training.Models;
+using Skein.Training.Models.Fused;
+using Skein.Training.Strategies.DataParallelism;
 using Skein.Workloads.Scheduling;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Workers;
 
 /// <summary>The seconds of a step on so many samples, and the bytes by which the process had grown after its forward pass.</summary>
 internal readonly record struct TrialStep(int Samples, double Seconds, long Bytes);

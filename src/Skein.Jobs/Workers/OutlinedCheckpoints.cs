@@ -1,8 +1,10 @@
+using Skein.Jobs.Resolving;
+using Skein.Jobs.Strategies;
 using Skein.Training.Checkpointing;
 using Skein.Training.Data;
-using Skein.Workloads;
+using Skein.Workloads.Trained.Checkpoints;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Workers;
 
 /// <summary>Gives the checkpoints of a job's network its <see cref="ModelOutline"/>, so that commands accept them as models.</summary>
 internal static class OutlinedCheckpoints

@@ -1,7 +1,6 @@
 using Skein.Collectives;
-using Skein.Training;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Workers;
 
 /// <summary>
 /// The ranks of a program that a launcher has started on one or more machines. Each reads the rows itself, and then uses the

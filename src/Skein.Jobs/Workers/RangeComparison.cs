@@ -1,11 +1,11 @@
 using System.Numerics.Tensors;
-using Skein.Data;
+using Skein.Data.Storage;
 using Skein.Training.Data;
 using TorchSharp;
 using static TorchSharp.torch;
 using Tensor = TorchSharp.torch.Tensor;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Workers;
 
 /// <summary>Tests whether the ranks' ranges of a divided table or corpus hold the same kind of data.</summary>
 /// <remarks>

@@ -1,6 +1,7 @@
 using Skein.Jobs.RemoteRuns;
+using Skein.Jobs.Status;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Workers;
 
 /// <summary>
 /// Shows a run to the outside, on rank 0: keeps its status at <c>running</c>, and in the end commits the model and records <c>done</c>.

@@ -1,12 +1,15 @@
 using System.Text.Json;
 using System.Text.Json.Nodes;
-using Skein.Core.Runs;
 using Skein.Jobs.RemoteRuns;
-using Skein.Training;
-using Skein.Training.Elastic;
+using Skein.Jobs.Resolving;
+using Skein.Jobs.Resolving.Plan;
+using Skein.Jobs.Results;
+using Skein.Jobs.Status;
+using Skein.Jobs.Strategies;
 using Skein.Training.Recording;
+using Skein.Training.Reports;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Workers;
 
 /// <summary>
 /// Writes a worker's files in the run directory. It touches nothing until the fit starts, when the model, the strategy and any checkpoint

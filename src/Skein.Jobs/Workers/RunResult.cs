@@ -1,10 +1,11 @@
 using Skein.Core.Units;
-using Skein.Training;
+using Skein.Jobs.Resolving;
+using Skein.Jobs.Results;
+using Skein.Jobs.Results.Outcome;
+using Skein.Jobs.Strategies;
 using Skein.Training.Checkpointing;
-using Skein.Workloads;
-using Skein.Workloads.Tasks;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Workers;
 
 /// <summary>A scored model, with the record of the rows that it was trained on.</summary>
 internal sealed record ScoredModel(SavedModel Saved, TrainedSamples? Samples);
@@ -51,7 +52,7 @@ internal sealed class RunResult(WorkerFit fit, string checksum, RankUsage[] usag
         if (worker.Generations is { } log) summary = summary.WithGenerations(log.Report) with { Restarts = worker.Restarts };
         summary = await fit.Job.ReportAsync(summary, usage, cancellationToken);
         summary = saved.AddTo(addFigures(summary), Options.Data);
-        summary = summary.WithEarlier(Core.Runs.EarlierAttempts.Read(directory));
+        summary = summary.WithEarlier(EarlierAttempts.Read(directory));
         summary = TrainingOutcome.Judge(Options, summary, saved.Test);
         summary = Verdict.CompareWithGuessing(summary, Options.Data);
         if (Options.RunUrl is { } url) summary = summary with { RunDirectory = url, ModelDirectory = $"{url}/{ModelFolder.Name}" };

@@ -1,12 +1,13 @@
 using Skein.Core;
-using Skein.Data;
 using Skein.Data.Prediction;
 using Skein.Data.Preprocessing;
-using Skein.Workloads;
-using Skein.Workloads.Tasks;
+using Skein.Data.Storage;
+using Skein.Jobs.Resolving;
+using Skein.Jobs.Results;
+using Skein.Jobs.Strategies;
 using static TorchSharp.torch;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Workers;
 
 /// <summary>A finished model, and what its task has measured.</summary>
 /// <param name="Folder">Its folder; null on the ranks that have not written it.</param>

@@ -1,11 +1,10 @@
 using System.Text;
-using Skein.Training;
 using Skein.Training.Data;
-using Skein.Workloads;
-using Skein.Workloads.Tasks;
+using Skein.Training.Loop;
+using Skein.Training.Replication;
 using static TorchSharp.torch;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Workers;
 
 /// <summary>
 /// Measures a fine-tune before its first step: the test loss, and its answers to a few test prompts. The trainer's own model does that

@@ -1,11 +1,8 @@
 using Skein.Data.Prediction;
-using Skein.Training;
 using Skein.Training.Data;
-using Skein.Workloads;
-using Skein.Workloads.Tasks;
 using static TorchSharp.torch;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Workers;
 
 /// <summary>Cuts a language model's unseen test samples into blocks, whose losses show whether an improvement could be chance.</summary>
 /// <remarks>

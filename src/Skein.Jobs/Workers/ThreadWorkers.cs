@@ -2,10 +2,11 @@ using System.Net;
 using System.Reflection;
 using Skein.Collectives;
 using Skein.Collectives.Rendezvous;
+using Skein.Collectives.Stores;
 using Skein.Core;
-using Skein.Workloads;
+using Skein.Jobs.Resolving;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Workers;
 
 /// <summary>Runs a job's workers as threads, for a workload whose code and data exist only in this process.</summary>
 internal static class ThreadWorkers

@@ -1,9 +1,10 @@
 using System.Diagnostics;
 using Skein.Core;
-using Skein.Training;
+using Skein.Jobs.Strategies;
 using Skein.Training.Data;
+using Skein.Training.Loop;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Workers;
 
 /// <summary>Shows rank 0's progress: in a live view on a terminal, and otherwise as messages.</summary>
 /// <param name="host">Starts the view, and says whether every step gets a line.</param>

@@ -1,16 +1,16 @@
 using System.Runtime.InteropServices;
 using Skein.Collectives;
 using Skein.Collectives.Rendezvous;
-using Skein.Hosting;
+using Skein.Hosting.Launching;
 using Skein.Hosting.Observability;
-using Skein.Training;
+using Skein.Jobs.Resolving;
+using Skein.Jobs.Results;
+using Skein.Jobs.Settings;
 using Skein.Training.Data;
 using Skein.Training.LibTorch;
-using Skein.Workloads;
-using Skein.Workloads.Tasks;
 using static TorchSharp.torch;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Workers;
 
 /// <summary>Sets up the process of a worker of <c>skein train</c>, and runs its <see cref="WorkerJob"/>.</summary>
 internal static class TrainWorker

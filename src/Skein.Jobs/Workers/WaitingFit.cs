@@ -1,10 +1,12 @@
-using Skein.Data;
+using Skein.Data.Storage;
+using Skein.Jobs.Resolving;
+using Skein.Jobs.Settings;
+using Skein.Jobs.Strategies;
 using Skein.Training.Checkpointing;
 using Skein.Training.Elastic;
-using Skein.Workloads.Tasks;
 using static TorchSharp.torch;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Workers;
 
 /// <summary>The part of a rank outside the <see cref="NetworkTeam"/>: it waits, and may then help to score the model.</summary>
 internal sealed class WaitingFit(Worker worker) : IWorkerFit

@@ -1,9 +1,10 @@
-using Skein.Data;
-using Skein.Training;
-using Skein.Workloads;
-using Skein.Workloads.Tasks;
+using Skein.Data.Storage;
+using Skein.Jobs.Resolving;
+using Skein.Jobs.Strategies;
+using Skein.Training.Loop.Balancing;
+using Skein.Workloads.Recovery;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Workers;
 
 /// <summary>Connects <see cref="JobSpec.Balance"/> to a worker's trainer.</summary>
 /// <remarks>

@@ -1,11 +1,13 @@
 using Skein.Collectives;
 using Skein.Collectives.Rendezvous;
 using Skein.Core;
-using Skein.Data;
+using Skein.Data.Storage;
+using Skein.Jobs.Resolving;
+using Skein.Jobs.Results;
+using Skein.Jobs.Settings;
 using Skein.Training.LibTorch;
-using Skein.Workloads;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Workers;
 
 /// <summary>Reads a job's data in the processes that train on it.</summary>
 internal static class WorkerData

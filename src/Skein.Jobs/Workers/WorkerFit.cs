@@ -1,14 +1,12 @@
-using Skein.Core.Runs;
-using Skein.Data;
-using Skein.Hosting;
-using Skein.Training;
+using Skein.Data.Storage;
+using Skein.Jobs.Resolving;
+using Skein.Jobs.Results;
+using Skein.Jobs.Strategies;
 using Skein.Training.Checkpointing;
 using Skein.Training.Elastic;
-using Skein.Workloads;
-using Skein.Workloads.Tasks;
 using static TorchSharp.torch;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Workers;
 
 /// <summary>A fit of <c>skein train</c>, whose model can then be scored and saved.</summary>
 internal interface IWorkerFit : IFit
@@ -155,7 +153,7 @@ internal abstract class WorkerFit : IWorkerFit
         PreparedJob options = worker.Options;
         TrainStrategy strategy = worker is { Team: not null, FitWorkers: 1 } ? new SingleTraining() : options.Strategy;
         nn.Module<Tensor, Tensor> model = options.NetworkPlan?.Choice!.Recipe.CreateModel is { } initialize
-            ? Workloads.Workload.Seeded(options.Seed, () => initialize(options.Data.Options.DefersWeights))
+            ? Workload.Seeded(options.Seed, () => initialize(options.Data.Options.DefersWeights))
             : options.Data.CreateModel(options.Model, options.Strategy.Embedding);
         JoinedStrategy? job = null;
         try

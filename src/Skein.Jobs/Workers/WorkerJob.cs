@@ -1,17 +1,20 @@
 using Skein.Collectives;
 using Skein.Core;
 using Skein.Core.Platform;
-using Skein.Core.Runs;
-using Skein.Data;
-using Skein.Training;
+using Skein.Data.Storage;
+using Skein.Hosting.Launching;
+using Skein.Jobs.Resolving;
+using Skein.Jobs.Results;
+using Skein.Jobs.Strategies;
 using Skein.Training.Checkpointing;
 using Skein.Training.Elastic;
 using Skein.Training.LibTorch;
+using Skein.Training.Loop;
+using Skein.Training.Strategies;
 using Skein.Workloads.Scheduling;
-using Skein.Workloads.Tasks;
 using static TorchSharp.torch;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Workers;
 
 /// <summary>One worker's way from the data to the committed model. Every rank runs the same steps, once in each generation.</summary>
 internal sealed class WorkerJob : IAsyncDisposable

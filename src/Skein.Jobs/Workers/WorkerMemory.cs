@@ -1,17 +1,17 @@
-using Skein.Collectives.Memory;
 using Skein.Collectives.Rendezvous;
-using Skein.Core;
+using Skein.Core.Memory;
 using Skein.Core.Units;
-using Skein.Data;
-using Skein.Training;
+using Skein.Data.Storage;
+using Skein.Jobs.Resolving;
+using Skein.Jobs.Results;
 using Skein.Training.LibTorch;
-using Skein.Workloads.Language;
+using Skein.Training.LibTorch.Platforms;
 using Skein.Workloads.Pretrained;
-using Skein.Workloads.Tasks;
+using Skein.Workloads.Transformers;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Workers;
 
 /// <summary>Checks that a job fits into memory before its fit, and applies the options that save memory.</summary>
 /// <remarks>
@@ -55,7 +55,7 @@ internal static class WorkerMemory
         catch (ArgumentException error)
         {
             // Only the author of a model can act on the library's advice.
-            bool isCustom = Workloads.Workload.Registered.Any(known => known.Name == options.Spec.Workload);
+            bool isCustom = Workload.Registered.Any(known => known.Name == options.Spec.Workload);
             string reason = isCustom ? Messages.Describe(error) : "it has no layers to recompute";
             NoticeLog.Raise(NoticeCode.OptionEffect, $"--activation-checkpointing has no effect on the model {options.Model}: {reason}");
         }

@@ -1,7 +1,10 @@
 using Skein.Collectives;
 using Skein.Collectives.Rendezvous;
+using Skein.Jobs.Resolving;
+using Skein.Jobs.Settings;
+using Skein.Jobs.Status;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Workers;
 
 /// <summary>Records in <c>status.json</c> that a worker has saved or failed. <see cref="RunPublisher"/> records its success.</summary>
 internal static class WorkerOutcome

@@ -1,11 +1,11 @@
-using Skein.Data;
+using Skein.Data.Storage;
+using Skein.Jobs.Strategies;
 using Skein.Training.Data;
-using Skein.Workloads;
-using Skein.Workloads.Language;
-using Skein.Workloads.Tasks;
+using Skein.Workloads.Language.Corpus;
+using Skein.Workloads.Recovery;
 using static TorchSharp.torch;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Workers;
 
 /// <summary>Mixes a worker's share of divided data, or connects it to the other shares, for the strategies that need it.</summary>
 internal sealed class WorkerShare : IDisposable

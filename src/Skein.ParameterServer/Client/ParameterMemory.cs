@@ -1,12 +1,9 @@
-using System.ComponentModel;
-
-namespace Skein.ParameterServer;
+namespace Skein.ParameterServer.Client;
 
 /// <summary>Points to a parameter's float32 values. The memory must not move or be freed while a call uses it.</summary>
 /// <param name="Address">The first value's address; 0 for a gradient that does not exist.</param>
 /// <param name="Length">The number of values.</param>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public readonly record struct ParameterMemory(nint Address, long Length)
+internal readonly record struct ParameterMemory(nint Address, long Length)
 {
     /// <summary>Whether the values are missing, as for a parameter without a gradient.</summary>
     public bool IsAbsent => Address == 0 && Length > 0;
@@ -24,19 +21,16 @@ public readonly record struct ParameterMemory(nint Address, long Length)
 /// <param name="Table">The table's index in the list passed to Open.</param>
 /// <param name="Ids">The rows; one that occurs several times counts with the sum of its gradients.</param>
 /// <param name="Gradients">As many values per id as a row has.</param>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public sealed record RowGradients(int Table, long[] Ids, float[] Gradients);
+internal sealed record RowGradients(int Table, long[] Ids, float[] Gradients);
 
 /// <summary>A worker's request for rows of an embedding table.</summary>
 /// <param name="Table">The table's index in the list passed to Open.</param>
 /// <param name="Ids">The row indices; duplicates are allowed.</param>
 /// <param name="Rows">Receives the rows, concatenated in the order of <paramref name="Ids"/>.</param>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public sealed record RowPull(int Table, long[] Ids, float[] Rows);
+internal sealed record RowPull(int Table, long[] Ids, float[] Rows);
 
 /// <summary>The data that a worker pushes after one step.</summary>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public sealed record StepPush
+internal sealed record StepPush
 {
     /// <summary>The number of steps that the worker pushed before: 0, 1, 2, …</summary>
     public required long Clock { get; init; }
@@ -98,4 +92,4 @@ public sealed record StepPush
 /// <param name="Weight">The sum of the workers' <see cref="StepPush.Weight"/> values in that step; NaN if they sent none.</param>
 /// <param name="Stop">Whether some worker asked to stop; synchronous jobs only.</param>
 /// <param name="BytesReceived">The bytes of parameters and rows; of parameters 0 when the worker had the newest values.</param>
-public readonly record struct PullAnswer(double Loss, double Weight, bool Stop, long BytesReceived);
+internal readonly record struct PullAnswer(double Loss, double Weight, bool Stop, long BytesReceived);

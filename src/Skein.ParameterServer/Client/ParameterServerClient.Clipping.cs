@@ -1,11 +1,11 @@
-using Skein.ParameterServer.Client;
+using Skein.ParameterServer.Placement;
 using Skein.ParameterServer.Shards;
 using Skein.ParameterServer.Wire;
 
-namespace Skein.ParameterServer;
+namespace Skein.ParameterServer.Client;
 
 /// <content>Clipping needs the norm over all shards, which do not talk to each other, so the workers carry it.</content>
-public sealed partial class ParameterServerClient
+internal sealed partial class ParameterServerClient
 {
     private bool NeedsWholeNorm(StepPush push) => channels.Length > 1 && push.MaxNorm is { } limit && double.IsFinite(limit);
 

@@ -1,12 +1,13 @@
 using System.Runtime.InteropServices;
-using Skein.ParameterServer.Client;
+using Skein.ParameterServer.Placement;
 using Skein.ParameterServer.Shards;
+using Skein.ParameterServer.Tables;
 using Skein.ParameterServer.Wire;
 
-namespace Skein.ParameterServer;
+namespace Skein.ParameterServer.Client;
 
 /// <content>How gradients are sent: as they lie in memory, or compressed; with the push, or before it.</content>
-public sealed partial class ParameterServerClient
+internal sealed partial class ParameterServerClient
 {
     /// <summary>
     /// Sends some gradients of the next push early, while others are still being computed. That push must list them in

@@ -1,15 +1,16 @@
 using System.Runtime.InteropServices;
-using Skein.ParameterServer.Client;
+using Skein.ParameterServer.Placement;
 using Skein.ParameterServer.Shards;
+using Skein.ParameterServer.Tables;
 using Skein.ParameterServer.Wire;
 
-namespace Skein.ParameterServer;
+namespace Skein.ParameterServer.Client;
 
 /// <content>
 /// What servers have besides the parameters, for one worker that saves the training or lets it go on. It travels in pieces, so that neither
 /// side needs memory for more than one. While other workers push, pieces may be of different steps.
 /// </content>
-public sealed partial class ParameterServerClient
+internal sealed partial class ParameterServerClient
 {
     /// <summary>Reads one of the server optimizer's state vectors for the dense parameters.</summary>
     /// <param name="vector">

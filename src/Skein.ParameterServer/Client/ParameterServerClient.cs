@@ -1,18 +1,21 @@
 using System.Runtime.InteropServices;
-using Skein.Collectives;
+using Skein.Collectives.Connections;
+using Skein.Collectives.Primitives;
 using Skein.Collectives.Rendezvous;
-using Skein.ParameterServer.Client;
 using Skein.ParameterServer.Control;
+using Skein.ParameterServer.Placement;
 using Skein.ParameterServer.Shards;
+using Skein.ParameterServer.Staleness;
+using Skein.ParameterServer.Tables;
 using Skein.ParameterServer.Wire;
 
-namespace Skein.ParameterServer;
+namespace Skein.ParameterServer.Client;
 
 /// <summary>
 /// A worker's client for all server shards: it pulls parameters and pushes gradients using raw memory. If a shard's primary fails, calls
 /// fail over to its backup automatically. Not thread-safe.
 /// </summary>
-public sealed partial class ParameterServerClient : IDisposable
+internal sealed partial class ParameterServerClient : IDisposable
 {
     private readonly CoordinatorClient coordinator;
     private readonly ShardChannel[] channels;

@@ -1,4 +1,5 @@
 using System.Runtime.InteropServices;
+using Skein.ParameterServer.Tables;
 using Skein.ParameterServer.Wire;
 
 namespace Skein.ParameterServer.Client;

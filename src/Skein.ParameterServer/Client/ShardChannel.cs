@@ -1,6 +1,8 @@
 using System.Diagnostics;
 using System.Text;
 using Skein.Collectives;
+using Skein.Collectives.Connections;
+using Skein.Collectives.Primitives;
 using Skein.Collectives.Rendezvous;
 using Skein.ParameterServer.Control;
 using Skein.ParameterServer.Shards;

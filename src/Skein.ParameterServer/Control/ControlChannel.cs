@@ -1,6 +1,7 @@
 using Grpc.Core;
 using Grpc.Net.Client;
 using Skein.Collectives;
+using Skein.Collectives.Connections;
 using Skein.Collectives.Rendezvous;
 
 namespace Skein.ParameterServer.Control;

@@ -1,8 +1,8 @@
-using System.ComponentModel;
 using System.Net;
 using System.Threading.Channels;
 using Microsoft.Extensions.Logging;
 using Skein.Collectives;
+using Skein.Collectives.Connections;
 using Skein.Collectives.Rendezvous;
 
 namespace Skein.ParameterServer.Control;
@@ -11,8 +11,7 @@ namespace Skein.ParameterServer.Control;
 /// Accepts connections for a <see cref="ControlService"/> from peers that authenticate with the job secret. Unauthenticated connections use
 /// bounded resources and do not delay others. Thread-safe.
 /// </summary>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public sealed class ControlListener : IAsyncDisposable
+internal sealed class ControlListener : IAsyncDisposable
 {
     private readonly AuthenticatedListener listener;
     private readonly Channel<PeerStream> accepted = Channel.CreateUnbounded<PeerStream>();

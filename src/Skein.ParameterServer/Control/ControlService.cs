@@ -1,4 +1,3 @@
-using System.ComponentModel;
 using Google.Protobuf.Reflection;
 using Grpc.Core;
 
@@ -10,8 +9,7 @@ namespace Skein.ParameterServer.Control;
 /// </summary>
 /// <param name="Definition">The service's methods.</param>
 /// <param name="Descriptor">Its description, for reflection.</param>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public sealed record ControlService(ServerServiceDefinition Definition, ServiceDescriptor Descriptor)
+internal sealed record ControlService(ServerServiceDefinition Definition, ServiceDescriptor Descriptor)
 {
     /// <summary>The maximum size of a request or response, in bytes.</summary>
     public const int MaximumMessageLength = 4 << 20;

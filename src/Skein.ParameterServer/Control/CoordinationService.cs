@@ -1,8 +1,8 @@
 using System.Threading.Channels;
 using Google.Protobuf;
 using Grpc.Core;
-using Skein.Collectives.Rendezvous;
-using Skein.Core;
+using Skein.Collectives.Connections;
+using Skein.Core.Work;
 
 namespace Skein.ParameterServer.Control;
 

@@ -4,7 +4,7 @@ namespace Skein.ParameterServer.Control;
 /// Coordinates a parameter-server job: it tracks workers and shard assignments, detects failures, promotes backups, assigns work and sums
 /// values that workers report. Each job has one, reached through <see cref="Service"/>. Thread-safe.
 /// </summary>
-public sealed class Coordinator : IAsyncDisposable
+internal sealed class Coordinator : IAsyncDisposable
 {
     private static readonly TimeSpan TickPeriod = TimeSpan.FromMilliseconds(100);
 

@@ -1,10 +1,10 @@
 using Grpc.Core;
-using Skein.Core;
+using Skein.Core.Work;
 
 namespace Skein.ParameterServer.Control;
 
 /// <content>The calls to a fit's <see cref="ChunkQueue"/>.</content>
-public sealed partial class CoordinatorClient
+internal sealed partial class CoordinatorClient
 {
     /// <inheritdoc cref="CoordinatorState.TakeChunk"/>
     internal async Task<ChunkGrant> TakeChunkAsync(int fit, bool isPinned, ChunkRequest asked, int count)

@@ -3,7 +3,7 @@ using Grpc.Core;
 namespace Skein.ParameterServer.Control;
 
 /// <content>The stream to the coordinator, and its errors.</content>
-public sealed partial class CoordinatorClient
+internal sealed partial class CoordinatorClient
 {
     private async Task ReceiveAsync()
     {

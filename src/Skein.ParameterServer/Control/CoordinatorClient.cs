@@ -3,6 +3,7 @@ using Google.Protobuf;
 using Grpc.Core;
 using Grpc.Net.Client;
 using Skein.Collectives;
+using Skein.Collectives.Connections;
 using Skein.Collectives.Rendezvous;
 using Skein.Core;
 
@@ -12,7 +13,7 @@ namespace Skein.ParameterServer.Control;
 /// A worker's or server's connection to the job's <see cref="Coordinator"/>. It sends a heartbeat every second and receives job updates.
 /// Disposing it without leaving first counts as a failure. Thread-safe.
 /// </summary>
-public sealed partial class CoordinatorClient : IAsyncDisposable
+internal sealed partial class CoordinatorClient : IAsyncDisposable
 {
     /// <summary>The environment variable that names a job's coordinator, as HOST:PORT.</summary>
     public const string AddressVariable = "SKEIN_COORDINATOR";

@@ -1,10 +1,11 @@
 using Microsoft.Extensions.Logging;
 using Skein.Collectives.Rendezvous;
+using Skein.Collectives.Stores;
 
 namespace Skein.ParameterServer.Control;
 
 /// <summary>The size, timeouts and settings of a parameter-server job. Immutable.</summary>
-public sealed record CoordinatorOptions
+internal sealed record CoordinatorOptions
 {
     /// <summary>The number of shards, at least 1.</summary>
     public int Servers { get; init; } = 1;

@@ -1,4 +1,4 @@
-using Skein.Core;
+using Skein.Core.Work;
 
 namespace Skein.ParameterServer.Control;
 

@@ -1,5 +1,6 @@
 using Google.Protobuf;
 using Skein.Core;
+using Skein.Core.Notices;
 
 namespace Skein.ParameterServer.Control;
 

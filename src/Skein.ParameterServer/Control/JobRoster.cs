@@ -1,5 +1,5 @@
-using System.ComponentModel;
 using Skein.Collectives;
+using Skein.Collectives.Membership;
 using Skein.Collectives.Rendezvous;
 
 namespace Skein.ParameterServer.Control;
@@ -16,8 +16,7 @@ namespace Skein.ParameterServer.Control;
 /// </remarks>
 /// <param name="store">The job's store.</param>
 /// <param name="jobId">The job's name.</param>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public sealed class JobRoster(Store store, string jobId)
+internal sealed class JobRoster(Store store, string jobId)
 {
     // The coordinator ends the wait for members that do not come.
     private static readonly TimeSpan Forever = TimeSpan.FromDays(24);

@@ -1,10 +1,7 @@
-using System.ComponentModel;
-
 namespace Skein.ParameterServer.Control;
 
 /// <summary>A snapshot of a parameter-server job's state, as last reported by the coordinator. Immutable.</summary>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public sealed record JobView
+internal sealed record JobView
 {
     /// <summary>A version number that increases whenever <see cref="Shards"/> changes.</summary>
     public long Generation { get; init; }
@@ -44,8 +41,7 @@ public sealed record JobView
 /// <param name="Generation">The number of failovers. Messages from an earlier primary are ignored.</param>
 /// <param name="Primary">The server that workers talk to.</param>
 /// <param name="Backup">The server that takes over when the primary is lost; null when there is none (any more).</param>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public sealed record ShardView(int Index, long Generation, ServerView Primary, ServerView? Backup);
+internal sealed record ShardView(int Index, long Generation, ServerView Primary, ServerView? Backup);
 
 /// <summary>The id, network address and process id of one parameter server.</summary>
 /// <param name="Id">Servers are numbered from 0 in the order in which they registered.</param>
@@ -53,11 +49,9 @@ public sealed record ShardView(int Index, long Generation, ServerView Primary, S
 /// <param name="DataPort">Its port for pushes and pulls.</param>
 /// <param name="ControlPort">Its port for gRPC.</param>
 /// <param name="ProcessId">The operating-system process id.</param>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public sealed record ServerView(int Id, string Host, int DataPort, int ControlPort, int ProcessId);
+internal sealed record ServerView(int Id, string Host, int DataPort, int ControlPort, int ProcessId);
 
 /// <summary>The result of summing values over the workers.</summary>
 /// <param name="Sums">Element by element, added in the order of the workers' ids.</param>
 /// <param name="Workers">The ids of the workers that contributed, in increasing order.</param>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public sealed record SumResult(IReadOnlyList<double> Sums, IReadOnlyList<int> Workers);
+internal sealed record SumResult(IReadOnlyList<double> Sums, IReadOnlyList<int> Workers);

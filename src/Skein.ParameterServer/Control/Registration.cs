@@ -1,10 +1,7 @@
-using System.ComponentModel;
-
 namespace Skein.ParameterServer.Control;
 
 /// <summary>Identifies a process to the coordinator when it joins the job. Immutable.</summary>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public abstract record Registration
+internal abstract record Registration
 {
     private protected Registration() { }
 
@@ -17,8 +14,7 @@ public abstract record Registration
 
 /// <summary>The registration of a worker.</summary>
 /// <param name="Rank">From 0 to the job's number of workers - 1, or <see cref="Extra"/>.</param>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public sealed record WorkerRegistration(int Rank) : Registration
+internal sealed record WorkerRegistration(int Rank) : Registration
 {
     /// <summary>
     /// The rank to register with when joining a job that is already running. The coordinator then assigns the next id above all existing
@@ -33,8 +29,7 @@ public sealed record WorkerRegistration(int Rank) : Registration
 /// <param name="Host">The name or address at which the other members reach it.</param>
 /// <param name="DataPort">Its port for pushes and pulls.</param>
 /// <param name="ControlPort">Its port for gRPC.</param>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public sealed record ServerRegistration(string Host, int DataPort, int ControlPort) : Registration
+internal sealed record ServerRegistration(string Host, int DataPort, int ControlPort) : Registration
 {
     /// <summary>The server's zero-based number, or null for the next free number.</summary>
     public int? Number { get; init; }

@@ -1,12 +1,13 @@
 using Grpc.Core;
 using Grpc.Net.Client;
 using Skein.Collectives;
+using Skein.Collectives.Connections;
 using Skein.Collectives.Rendezvous;
 
 namespace Skein.ParameterServer.Control;
 
 /// <summary>Asks a server of a job for its statistics. Thread-safe.</summary>
-public sealed class ShardControlClient : IDisposable
+internal sealed class ShardControlClient : IDisposable
 {
     private readonly string address;
     private readonly TimeSpan timeout;

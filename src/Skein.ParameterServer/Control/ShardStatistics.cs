@@ -1,7 +1,7 @@
 namespace Skein.ParameterServer.Control;
 
 /// <summary>Cumulative statistics of one parameter server. Immutable.</summary>
-public sealed record ShardStatistics
+internal sealed record ShardStatistics
 {
     /// <summary>The shard's index.</summary>
     public int Shard { get; init; }

@@ -1,7 +1,7 @@
 using System.Numerics;
 using System.Runtime.CompilerServices;
 
-namespace Skein.ParameterServer;
+namespace Skein.ParameterServer.Optimizers;
 
 /// <summary>s ← s + g²; p ← p − η g / (√s + ε).</summary>
 internal readonly struct Adagrad(float learningRate, double epsilon) : IUpdateFormula<float>

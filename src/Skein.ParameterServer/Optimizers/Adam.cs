@@ -1,12 +1,10 @@
-using System.ComponentModel;
 using System.Numerics;
 using System.Runtime.CompilerServices;
 
-namespace Skein.ParameterServer;
+namespace Skein.ParameterServer.Optimizers;
 
 /// <summary>Adam with decoupled weight decay (Loshchilov and Hutter 2019) on plain memory. Thread-safe.</summary>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public static class AdamStep
+internal static class AdamStep
 {
     /// <summary>
     /// Applies one Adam step in a single pass over memory. An element's result does not depend on its position or on the vector's length.

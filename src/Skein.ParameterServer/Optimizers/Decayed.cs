@@ -1,7 +1,7 @@
 using System.Numerics;
 using System.Runtime.CompilerServices;
 
-namespace Skein.ParameterServer;
+namespace Skein.ParameterServer.Optimizers;
 
 /// <summary>Runs update formulas with an L2 penalty.</summary>
 internal static class Decayed

@@ -1,7 +1,7 @@
 using System.Numerics;
 using System.Runtime.InteropServices;
 
-namespace Skein.ParameterServer;
+namespace Skein.ParameterServer.Optimizers;
 
 /// <summary>
 /// Corrects a late gradient to first order, with λ g⊙g for the diagonal of the Hessian (Zheng et al. 2017,

@@ -1,4 +1,6 @@
-namespace Skein.ParameterServer;
+using Skein.ParameterServer.Client;
+
+namespace Skein.ParameterServer.Optimizers;
 
 /// <summary>
 /// An optimizer with its state for one slice of a dense parameter. It counts its own updates, so that Adam's bias is

@@ -2,7 +2,7 @@ using System.Numerics;
 using System.Runtime.CompilerServices;
 using System.Runtime.InteropServices;
 
-namespace Skein.ParameterServer;
+namespace Skein.ParameterServer.Optimizers;
 
 /// <summary>
 /// One update of an optimizer, written for a vector of elements that do not depend on one another. Of the three vectors

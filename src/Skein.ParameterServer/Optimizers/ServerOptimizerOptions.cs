@@ -1,10 +1,10 @@
 using System.Globalization;
 using System.Runtime.CompilerServices;
 
-namespace Skein.ParameterServer;
+namespace Skein.ParameterServer.Optimizers;
 
 /// <summary>The optimizers that a parameter server can run.</summary>
-public enum ServerOptimizerKind
+internal enum ServerOptimizerKind
 {
     /// <summary>Stochastic gradient descent.</summary>
     Sgd,
@@ -26,7 +26,7 @@ public enum ServerOptimizerKind
 /// <remarks>
 /// The default of <c>momentum</c> is 0.9. Adam's bias correction keeps a separate step count for each parameter slice and embedding row.
 /// </remarks>
-public sealed record ServerOptimizerOptions
+internal sealed record ServerOptimizerOptions
 {
     private static readonly Dictionary<string, Setting> AllSettings = new()
     {

@@ -1,12 +1,10 @@
-using System.ComponentModel;
 using System.Numerics;
 using System.Runtime.CompilerServices;
 
-namespace Skein.ParameterServer;
+namespace Skein.ParameterServer.Optimizers;
 
 /// <summary>Stochastic gradient descent on plain memory, rounded like <c>torch.optim.SGD</c> on a CPU. Thread-safe.</summary>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public static class SgdStep
+internal static class SgdStep
 {
     /// <summary>
     /// Applies one step in a single pass over memory. An element's result does not depend on its position or on the vector's length.

@@ -1,4 +1,4 @@
-namespace Skein.ParameterServer;
+namespace Skein.ParameterServer.Optimizers;
 
 /// <summary>An optimizer without its state, for a slice of a dense parameter and for a row of a table alike. Thread-safe.</summary>
 internal sealed class UpdateRule(ServerOptimizerOptions options)

@@ -1,4 +1,4 @@
-namespace Skein.ParameterServer;
+namespace Skein.ParameterServer.Placement;
 
 /// <summary>
 /// Consistent hashing (Karger et al. 1997, "Consistent hashing and random trees"): servers own points on a ring, a name

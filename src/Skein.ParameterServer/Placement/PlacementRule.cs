@@ -1,7 +1,7 @@
-namespace Skein.ParameterServer;
+namespace Skein.ParameterServer.Placement;
 
 /// <summary>Specifies how parameters that are too small to split are assigned to servers.</summary>
-public enum PlacementRule
+internal enum PlacementRule
 {
     /// <summary>The largest first, each to the server that holds the fewest elements so far (Graham 1969, "LPT").</summary>
     ByLoad,

@@ -1,8 +1,8 @@
 using System.Globalization;
 using System.Text;
-using Skein.Collectives;
+using Skein.Collectives.Primitives;
 
-namespace Skein.ParameterServer;
+namespace Skein.ParameterServer.Placement;
 
 /// <summary>
 /// Assigns the elements of the dense parameters to servers. It depends only on the names, lengths and number of servers, so every process
@@ -13,7 +13,7 @@ namespace Skein.ParameterServer;
 /// learning with the parameter server") split key ranges; smaller ones stay whole and are placed by a
 /// <see cref="PlacementRule"/>.
 /// </remarks>
-public sealed class ServerPlacement
+internal sealed class ServerPlacement
 {
     /// <summary>Parameters from this length on are split.</summary>
     private const long SplitFrom = 64 << 10;

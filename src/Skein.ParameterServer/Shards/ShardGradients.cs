@@ -1,6 +1,8 @@
 using System.Numerics;
 using System.Numerics.Tensors;
 using System.Runtime.CompilerServices;
+using Skein.ParameterServer.Optimizers;
+using Skein.ParameterServer.Tables;
 
 namespace Skein.ParameterServer.Shards;
 

@@ -1,4 +1,6 @@
 using System.Text.Json;
+using Skein.ParameterServer.Placement;
+using Skein.ParameterServer.Tables;
 
 namespace Skein.ParameterServer.Shards;
 

@@ -1,5 +1,8 @@
 using System.Runtime.InteropServices;
-using Skein.Collectives.Memory;
+using Skein.Core.Memory;
+using Skein.ParameterServer.Client;
+using Skein.ParameterServer.Optimizers;
+using Skein.ParameterServer.Tables;
 using Skein.ParameterServer.Wire;
 
 namespace Skein.ParameterServer.Shards;

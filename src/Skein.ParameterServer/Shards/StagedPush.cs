@@ -1,5 +1,5 @@
 using System.Runtime.InteropServices;
-using Skein.Collectives.Memory;
+using Skein.Core.Memory;
 using Skein.ParameterServer.Wire;
 
 namespace Skein.ParameterServer.Shards;

@@ -1,6 +1,6 @@
 using System.Globalization;
 
-namespace Skein.ParameterServer;
+namespace Skein.ParameterServer.Staleness;
 
 /// <summary>
 /// The consistency model: how many steps the fastest worker may run ahead of the slowest. A worker's clock is the number of steps it has
@@ -11,7 +11,7 @@ namespace Skein.ParameterServer;
 /// 2013, "More effective distributed ML via a stale synchronous parallel parameter server". Asynchronous: Dean et al.
 /// 2012, "Large scale distributed deep networks", and Recht et al. 2011.
 /// </remarks>
-public readonly record struct Consistency
+internal readonly record struct Consistency
 {
     private const string Choices = "choose bsp, ssp:BOUND (BOUND a whole number of steps from 0 to 2147483647) or async";
     private const int Unbounded = -1;

@@ -1,12 +1,12 @@
 using System.Globalization;
 
-namespace Skein.ParameterServer;
+namespace Skein.ParameterServer.Staleness;
 
 /// <summary>
 /// The rule that down-weights a gradient by its staleness τ, the number of optimizer steps since its parameters were pulled. The default
 /// is <see cref="None"/>.
 /// </summary>
-public readonly record struct StalenessWeighting
+internal readonly record struct StalenessWeighting
 {
     private const string Choices = "choose none, inverse, exponential:RATE or polynomial:ALPHA (RATE and ALPHA finite numbers above 0)";
 

@@ -1,4 +1,6 @@
-namespace Skein.ParameterServer;
+using Skein.ParameterServer.Optimizers;
+
+namespace Skein.ParameterServer.Tables;
 
 /// <summary>
 /// The rows of an embedding table that one server holds, with an optimizer that knows only the rows of a push: rows that

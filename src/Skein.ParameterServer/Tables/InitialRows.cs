@@ -1,4 +1,4 @@
-namespace Skein.ParameterServer;
+namespace Skein.ParameterServer.Tables;
 
 /// <summary>
 /// The rows of a table before any update: normal(0, deviation), and a function of seed, table and id only, so that no row

@@ -1,6 +1,6 @@
 using System.Numerics;
 
-namespace Skein.ParameterServer;
+namespace Skein.ParameterServer.Tables;
 
 /// <summary>The state that a stored row has besides its values.</summary>
 internal struct RowHeader

@@ -1,13 +1,11 @@
 using System.Buffers;
-using System.ComponentModel;
 using System.Numerics;
 using System.Numerics.Tensors;
 
-namespace Skein.ParameterServer;
+namespace Skein.ParameterServer.Tables;
 
 /// <summary>Helpers for routing and combining the rows of embedding tables. Thread-safe.</summary>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public static class SparseRows
+internal static class SparseRows
 {
     /// <summary>
     /// Returns the server that holds a row. Adjacent ids, which tend to be equally hot, are spread across all servers. This mapping must

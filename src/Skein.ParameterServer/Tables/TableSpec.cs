@@ -1,4 +1,4 @@
-namespace Skein.ParameterServer;
+namespace Skein.ParameterServer.Tables;
 
 /// <summary>
 /// Describes an embedding table whose rows are spread over the servers by <see cref="SparseRows.ServerOf"/>. A row is stored only after its
@@ -10,7 +10,7 @@ namespace Skein.ParameterServer;
 /// <param name="InitialDeviation">The standard deviation of the normal distribution that rows start from; finite, at least 0.</param>
 /// <param name="Seed">The seed for the initial rows.</param>
 /// <exception cref="ArgumentOutOfRangeException">A number is out of its range.</exception>
-public sealed record TableSpec(string Name, long Rows, int Dimension, float InitialDeviation, long Seed)
+internal sealed record TableSpec(string Name, long Rows, int Dimension, float InitialDeviation, long Seed)
 {
     private const int LargestDimension = 64 << 10;
 

@@ -1,14 +1,12 @@
-using System.ComponentModel;
 using System.Runtime.InteropServices;
 
-namespace Skein.ParameterServer;
+namespace Skein.ParameterServer.Tables;
 
 /// <summary>The updated rows of an embedding table, with their optimizer state.</summary>
 /// <param name="Ids">The distinct row indices.</param>
 /// <param name="Updates">How many updates each has seen.</param>
 /// <param name="Values">For each row in turn, its values followed by its optimizer state vectors of the same length.</param>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public sealed record UpdatedRows(long[] Ids, long[] Updates, float[] Values)
+internal sealed record UpdatedRows(long[] Ids, long[] Updates, float[] Values)
 {
     internal byte[] ToBytes() =>
     [

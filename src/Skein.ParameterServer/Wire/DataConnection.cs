@@ -2,8 +2,7 @@ using System.Diagnostics;
 using System.Net;
 using System.Net.Sockets;
 using System.Runtime.InteropServices;
-using Skein.Collectives;
-using Skein.Collectives.Rendezvous;
+using Skein.Collectives.Connections;
 
 namespace Skein.ParameterServer.Wire;
 

@@ -1,4 +1,5 @@
 using System.Runtime.InteropServices;
+using Skein.ParameterServer.Client;
 
 namespace Skein.ParameterServer.Wire;
 

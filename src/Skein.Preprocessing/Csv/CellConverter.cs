@@ -1,4 +1,4 @@
-namespace Skein.Data.Csv;
+namespace Skein.Preprocessing.Csv;
 
 /// <summary>
 /// Decides whether a cell is a value, missing or invalid, for training, prediction, records and devices alike. Each <c>Read</c> method

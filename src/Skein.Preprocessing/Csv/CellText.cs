@@ -1,10 +1,7 @@
-using System.ComponentModel;
-
-namespace Skein.Data.Csv;
+namespace Skein.Preprocessing.Csv;
 
 /// <summary>The spellings of missing values and booleans in text cells.</summary>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public static class CellText
+internal static class CellText
 {
     private static readonly System.Buffers.SearchValues<char> Special = System.Buffers.SearchValues.Create(",;|\t\"\r\n");
 

@@ -1,11 +1,9 @@
-using System.ComponentModel;
 using System.Globalization;
 
-namespace Skein.Data.Csv;
+namespace Skein.Preprocessing.Csv;
 
 /// <summary>Converts text cells to values, for training, prediction and devices alike.</summary>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public static class CellValues
+internal static class CellValues
 {
     /// <summary>Parses a list as JSON, Python or NumPy print it, or returns null.</summary>
     public static double[]? ParseVector(ReadOnlySpan<char> cell)

@@ -1,7 +1,7 @@
 using System.Globalization;
 using System.Text.Json.Serialization;
 
-namespace Skein.Data.Csv;
+namespace Skein.Preprocessing.Csv;
 
 /// <summary>The notation of one column in a model's training data, and the rules for cells that are written differently.</summary>
 /// <param name="Name">The column.</param>

@@ -1,4 +1,4 @@
-namespace Skein.Data.Csv;
+namespace Skein.Preprocessing.Csv;
 
 /// <summary>The currency or unit of a number column. Training, prediction and devices all read its cells here.</summary>
 /// <param name="Name">The <see cref="UnitValue.Unit"/>.</param>

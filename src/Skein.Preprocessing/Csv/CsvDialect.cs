@@ -1,6 +1,6 @@
 using System.Buffers;
 
-namespace Skein.Data.Csv;
+namespace Skein.Preprocessing.Csv;
 
 /// <summary>
 /// Decides once for a file whether its fields are quoted, and how quotes are escaped. The evidence is the start of the file, so all ranks

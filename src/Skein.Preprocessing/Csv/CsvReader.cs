@@ -1,17 +1,15 @@
 using System.Buffers;
-using System.ComponentModel;
 using System.Runtime.CompilerServices;
 using System.Text;
 using nietras.SeparatedValues;
 
-namespace Skein.Data.Csv;
+namespace Skein.Preprocessing.Csv;
 
 /// <summary>
 /// Skein's CSV reader: splits a file into records, one block at a time. Empty records are dropped, fields are unquoted, and spaces
 /// outside quotes are removed. <see cref="CsvTable"/> adds the header. Not thread-safe.
 /// </summary>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public sealed class CsvReader : IDisposable
+internal sealed class CsvReader : IDisposable
 {
     private static readonly SearchValues<char> QuotesAndSpaces = SearchValues.Create(['"', ' ', '\u00A0', TextBlocks.LiteralQuote]);
     private readonly List<(int First, int Fields, int Filled, long Line)> records = [];

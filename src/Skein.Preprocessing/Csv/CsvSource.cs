@@ -1,6 +1,7 @@
-using Skein.Core;
+using Skein.Core.Files;
+using Skein.Core.Notices;
 
-namespace Skein.Data.Csv;
+namespace Skein.Preprocessing.Csv;
 
 /// <summary>The choices that a user or a model makes for reading a CSV file. Null detects a property.</summary>
 internal sealed record CsvSettings

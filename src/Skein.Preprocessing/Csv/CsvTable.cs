@@ -1,14 +1,13 @@
-using System.ComponentModel;
+using Skein.Core.Notices;
 
-namespace Skein.Data.Csv;
+namespace Skein.Preprocessing.Csv;
 
 /// <summary>The layout of one CSV file, detected from its first records, and the rules that turn its records into rows.</summary>
 /// <remarks>
 /// A first line such as <c>sep=;</c> sets the separator. A column that mixes decimal points and decimal commas is refused. The encoding of
 /// each file is detected separately.
 /// </remarks>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public sealed class CsvTable
+internal sealed class CsvTable
 {
     /// <summary>A file with fewer records may be too short to show its layout.</summary>
     internal const int FewRecords = 20;

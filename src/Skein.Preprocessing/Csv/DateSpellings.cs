@@ -1,8 +1,8 @@
 using System.Globalization;
 using System.Text.RegularExpressions;
-using static Skein.Data.Csv.TimeText;
+using static Skein.Preprocessing.Csv.TimeText;
 
-namespace Skein.Data.Csv;
+namespace Skein.Preprocessing.Csv;
 
 /// <summary>A date that <see cref="DateSpellings"/> has read.</summary>
 /// <param name="DayFirst">The seconds since 1970 if the day precedes the month; NaN if that is no date.</param>

@@ -1,14 +1,11 @@
-using System.ComponentModel;
 using System.Globalization;
 using System.Runtime.CompilerServices;
 using System.Text.RegularExpressions;
-using Skein.Data.Csv;
 
-namespace Skein.Data;
+namespace Skein.Preprocessing.Csv;
 
 /// <summary>Parses and formats dates as seconds since 1970.</summary>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public static partial class DateText
+internal static partial class DateText
 {
     /// <summary>The start of the year 1 and the end of the year 9999.</summary>
     public const double Min = -62135596800, Max = 253402300800;

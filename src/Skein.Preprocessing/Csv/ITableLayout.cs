@@ -1,4 +1,4 @@
-namespace Skein.Data.Csv;
+namespace Skein.Preprocessing.Csv;
 
 /// <summary>The layout of a table of several files, for a file that is too small to show its own. An answer may read other files.</summary>
 internal interface ITableLayout

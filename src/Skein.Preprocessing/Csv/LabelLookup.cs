@@ -1,14 +1,12 @@
-using System.ComponentModel;
 using System.Globalization;
 
-namespace Skein.Data.Csv;
+namespace Skein.Preprocessing.Csv;
 
 /// <summary>
 /// Finds a label's class: exactly, or else by meaning, where <c>1.0</c> is <c>1</c>, <c>TRUE</c> is <c>yes</c>, and letter case is ignored.
 /// Thread-safe.
 /// </summary>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public sealed class LabelLookup
+internal sealed class LabelLookup
 {
     private readonly Dictionary<string, int> exact = [], byMeaning = [], byLetters = new(StringComparer.OrdinalIgnoreCase);
 
@@ -18,7 +16,7 @@ public sealed class LabelLookup
         foreach ((int index, string label) in labels.Index())
         {
             exact[label] = index;
-            exact.TryAdd(Csv.CellText.Requote(label), index);
+            exact.TryAdd(CellText.Requote(label), index);
             if (!byLetters.TryAdd(label, index)) byLetters[label] = -1;
             if (!byMeaning.TryAdd(MeaningOf(label), index)) byMeaning[MeaningOf(label)] = -1;
         }

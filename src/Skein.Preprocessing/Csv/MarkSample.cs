@@ -1,4 +1,4 @@
-namespace Skein.Data.Csv;
+namespace Skein.Preprocessing.Csv;
 
 /// <summary>The evidence for a decimal mark in the first cells of one file's column.</summary>
 /// <param name="Proven">The mark of the first number that allows only one, or 0.</param>

@@ -1,4 +1,4 @@
-namespace Skein.Data.Csv;
+namespace Skein.Preprocessing.Csv;
 
 /// <summary>Finds the records of several lines that may be separate rows between two stray quotes.</summary>
 internal static class MergedRows

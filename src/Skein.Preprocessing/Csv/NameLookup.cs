@@ -1,10 +1,9 @@
-using System.ComponentModel;
+using Skein.Core.Notices;
 
-namespace Skein.Data.Csv;
+namespace Skein.Preprocessing.Csv;
 
 /// <summary>Finds columns by name: exactly, or else ignoring letter case, spaces, hyphens and underscores if that leaves one.</summary>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public sealed class NameLookup
+internal sealed class NameLookup
 {
     private readonly Dictionary<string, int> exact = [], loose = [];
 

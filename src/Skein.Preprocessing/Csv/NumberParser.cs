@@ -1,9 +1,8 @@
 using System.Buffers;
-using System.ComponentModel;
 using System.Globalization;
 using csFastFloat;
 
-namespace Skein.Data.Csv;
+namespace Skein.Preprocessing.Csv;
 
 /// <summary>Returns the text of a column in a row. On .NET 8, a <c>Func</c> cannot return a span.</summary>
 internal delegate ReadOnlySpan<char> ColumnCell(int row);
@@ -14,8 +13,7 @@ internal delegate ReadOnlySpan<char> ColumnCell(int row);
 /// </summary>
 /// <param name="mark">The decimal mark, or 0 if it is not known yet.</param>
 /// <param name="fallback">The decimal mark to assume if the first such number is like 1,234, or 0 to refuse that number.</param>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public sealed class NumberParser(char mark = '\0', char fallback = '.')
+internal sealed class NumberParser(char mark = '\0', char fallback = '.')
 {
     private const int LongestFormatted = 48;
     private const string Signs = "$€£¥₹%", Decoration = " \t\u00A0\u202F" + Signs, Dashes = "-\u2013\u2014\u2212\uFF0D";

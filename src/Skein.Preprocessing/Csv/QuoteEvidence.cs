@@ -1,4 +1,4 @@
-namespace Skein.Data.Csv;
+namespace Skein.Preprocessing.Csv;
 
 /// <summary>Counts how well the quotes at the start of a file fit one <see cref="QuoteStyle"/>.</summary>
 internal sealed class QuoteEvidence

@@ -1,4 +1,4 @@
-namespace Skein.Data.Csv;
+namespace Skein.Preprocessing.Csv;
 
 /// <summary>One way to quote the fields of a text table.</summary>
 /// <param name="Quote">The character around a field, or <see cref="NoQuote"/>.</param>

@@ -1,4 +1,4 @@
-namespace Skein.Data.Csv;
+namespace Skein.Preprocessing.Csv;
 
 /// <summary>The errors of private data that could be read only by letting one sample decide about others.</summary>
 /// <remarks>

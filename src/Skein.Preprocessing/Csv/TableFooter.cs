@@ -1,6 +1,7 @@
 using System.Text.RegularExpressions;
+using Skein.Core.Notices;
 
-namespace Skein.Data.Csv;
+namespace Skein.Preprocessing.Csv;
 
 /// <summary>
 /// Finds the rows below the data of a CSV file or worksheet: a row of totals, and notes such as "Source: ...". The file is read an extra

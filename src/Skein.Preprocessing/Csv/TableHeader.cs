@@ -1,11 +1,10 @@
-using System.ComponentModel;
 using System.Globalization;
+using Skein.Core.Notices;
 
-namespace Skein.Data.Csv;
+namespace Skein.Preprocessing.Csv;
 
 /// <summary>Finds the column names among the first records of a CSV file or worksheet.</summary>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public sealed class TableHeader
+internal sealed class TableHeader
 {
     /// <summary>The limit for the number of columns.</summary>
     public const int MaxColumns = 100_000;

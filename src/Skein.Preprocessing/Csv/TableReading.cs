@@ -1,8 +1,9 @@
 using System.Text.Json;
 using System.Text.Json.Nodes;
 using System.Text.Json.Serialization;
+using Skein.Preprocessing.Series;
 
-namespace Skein.Data.Csv;
+namespace Skein.Preprocessing.Csv;
 
 /// <summary>
 /// How a model's training data was read, stored as <c>preprocessing.reading</c> in <c>model.json</c>. It decides what new data leaves open.
@@ -49,7 +50,7 @@ internal sealed partial record TableReading
     public int? UnnamedFields { get; init; }
 
     /// <summary>The columns that <c>--window</c> computes from the others, or null.</summary>
-    public Series.SeriesWindow? Window { get; init; }
+    public SeriesWindow? Window { get; init; }
 
     /// <summary>The inputs of an anomaly detector that name the machine, whose usual level it expects; or null.</summary>
     public IReadOnlyList<string>? Machine { get; init; }
@@ -108,7 +109,7 @@ internal sealed partial record TableReading
     /// <summary>Returns the record of only the columns that a model uses, in the model's order.</summary>
     public TableReading Of(IEnumerable<string> inputs, string target)
     {
-        Series.SeriesWindow? window = Window?.For([.. inputs]);
+        SeriesWindow? window = Window?.For([.. inputs]);
         if (window is not null) inputs = inputs.Except(window.AddedColumns()).Union(window.ReadColumns());
         return this with { Target = target, Window = window, Columns = [.. inputs.Append(target).Select(Find).OfType<ColumnReading>()] };
     }

@@ -1,17 +1,15 @@
 using System.Buffers;
-using System.ComponentModel;
 using System.Text;
-using Skein.Core;
-using Skein.Core.Video;
+using Skein.Core.Files;
+using Skein.Preprocessing.Video;
 
-namespace Skein.Data.Csv;
+namespace Skein.Preprocessing.Csv;
 
 /// <summary>Reads a text file in blocks of whole records. A block depends only on its offset, so it can be read again alone.</summary>
 /// <remarks>
 /// Blocks end with the last record before a multiple of 256 KiB, so readers that start at different records soon have the same blocks.
 /// </remarks>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public sealed class TextBlocks : IDisposable
+internal sealed class TextBlocks : IDisposable
 {
     /// <summary>The limit for one row, and so for one cell, in bytes.</summary>
     public const int MaxRowBytes = 8 << 20;

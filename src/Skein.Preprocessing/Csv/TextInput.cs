@@ -1,7 +1,7 @@
 using System.IO.Compression;
-using Skein.Core;
+using Skein.Core.Files;
 
-namespace Skein.Data.Csv;
+namespace Skein.Preprocessing.Csv;
 
 /// <summary>Opens a text file that may be compressed with gzip.</summary>
 internal static class TextInput

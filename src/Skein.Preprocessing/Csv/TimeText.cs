@@ -1,7 +1,7 @@
 using System.Globalization;
 using System.Text.RegularExpressions;
 
-namespace Skein.Data.Csv;
+namespace Skein.Preprocessing.Csv;
 
 /// <summary>Parses times of day and durations as seconds: the number that a <see cref="TimeSpan"/> or Parquet's time types give.</summary>
 internal static partial class TimeText

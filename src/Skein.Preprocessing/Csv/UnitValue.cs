@@ -2,7 +2,7 @@ using System.Buffers;
 using System.Globalization;
 using System.Text.RegularExpressions;
 
-namespace Skein.Data.Csv;
+namespace Skein.Preprocessing.Csv;
 
 /// <summary>The parts of a cell that holds one number with a currency or unit, such as <c>R$ 462,50</c> or <c>85.20 m2</c>.</summary>
 internal readonly ref partial struct UnitValue

@@ -2,9 +2,10 @@ using System.Buffers;
 using System.Numerics;
 using System.Runtime.CompilerServices;
 using System.Runtime.InteropServices;
-using static Skein.Data.Images.RgbaPixels;
+using Skein.Data.Images;
+using static Skein.Preprocessing.Images.RgbaPixels;
 
-namespace Skein.Data.Images;
+namespace Skein.Preprocessing.Images;
 
 /// <summary>
 /// Resizes pixels with an antialiased triangle filter, as Pillow's <c>BILINEAR</c> and PyTorch's <c>antialias=True</c> do. Skia's own

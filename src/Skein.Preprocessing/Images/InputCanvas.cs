@@ -1,7 +1,8 @@
 using System.Text.Json;
 using System.Text.Json.Nodes;
+using Skein.Data.Images;
 
-namespace Skein.Data.Images;
+namespace Skein.Preprocessing.Images;
 
 /// <summary>A network's input of a fixed size. It chooses the <see cref="ScanTransform"/> of each picture.</summary>
 /// <param name="Height">Its number of rows.</param>

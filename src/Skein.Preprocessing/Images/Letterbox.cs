@@ -1,6 +1,6 @@
 using System.Numerics;
 
-namespace Skein.Data.Images;
+namespace Skein.Preprocessing.Images;
 
 /// <summary>Takes an image to a network's pixels and back: it is resized to the content, which is centered on a padded canvas.</summary>
 /// <param name="Image">The size of the image.</param>

@@ -1,6 +1,6 @@
 using System.Runtime.CompilerServices;
 
-namespace Skein.Data.Images;
+namespace Skein.Preprocessing.Images;
 
 /// <summary>Turns a segmenter's output into a mask of the image's own size.</summary>
 internal static class MaskResize

@@ -1,6 +1,6 @@
 using System.Runtime.CompilerServices;
 
-namespace Skein.Data.Images;
+namespace Skein.Preprocessing.Images;
 
 /// <summary>
 /// Finds exact percentiles by radix selection, in three passes over values that need not be in memory together. A percentile between two

@@ -3,7 +3,8 @@ using System.Globalization;
 using System.Numerics;
 using System.Runtime.CompilerServices;
 using System.Text.Json.Nodes;
-using static Skein.Data.Images.RgbaPixels;
+using Skein.Preprocessing.Images;
+using static Skein.Preprocessing.Images.RgbaPixels;
 
 namespace Skein.Data.Images;
 

@@ -1,6 +1,6 @@
 using System.Buffers;
 
-namespace Skein.Data.Images;
+namespace Skein.Preprocessing.Images;
 
 /// <summary>The fixed-point weights of <see cref="BilinearResize"/> for consecutive new pixels along one axis.</summary>
 internal readonly struct ResizeWeights : IDisposable

@@ -1,7 +1,7 @@
 using System.Runtime.InteropServices;
 using System.Runtime.Intrinsics;
 
-namespace Skein.Data.Images;
+namespace Skein.Preprocessing.Images;
 
 /// <summary>Converts pixels to and from the four bytes that <see cref="BilinearResize"/> takes.</summary>
 internal static class RgbaPixels

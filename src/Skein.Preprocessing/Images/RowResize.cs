@@ -2,9 +2,9 @@ using System.Buffers;
 using System.Runtime.CompilerServices;
 using System.Runtime.Intrinsics;
 using System.Runtime.Intrinsics.X86;
-using static Skein.Data.Images.ResizeWeights;
+using static Skein.Preprocessing.Images.ResizeWeights;
 
-namespace Skein.Data.Images;
+namespace Skein.Preprocessing.Images;
 
 /// <summary>The horizontal pass of <see cref="BilinearResize"/>, which reads every pixel and so takes most of its time.</summary>
 internal static unsafe class RowResize

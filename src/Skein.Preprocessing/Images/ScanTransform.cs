@@ -1,6 +1,6 @@
 using System.Numerics;
 
-namespace Skein.Data.Images;
+namespace Skein.Preprocessing.Images;
 
 /// <summary>
 /// Takes a photo or a volume to a network, and its mask or boxes back. The stored voxels are turned into slices, each slice is resized and

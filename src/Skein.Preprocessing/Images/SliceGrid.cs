@@ -2,7 +2,7 @@ using System.Globalization;
 using System.Numerics;
 using System.Text.Json.Nodes;
 
-namespace Skein.Data.Images;
+namespace Skein.Preprocessing.Images;
 
 /// <summary>The plane and the scale at which a segmenter sees images. It chooses the <see cref="ScanTransform"/> of each.</summary>
 /// <remarks>

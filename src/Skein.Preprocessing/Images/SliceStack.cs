@@ -1,4 +1,6 @@
-namespace Skein.Data.Images;
+using Skein.Data.Images;
+
+namespace Skein.Preprocessing.Images;
 
 /// <summary>Builds a segmenter's input for one slice of a volume, whose neighbors are further channels.</summary>
 internal static class SliceStack

@@ -1,6 +1,6 @@
 using System.Numerics;
 
-namespace Skein.Data.Images;
+namespace Skein.Preprocessing.Images;
 
 /// <summary>Places a volume in DICOM's patient coordinates, which grow to the left, to the back and to the head, in millimeters.</summary>
 /// <param name="Steps">The steps to the next column, the next row and the next slice.</param>

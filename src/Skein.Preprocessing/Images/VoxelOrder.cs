@@ -1,7 +1,7 @@
 using System.Buffers;
 using System.Runtime.CompilerServices;
 
-namespace Skein.Data.Images;
+namespace Skein.Preprocessing.Images;
 
 /// <summary>Fills exactly one slice of a volume.</summary>
 internal delegate void SliceReader<T>(int slice, Span<T> values);

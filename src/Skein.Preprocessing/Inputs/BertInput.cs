@@ -1,4 +1,4 @@
-namespace Skein.Data;
+namespace Skein.Preprocessing.Inputs;
 
 /// <summary>Truncates and pads a BERT classifier's tokens, alike in training, prediction, export and Skein.Edge. Thread-safe.</summary>
 /// <param name="encode">Returns all tokens of a text, with the special ones around it.</param>

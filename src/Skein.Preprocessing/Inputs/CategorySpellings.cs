@@ -1,7 +1,7 @@
 using System.Globalization;
-using Skein.Data.Csv;
+using Skein.Preprocessing.Csv;
 
-namespace Skein.Data;
+namespace Skein.Preprocessing.Inputs;
 
 /// <summary>
 /// The spellings of a model's categories. pandas writes the integers of a column with an empty cell as 3.0, which must still be the

@@ -1,9 +1,11 @@
 using System.Globalization;
 using System.Text.Json.Nodes;
-using Skein.Data.Csv;
-using Skein.Data.Schemas;
+using Skein.Core.Notices;
+using Skein.Data;
+using Skein.Preprocessing.Csv;
+using Skein.Preprocessing.Schemas;
 
-namespace Skein.Data;
+namespace Skein.Preprocessing.Inputs;
 
 /// <summary>
 /// Finds and counts the unusual values of one input column, from its encoder in <c>model.json</c>. Table predictors and edge devices both

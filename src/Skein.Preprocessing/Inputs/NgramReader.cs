@@ -1,4 +1,4 @@
-namespace Skein.Data;
+namespace Skein.Preprocessing.Inputs;
 
 /// <summary>
 /// Enumerates the n-grams of a text without allocating: each token, each pair of neighboring tokens, and each piece of four characters of

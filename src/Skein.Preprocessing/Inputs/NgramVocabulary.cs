@@ -1,7 +1,7 @@
 using System.Buffers;
 using System.Numerics;
 
-namespace Skein.Data;
+namespace Skein.Preprocessing.Inputs;
 
 /// <summary>Finds the known n-grams of a text. An n-gram's id is its index plus 1, and 0 is padding. Thread-safe.</summary>
 internal sealed class NgramVocabulary

@@ -1,7 +1,7 @@
 using System.Diagnostics.CodeAnalysis;
 using System.Text;
 
-namespace Skein.Data;
+namespace Skein.Preprocessing.Inputs;
 
 /// <summary>
 /// Gives one spelling to texts that look the same: it straightens curly apostrophes, and joins a Latin, modern Greek or Cyrillic letter

@@ -2,7 +2,7 @@ using System.Buffers;
 using System.Globalization;
 using System.Text;
 
-namespace Skein.Data;
+namespace Skein.Preprocessing.Inputs;
 
 /// <summary>Enumerates the tokens of a text or a sequence without allocating, except for lookups on .NET 8.</summary>
 internal ref struct TokenReader(ReadOnlySpan<char> text, bool isText, Span<char> buffer)

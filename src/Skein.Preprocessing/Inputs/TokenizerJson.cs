@@ -1,8 +1,8 @@
 using System.Text.Json;
 using System.Text.Json.Nodes;
-using Skein.Core;
+using Skein.Core.Files;
 
-namespace Skein.Data;
+namespace Skein.Preprocessing.Inputs;
 
 /// <summary>
 /// Hands a <c>tokenizer.json</c> to Hugging Face's library. The caller names the library, so that packages without text need not carry it.

@@ -1,8 +1,8 @@
 using System.Collections.Concurrent;
-using Skein.Data.Csv;
-using Skein.Data.Records;
+using Skein.Preprocessing.Csv;
+using Skein.Preprocessing.Records;
 
-namespace Skein.Data;
+namespace Skein.Preprocessing.Inputs;
 
 /// <summary>
 /// Spells a program's numbers, Booleans and enums as one column of a model's training data did: 7.5 as the category 7.50, and an enum as

@@ -1,7 +1,7 @@
 using System.Diagnostics.CodeAnalysis;
 using System.Reflection;
 
-namespace Skein.Data.Records;
+namespace Skein.Preprocessing.Records;
 
 /// <summary>How a type is created from columns: by its longest public constructor, and then through its other settable members.</summary>
 internal sealed class RecordConstructor

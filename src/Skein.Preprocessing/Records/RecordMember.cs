@@ -3,9 +3,9 @@ using System.Diagnostics.CodeAnalysis;
 using System.Globalization;
 using System.Numerics;
 using System.Reflection;
-using Skein.Data.Csv;
+using Skein.Preprocessing.Csv;
 
-namespace Skein.Data.Records;
+namespace Skein.Preprocessing.Records;
 
 /// <summary>The rules that the members of records and of results share.</summary>
 internal static class RecordMember

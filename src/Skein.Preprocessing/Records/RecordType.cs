@@ -1,7 +1,8 @@
 using System.Diagnostics.CodeAnalysis;
-using Skein.Data.Csv;
+using Skein.Core.Notices;
+using Skein.Preprocessing.Csv;
 
-namespace Skein.Data.Records;
+namespace Skein.Preprocessing.Records;
 
 /// <summary>
 /// The columns of a record, class or struct: its public properties and fields. <c>[Column]</c> renames one and <c>[NotMapped]</c> hides

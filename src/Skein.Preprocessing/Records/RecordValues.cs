@@ -2,9 +2,9 @@ using System.Collections;
 using System.Globalization;
 using System.Numerics;
 using System.Text.Json;
-using Skein.Data.Csv;
+using Skein.Preprocessing.Csv;
 
-namespace Skein.Data.Records;
+namespace Skein.Preprocessing.Records;
 
 /// <summary>The kind of cell that a .NET type becomes.</summary>
 internal enum ValueKind { Unsupported, Number, Boolean, Date, Text, Vector }

@@ -1,4 +1,4 @@
-namespace Skein.Data.Records;
+namespace Skein.Preprocessing.Records;
 
 /// <summary>The CSV copy of a program's rows. Workers know only its path, so its name and files beside it say what CSV cannot.</summary>
 internal static class RecordsFile

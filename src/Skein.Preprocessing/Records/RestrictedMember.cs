@@ -2,7 +2,7 @@ using System.Diagnostics.CodeAnalysis;
 using System.Reflection;
 using System.Runtime.CompilerServices;
 
-namespace Skein.Data.Records;
+namespace Skein.Preprocessing.Records;
 
 /// <summary>
 /// A public member without a public setter. As in Entity Framework, it is set through its private setter or its backing field. The type

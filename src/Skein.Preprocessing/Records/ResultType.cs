@@ -1,8 +1,8 @@
 using System.Diagnostics.CodeAnalysis;
 using System.Reflection;
-using Skein.Data.Csv;
+using Skein.Preprocessing.Csv;
 
-namespace Skein.Data.Records;
+namespace Skein.Preprocessing.Records;
 
 /// <summary>
 /// Creates a program's own type from the output columns of a prediction. A type that is one value, such as bool, an enum or decimal, takes

@@ -1,8 +1,9 @@
 using System.Globalization;
 using System.Text.Json;
-using Skein.Collectives.Files;
+using Skein.Core.Files;
+using Skein.Core.Notices;
 
-namespace Skein.Data.Schemas;
+namespace Skein.Preprocessing.Schemas;
 
 /// <summary>The unread fields of an object in a schema file. Names ignore letter case, and null counts as absent.</summary>
 internal sealed class SchemaFields

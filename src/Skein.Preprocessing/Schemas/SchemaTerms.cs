@@ -1,8 +1,9 @@
 using System.Text.Json;
-using Skein.Data.Csv;
 using Skein.Data.Images;
+using Skein.Preprocessing.Csv;
+using Skein.Preprocessing.Images;
 
-namespace Skein.Data.Schemas;
+namespace Skein.Preprocessing.Schemas;
 
 /// <summary>
 /// The parts of a schema that bound what a federation reads at a site. Devices have them without <c>Skein.Data</c>, whose reader also

@@ -1,4 +1,4 @@
-namespace Skein.Data.Series;
+namespace Skein.Preprocessing.Series;
 
 /// <summary>Names a series after its values in the group columns, as in <c>north,milk</c>. A single value is its own name.</summary>
 internal static class SeriesName

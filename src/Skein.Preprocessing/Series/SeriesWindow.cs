@@ -1,7 +1,7 @@
 using System.Text.Json;
 using System.Text.Json.Serialization;
 
-namespace Skein.Data.Series;
+namespace Skein.Preprocessing.Series;
 
 /// <summary>A feature of the values in a window.</summary>
 [JsonConverter(typeof(JsonStringEnumConverter<WindowStatistic>))]

@@ -1,6 +1,6 @@
 using System.Buffers;
 
-namespace Skein.Data.Series;
+namespace Skein.Preprocessing.Series;
 
 /// <summary>
 /// Measures how far the last value of a window lies from the least-squares line through the earlier ones. For Gaussian noise around any

@@ -1,9 +1,9 @@
 using System.Globalization;
 using System.Text.Json.Serialization;
 using System.Text.RegularExpressions;
-using Skein.Data.Csv;
+using Skein.Preprocessing.Csv;
 
-namespace Skein.Data.Series;
+namespace Skein.Preprocessing.Series;
 
 /// <summary>How a time column is written.</summary>
 [JsonConverter(typeof(JsonStringEnumConverter<TimeNotation>))]

@@ -1,6 +1,6 @@
 using System.Text.RegularExpressions;
 
-namespace Skein.Core.Video;
+namespace Skein.Preprocessing.Video;
 
 /// <summary>
 /// A network stream. Cameras take passwords in the user information, the path or the query, so only the scheme, host and port are shown.

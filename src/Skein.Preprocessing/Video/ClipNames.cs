@@ -1,4 +1,4 @@
-namespace Skein.Core.Video;
+namespace Skein.Preprocessing.Video;
 
 /// <summary>Recognizes video files by their extensions.</summary>
 internal static class ClipNames

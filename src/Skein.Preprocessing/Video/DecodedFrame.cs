@@ -1,6 +1,6 @@
-using Skein.Data.Images;
+using Skein.Preprocessing.Images;
 
-namespace Skein.Core.Video;
+namespace Skein.Preprocessing.Video;
 
 /// <summary>An upright frame.</summary>
 /// <param name="Index">Its position among all frames of the source, from 0.</param>

@@ -1,6 +1,6 @@
 using System.Text.RegularExpressions;
 
-namespace Skein.Core.Video;
+namespace Skein.Preprocessing.Video;
 
 /// <summary>The abilities of the installed ffmpeg.</summary>
 /// <param name="Formats">The version of libavformat, which nightly builds state too.</param>

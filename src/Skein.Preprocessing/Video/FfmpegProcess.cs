@@ -4,7 +4,7 @@ using System.Text;
 using System.Text.RegularExpressions;
 using Skein.Core.Platform;
 
-namespace Skein.Core.Video;
+namespace Skein.Preprocessing.Video;
 
 /// <summary>The user's <c>ffmpeg</c>, version 4 or later, as a child process. Cancelling or disposing kills it.</summary>
 internal sealed partial class FfmpegProcess : IDisposable

@@ -1,4 +1,4 @@
-namespace Skein.Core.Video;
+namespace Skein.Preprocessing.Video;
 
 /// <summary>Keeps the first frame of each equal part of a second. Not thread-safe.</summary>
 /// <remarks>

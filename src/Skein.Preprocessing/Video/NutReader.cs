@@ -1,4 +1,4 @@
-namespace Skein.Core.Video;
+namespace Skein.Preprocessing.Video;
 
 /// <summary>
 /// Reads one or two streams of RGB frames in ffmpeg's NUT container (https://ffmpeg.org/nut.html). Unlike bare pixels, it carries the size

@@ -3,9 +3,9 @@ using System.Diagnostics;
 using System.Diagnostics.CodeAnalysis;
 using System.Text;
 using Skein.Core.Platform;
-using Skein.Data.Images;
+using Skein.Preprocessing.Images;
 
-namespace Skein.Core.Video;
+namespace Skein.Preprocessing.Video;
 
 /// <summary>
 /// Reads the frames of a file or camera through ffmpeg, which rotates them and scales them to the size of the first. They are resized for

@@ -1,7 +1,7 @@
-using Skein.Collectives.Files;
+using Skein.Core.Files;
 using Skein.Core.Platform;
 
-namespace Skein.Core.Video;
+namespace Skein.Preprocessing.Video;
 
 /// <summary>A source of video, and the way in which ffmpeg opens it. Immutable.</summary>
 /// <param name="name">Its name in messages, without secrets.</param>

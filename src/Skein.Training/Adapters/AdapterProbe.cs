@@ -1,6 +1,6 @@
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Adapters;
 
 /// <summary>
 /// Finds adapted layers whose weight is used without their adapter, as by <c>layer.forward(x)</c> or <c>linear(x, layer.weight)</c>. Until

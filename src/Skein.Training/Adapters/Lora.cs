@@ -1,3 +1,5 @@
+using Skein.Core.Numerics;
+using Skein.Training.Adapters;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
@@ -51,7 +53,7 @@ public static class Lora
     }
 
     /// <summary>Returns the adapters in parameter order, each with the name of its linear layer.</summary>
-    public static IReadOnlyList<(string Layer, LoraAdapter Adapter)> Adapters(nn.Module model) =>
+    internal static IReadOnlyList<(string Layer, LoraAdapter Adapter)> Adapters(nn.Module model) =>
         [.. ByPrefix(model).Select(static entry => (entry.Prefix.TrimEnd('.'), entry.Adapter))];
 
     /// <summary>

@@ -1,16 +1,15 @@
-using System.ComponentModel;
+using Skein.Core.Numerics;
 using TorchSharp;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Adapters;
 
 /// <summary>
 /// The low-rank update of one linear layer: <see cref="Scale"/> · B A x is added to the layer's output. It is the layer's child module
 /// <c>lora</c>, so its parameters are named <c>LAYER.lora.A</c> and <c>LAYER.lora.B</c>.
 /// </summary>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public sealed class LoraAdapter : nn.Module<Tensor, Tensor>
+internal sealed class LoraAdapter : nn.Module<Tensor, Tensor>
 {
     internal const string Child = "lora";
 

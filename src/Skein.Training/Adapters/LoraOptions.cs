@@ -1,4 +1,5 @@
 using System.Text.Json.Serialization;
+using Skein.Training.Adapters;
 using static TorchSharp.torch;
 
 namespace Skein.Training;

@@ -2,7 +2,7 @@ using System.IO.Enumeration;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Adapters;
 
 /// <summary>Resolves the patterns of <see cref="LoraOptions"/> to a model's parameters and layers.</summary>
 internal static class LoraTargets

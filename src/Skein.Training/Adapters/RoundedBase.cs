@@ -1,9 +1,10 @@
 using System.Runtime.CompilerServices;
+using Skein.Core.Notices;
 using TorchSharp;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Adapters;
 
 /// <summary>
 /// The frozen matrices of a LoRA base that are held in the type of their products, so that autocast keeps no copy of them. Their exact

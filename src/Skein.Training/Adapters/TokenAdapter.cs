@@ -1,16 +1,14 @@
-using System.ComponentModel;
 using TorchSharp;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Adapters;
 
 /// <summary>
 /// Makes some rows of a frozen output projection trainable, and of the embedding that is tied to it: peft's <c>trainable_token_indices</c>.
 /// It is each such layer's child module <c>token_rows</c>, and its parameter is the rows' difference from the layer's weight.
 /// </summary>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public sealed class TokenAdapter : nn.Module
+internal sealed class TokenAdapter : nn.Module
 {
     private const string Child = "token_rows";
     private const string Suffix = $".{Child}.{nameof(Delta)}";

@@ -1,10 +1,9 @@
-using System.ComponentModel;
+using Skein.Collectives.Algorithms;
 
-namespace Skein.Training.Planning;
+namespace Skein.Training.Backends;
 
 /// <summary>The communication operations that the planner models.</summary>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public enum CollectiveKind
+internal enum CollectiveKind
 {
     /// <summary>An all-reduce: every rank receives the sum of all ranks' buffers.</summary>
     AllReduce,
@@ -30,8 +29,7 @@ public enum CollectiveKind
 /// pass, and all-reduce A once in the backward pass, which also all-reduces the gradients of replicated parameters. Sequence parallelism
 /// replaces each all-reduce with a reduce-scatter and an all-gather, with the same traffic.
 /// </remarks>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public static class CollectiveVolume
+internal static class CollectiveVolume
 {
     /// <summary>
     /// Returns the number of sequential communication rounds in a collective: a ring's for up to four ranks, and Bruck's for more.
@@ -41,7 +39,7 @@ public static class CollectiveVolume
     {
         CollectiveKind.AllReduce => 2 * Steps(CollectiveKind.AllGather, ranks),
         CollectiveKind.SendReceive => 1,
-        _ => ranks <= Collectives.AlgorithmTable.LargestRing ? ranks - 1 : (int)Math.Ceiling(Math.Log2(ranks)),
+        _ => ranks <= AlgorithmTable.LargestRing ? ranks - 1 : (int)Math.Ceiling(Math.Log2(ranks)),
     };
 
     /// <summary>Returns the number of bytes that each rank sends in one collective on a buffer of the given size.</summary>

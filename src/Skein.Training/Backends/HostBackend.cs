@@ -1,8 +1,8 @@
 using System.Runtime.CompilerServices;
-using Skein.Collectives;
+using Skein.Collectives.Primitives;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Backends;
 
 /// <summary>
 /// The basic backend, and the reference for NCCL: the process group's own collectives. CPU tensors are used in place. Others are staged
@@ -52,7 +52,7 @@ internal sealed class HostBackend(ProcessGroup group) : TensorBackend(group)
             ScalarType.Float32 => Dispatch<float>(call, inBackground, file, line),
             ScalarType.Float64 => Dispatch<double>(call, inBackground, file, line),
             ScalarType.Float16 => Dispatch<Half>(call, inBackground, file, line),
-            ScalarType.BFloat16 => Dispatch<Collectives.BFloat16>(call, inBackground, file, line),
+            ScalarType.BFloat16 => Dispatch<BFloat16>(call, inBackground, file, line),
             ScalarType.Int32 => Dispatch<int>(call, inBackground, file, line),
             ScalarType.Int64 => Dispatch<long>(call, inBackground, file, line),
             ScalarType.Byte => Dispatch<byte>(call, inBackground, file, line),

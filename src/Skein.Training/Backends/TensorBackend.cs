@@ -1,8 +1,8 @@
 using System.Runtime.CompilerServices;
-using Skein.Collectives;
+using Skein.Training.Backends.Nccl;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Backends;
 
 /// <summary>
 /// Collectives and messages on tensors of any device, among the ranks of a process group. All ranks start the same collectives in the same

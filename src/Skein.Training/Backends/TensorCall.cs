@@ -1,7 +1,6 @@
-using Skein.Collectives;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Backends;
 
 /// <summary>The operations of a <see cref="TensorBackend"/>.</summary>
 internal enum TensorCallKind

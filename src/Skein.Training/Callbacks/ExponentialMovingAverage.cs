@@ -1,4 +1,3 @@
-using Skein.Collectives;
 using Skein.Training.Checkpointing;
 using TorchSharp;
 using static TorchSharp.torch;

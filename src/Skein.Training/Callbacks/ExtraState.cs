@@ -1,4 +1,5 @@
 using System.Linq.Expressions;
+using Skein.Training.Callbacks;
 using Skein.Training.Checkpointing;
 using static TorchSharp.torch;
 

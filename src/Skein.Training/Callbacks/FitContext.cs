@@ -1,4 +1,4 @@
-using Skein.Training.Elastic;
+using Skein.Training.Reports;
 using static TorchSharp.torch;
 
 namespace Skein.Training;

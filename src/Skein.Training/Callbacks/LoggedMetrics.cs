@@ -1,6 +1,6 @@
 using System.Collections.Immutable;
 
-namespace Skein.Training;
+namespace Skein.Training.Callbacks;
 
 /// <summary>The user's metrics that have not been reported with a step yet. Thread-safe.</summary>
 internal sealed class LoggedMetrics

@@ -2,7 +2,7 @@ using System.Globalization;
 using System.Linq.Expressions;
 using System.Reflection;
 
-namespace Skein.Training;
+namespace Skein.Training.Callbacks;
 
 /// <summary>A local variable, field or property of the program, which a lambda such as <c>() => best</c> names.</summary>
 internal sealed record ProgramVariable(string Name, Type Type, Func<object?> Read, Action<object> Write)

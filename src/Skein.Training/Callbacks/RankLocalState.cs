@@ -1,10 +1,9 @@
 using System.Globalization;
-using Skein.Collectives;
 using Skein.Training.Checkpointing;
 using Skein.Training.Data;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Callbacks;
 
 /// <summary>
 /// Saves the tensors of an <see cref="ExtraState"/> that differ between the ranks, such as running sums, once for each rank. All other

@@ -1,5 +1,5 @@
-using System.ComponentModel;
 using System.Runtime.ExceptionServices;
+using Skein.Training.Checkpointing.Transfer;
 using TorchSharp;
 using static TorchSharp.torch;
 
@@ -35,7 +35,7 @@ public sealed partial class Checkpoint
     public string Name { get; }
 
     /// <summary>The checkpoint's index: world size, training position and tensors.</summary>
-    public CheckpointIndex Index { get; }
+    internal CheckpointIndex Index { get; }
 
     /// <summary>The saved state, whose values are read on demand.</summary>
     internal TrainingState State { get; }
@@ -202,7 +202,7 @@ public sealed partial class Checkpoint
 
     /// <summary>Compares every tensor with that of another checkpoint, element by element.</summary>
     /// <returns>The tensors that differ.</returns>
-    public IEnumerable<TensorDifference> DifferencesFrom(Checkpoint other)
+    internal IEnumerable<TensorDifference> DifferencesFrom(Checkpoint other)
     {
         ArgumentNullException.ThrowIfNull(other);
         Dictionary<string, SavedTensor> unmatched = other.Index.Tensors.ToDictionary(static tensor => tensor.Name);
@@ -243,7 +243,7 @@ public sealed partial class Checkpoint
         // Without a copy, ask for one of 0 copies. That count never equals the saved one, so the tensor's rule for a changed world size
         // applies, such as averaging the copies.
         var wanted = new Placement(slice, tensor.StateRule, copy ?? 0, copy is null ? 0 : tensor.Copies);
-        Tensor? values = Checkpointing.Reshard.Read(tensor.Name, wanted, State[tensor.Name]);
+        Tensor? values = Skein.Training.State.Reshard.Read(tensor.Name, wanted, State[tensor.Name]);
         return values?.to(tensor.Type).reshape([.. slice.Lengths]).MoveToOuterDisposeScope();
     }
 }
@@ -253,5 +253,4 @@ public sealed partial class Checkpoint
 /// <param name="Here">The tensor in the first checkpoint; null if only the second has it.</param>
 /// <param name="There">The tensor in the second checkpoint; null if only the first has it.</param>
 /// <param name="Largest">The largest absolute difference, which may be NaN; null if the tensors cannot be compared.</param>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public sealed record TensorDifference(string Name, SavedTensor? Here, SavedTensor? There, double? Largest);
+internal sealed record TensorDifference(string Name, SavedTensor? Here, SavedTensor? There, double? Largest);

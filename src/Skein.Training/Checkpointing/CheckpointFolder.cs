@@ -1,7 +1,8 @@
 using System.Globalization;
 using System.Text;
-using Skein.Collectives.Files;
+using Skein.Core.Files;
 using Skein.Core.Runs;
+using Skein.Training.Checkpointing.Transfer;
 using Skein.Training.Telemetry;
 using static TorchSharp.torch;
 

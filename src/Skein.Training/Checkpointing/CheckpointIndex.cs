@@ -1,8 +1,10 @@
-using System.ComponentModel;
 using System.Text;
 using System.Text.Json;
 using System.Text.Json.Serialization;
-using Skein.Collectives.Files;
+using Skein.Core.Files;
+using Skein.Core.Migrations;
+using Skein.Core.Numerics;
+using Skein.Training.Checkpointing.Transfer;
 using static TorchSharp.torch;
 
 namespace Skein.Training.Checkpointing;
@@ -15,7 +17,7 @@ namespace Skein.Training.Checkpointing;
 /// Each tensor (<see cref="SavedTensor"/>) is stored as rectangular slices (<see cref="SavedSlice"/>) in the safetensors files beside the
 /// index. An index with very many slices lists them in a compact binary form, as version 2 of the format.
 /// </remarks>
-public sealed partial record CheckpointIndex
+internal sealed partial record CheckpointIndex
 {
     /// <summary>The name of the file.</summary>
     internal const string FileName = "index.json";
@@ -93,7 +95,7 @@ public sealed partial record CheckpointIndex
     [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
     internal int? DataRules { get; init; }
 
-    /// <summary>The <see cref="Core.ResumedData.Value"/> of a run without <see cref="DataRules"/>; null if it is not recorded.</summary>
+    /// <summary>The <see cref="ResumedData.Value"/> of a run without <see cref="DataRules"/>; null if it is not recorded.</summary>
     [JsonInclude]
     [JsonPropertyName("prepared_data")]
     [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
@@ -296,8 +298,7 @@ public sealed partial record CheckpointIndex
 /// <param name="Size">The number of ranks.</param>
 /// <param name="Strategy">The strategy's name.</param>
 /// <param name="Mesh">The device mesh, as in <c>dp=2,pp=2</c>; null without one.</param>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public sealed record CheckpointWorld(int Size, string Strategy, string? Mesh = null);
+internal sealed record CheckpointWorld(int Size, string Strategy, string? Mesh = null);
 
 /// <summary>The metadata of one tensor in a checkpoint: its name, dtype, shape, resharding rule and the location of its slices.</summary>
 /// <param name="Name">The tensor's name, as in <see cref="StateTensor.Name"/>.</param>
@@ -308,8 +309,7 @@ public sealed record CheckpointWorld(int Size, string Strategy, string? Mesh = n
 /// </param>
 /// <param name="Slices">The tensor's slices; for the last three rules, those of every copy.</param>
 /// <param name="Copies">The number of per-rank copies; 1 for a sharded or replicated tensor.</param>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public sealed record SavedTensor(
+internal sealed record SavedTensor(
     string Name, string Dtype, IReadOnlyList<long> Shape, string Rule, IReadOnlyList<SavedSlice> Slices, int Copies = 1)
 {
     // There is one copy for each rank, so this bounds the world size.
@@ -403,8 +403,7 @@ public sealed record SavedTensor(
 /// <param name="Shape">The slice's shape.</param>
 /// <param name="Crc32c">The CRC-32C of the slice's bytes (RFC 3720).</param>
 /// <param name="Copy">The per-rank copy that the slice belongs to.</param>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public sealed record SavedSlice(string File, string Key, IReadOnlyList<long> Offset, IReadOnlyList<long> Shape, uint Crc32c, int Copy = 0)
+internal sealed record SavedSlice(string File, string Key, IReadOnlyList<long> Offset, IReadOnlyList<long> Shape, uint Crc32c, int Copy = 0)
 {
     /// <summary>The <see cref="BlockChecksums"/>, which verify a range of the slice; null if the slice is one block.</summary>
     [JsonInclude]

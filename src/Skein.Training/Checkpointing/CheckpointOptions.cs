@@ -67,7 +67,7 @@ public sealed record CheckpointOptions(CheckpointStorage Storage)
     public CheckpointSource? ResumeFrom { get; init; }
 
     /// <summary>Descriptive metadata, such as the dataset and model names, to record in each checkpoint's <c>index.json</c>.</summary>
-    public CheckpointNote Note { get; init; } = new();
+    internal CheckpointNote Note { get; init; } = new();
 
     /// <summary>
     /// Receives warnings: a checkpoint could not be written, was skipped or only partly restored, or the seed or data changed since it was
@@ -79,10 +79,10 @@ public sealed record CheckpointOptions(CheckpointStorage Storage)
     /// Called on the first rank with the result of resuming: which checkpoint was loaded, or that none was found. Null (the default) writes
     /// one line to standard error.
     /// </summary>
-    public Action<ResumeResult>? Resumed { get; init; }
+    internal Action<ResumeResult>? Resumed { get; init; }
 
     /// <summary>Called for each completed checkpoint, on one rank and from any thread. It must not throw.</summary>
-    public Action<CheckpointIndex>? Completed { get; init; }
+    internal Action<CheckpointIndex>? Completed { get; init; }
 
     /// <summary>Whether the first fit looks for a checkpoint.</summary>
     internal bool Resumes => Resume || ResumeFrom is not null;
@@ -169,7 +169,7 @@ public sealed record CheckpointOptions(CheckpointStorage Storage)
 /// <param name="Command">The command line.</param>
 /// <param name="Strategy">The strategy's name; null for its class name.</param>
 /// <param name="Mesh">The device mesh, as in <c>dp=2,pp=2</c>.</param>
-public sealed record CheckpointNote(
+internal sealed record CheckpointNote(
     string? Workload = null, string? Model = null, string? Command = null, string? Strategy = null, string? Mesh = null)
 {
     /// <summary>The version of the rules by which a job split and preprocessed the user's data; null for other data.</summary>

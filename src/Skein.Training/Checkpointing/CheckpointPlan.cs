@@ -1,5 +1,5 @@
 using System.Globalization;
-using Skein.Collectives;
+using Skein.Training.Checkpointing.Transfer;
 using TorchSharp;
 
 namespace Skein.Training.Checkpointing;

@@ -1,6 +1,7 @@
 using System.Buffers;
 using System.Buffers.Binary;
 using System.Text.Json;
+using Skein.Core.Numerics;
 using TorchSharp;
 
 namespace Skein.Training.Checkpointing;

@@ -1,4 +1,4 @@
-using Skein.Collectives.Files;
+using Skein.Core.Files;
 
 namespace Skein.Training.Checkpointing;
 
@@ -72,7 +72,7 @@ public sealed class CheckpointSource
 /// <summary>The outcome of looking for a checkpoint to resume from.</summary>
 /// <param name="Location">The checkpoint that was loaded, or the storage that had none.</param>
 /// <param name="Step">The checkpoint's step; null if none was found and training starts from step 0.</param>
-public sealed record ResumeResult(string Location, long? Step)
+internal sealed record ResumeResult(string Location, long? Step)
 {
     /// <summary>Describes the outcome in one sentence.</summary>
     public override string ToString() => Step is { } step

@@ -1,3 +1,5 @@
+using Skein.Training.Checkpointing.Buckets;
+
 namespace Skein.Training.Checkpointing;
 
 /// <summary>

@@ -2,8 +2,9 @@ using System.Diagnostics;
 using System.Globalization;
 using System.Runtime.InteropServices;
 using System.Text;
-using Skein.Collectives;
+using Skein.Collectives.Primitives;
 using Skein.Collectives.Recording;
+using Skein.Training.Checkpointing.Transfer;
 
 namespace Skein.Training.Checkpointing;
 

@@ -1,6 +1,6 @@
 using System.Globalization;
 using System.Text.Json.Serialization;
-using Skein.Collectives;
+using Skein.Training.Strategies.LoopChecks;
 using static TorchSharp.torch;
 
 namespace Skein.Training.Checkpointing;

@@ -1,4 +1,3 @@
-using Skein.Collectives;
 using Skein.Training.Data;
 using static TorchSharp.torch;
 

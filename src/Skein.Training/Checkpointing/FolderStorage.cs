@@ -1,5 +1,5 @@
 using Microsoft.Win32.SafeHandles;
-using Skein.Collectives.Files;
+using Skein.Core.Files;
 using Skein.Core.Platform;
 
 namespace Skein.Training.Checkpointing;

@@ -1,4 +1,4 @@
-using Skein.Collectives;
+using Skein.Collectives.Primitives;
 using Skein.ParameterServer;
 using static TorchSharp.torch;
 

@@ -1,4 +1,5 @@
 using Skein.Training.Optimizers;
+using Skein.Training.Strategies;
 using TorchSharp;
 using static TorchSharp.torch;
 

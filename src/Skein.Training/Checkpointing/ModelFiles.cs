@@ -1,8 +1,7 @@
-using System.ComponentModel;
 using System.Security.Cryptography;
 using System.Text.Json;
 using System.Text.Json.Nodes;
-using Skein.Collectives.Files;
+using Skein.Core.Files;
 using Skein.Core.Platform;
 using Skein.Core.Runs;
 using Skein.Core.Units;
@@ -11,8 +10,7 @@ using static TorchSharp.torch;
 namespace Skein.Training.Checkpointing;
 
 /// <summary>Writes the files of a model folder. Programs use <c>ModelFolder</c> in Skein.Workloads, which knows the description.</summary>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public static class ModelFiles
+internal static class ModelFiles
 {
     private const string BackupExtension = "old";
 

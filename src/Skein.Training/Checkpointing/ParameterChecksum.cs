@@ -1,15 +1,13 @@
-using System.ComponentModel;
 using System.Security.Cryptography;
-using Skein.Training.Checkpointing;
+using Skein.Core.Notices;
 using TorchSharp;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Checkpointing;
 
 /// <summary>Computes a model's checksum: the SHA-256 of its parameters as little-endian float32, in <c>state_dict</c> order.</summary>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public static class ParameterChecksum
+internal static class ParameterChecksum
 {
     // Bounds the memory of widening a half-precision parameter.
     private const long PieceElements = 1 << 20;

@@ -1,5 +1,5 @@
 using System.IO.Compression;
-using Skein.Collectives.Files;
+using Skein.Core.Files;
 using TorchSharp;
 using static TorchSharp.torch;
 

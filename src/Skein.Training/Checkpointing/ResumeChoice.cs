@@ -1,4 +1,5 @@
 using Skein.Collectives.Rendezvous;
+using Skein.Training.Telemetry;
 
 namespace Skein.Training.Checkpointing;
 

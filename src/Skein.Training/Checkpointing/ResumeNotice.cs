@@ -1,3 +1,6 @@
+using Skein.Core.Notices;
+using Skein.Training.Adapters;
+using Skein.Training.Strategies;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 

@@ -1,4 +1,4 @@
-using Skein.Collectives;
+using Skein.Training.Checkpointing.Transfer;
 using static TorchSharp.torch;
 
 namespace Skein.Training.Checkpointing;

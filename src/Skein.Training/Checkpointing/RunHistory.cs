@@ -1,3 +1,5 @@
+using Skein.Core.Notices;
+
 namespace Skein.Training.Checkpointing;
 
 /// <summary>

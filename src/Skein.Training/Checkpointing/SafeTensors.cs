@@ -1,4 +1,4 @@
-using Skein.Collectives.Files;
+using Skein.Core.Files;
 using static TorchSharp.torch;
 
 namespace Skein.Training.Checkpointing;
@@ -50,7 +50,7 @@ public static class SafeTensors
 
     /// <summary>Lists the tensors in storage order from the headers alone, without reading values or loading LibTorch.</summary>
     /// <inheritdoc cref="Read(string)"/>
-    public static IReadOnlyList<SafeTensorsEntry> List(string path)
+    internal static IReadOnlyList<SafeTensorsEntry> List(string path)
     {
         ArgumentException.ThrowIfNullOrEmpty(path);
         using SafeTensorsReader reader = SafeTensorsReader.Open(LocalPath.Checked(path));

@@ -1,12 +1,10 @@
-using System.ComponentModel;
 using System.Runtime.InteropServices;
 using static TorchSharp.torch;
 
 namespace Skein.Training.Checkpointing;
 
 /// <summary>A tensor in a safetensors file, any range of which can be read. It keeps no file open. Immutable and thread-safe.</summary>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public sealed class SafeTensorsEntry
+internal sealed class SafeTensorsEntry
 {
     private readonly long offset;
     private readonly SafeTensor header;

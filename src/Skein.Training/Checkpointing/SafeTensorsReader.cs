@@ -1,6 +1,6 @@
 using System.Buffers.Binary;
 using System.Text.Json;
-using Skein.Collectives.Files;
+using Skein.Core.Files;
 using static TorchSharp.torch;
 
 namespace Skein.Training.Checkpointing;

@@ -1,7 +1,7 @@
 using System.Buffers.Binary;
 using System.Globalization;
 using System.Text.Json;
-using Skein.Collectives.Files;
+using Skein.Core.Files;
 using TorchSharp;
 using static TorchSharp.torch;
 

@@ -1,6 +1,6 @@
 using System.Buffers.Binary;
 using System.Runtime.InteropServices;
-using Skein.Collectives.Memory;
+using Skein.Core.Memory;
 using TorchSharp;
 using static TorchSharp.torch;
 

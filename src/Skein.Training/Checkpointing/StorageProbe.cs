@@ -1,5 +1,4 @@
 using System.Globalization;
-using Skein.Collectives;
 
 namespace Skein.Training.Checkpointing;
 

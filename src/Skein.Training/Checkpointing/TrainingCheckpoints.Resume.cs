@@ -1,3 +1,6 @@
+using Skein.Training.Checkpointing.Transfer;
+using Skein.Training.Migrations;
+using Skein.Training.Strategies.LocalUpdates;
 using static TorchSharp.torch;
 
 namespace Skein.Training.Checkpointing;

@@ -1,3 +1,5 @@
+using Skein.Training.Checkpointing.Transfer;
+
 namespace Skein.Training.Checkpointing;
 
 /// <content>

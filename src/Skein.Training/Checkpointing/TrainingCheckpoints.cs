@@ -1,4 +1,6 @@
-using Skein.Collectives;
+using Skein.Core.Migrations;
+using Skein.Training.Checkpointing.Transfer;
+using Skein.Training.Strategies;
 using static TorchSharp.torch;
 
 namespace Skein.Training.Checkpointing;
@@ -210,7 +212,7 @@ public sealed partial class TrainingCheckpoints : IDisposable
         ModelOutline = options.Note.ModelOutline?.Value,
         Command = options.Note.Command,
         DataRules = options.Note.DataRules,
-        PreparedData = options.Note.DataRules is null ? Core.ResumedData.Value : null,
+        PreparedData = options.Note.DataRules is null ? ResumedData.Value : null,
         DataVersion = options.Note.DataVersion,
         Order = Order,
         CustomLoop = loopNote,

@@ -1,8 +1,11 @@
 using Microsoft.Extensions.Logging.Abstractions;
-using Skein.Collectives;
+using Skein.Collectives.Primitives;
+using Skein.Core;
+using Skein.Training.Strategies.Auto;
+using Skein.Training.Strategies.Optimizers;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Checks;
 
 /// <summary>A user's model and training, which a <see cref="StrategyCheck"/> runs alone and then on several ranks.</summary>
 internal sealed class CheckedTraining<TModel>(
@@ -92,7 +95,7 @@ internal sealed class CheckedTraining<TModel>(
     {
         using TModel model = local;
         DeviceMesh mesh = DeviceMesh.CreateAsync(world, shape).Block();
-        using var leaving = new Core.OnDispose(() => mesh.DisposeAsync().AsTask().Block());
+        using var leaving = new OnDispose(() => mesh.DisposeAsync().AsTask().Block());
         using Strategy strategy = createStrategy(mesh, model);
         strategy.Choices.Proposal = new(Step: 0, AutoStrategy.ChoiceName, $"{method}");
         try
@@ -138,7 +141,7 @@ internal sealed class CheckedTraining<TModel>(
 
     private TModel CreateModel()
     {
-        using Lock.Scope locked = Core.HostProcess.GeneratorLock.EnterScope();
+        using Lock.Scope locked = HostProcess.GeneratorLock.EnterScope();
         using IDisposable seeded = CommonGenerator.Use(ModelSeed);
         return createModel();
     }

@@ -1,7 +1,7 @@
 using TorchSharp;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Checks;
 
 /// <summary>The largest absolute difference in one parameter or buffer, and the difference that still counts as equal.</summary>
 internal readonly record struct Deviation(string Name, double Value, double Allowed)

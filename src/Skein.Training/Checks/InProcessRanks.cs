@@ -1,6 +1,6 @@
-using Skein.Collectives;
+using Skein.Collectives.Primitives;
 
-namespace Skein.Training;
+namespace Skein.Training.Checks;
 
 /// <summary>Runs the ranks of a job as threads of this process, on the code paths of ranks on several hosts.</summary>
 internal static class InProcessRanks

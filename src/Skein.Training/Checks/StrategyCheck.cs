@@ -1,4 +1,5 @@
-using Skein.Collectives;
+using Skein.Training.Checks;
+using Skein.Training.Loop;
 using static TorchSharp.torch;
 
 namespace Skein.Training;

@@ -1,3 +1,5 @@
+using Skein.Training.Checks;
+
 namespace Skein.Training;
 
 /// <summary>How a strategy's training compares with that of one process.</summary>
@@ -12,9 +14,6 @@ public enum StrategyVerdict
     /// <summary>A rank threw an exception, although one process trains the model.</summary>
     Refused,
 }
-
-/// <summary>The <see cref="StateComparison"/> of the worst rank under a lossy method.</summary>
-internal sealed record LossyDeviation(string Method, Deviation Worst, double UpdateError);
 
 /// <summary>The result of a <see cref="StrategyCheck"/>. Immutable.</summary>
 public sealed class StrategyCheckResult

@@ -1,5 +1,5 @@
 using System.Numerics.Tensors;
-using Skein.Collectives;
+using Skein.Core.Numerics;
 using static TorchSharp.torch;
 
 namespace Skein.Training.Compression;

@@ -1,9 +1,9 @@
 using System.Numerics;
 using System.Numerics.Tensors;
-using Skein.Collectives;
+using Skein.Core.Compression;
+using Skein.Core.Compression.Codecs;
 using Skein.Training.Checkpointing;
 using Skein.Training.Compression.AllReduce;
-using Skein.Training.Compression.Codecs;
 
 namespace Skein.Training.Compression;
 

@@ -1,5 +1,5 @@
 using System.Globalization;
-using Skein.Collectives;
+using Skein.Core.Notices;
 
 namespace Skein.Training.Compression;
 

@@ -1,5 +1,3 @@
-using System.ComponentModel;
-
 namespace Skein.Training.Compression;
 
 /// <summary>Cumulative statistics of gradient compression on one rank.</summary>
@@ -11,8 +9,7 @@ namespace Skein.Training.Compression;
 /// <param name="UncompressedBytes">The bytes that a ring all-reduce of the same gradients in float32 would have sent.</param>
 /// <param name="ComputeTime">Time spent compressing and decompressing.</param>
 /// <param name="RelativeError">The mean ratio of the L2 norm of the compression error to that of the uncompressed vector.</param>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public readonly record struct CompressionStatistics(long BytesSent, long UncompressedBytes, TimeSpan ComputeTime, double RelativeError)
+internal readonly record struct CompressionStatistics(long BytesSent, long UncompressedBytes, TimeSpan ComputeTime, double RelativeError)
 {
     /// <summary>The compression ratio: uncompressed bytes divided by bytes sent, or 1 if nothing was sent.</summary>
     public double Ratio => BytesSent > 0 ? (double)UncompressedBytes / BytesSent : 1;

@@ -1,11 +1,10 @@
 using System.Numerics;
 using System.Runtime.CompilerServices;
 using System.Runtime.InteropServices;
-using Skein.Collectives;
 using TorchSharp;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.CustomLoops;
 
 /// <summary>Compares checksums, to verify that all ranks of a <see cref="DistributedLoop"/> split the same global batches.</summary>
 /// <remarks>

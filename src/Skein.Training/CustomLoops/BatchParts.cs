@@ -6,7 +6,7 @@ using System.Text;
 using Skein.Training.Data;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.CustomLoops;
 
 /// <summary>
 /// Counts, slices and checksums a batch of any common type, like PyTorch's <c>pytree</c> utilities. A batch's <em>columns</em> are its

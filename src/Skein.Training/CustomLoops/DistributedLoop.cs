@@ -1,3 +1,4 @@
+using Skein.Training.CustomLoops;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 using LRScheduler = TorchSharp.torch.optim.lr_scheduler.LRScheduler;

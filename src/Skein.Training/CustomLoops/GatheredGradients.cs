@@ -1,6 +1,6 @@
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.CustomLoops;
 
 /// <summary>
 /// Follows the gradients of the rows that a program passes to <c>DistributedLoop.Gather</c> before a backward pass. A gather with a

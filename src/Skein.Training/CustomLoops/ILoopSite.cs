@@ -1,6 +1,6 @@
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.CustomLoops;
 
 /// <summary>The part that a <see cref="DistributedLoop"/> has in a federation. <see cref="SiteLoader"/> creates it.</summary>
 internal interface ILoopSite

@@ -1,7 +1,7 @@
 using System.Reflection;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.CustomLoops;
 
 /// <summary>
 /// Finds the calls that a port to <see cref="DistributedLoop"/> has left behind: <c>clip_grad_norm_</c> and <c>optimizer.step()</c> without

@@ -4,7 +4,7 @@ using TorchSharp;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.CustomLoops;
 
 /// <summary>
 /// One pass of <see cref="DistributedLoop"/> over a TorchSharp <c>DataLoader</c>, in the same sample order as a <see cref="Trainer"/>. A

@@ -1,10 +1,9 @@
 using System.Runtime.CompilerServices;
 using Skein.Core;
-using Skein.Training.LibTorch;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.CustomLoops;
 
 /// <summary>
 /// Runs the forward passes of a <see cref="DistributedLoop"/>'s program under <see cref="Autocast"/>. Like Hugging Face Accelerate, it

@@ -1,8 +1,9 @@
-using Skein.Collectives;
+using Skein.Training.Backends.Nccl;
+using Skein.Training.Strategies;
 using TorchSharp;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.CustomLoops;
 
 /// <summary>Chooses between NCCL and host memory for a <see cref="DistributedLoop"/>, by the rules of <c>skein train</c>.</summary>
 internal static class LoopBackend

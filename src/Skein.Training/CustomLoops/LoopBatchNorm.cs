@@ -1,8 +1,9 @@
-using Skein.Collectives;
+using Skein.Core;
+using Skein.Training.Strategies;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.CustomLoops;
 
 /// <summary>
 /// Gives the batch norm layers of a <see cref="DistributedLoop"/> the statistics of the global batch, like PyTorch's <c>SyncBatchNorm</c>.
@@ -71,7 +72,7 @@ internal sealed class LoopBatchNorm(LoopJob job, LoopNegotiator negotiator) : IB
 
         // Some rank does not run this pass, or has failed, so use the local statistics.
         globalNorm!.IsAlone = true;
-        using var alone = new Core.OnDispose(() => globalNorm.IsAlone = false);
+        using var alone = new OnDispose(() => globalNorm.IsAlone = false);
         return globalNorm.Normalize(norm, input);
     }
 

@@ -1,4 +1,4 @@
-namespace Skein.Training;
+namespace Skein.Training.CustomLoops;
 
 /// <summary>
 /// Supplies this rank's slice of each global batch for one <em>pass</em>: one <c>foreach</c> over <c>DistributedLoop.Batches</c>.

@@ -1,7 +1,7 @@
 using Skein.Training.Data;
 using TorchSharp.Modules;
 
-namespace Skein.Training;
+namespace Skein.Training.CustomLoops;
 
 /// <summary>
 /// Implements <c>Batches</c> and <c>Batch</c> of <see cref="DistributedLoop"/>: splits each global batch among the ranks.

@@ -1,4 +1,6 @@
-namespace Skein.Training;
+using Skein.Training.Strategies;
+
+namespace Skein.Training.CustomLoops;
 
 /// <summary>
 /// Does the work at a <em>boundary</em> of a <see cref="DistributedLoop"/>, the point between two iterations:

@@ -1,4 +1,6 @@
-namespace Skein.Training;
+using Skein.Training.Loop;
+
+namespace Skein.Training.CustomLoops;
 
 /// <summary>
 /// Lets a rank of local SGD count the steps that only other ranks have taken, so that all of them synchronize the same parameters next.

@@ -1,10 +1,13 @@
-using Skein.Collectives;
+using Skein.Collectives.Primitives;
+using Skein.Core;
 using Skein.Training.Checkpointing;
 using Skein.Training.Elastic;
-using Skein.Training.Telemetry;
+using Skein.Training.Loop;
+using Skein.Training.Strategies;
+using Skein.Training.Strategies.DataParallelism;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.CustomLoops;
 
 /// <summary>
 /// The training state of a <see cref="DistributedLoop"/> during one <em>generation</em>, a period with a fixed set of ranks. A job that is
@@ -106,7 +109,7 @@ internal sealed class LoopGeneration(
     {
         // The program may be inside a dispose scope, which must not free the strategies' tensors.
         using TorchSharp.DisposeScope scope = NewDisposeScope();
-        using var detaching = new Core.OnDispose(() => scope.Detach(scope.DisposablesView));
+        using var detaching = new OnDispose(() => scope.Detach(scope.DisposablesView));
         // A survivor must pass through the program like a new rank, which has taken no local steps.
         job.LocalSteps.HaveDiverged = false;
         string? difference = LaunchedStrategy.FindDifference(group);

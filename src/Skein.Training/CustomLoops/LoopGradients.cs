@@ -1,7 +1,7 @@
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.CustomLoops;
 
 /// <summary>
 /// Clears the gradients of a <see cref="DistributedLoop"/>'s models after a step, in place of the program's <c>zero_grad</c>.

@@ -1,7 +1,6 @@
-using Skein.Collectives;
-using Skein.Training.Telemetry;
+using Skein.Training.Strategies;
 
-namespace Skein.Training;
+namespace Skein.Training.CustomLoops;
 
 /// <summary>
 /// Implements the enumerations <c>Epochs</c>, <c>Steps</c> and <c>Batches</c> of <see cref="DistributedLoop"/>, over which a custom

@@ -1,13 +1,17 @@
 using System.Diagnostics.CodeAnalysis;
 using System.Runtime.ExceptionServices;
 using System.Runtime.InteropServices;
-using Skein.Collectives;
+using Skein.Collectives.Primitives;
 using Skein.Collectives.Rendezvous;
 using Skein.Core;
+using Skein.Training.Callbacks;
 using Skein.Training.Checkpointing;
+using Skein.Training.CustomLoops.Check;
 using Skein.Training.Elastic;
+using Skein.Training.Loop;
+using Skein.Training.Strategies;
 
-namespace Skein.Training;
+namespace Skein.Training.CustomLoops;
 
 /// <summary>
 /// Connects one rank of a <see cref="DistributedLoop"/> to its job: joins the other ranks, regroups after a failure, and ends the job. It

@@ -1,4 +1,4 @@
-namespace Skein.Training;
+namespace Skein.Training.CustomLoops;
 
 /// <summary>The method of <see cref="DistributedLoop"/> that a loop enumerates.</summary>
 internal enum LoopKind

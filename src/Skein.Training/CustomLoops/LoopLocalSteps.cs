@@ -1,9 +1,10 @@
 using System.Diagnostics;
-using Skein.Collectives;
+using Skein.Training.Loop;
+using Skein.Training.Strategies.GlobalBatch;
 using TorchSharp;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.CustomLoops;
 
 /// <summary>
 /// The state of a <see cref="DistributedLoop"/> under local SGD. The ranks then step without negotiating, and negotiate only when they

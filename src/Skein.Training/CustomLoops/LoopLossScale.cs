@@ -1,6 +1,7 @@
 using Skein.Training.Optimizers;
+using Skein.Training.Strategies;
 
-namespace Skein.Training;
+namespace Skein.Training.CustomLoops;
 
 /// <summary>
 /// Scales the float16 losses of a <see cref="DistributedLoop"/>. Each <c>Step</c> acts like <c>GradScaler.step</c> for each of its

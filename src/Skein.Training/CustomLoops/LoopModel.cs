@@ -1,8 +1,9 @@
+using Skein.Training.LibTorch.Cuda;
 using TorchSharp;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.CustomLoops;
 
 /// <summary>
 /// One of a <see cref="DistributedLoop"/>'s models, with its optimizers and its strategy. The strategy is replaced in each

@@ -1,10 +1,10 @@
 using System.Text;
-using Skein.Collectives.Files;
+using Skein.Core.Files;
 using Skein.Training.Checkpointing;
 using TorchSharp;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.CustomLoops;
 
 /// <summary>
 /// Writes a model's full <c>state_dict</c> to a file. It gathers one tensor at a time, so that no rank has to hold all of a sharded model.

@@ -1,10 +1,12 @@
-using Skein.Collectives;
+using Skein.Core.Numerics;
 using Skein.Training.Checkpointing;
+using Skein.Training.LibTorch.Cuda;
+using Skein.Training.Loop;
 using Skein.Training.Optimizers;
 using static TorchSharp.torch;
 using LRScheduler = TorchSharp.torch.optim.lr_scheduler.LRScheduler;
 
-namespace Skein.Training;
+namespace Skein.Training.CustomLoops;
 
 /// <summary>
 /// All models and optimizers of a <see cref="DistributedLoop"/>. The first model and the first optimizer live in a

@@ -1,9 +1,11 @@
 using System.Diagnostics;
 using System.Diagnostics.CodeAnalysis;
 using System.Runtime.InteropServices;
-using Skein.Collectives;
+using Skein.Collectives.Primitives;
+using Skein.Core.Notices;
+using Skein.Training.Strategies;
 
-namespace Skein.Training;
+namespace Skein.Training.CustomLoops;
 
 /// <summary>
 /// Makes all ranks of a <see cref="DistributedLoop"/> run the same collectives in the same order, although the program may take a

@@ -1,9 +1,10 @@
-using Skein.Training.Optimizers;
+using Skein.Training.Loop;
+using Skein.Training.Strategies;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 using LRScheduler = TorchSharp.torch.optim.lr_scheduler.LRScheduler;
 
-namespace Skein.Training;
+namespace Skein.Training.CustomLoops;
 
 /// <summary>
 /// One of a <see cref="DistributedLoop"/>'s optimizers, with its learning-rate schedule. Under ZeRO, the optimizer is rebound to new shards

@@ -1,4 +1,6 @@
-namespace Skein.Training;
+using Skein.Core.Numerics;
+
+namespace Skein.Training.CustomLoops;
 
 /// <summary>
 /// The position of a program in the nested loops of a <see cref="DistributedLoop"/>, such as "epoch 3, batch 17". A checkpoint stores this

@@ -1,7 +1,8 @@
 using Skein.Core;
+using Skein.Training.Strategies;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.CustomLoops;
 
 /// <summary>
 /// The mixed precision of a <see cref="DistributedLoop"/>: a <see cref="LoopAutocast"/> for the program's forward passes, and for float16 a

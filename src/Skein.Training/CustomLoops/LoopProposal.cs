@@ -1,4 +1,6 @@
-namespace Skein.Training;
+using Skein.Training.Strategies;
+
+namespace Skein.Training.CustomLoops;
 
 /// <summary>
 /// The collective operation that a rank of a <see cref="DistributedLoop"/> wants to run next. If the ranks propose different operations in

@@ -1,6 +1,10 @@
+using Skein.Training.Callbacks;
+using Skein.Training.Loop;
+using Skein.Training.Loop.BuiltIn;
 using Skein.Training.Recording;
+using Skein.Training.Reports;
 
-namespace Skein.Training;
+namespace Skein.Training.CustomLoops;
 
 /// <summary>
 /// Counts the steps of a <see cref="DistributedLoop"/>, and reports them to the same callbacks as a <see cref="Trainer"/>: telemetry, the

@@ -1,6 +1,6 @@
-using Skein.Collectives;
+using Skein.Training.Strategies;
 
-namespace Skein.Training;
+namespace Skein.Training.CustomLoops;
 
 /// <summary>
 /// Brings the program of a <see cref="DistributedLoop"/> to the <em>target</em>, the loop position at which a restored state was saved.

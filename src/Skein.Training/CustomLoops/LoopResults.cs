@@ -1,8 +1,7 @@
-using Skein.Collectives;
 using TorchSharp;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.CustomLoops;
 
 /// <summary>
 /// Implements <c>Mean</c>, <c>Sum</c>, <c>Gather</c> and <c>Save</c> of <see cref="DistributedLoop"/>, which combine the ranks' results.

@@ -1,12 +1,13 @@
 using System.Collections;
 using System.Globalization;
 using System.Reflection;
+using Skein.Training.Callbacks;
 using Skein.Training.Optimizers;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 using LRScheduler = TorchSharp.torch.optim.lr_scheduler.LRScheduler;
 
-namespace Skein.Training;
+namespace Skein.Training.CustomLoops;
 
 /// <summary>
 /// The <c>state_dict</c> of a custom loop's learning-rate schedule, as an array of numbers: the optimizer's hyperparameters, the

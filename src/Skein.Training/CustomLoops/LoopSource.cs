@@ -1,4 +1,4 @@
-namespace Skein.Training;
+namespace Skein.Training.CustomLoops;
 
 /// <summary>
 /// Supplies the items of one loop of a <see cref="DistributedLoop"/>: its epoch numbers, step numbers or batches. Unlike an enumerator, it

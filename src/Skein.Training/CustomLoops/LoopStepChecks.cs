@@ -2,7 +2,7 @@ using Skein.Training.Optimizers;
 using TorchSharp;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.CustomLoops;
 
 /// <summary>
 /// Checks a program's calls of <see cref="DistributedLoop.Backward"/> and <see cref="DistributedLoop.Step"/>. Most checks warn of code

@@ -1,10 +1,9 @@
 using System.Diagnostics;
-using Skein.Collectives;
-using Skein.Collectives.Chaos;
-using Skein.Training.LibTorch;
+using Skein.Collectives.Primitives;
+using Skein.Core.Chaos;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.CustomLoops;
 
 /// <summary>
 /// Implements <see cref="DistributedLoop.Step"/> and <see cref="DistributedLoop.Backward"/>, like <c>accelerator.backward</c> and

@@ -1,10 +1,12 @@
 using System.Diagnostics;
 using System.Runtime.InteropServices;
-using Skein.Training.Telemetry;
+using Skein.Training.Loop;
+using Skein.Training.Strategies;
+using Skein.Training.Strategies.Auto;
 using TorchSharp;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.CustomLoops;
 
 /// <summary>
 /// Runs the backward passes and optimizer steps that <see cref="LoopSteps"/> has planned. A model's strategy runs the backward pass,

@@ -4,7 +4,7 @@ using System.Runtime.CompilerServices;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.CustomLoops;
 
 /// <summary>
 /// Reads the program of a <see cref="DistributedLoop"/>, to find out whether its loop may use a model's weights outside the model's call.

@@ -1,8 +1,9 @@
-using Skein.Training.LibTorch;
+using Skein.Training.Reports;
+using Skein.Training.Strategies;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.CustomLoops;
 
 /// <summary>
 /// A training step of a <see cref="DistributedLoop"/>, whose forward pass the program has already run. The strategy starts the backward

@@ -3,7 +3,7 @@ using System.Reflection;
 using System.Runtime.CompilerServices;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.CustomLoops;
 
 /// <summary>Reads the compiled code of the program that is calling a <see cref="DistributedLoop"/>.</summary>
 internal static class ProgramCode

@@ -1,7 +1,7 @@
 using Skein.Training.Data;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.CustomLoops;
 
 /// <summary>
 /// Keeps the model replicas of a <see cref="DistributedLoop"/> equal when the program changes weights on only some ranks, as in <c>if

@@ -1,7 +1,8 @@
 using System.Diagnostics;
 using Skein.Training.Elastic;
+using Skein.Training.Loop;
 
-namespace Skein.Training;
+namespace Skein.Training.CustomLoops;
 
 /// <summary>
 /// An in-memory snapshot of a recent iteration boundary, to which an elastic <see cref="DistributedLoop"/> rolls back after a failure, like

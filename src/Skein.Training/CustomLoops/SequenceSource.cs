@@ -1,7 +1,7 @@
 using TorchSharp;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.CustomLoops;
 
 /// <summary>
 /// One pass of <see cref="DistributedLoop"/> over any <c>IEnumerable</c> of global batches. Every rank reads every batch, with the same

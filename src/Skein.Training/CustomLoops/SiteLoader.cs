@@ -1,8 +1,8 @@
 using System.Reflection;
 using System.Text.Json;
-using Skein.Collectives.Files;
+using Skein.Core.Files;
 
-namespace Skein.Training;
+namespace Skein.Training.CustomLoops;
 
 /// <summary>
 /// Loads the <see cref="ILoopSite"/> of the package <c>Skein.Federated</c>, which is optional and depends on this one. A program that does

@@ -2,7 +2,7 @@ using System.Diagnostics;
 using System.Runtime;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.CustomLoops;
 
 /// <summary>Runs the garbage collector when the tensors of a loop without dispose scopes accumulate.</summary>
 /// <remarks>

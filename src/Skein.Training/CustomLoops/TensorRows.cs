@@ -1,10 +1,9 @@
 using System.Reflection;
-using Skein.Training.LibTorch;
 using TorchSharp;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.CustomLoops;
 
 /// <summary>
 /// Reads a batch of a <see cref="TensorDataset"/> with one <c>index_select</c> for each tensor. TorchSharp's loader runs two operations for

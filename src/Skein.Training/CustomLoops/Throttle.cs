@@ -1,6 +1,6 @@
 using System.Diagnostics;
 
-namespace Skein.Training;
+namespace Skein.Training.CustomLoops;
 
 /// <summary>Spaces out a recurring task, so that it takes a fixed fraction of the time. Not thread-safe.</summary>
 /// <remarks>

@@ -1,4 +1,4 @@
-namespace Skein.Training;
+namespace Skein.Training.CustomLoops;
 
 /// <summary>This rank's part in a step of a <see cref="DistributedLoop"/>.</summary>
 /// <param name="Optimizer">The index of the optimizer to step, or <see cref="LoopModels.AllOptimizers"/>.</param>

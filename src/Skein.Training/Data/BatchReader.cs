@@ -1,6 +1,5 @@
-using Skein.Collectives;
-using Skein.Training.Checkpointing;
-using Skein.Training.LibTorch;
+using Skein.Collectives.Primitives;
+using Skein.Core.Numerics;
 using TorchSharp;
 using static TorchSharp.torch;
 

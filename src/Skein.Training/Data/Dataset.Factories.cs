@@ -51,7 +51,7 @@ public static class Dataset
     private sealed class Sampled<TBatch>(Dataset<TBatch> all, long[] indices) : Dataset<TBatch>
     {
         private readonly Dataset<TBatch> selected = all.Subset(indices);
-        private readonly uint checksum = (uint)Training.Fingerprint.Of(MemoryMarshal.AsBytes(indices.AsSpan()));
+        private readonly uint checksum = (uint)Skein.Training.Replication.Fingerprint.Of(MemoryMarshal.AsBytes(indices.AsSpan()));
 
         public override int Count => selected.Count;
 

@@ -73,7 +73,7 @@ public abstract class Dataset<TBatch>
     /// <param name="seed">The trainer's seed.</param>
     /// <param name="epoch">The epoch, from 0.</param>
     /// <returns>The order; null (the default) for a uniform shuffle, which takes 8 bytes per sample.</returns>
-    protected internal virtual EpochOrder? Shuffle(long seed, int epoch) => null;
+    internal virtual EpochOrder? Shuffle(long seed, int epoch) => null;
 
     /// <summary>
     /// Returns the dataset that a trainer reads in one epoch; evaluation reads this one. Override it for random augmentation that is the
@@ -221,7 +221,7 @@ public abstract class Dataset<TBatch>
 
         public override TOther Gather(ReadOnlySpan<long> samples, Device device) => transform(source.Gather(samples, device));
 
-        protected internal override EpochOrder? Shuffle(long seed, int epoch) => source.Shuffle(seed, epoch);
+        internal override EpochOrder? Shuffle(long seed, int epoch) => source.Shuffle(seed, epoch);
 
         protected internal override Dataset<TOther> ForEpoch(long seed, int epoch) => source.ForEpoch(seed, epoch).Select(transform);
 

@@ -1,4 +1,5 @@
 using System.Globalization;
+using Skein.Core.Numerics;
 
 namespace Skein.Training.Data;
 

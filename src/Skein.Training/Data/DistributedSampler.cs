@@ -1,3 +1,5 @@
+using Skein.Core.Numerics;
+
 namespace Skein.Training.Data;
 
 /// <summary>

@@ -3,7 +3,7 @@ namespace Skein.Training.Data;
 /// <summary>The order of an epoch's samples: a permutation of the dataset's indices, read a range at a time by one thread.</summary>
 /// <param name="start">The range's first position in the epoch, from 0.</param>
 /// <param name="samples">Receives the sample indices at that position and the following ones.</param>
-public delegate void EpochOrder(long start, Span<long> samples);
+internal delegate void EpochOrder(long start, Span<long> samples);
 
 /// <summary>The built-in orders.</summary>
 internal static class EpochOrders

@@ -1,7 +1,9 @@
+using Skein.Core.Numerics;
+
 namespace Skein.Training.Data;
 
 /// <summary>Partitions data IID: partitions have equal sizes (within one sample) and the same label distribution.</summary>
-public sealed class EvenPartition : DataPartition
+internal sealed class EvenPartition : DataPartition
 {
     /// <inheritdoc/>
     public override bool NeedsClasses => false;

@@ -1,3 +1,5 @@
+using Skein.Core.Numerics;
+
 namespace Skein.Training.Data;
 
 /// <summary>The samples that a rank keeps to itself, laid out as a <see cref="DistributedSampler"/>'s order. Not thread-safe.</summary>

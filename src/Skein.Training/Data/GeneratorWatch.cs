@@ -1,4 +1,4 @@
-using Skein.Collectives;
+using Skein.Collectives.Primitives;
 using static TorchSharp.torch;
 
 namespace Skein.Training.Data;

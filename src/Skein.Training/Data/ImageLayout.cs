@@ -1,11 +1,9 @@
-using System.ComponentModel;
 using static TorchSharp.torch;
 
 namespace Skein.Training.Data;
 
 /// <summary>Converts image tensors to the channels-last memory format.</summary>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public static class ImageLayout
+internal static class ImageLayout
 {
     /// <summary>
     /// Returns the images [n, c, h, w] in channels-last memory format, like <c>torch.channels_last</c>. Convolutions preserve this format,

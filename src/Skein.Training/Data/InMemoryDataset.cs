@@ -52,7 +52,7 @@ public sealed class InMemoryDataset : Dataset<(Tensor Features, Tensor Labels)>,
     public Tensor Labels { get; }
 
     /// <summary>Maps a seed and an epoch to the result of <see cref="Shuffle"/>, for example to match a copy on disk.</summary>
-    public Func<long, int, EpochOrder?>? Order { get; init; }
+    internal Func<long, int, EpochOrder?>? Order { get; init; }
 
     /// <summary>
     /// The length of each sample, if the transform pads a batch only to its longest one. Federated clients then batch samples of similar
@@ -95,7 +95,7 @@ public sealed class InMemoryDataset : Dataset<(Tensor Features, Tensor Labels)>,
     }
 
     /// <inheritdoc/>
-    protected internal override EpochOrder? Shuffle(long seed, int epoch) => Order?.Invoke(seed, epoch);
+    internal override EpochOrder? Shuffle(long seed, int epoch) => Order?.Invoke(seed, epoch);
 
     /// <inheritdoc/>
     protected internal override Dataset<(Tensor Features, Tensor Labels)> ForEpoch(long seed, int epoch) =>

@@ -1,4 +1,3 @@
-using Skein.Training.LibTorch;
 using TorchSharp.Utils;
 
 namespace Skein.Training.Data;

@@ -82,7 +82,7 @@ internal sealed class PartitionedDataset<TBatch>(Dataset<TBatch>? own, RowPartit
 
     public void Dispose() => (own as IDisposable)?.Dispose();
 
-    protected internal override EpochOrder? Shuffle(long seed, int epoch) => Order?.Invoke(seed, epoch);
+    internal override EpochOrder? Shuffle(long seed, int epoch) => Order?.Invoke(seed, epoch);
 
     protected internal override Dataset<TBatch> ForEpoch(long seed, int epoch) =>
         new PartitionedDataset<TBatch>(own?.ForEpoch(seed, epoch), partition);

@@ -1,4 +1,5 @@
 using System.Globalization;
+using Skein.Core.Numerics;
 
 namespace Skein.Training.Data;
 
@@ -7,7 +8,7 @@ namespace Skein.Training.Data;
 /// 2022, "Federated learning on non-IID data silos").
 /// </summary>
 /// <param name="alpha">The concentration α, above 0: the smaller, the more the sizes differ.</param>
-public sealed class QuantityPartition(double alpha) : DataPartition
+internal sealed class QuantityPartition(double alpha) : DataPartition
 {
     private readonly double alpha = CheckConcentration(alpha);
 

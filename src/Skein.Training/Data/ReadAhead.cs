@@ -1,4 +1,4 @@
-using Skein.Collectives;
+using Skein.Collectives.Primitives;
 
 namespace Skein.Training.Data;
 

@@ -1,4 +1,4 @@
-using Skein.Training.Checkpointing;
+using Skein.Core.Numerics;
 using TorchSharp;
 using static TorchSharp.torch;
 

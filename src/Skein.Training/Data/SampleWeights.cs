@@ -1,4 +1,5 @@
 using System.Runtime.InteropServices;
+using Skein.Core.Numerics;
 
 namespace Skein.Training.Data;
 

@@ -1,3 +1,5 @@
+using Skein.Core.Numerics;
+
 namespace Skein.Training.Data;
 
 /// <summary>
@@ -5,7 +7,7 @@ namespace Skein.Training.Data;
 /// participant gets the same number of random shards (McMahan et al. 2017, "Communication-efficient learning of deep networks from
 /// decentralized data", section 3).
 /// </summary>
-public sealed class ShardPartition : DataPartition
+internal sealed class ShardPartition : DataPartition
 {
     private const int MaxDrawnShards = 1 << 24;
 

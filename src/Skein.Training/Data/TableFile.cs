@@ -1,5 +1,5 @@
-using Skein.Collectives.Files;
-using Skein.Data.Csv;
+using Skein.Core.Files;
+using Skein.Preprocessing.Csv;
 using static TorchSharp.torch;
 
 namespace Skein.Training.Data;

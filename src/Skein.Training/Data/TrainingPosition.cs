@@ -1,4 +1,3 @@
-using System.ComponentModel;
 using Skein.Training.Data;
 
 namespace Skein.Training;
@@ -78,9 +77,3 @@ public readonly record struct TrainingPosition
         TotalSamples = numbers[4],
     };
 }
-
-/// <summary>The positions at which a fit starts.</summary>
-/// <param name="Fit">Where the job started the fit; its epochs and steps count from here.</param>
-/// <param name="Rank">Where this rank starts: the same position, or a later one if it joins a running fit.</param>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public readonly record struct FitStart(TrainingPosition Fit, TrainingPosition Rank);

@@ -1,4 +1,7 @@
 using Skein.Training.Checkpointing;
+using Skein.Training.Loop;
+using Skein.Training.Loop.BuiltIn;
+using Skein.Training.Reports;
 
 namespace Skein.Training.Elastic;
 

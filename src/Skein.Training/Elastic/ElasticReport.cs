@@ -1,8 +1,10 @@
+using Skein.Training.Reports;
+
 namespace Skein.Training.Elastic;
 
 /// <summary>Statistics of an elastic run: the ranks that failed or joined, the steps repeated, recovery times and goodput.</summary>
 /// <param name="Generations">The generations (periods with one set of ranks), in order.</param>
-public sealed record ElasticReport(IReadOnlyList<TrainingGeneration> Generations)
+internal sealed record ElasticReport(IReadOnlyList<TrainingGeneration> Generations)
 {
     /// <summary>The number of ranks that failed.</summary>
     public int MembersLost => Generations.Sum(static generation => generation.Lost);

@@ -1,7 +1,9 @@
-using Skein.Collectives;
 using Skein.Collectives.Rendezvous;
 using Skein.Training.Checkpointing;
 using Skein.Training.Data;
+using Skein.Training.Loop;
+using Skein.Training.Reports;
+using Skein.Training.Strategies;
 
 namespace Skein.Training.Elastic;
 
@@ -56,10 +58,10 @@ public sealed class ElasticTrainer<TBatch> : IAsyncDisposable
     /// resumes from the last backed-up step. Null (the default) means <c>new Redundancy(1)</c> if the strategy shards the model or its
     /// optimizer state, and otherwise <see cref="Redundancy.None"/>.
     /// </summary>
-    public Redundancy? Redundancy { get; init; }
+    internal Redundancy? Redundancy { get; init; }
 
     /// <summary>Called on rank 0 whenever a new set of ranks (a generation) starts training.</summary>
-    public Action<TrainingGeneration>? GenerationBegan { get; init; }
+    internal Action<TrainingGeneration>? GenerationBegan { get; init; }
 
     /// <summary>
     /// A callback that frees whatever else the trainer factory created, such as the model. It runs when a generation (a period with a fixed
@@ -70,7 +72,7 @@ public sealed class ElasticTrainer<TBatch> : IAsyncDisposable
     /// <summary>
     /// Statistics of the rank failures and joins so far, such as repeated steps and recovery times; the same on all ranks.
     /// </summary>
-    public ElasticReport Report => supervisor?.Log?.Report ?? new ElasticReport([]);
+    internal ElasticReport Report => supervisor?.Log?.Report ?? new ElasticReport([]);
 
     /// <summary>
     /// Trains for <paramref name="epochs"/> epochs in total, continuing through rank failures and joins. Every rank calls it once; a

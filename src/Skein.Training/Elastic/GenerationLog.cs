@@ -1,6 +1,7 @@
-using Skein.Collectives;
 using Skein.Core;
+using Skein.Core.Notices;
 using Skein.Training.Checkpointing;
+using Skein.Training.Reports;
 using Skein.Training.Telemetry;
 
 namespace Skein.Training.Elastic;

@@ -1,5 +1,5 @@
-using Skein.Collectives;
 using Skein.Training.Checkpointing;
+using Skein.Training.Checkpointing.Transfer;
 using TorchSharp;
 using static TorchSharp.torch;
 

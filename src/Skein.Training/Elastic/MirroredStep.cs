@@ -1,6 +1,5 @@
 using System.Runtime.InteropServices;
-using Skein.Collectives;
-using Skein.Collectives.Memory;
+using Skein.Core.Memory;
 using Skein.Training.Checkpointing;
 
 namespace Skein.Training.Elastic;

@@ -11,7 +11,7 @@ namespace Skein.Training.Elastic;
 /// or parity, a backup that survives R failures sends R times the rank's state. State that is already replicated on more than R ranks is
 /// not sent. The previous backup is kept while the next is built, which doubles the memory.
 /// </remarks>
-public sealed record Redundancy
+internal sealed record Redundancy
 {
     private const string ParityName = "parity";
 

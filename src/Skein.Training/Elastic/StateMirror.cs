@@ -1,5 +1,5 @@
 using System.Diagnostics;
-using Skein.Collectives;
+using Skein.Collectives.Primitives;
 using Skein.Training.Checkpointing;
 
 namespace Skein.Training.Elastic;

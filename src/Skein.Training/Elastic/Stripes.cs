@@ -1,5 +1,4 @@
-using Skein.Collectives;
-using Skein.Collectives.Erasure;
+using Skein.Core.Erasure;
 
 namespace Skein.Training.Elastic;
 

@@ -1,7 +1,7 @@
-using Skein.Collectives;
 using Skein.Core;
 using Skein.ParameterServer;
 using Skein.Training.Checkpointing;
+using Skein.Training.Loop;
 
 namespace Skein.Training.Elastic;
 

@@ -1,6 +1,6 @@
 using System.Diagnostics.CodeAnalysis;
-using Skein.Collectives;
 using Skein.Training.Checkpointing;
+using Skein.Training.Loop;
 
 namespace Skein.Training.Elastic;
 

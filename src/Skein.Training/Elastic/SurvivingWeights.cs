@@ -1,4 +1,5 @@
 using Skein.Training.Checkpointing;
+using Skein.Training.Loop;
 
 namespace Skein.Training.Elastic;
 

@@ -1,6 +1,6 @@
 using System.Diagnostics;
-using Skein.Collectives;
 using Skein.Training.Checkpointing;
+using Skein.Training.Checkpointing.Transfer;
 using static TorchSharp.torch;
 
 namespace Skein.Training.Elastic;

@@ -1,4 +1,5 @@
 using Skein.Core;
+using Skein.Core.Notices;
 using Skein.Training.Checkpointing;
 
 namespace Skein.Training.Elastic;

@@ -1,8 +1,8 @@
 using System.Text.Json;
 using System.Text.Json.Serialization;
-using Skein.Collectives;
+using Skein.Training.Loop;
 
-namespace Skein.Training;
+namespace Skein.Training.Launched;
 
 /// <summary>
 /// The results of the calls that the trainers of an elastic job have ended. A restarted process runs the program from its top, while the

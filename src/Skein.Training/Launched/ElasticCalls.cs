@@ -1,9 +1,11 @@
-using Skein.Collectives;
 using Skein.Core;
 using Skein.Training.Checkpointing;
 using Skein.Training.Elastic;
+using Skein.Training.Loop;
+using Skein.Training.Loop.BuiltIn;
+using Skein.Training.Strategies;
 
-namespace Skein.Training;
+namespace Skein.Training.Launched;
 
 /// <summary>
 /// Runs the calls of a <see cref="LaunchedTrainer"/> under a <see cref="Supervisor"/>, for <c>skein launch --elastic</c>. Unlike an

@@ -1,8 +1,9 @@
-using Skein.Collectives;
+using Skein.Collectives.Primitives;
 using Skein.Collectives.Rendezvous;
 using Skein.Core;
+using Skein.Training.Strategies;
 
-namespace Skein.Training;
+namespace Skein.Training.Launched;
 
 /// <summary>
 /// What all of a launched program's trainers without a strategy have in common: one process group, and the order of their calls. A trainer

@@ -1,9 +1,10 @@
 using System.Globalization;
-using Skein.Collectives;
 using Skein.Core;
+using Skein.Training.Loop;
+using Skein.Training.Strategies;
 using TorchSharp.Modules;
 
-namespace Skein.Training;
+namespace Skein.Training.Launched;
 
 /// <summary>
 /// Makes a <see cref="Trainer{TBatch}"/> in a launched program follow the launcher. A trainer without a strategy joins the launcher's ranks

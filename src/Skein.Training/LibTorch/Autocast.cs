@@ -1,4 +1,4 @@
-using Skein.Training.LibTorch;
+using Skein.Training.LibTorch.Platforms;
 using TorchSharp;
 using static TorchSharp.torch;
 

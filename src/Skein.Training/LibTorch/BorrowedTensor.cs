@@ -2,7 +2,7 @@ using System.Runtime.InteropServices;
 using TorchSharp;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.LibTorch;
 
 /// <summary>Makes tensors over memory that somebody else owns, which TorchSharp's own factories always copy.</summary>
 internal static unsafe class BorrowedTensor

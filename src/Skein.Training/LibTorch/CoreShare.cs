@@ -1,4 +1,5 @@
 using Skein.Core.Platform;
+using Skein.Core.Platform.Linux;
 
 namespace Skein.Training.LibTorch;
 

@@ -1,4 +1,6 @@
 using System.Runtime.InteropServices;
+using Skein.Training.LibTorch.Cuda;
+using Skein.Training.LibTorch.Platforms;
 using TorchSharp;
 
 namespace Skein.Training.LibTorch;

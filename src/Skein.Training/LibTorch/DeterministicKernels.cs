@@ -1,5 +1,4 @@
 using Skein.Core;
-using Skein.Training.LibTorch;
 
 namespace Skein.Training;
 

@@ -1,6 +1,6 @@
 using System.Collections.Concurrent;
 
-namespace Skein.Training;
+namespace Skein.Training.LibTorch;
 
 /// <summary>
 /// Makes <see cref="HostStaging"/> treat CPU tensors like those of an accelerator, and counts its copies, so that the accelerator path can

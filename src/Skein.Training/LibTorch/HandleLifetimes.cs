@@ -2,6 +2,7 @@ using System.Reflection;
 using System.Reflection.Metadata;
 using System.Reflection.Metadata.Ecma335;
 using System.Runtime.CompilerServices;
+using Skein.Training.LibTorch.Platforms;
 using TorchSharp;
 
 namespace Skein.Training.LibTorch;

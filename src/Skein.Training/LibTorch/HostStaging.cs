@@ -2,7 +2,7 @@ using System.Runtime.CompilerServices;
 using TorchSharp;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.LibTorch;
 
 /// <summary>
 /// Moves tensors between their device and host memory, where collectives, parameter servers and checkpoints read and write them.

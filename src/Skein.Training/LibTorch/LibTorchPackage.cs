@@ -1,13 +1,12 @@
-using System.ComponentModel;
 using System.Runtime.InteropServices;
 using System.Text;
-using Skein.Collectives.Files;
+using Skein.Core.Files;
+using Skein.Training.LibTorch.Platforms;
 
 namespace Skein.Training.LibTorch;
 
 /// <summary>Locates the NuGet package that provides LibTorch for this platform, in the version that TorchSharp was built for.</summary>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public static class LibTorchPackage
+internal static class LibTorchPackage
 {
     /// <summary>The LibTorch version that TorchSharp requires.</summary>
     public const string Version = "2.10.0";

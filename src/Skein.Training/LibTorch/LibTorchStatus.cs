@@ -1,5 +1,3 @@
-using System.ComponentModel;
-
 namespace Skein.Training.LibTorch;
 
 /// <summary>Describes which LibTorch libraries this process loaded, or why it could not load them.</summary>
@@ -8,5 +6,4 @@ namespace Skein.Training.LibTorch;
 /// <param name="Binding">Path of the loaded <c>libLibTorchSharp</c>, or null when it was not loaded.</param>
 /// <param name="Rewritten">True when <paramref name="Binding"/> is a copy made to load with this system's older libstdc++.</param>
 /// <param name="Problem">Why LibTorch cannot be used and what to do, or null when it can.</param>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public sealed record LibTorchStatus(string? Version, string? Directory, string? Binding, bool Rewritten, string? Problem);
+internal sealed record LibTorchStatus(string? Version, string? Directory, string? Binding, bool Rewritten, string? Problem);

@@ -1,10 +1,10 @@
 using System.Runtime.InteropServices;
 using System.Text;
-using Skein.Training.LibTorch;
+using Skein.Training.LibTorch.Platforms;
 using TorchSharp;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.LibTorch;
 
 /// <summary>
 /// Makes tensors that have a shape, a type and a device, but no values: every operator that reads or writes them throws a given message.

@@ -1,10 +1,10 @@
 using System.Collections.Concurrent;
 using System.Runtime.InteropServices;
-using Skein.Training.LibTorch;
+using Skein.Training.LibTorch.Platforms;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.LibTorch;
 
 /// <summary>Keeps <c>module.to</c> from ending the process when a parameter is a <see cref="LockedTensor"/>.</summary>
 /// <remarks>

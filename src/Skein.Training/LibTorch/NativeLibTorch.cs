@@ -1,5 +1,6 @@
 using System.Runtime.CompilerServices;
 using System.Runtime.InteropServices;
+using Skein.Training.LibTorch.Platforms;
 using TorchSharp;
 
 namespace Skein.Training.LibTorch;
@@ -35,7 +36,7 @@ public static class NativeLibTorch
         : FindOwn(NativePlatform.CpuLibrary) ?? LibTorchPackage.Find();
 
     /// <summary>Which libraries were loaded, and from where. Reading this property loads LibTorch, but never throws.</summary>
-    public static LibTorchStatus Status
+    internal static LibTorchStatus Status
     {
         get
         {

@@ -1,9 +1,8 @@
 using System.Runtime.CompilerServices;
 using System.Runtime.Intrinsics.X86;
-using Skein.Training.LibTorch;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.LibTorch;
 
 /// <summary>
 /// Sends a model's float32 matrix products to oneDNN instead of MKL on AMD processors with AVX-512, where MKL uses slower kernels. Both
@@ -13,7 +12,7 @@ namespace Skein.Training;
 /// LibTorch's switch applies to the whole process, so it is used only in processes that Skein tunes, and only during the steps of a
 /// <see cref="Trainer"/>. <c>SKEIN_ONEDNN=off</c> disables it.
 /// </remarks>
-public static unsafe class OneDnnMatmul
+internal static unsafe class OneDnnMatmul
 {
     private const string Variable = "SKEIN_ONEDNN";
 

@@ -1,10 +1,9 @@
 using System.Runtime.CompilerServices;
 using System.Runtime.InteropServices;
-using Skein.Training.LibTorch;
 using TorchSharp;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.LibTorch;
 
 /// <summary>Moves batches to a GPU through page-locked memory, so that the host does not wait for the GPU. Thread-safe.</summary>
 /// <remarks>
@@ -20,7 +19,7 @@ namespace Skein.Training;
 /// come unchanged from <c>Upload</c>.
 /// </para>
 /// </remarks>
-public static class PinnedMemory
+internal static class PinnedMemory
 {
     // LibTorch caches pinned blocks until the process ends, which suits batches but not whole datasets.
     private const long MaxBytes = 1L << 30;

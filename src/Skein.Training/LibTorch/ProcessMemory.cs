@@ -1,7 +1,7 @@
 using System.Runtime.InteropServices;
-using Skein.Training.LibTorch;
+using Skein.Training.LibTorch.Platforms;
 
-namespace Skein.Training.Planning;
+namespace Skein.Training.LibTorch;
 
 /// <summary>Measures this process's use of memory, in bytes.</summary>
 internal abstract class ProcessMemory

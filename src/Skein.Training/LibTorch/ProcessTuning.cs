@@ -1,7 +1,7 @@
 using System.Runtime;
-using Skein.Collectives;
 using Skein.Collectives.Rendezvous;
 using Skein.Core;
+using Skein.Training.LibTorch.Platforms;
 using TorchSharp;
 
 namespace Skein.Training.LibTorch;

@@ -1,5 +1,5 @@
 using Skein.Collectives.Rendezvous;
-using Skein.Training.LibTorch;
+using Skein.Core.Notices;
 using TorchSharp;
 using static TorchSharp.torch;
 

@@ -1,12 +1,10 @@
-using System.ComponentModel;
 using System.Runtime.InteropServices;
 using static TorchSharp.torch;
 
 namespace Skein.Training.LibTorch;
 
 /// <summary>Reads one-element tensors.</summary>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public static class ScalarTensor
+internal static class ScalarTensor
 {
     /// <summary>Returns the value of a one-element tensor of any dtype, on any device, as a double.</summary>
     /// <param name="tensor">The tensor to read. It is not disposed.</param>

@@ -1,7 +1,6 @@
-using Skein.Collectives;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.LibTorch;
 
 /// <summary>
 /// A buffer for collectives in host memory, and a tensor with the same elements on the model's device. On the CPU they share their

@@ -1,7 +1,6 @@
 using Skein.Collectives.Rendezvous;
 using Skein.Core.Platform;
-using Skein.Training;
-using Skein.Training.LibTorch;
+using Skein.Training.LibTorch.Cuda;
 
 /// <summary>
 /// Loads LibTorch before a program's first line, whatever its language and its <c>Main</c>: it may use TorchSharp before anything of Skein.

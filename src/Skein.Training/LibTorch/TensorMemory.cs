@@ -1,7 +1,7 @@
-using Skein.Collectives;
+using Skein.Collectives.Primitives;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.LibTorch;
 
 /// <summary>Gives collectives and managed code access to contiguous tensors on the CPU.</summary>
 internal static unsafe class TensorMemory

@@ -1,6 +1,6 @@
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.LibTorch;
 
 /// <summary>
 /// Frees and reallocates a tensor's memory under all of its views, including those that a graph has saved. FSDP does this with

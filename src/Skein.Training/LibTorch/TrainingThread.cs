@@ -1,8 +1,7 @@
-using Skein.Collectives.Memory;
+using Skein.Core.Memory;
 using Skein.Core.Platform;
-using Skein.Training.LibTorch;
 
-namespace Skein.Training;
+namespace Skein.Training.LibTorch;
 
 /// <summary>Runs a piece of training on the lent main thread or on a new one, so that it never moves between threads.</summary>
 internal static class TrainingThread

@@ -1,9 +1,10 @@
+using Skein.Core.Notices;
 using Skein.Training.Data;
-using Skein.Training.LibTorch;
+using Skein.Training.Loop.Sources;
 using TorchSharp;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Loop;
 
 /// <summary>
 /// Corrects the running statistics of batch norm layers before a validation and at the end of a fit, like

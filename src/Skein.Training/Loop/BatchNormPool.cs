@@ -1,7 +1,7 @@
 using TorchSharp;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Loop;
 
 /// <summary>Combines the batch norm running statistics of several workers into the mean and variance of all their samples.</summary>
 internal sealed class BatchNormPool(BatchNormView[] layers)

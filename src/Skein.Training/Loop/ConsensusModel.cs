@@ -1,9 +1,8 @@
-using Skein.Collectives;
 using Skein.Training.Checkpointing;
 using TorchSharp;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Loop;
 
 /// <summary>
 /// The one model that represents all ranks during a fit. If the ranks have different weights, as in local SGD or gossip, it is the average

@@ -1,7 +1,8 @@
 using Skein.ParameterServer;
 using Skein.Training.Checkpointing;
+using Skein.Training.Strategies.ParameterServers;
 
-namespace Skein.Training;
+namespace Skein.Training.Loop;
 
 /// <summary>Applies the checkpoint options of <c>skein parameter-server coordinate</c> to the trainers of the job's workers.</summary>
 internal static class CoordinatorCheckpoints

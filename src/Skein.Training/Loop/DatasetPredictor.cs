@@ -1,10 +1,9 @@
 using System.Runtime.InteropServices;
 using Skein.Training.Data;
-using Skein.Training.LibTorch;
 using TorchSharp;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Loop;
 
 /// <summary>
 /// Runs a trainer's model over a dataset, and gives every rank all outputs in dataset order. Each rank predicts its part of the samples,

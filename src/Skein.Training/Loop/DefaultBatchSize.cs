@@ -1,7 +1,7 @@
 using Skein.Training.Data;
 using Skein.Training.Migrations;
 
-namespace Skein.Training;
+namespace Skein.Training.Loop;
 
 /// <summary>
 /// Chooses the global batch size if the user has set none: the batch size of the fit's TorchSharp loader, or otherwise 64.

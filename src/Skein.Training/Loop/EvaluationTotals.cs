@@ -1,7 +1,7 @@
-using Skein.Training.LibTorch;
+using Skein.Training.Losses;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Loop;
 
 /// <summary>
 /// Accumulates the loss, accuracy and metrics of an evaluation. Each rank adds its batches, <see cref="AllReduce"/> sums over the ranks,

@@ -1,11 +1,11 @@
+using Skein.Core;
 using Skein.Training.Data;
-using Skein.Training.LibTorch;
 using Skein.Training.Recording;
 using Skein.Training.Telemetry;
 using TorchSharp;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Loop;
 
 /// <summary>
 /// Evaluates a trainer's model on a dataset. Each rank runs its part of the samples, one batch per <em>step</em>, and the ranks then
@@ -34,7 +34,7 @@ internal sealed class Evaluator<TBatch>(TrainerState state, Objective<TBatch> ob
         using var noGradient = no_grad();
         // A parameter that the loss reads while it is sharded yields NaN instead of throwing, which would leave the other ranks waiting.
         Strategy.Layout.ReadMissingAsNaN(true);
-        using var resetMissingAsNaN = new Core.OnDispose(() => Strategy.Layout.ReadMissingAsNaN(false));
+        using var resetMissingAsNaN = new OnDispose(() => Strategy.Layout.ReadMissingAsNaN(false));
         objective.Begin(Strategy);
 
         Device device = state.Device;

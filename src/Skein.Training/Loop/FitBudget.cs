@@ -1,4 +1,6 @@
-namespace Skein.Training;
+using Skein.Training.Loop.Sources;
+
+namespace Skein.Training.Loop;
 
 /// <summary>
 /// The length of a <c>skein train</c> fit, measured in samples. A job that resumes with another batch size therefore ends at the same

@@ -1,6 +1,6 @@
-using Skein.Collectives;
+using Skein.Training.Strategies;
 
-namespace Skein.Training;
+namespace Skein.Training.Loop;
 
 /// <summary>
 /// Collects this rank's requests to cancel a fit, save a checkpoint or pause for new ranks, and all-reduces them with those of the other

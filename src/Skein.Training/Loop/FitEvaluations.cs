@@ -4,7 +4,7 @@ using System.Text.Json.Serialization;
 using Skein.Training.Checkpointing;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Loop;
 
 /// <summary>
 /// The results of a fit's validations, with the best value and the counter for early stopping. All ranks have the same results.

@@ -1,7 +1,7 @@
 using Skein.Training.Checkpointing;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Loop;
 
 /// <summary>
 /// Records a trainer's completed fits, so that a resumed program, which calls <c>FitAsync</c> again for each of them, can skip them. The

@@ -1,9 +1,13 @@
-using Skein.Collectives.Memory;
+using Skein.Core;
+using Skein.Core.Memory;
 using Skein.Training.Checkpointing;
+using Skein.Training.Loop.BuiltIn;
+using Skein.Training.Loop.Sources;
 using Skein.Training.Recording;
+using Skein.Training.Strategies;
 using Skein.Training.Telemetry;
 
-namespace Skein.Training;
+namespace Skein.Training.Loop;
 
 /// <summary>
 /// Implements one call of <c>FitAsync</c>: attaches the model, restores any checkpoint, creates the callbacks, runs the
@@ -23,7 +27,7 @@ internal sealed class FitRunner<TBatch>(Trainer<TBatch> trainer, BatchSource<TBa
     {
         state.SharedWork = null;
         source.Open();
-        using var closing = new Core.OnDispose(source.Close);
+        using var closing = new OnDispose(source.Close);
         CheckPrecision();
         state.Attach();
         state.AttachAverages();
@@ -116,7 +120,7 @@ internal sealed class FitRunner<TBatch>(Trainer<TBatch> trainer, BatchSource<TBa
         {
             source.Rewind(fit, error);
             foreach (ITrainerCallback callback in fit.Callbacks) callback.OnFitInterrupted(fit, error);
-            if (error is Core.DivergenceException diverged && state.Checkpoints.AddRollbackAdvice(diverged) is { } advised) throw advised;
+            if (error is DivergenceException diverged && state.Checkpoints.AddRollbackAdvice(diverged) is { } advised) throw advised;
             throw;
         }
 

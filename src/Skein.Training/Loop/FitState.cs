@@ -1,10 +1,12 @@
 using Skein.Core;
 using Skein.Training.Checkpointing;
-using Skein.Training.Elastic;
-using Skein.Training.Telemetry;
+using Skein.Training.Data;
+using Skein.Training.Loop.Sources;
+using Skein.Training.Reports;
+using Skein.Training.Strategies;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Loop;
 
 /// <summary>
 /// The state of one fit, which the training loop and its callbacks share. It also synchronizes the ranks' requests to stop, save or resize,
@@ -73,7 +75,7 @@ internal sealed class FitState(
 
     /// <summary>
     /// An error in this rank's data, such as a damaged sample, that is thrown only after all ranks have saved a checkpoint; see
-    /// <see cref="Data.Dataset{TBatch}.DeferredError"/>.
+    /// <see cref="Dataset{TBatch}.DeferredError"/>.
     /// </summary>
     public Exception? DeferredError { get; set; }
 

@@ -2,7 +2,7 @@ using System.Diagnostics;
 using Skein.Training.Checkpointing;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Loop;
 
 /// <summary>Accumulates the losses, sample count and times of a fit, for its <see cref="TrainingReport"/>.</summary>
 /// <param name="strategy">The strategy, which measures the communication time.</param>

@@ -1,6 +1,6 @@
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Loop;
 
 /// <summary>
 /// A validation metric that needs all of the model's outputs because it is not a mean over samples, such as the AUC. It is used like a

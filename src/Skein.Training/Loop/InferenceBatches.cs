@@ -1,6 +1,6 @@
 using Skein.Training.Data;
 
-namespace Skein.Training;
+namespace Skein.Training.Loop;
 
 /// <summary>
 /// Splits an evaluation or a prediction into forward passes that are no larger than the micro-batches of training, and so fit into memory.

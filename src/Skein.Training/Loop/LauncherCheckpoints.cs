@@ -1,8 +1,9 @@
 using System.Globalization;
 using Skein.Collectives.Rendezvous;
 using Skein.Training.Checkpointing;
+using Skein.Training.Checkpointing.Buckets;
 
-namespace Skein.Training;
+namespace Skein.Training.Loop;
 
 /// <summary>
 /// Applies the checkpoint options of <c>skein launch</c> to trainers that have none. For those trainers, Ctrl-C and SIGTERM save a

@@ -1,7 +1,7 @@
 using Skein.Core;
 using Skein.Core.Platform;
 
-namespace Skein.Training;
+namespace Skein.Training.Loop;
 
 /// <summary>
 /// The signal handlers of a training program, until they are disposed. Ctrl-C and SIGTERM request a checkpoint and cancel

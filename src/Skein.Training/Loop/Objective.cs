@@ -1,7 +1,7 @@
-using Skein.Training.LibTorch;
+using Skein.Training.Losses;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Loop;
 
 /// <summary>The objective that a trainer minimizes: runs the model on a batch and returns the loss.</summary>
 internal abstract class Objective<TBatch>

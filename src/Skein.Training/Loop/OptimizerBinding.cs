@@ -1,8 +1,8 @@
-using Skein.Training.Optimizers;
+using Skein.Training.Strategies;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Loop;
 
 /// <summary>
 /// Points a trainer's optimizer at the tensors that this rank updates: the model's parameters, or their shards. Those tensors may change

@@ -1,9 +1,10 @@
 using System.Diagnostics.CodeAnalysis;
 using Skein.Training.Data;
+using Skein.Training.Models.Fused;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Loop;
 
 /// <summary>
 /// One optimization step: forward pass, backward pass, gradient clipping and update. <see cref="Trainer{TBatch}"/> runs it for every

@@ -1,7 +1,8 @@
+using Skein.Training.Losses;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Loop;
 
 /// <summary>
 /// The objective of the non-generic <see cref="Trainer"/>: <c>loss(model(features), labels)</c>. It also measures the accuracy of a

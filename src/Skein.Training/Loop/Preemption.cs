@@ -1,6 +1,8 @@
 using Skein.Training.Checkpointing;
+using Skein.Training.Loop.BuiltIn;
+using Skein.Training.Strategies;
 
-namespace Skein.Training;
+namespace Skein.Training.Loop;
 
 /// <summary>
 /// Saves a checkpoint when a job is told to stop, as by SIGTERM, in the two cases where the training loop cannot:

@@ -2,7 +2,7 @@ using Skein.Training.Checkpointing;
 using static TorchSharp.torch;
 using LRScheduler = TorchSharp.torch.optim.lr_scheduler.LRScheduler;
 
-namespace Skein.Training;
+namespace Skein.Training.Loop;
 
 /// <summary>
 /// Steps a trainer's learning-rate schedulers. TorchSharp's schedulers have no <c>state_dict</c>, so after a restore they are recreated and

@@ -1,9 +1,10 @@
 using Skein.Training.Data;
-using Skein.Training.Telemetry;
+using Skein.Training.Losses;
+using Skein.Training.Strategies;
 using TorchSharp;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Loop;
 
 /// <summary>
 /// Gives a strategy the micro-batches of the current step, and computes their loss with the trainer's objective. One instance serves all

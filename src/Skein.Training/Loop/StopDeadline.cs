@@ -1,7 +1,7 @@
-using Skein.Collectives;
+using Skein.Collectives.Membership;
 using Skein.Core;
 
-namespace Skein.Training;
+namespace Skein.Training.Loop;
 
 /// <summary>
 /// A watchdog for the grace period between a stop signal and the process being killed. If the ranks do not all stop in time, it fails the

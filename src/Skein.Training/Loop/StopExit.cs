@@ -1,6 +1,6 @@
 using Skein.Core;
 
-namespace Skein.Training;
+namespace Skein.Training.Loop;
 
 /// <summary>
 /// Sets the exit code of a program that a signal has stopped: 130 after Ctrl-C, and after SIGTERM 75 with a checkpoint or 143 without. If

@@ -1,4 +1,4 @@
-namespace Skein.Training;
+namespace Skein.Training.Loop;
 
 /// <summary>
 /// Matches the terms of a multi-term loss across ranks by name. A rank may add its terms in a different order, or omit terms for which it

@@ -1,7 +1,8 @@
+using Skein.Training.Losses;
 using TorchSharp;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Loop;
 
 /// <summary>
 /// An objective with several terms, each of which is a sum with its own weight, such as its number of labels: loss = Σ factor · sum /

@@ -1,8 +1,9 @@
 using System.Runtime.InteropServices;
-using Skein.Collectives;
 using Skein.ParameterServer;
+using Skein.Training.Launched;
+using Skein.Training.LibTorch.Cuda;
 
-namespace Skein.Training;
+namespace Skein.Training.Loop;
 
 /// <summary>
 /// Runs a trainer's fits, evaluations and predictions on a dedicated thread. It connects them to the launcher's stop signals, and tells the

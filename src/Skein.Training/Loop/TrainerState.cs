@@ -1,8 +1,15 @@
+using Skein.Core.Numerics;
+using Skein.Training.Callbacks;
 using Skein.Training.Checkpointing;
 using Skein.Training.Data;
+using Skein.Training.Loop.Balancing;
+using Skein.Training.Loop.BuiltIn;
+using Skein.Training.Loop.Sharing;
+using Skein.Training.Models.Fused;
+using Skein.Training.Strategies;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Loop;
 
 /// <summary>
 /// All state that a <see cref="Trainer{TBatch}"/> holds between calls: the model, optimizer, strategy, position and schedules.

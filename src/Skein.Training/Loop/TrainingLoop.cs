@@ -1,9 +1,11 @@
 using System.Diagnostics;
 using System.Runtime.InteropServices;
 using Skein.Training.Data;
-using Skein.Training.Telemetry;
+using Skein.Training.Loop.Sources;
+using Skein.Training.Reports;
+using Skein.Training.Strategies;
 
-namespace Skein.Training;
+namespace Skein.Training.Loop;
 
 /// <summary>
 /// The training loop. A <see cref="BatchSource{TBatch}"/> supplies the batches, the <see cref="Strategy"/> runs each step, and callbacks

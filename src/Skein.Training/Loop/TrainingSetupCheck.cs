@@ -1,8 +1,7 @@
 using System.Globalization;
-using Skein.Collectives;
 using Skein.Training.Data;
 
-namespace Skein.Training;
+namespace Skein.Training.Loop;
 
 /// <summary>Checks that all ranks train with the same data and settings. Otherwise the ranks would silently diverge.</summary>
 internal static class TrainingSetupCheck

@@ -1,4 +1,5 @@
 using Skein.Training.Data;
+using Skein.Training.Loop;
 
 namespace Skein.Training;
 

@@ -1,9 +1,8 @@
 using System.Runtime.InteropServices;
-using Skein.Training.LibTorch;
 using TorchSharp;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Losses;
 
 /// <summary>
 /// Finds the decision threshold of a model with one output per sample: the output at which both labels cost the same. That is 0 for a

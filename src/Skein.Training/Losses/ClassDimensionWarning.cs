@@ -2,7 +2,7 @@ using Microsoft.Extensions.Logging;
 using Skein.Collectives.Rendezvous;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Losses;
 
 /// <summary>Warns once about logits whose shape does not show which dimension holds the classes. Thread-safe.</summary>
 /// <param name="logger">Receives the warning. Null: standard error.</param>

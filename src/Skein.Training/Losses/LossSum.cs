@@ -1,3 +1,4 @@
+using Skein.Training.Losses;
 using TorchSharp;
 using static TorchSharp.torch;
 

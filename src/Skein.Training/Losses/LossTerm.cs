@@ -1,8 +1,7 @@
-using Skein.Training.LibTorch;
 using TorchSharp;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Losses;
 
 /// <summary>The loss of some samples.</summary>
 /// <param name="Loss">

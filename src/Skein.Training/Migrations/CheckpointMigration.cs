@@ -1,6 +1,8 @@
 using Skein.ParameterServer;
+using Skein.ParameterServer.Staleness;
 using Skein.Training.Checkpointing;
 using Skein.Training.Data;
+using Skein.Training.Loop;
 using static TorchSharp.torch;
 
 namespace Skein.Training.Migrations;

@@ -1,7 +1,8 @@
 using System.Runtime.InteropServices;
 using System.Text;
-using Skein.Collectives.Files;
+using Skein.Core.Files;
 using Skein.Training.Checkpointing;
+using Skein.Training.Strategies.DataParallelism;
 
 namespace Skein.Training.Migrations;
 

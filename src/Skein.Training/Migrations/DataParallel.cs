@@ -1,4 +1,5 @@
 using Skein.Training.Migrations;
+using Skein.Training.Strategies.DataParallelism;
 
 namespace Skein.Training;
 

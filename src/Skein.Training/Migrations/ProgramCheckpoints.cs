@@ -1,6 +1,8 @@
 using Skein.Core;
+using Skein.Core.Migrations;
+using Skein.Training.Checkpointing;
 
-namespace Skein.Training.Checkpointing;
+namespace Skein.Training.Migrations;
 
 /// <summary>Keeps a program that a release up to 0.6.0 began on its split and features; see <see cref="ResumedData"/>.</summary>
 internal static class ProgramCheckpoints

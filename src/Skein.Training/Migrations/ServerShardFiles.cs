@@ -1,6 +1,6 @@
 using System.Text.Json;
-using Skein.Collectives.Files;
-using Skein.ParameterServer;
+using Skein.Core.Files;
+using Skein.ParameterServer.Optimizers;
 using Skein.Training.Checkpointing;
 using static TorchSharp.torch;
 

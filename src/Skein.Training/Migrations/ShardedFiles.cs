@@ -1,8 +1,8 @@
 using System.Text.Json;
-using Skein.Collectives;
-using Skein.Collectives.Files;
+using Skein.Core.Files;
 using Skein.Training.Checkpointing;
 using Skein.Training.Optimizers;
+using Skein.Training.Strategies.Sharded;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 using OptimizerState = Skein.Training.Optimizers.OptimizerState;

@@ -1,6 +1,6 @@
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Models;
 
 /// <summary>TorchSharp has no hooks on tensors, so an identity function tells when a backward pass comes by.</summary>
 /// <remarks>

@@ -1,4 +1,4 @@
-namespace Skein.Training;
+namespace Skein.Training.Models;
 
 /// <summary>Until it is disposed, makes the running statistics of batch norm layers a plain average over the following batches.</summary>
 internal sealed class BatchNormAverage(BatchNormView[] layers) : IDisposable

@@ -1,9 +1,8 @@
 using System.Runtime.CompilerServices;
-using Skein.Training.LibTorch;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Models;
 
 /// <summary>Computes the output of batch norm layers in their place.</summary>
 internal interface IBatchNormalizer : IRunsInBackward

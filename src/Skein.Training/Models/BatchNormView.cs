@@ -1,7 +1,7 @@
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Models;
 
 /// <summary>A view of the buffers and settings of a batch norm layer, which is TorchSharp's or a synchronized replacement.</summary>
 internal sealed record BatchNormView(nn.Module Module, Tensor Mean, Tensor Variance, Tensor? Batches, double Epsilon)

@@ -1,17 +1,16 @@
-using System.ComponentModel;
+using Skein.Training.Models.Fused;
 using TorchSharp;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Models;
 
 /// <summary>
 /// A language model's cross-entropy that never holds all logits (Hsu et al. 2024, "Liger Kernel"). The trainer offers the labels to the
 /// model's last layer, which projects only the positions that have one, a chunk at a time, and computes each chunk's gradients at once.
 /// Computing it inside that layer keeps the projection gathered under ZeRO. Thread-safe.
 /// </summary>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public static class ChunkedCrossEntropy
+internal static class ChunkedCrossEntropy
 {
     private const long Ignored = -100, ChunkElements = 1 << 25;
 

@@ -1,7 +1,7 @@
 using System.Reflection;
 using System.Reflection.Emit;
 
-namespace Skein.Training;
+namespace Skein.Training.Models;
 
 /// <summary>An instruction at an offset of a method's body, with the member that it names or the offset that it jumps to.</summary>
 internal readonly record struct Instruction(int Offset, OpCode Code, MemberInfo? Member = null, int? Target = null)

@@ -1,16 +1,10 @@
 using System.Runtime.CompilerServices;
-using Skein.Collectives.Memory;
+using Skein.Core.Memory;
 using TorchSharp;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
 namespace Skein.Training;
-
-/// <summary>Reads a range of a parameter's elements in row-major order.</summary>
-/// <param name="start">The first element.</param>
-/// <param name="count">The number of elements.</param>
-/// <returns>A one-dimensional tensor of any floating-point dtype, which the caller disposes.</returns>
-public delegate Tensor WeightReader(long start, long count);
 
 /// <summary>
 /// Leaves parameters in their files, in host memory or uninitialized until a strategy is attached, like PyTorch's meta device. Under ZeRO
@@ -42,7 +36,7 @@ public static class DeferredWeights
     /// <summary>Frees a CPU parameter's memory, and records where its values are. All ranks must defer the same values.</summary>
     /// <param name="parameter">As <c>named_parameters</c> returns it.</param>
     /// <param name="read">Reads its values.</param>
-    public static void Defer(Parameter parameter, WeightReader read)
+    internal static void Defer(Parameter parameter, WeightReader read)
     {
         ArgumentNullException.ThrowIfNull(parameter);
         ArgumentNullException.ThrowIfNull(read);

@@ -1,6 +1,7 @@
+using Skein.Core;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Models;
 
 /// <summary>
 /// Keeps the GPUs' random generators, which TorchSharp can seed but not read, in step with the CPU generator. Saving, restoring or
@@ -8,7 +9,7 @@ namespace Skein.Training;
 /// </summary>
 internal static class DeviceGenerator
 {
-    private static Lock Seeding => Core.HostProcess.GeneratorLock;
+    private static Lock Seeding => HostProcess.GeneratorLock;
 
     /// <summary>Seeds the CPU and all GPUs, like PyTorch's <c>torch.manual_seed</c>. TorchSharp's version seeds only the CPU.</summary>
     public static void SeedAll(long seed)
@@ -38,7 +39,7 @@ internal static class DeviceGenerator
     public static IDisposable Preserve()
     {
         Tensor before = random.get_rng_state().DetachFromDisposeScope();
-        return new Core.OnDispose(() =>
+        return new OnDispose(() =>
         {
             using (before) RestoreAll(before);
         });

@@ -1,15 +1,13 @@
-using System.ComponentModel;
 using TorchSharp;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Models;
 
 /// <summary>
 /// RMS normalization with one pass over memory in each direction. On a CPU, LibTorch composes it of about fifteen. A tracer cannot see
 /// inside it, so use it only while training. Thread-safe.
 /// </summary>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public static class FusedRmsNorm
+internal static class FusedRmsNorm
 {
     /// <summary>Whether both tensors are float32 on the CPU, not empty, and the weight matches the input's last dimension.</summary>
     public static bool Supports(Tensor input, Tensor weight) =>

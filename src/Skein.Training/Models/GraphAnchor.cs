@@ -1,6 +1,6 @@
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Models;
 
 /// <summary>
 /// Gives a custom function one more input, which makes its output part of the graph where its tensor input needs no gradient but its

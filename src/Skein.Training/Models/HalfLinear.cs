@@ -1,19 +1,16 @@
-using System.ComponentModel;
 using System.Reflection;
 using System.Runtime.InteropServices;
-using Skein.Training.LibTorch;
 using TorchSharp;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Models;
 
 /// <summary>
 /// Runs linear layers with half-precision weights in float32, widening one block of the weight at a time. That allows float32 inputs, and
 /// avoids LibTorch's very slow bfloat16 products on CPUs that have no instructions for them. Thread-safe.
 /// </summary>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public static class HalfLinear
+internal static class HalfLinear
 {
     internal const long BlockElements = 4 << 20;
 

@@ -1,10 +1,10 @@
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Models;
 
 /// <summary>Creates embedding tables that are stored in the model as ordinary parameters, with dense gradients.</summary>
-public static class LocalEmbedding
+internal static class LocalEmbedding
 {
     /// <summary>Creates an embedding table, initialized from LibTorch's random generator.</summary>
     public static nn.Module<Tensor, Tensor> Create(EmbeddingSpec spec)

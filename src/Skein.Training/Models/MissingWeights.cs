@@ -1,7 +1,7 @@
 using System.Runtime.InteropServices;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Models;
 
 /// <summary>Refuses the use of parameters whose values are on other ranks, which would otherwise give NaN or an obscure error.</summary>
 internal static class MissingWeights

@@ -1,10 +1,9 @@
 using System.Linq.Expressions;
 using System.Reflection;
 using System.Runtime.CompilerServices;
-using Skein.Training.LibTorch;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Models;
 
 /// <summary>
 /// Hooks the calls of modules whatever they take and return. TorchSharp has hooks for all of them, of another type for each kind of

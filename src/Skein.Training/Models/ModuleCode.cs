@@ -5,7 +5,7 @@ using System.Runtime.CompilerServices;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Models;
 
 /// <summary>
 /// Reads a module's compiled methods, and those that they call, to find out whether they may use another module without <c>call</c>.

@@ -1,9 +1,8 @@
 using System.Reflection;
-using Skein.Training.LibTorch;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Models;
 
 /// <summary>Finds modules by their names in <c>named_modules</c>, and puts others in their place.</summary>
 internal static class ModuleTree

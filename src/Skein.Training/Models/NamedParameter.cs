@@ -1,6 +1,6 @@
 using TorchSharp.Modules;
 
-namespace Skein.Training;
+namespace Skein.Training.Models;
 
 /// <summary>A parameter under the name it has in the whole model.</summary>
 internal readonly record struct NamedParameter(string Name, Parameter Parameter)

@@ -1,9 +1,8 @@
 using System.Runtime.CompilerServices;
-using Skein.Training.LibTorch;
 using TorchSharp;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Models;
 
 /// <summary>
 /// Exchanges the memory of parameters under graphs that have kept them, as <c>parameter.data = data</c> does in PyTorch. TorchSharp has
@@ -85,7 +84,7 @@ internal static class ParameterData
         {
             ScalarType.Float64 => double.IsNaN(Unsafe.Read<double>(element)),
             ScalarType.Float16 => Half.IsNaN(Unsafe.Read<Half>(element)),
-            ScalarType.BFloat16 => float.IsNaN((float)Unsafe.Read<Collectives.BFloat16>(element)),
+            ScalarType.BFloat16 => float.IsNaN((float)Unsafe.Read<Skein.Collectives.BFloat16>(element)),
             _ => float.IsNaN(Unsafe.Read<float>(element)),
         };
     }

@@ -2,7 +2,7 @@ using System.Reflection;
 using TorchSharp;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Models;
 
 /// <summary>
 /// Checks, in a recomputed layer's first calls, that it exchanges nothing with its caller through fields: the recomputation would see

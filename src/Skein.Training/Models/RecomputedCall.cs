@@ -2,7 +2,7 @@ using System.Runtime.InteropServices;
 using TorchSharp;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Models;
 
 /// <summary>The state that those layers of a model share which are computed again in its backward passes.</summary>
 internal sealed class RecomputingPass

@@ -2,7 +2,7 @@ using TorchSharp;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Models;
 
 /// <summary>Stands in for a layer, under whose name the layer's own parameters and modules appear.</summary>
 internal sealed class RecomputedLayer(string layerName, nn.Module<Tensor, Tensor> layer, RecomputingPass pass)

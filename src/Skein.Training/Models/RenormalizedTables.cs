@@ -2,7 +2,7 @@ using TorchSharp;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Models;
 
 /// <summary>Finds embeddings with <c>max_norm</c>. A lookup changes their rows, so ranks with other samples would drift apart.</summary>
 internal static class RenormalizedTables

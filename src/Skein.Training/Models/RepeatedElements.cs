@@ -2,7 +2,7 @@ using System.Runtime.CompilerServices;
 using TorchSharp;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Models;
 
 /// <summary>Tensors of which several elements are one in memory, as <c>expand</c> makes them: a buffer may be one.</summary>
 internal static class RepeatedElements

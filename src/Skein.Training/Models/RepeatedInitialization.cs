@@ -3,7 +3,7 @@ using System.Runtime.CompilerServices;
 using Skein.Core;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Models;
 
 /// <summary>Gets a layer's initial values back by building it again from the same state of the generator. Not thread-safe.</summary>
 /// <param name="create">Builds the layer; must not have run yet.</param>

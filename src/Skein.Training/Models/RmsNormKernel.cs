@@ -1,9 +1,8 @@
 using System.Numerics;
 using System.Runtime.CompilerServices;
-using Skein.Training.LibTorch;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Models;
 
 /// <summary>
 /// The loops of <see cref="FusedRmsNorm"/> for one call. All tensors are contiguous float32, and the caller keeps them alive. The results

@@ -2,10 +2,9 @@ using System.Numerics;
 using System.Runtime.CompilerServices;
 using System.Runtime.Intrinsics;
 using System.Runtime.Intrinsics.X86;
-using Skein.Training.LibTorch;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Models;
 
 /// <summary>
 /// The loops of <see cref="RowProducts"/> for one call. Each result is a dot product whose terms are added in a fixed order, whatever the

@@ -1,9 +1,8 @@
 using Skein.Core;
-using Skein.Training.LibTorch;
 using TorchSharp;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Models;
 
 /// <summary>
 /// The product of a few float32 rows with a float32 or bfloat16 matrix on the CPU, as in generating one token for each of several texts.

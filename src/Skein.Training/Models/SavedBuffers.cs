@@ -1,6 +1,6 @@
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Models;
 
 /// <summary>A copy of buffers, such as running statistics, for undoing a forward pass that must not count.</summary>
 internal sealed class SavedBuffers(IEnumerable<Tensor> buffers) : IDisposable

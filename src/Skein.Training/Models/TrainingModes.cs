@@ -1,11 +1,9 @@
-using System.ComponentModel;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Models;
 
 /// <summary>Records whether each module of a model is in training or evaluation mode, and restores those modes when disposed.</summary>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public sealed class TrainingModes : IDisposable
+internal sealed class TrainingModes : IDisposable
 {
     // Those that contain others come first, since a module's mode becomes that of its children.
     private readonly (nn.Module Module, bool Training)[] modes;

@@ -2,7 +2,7 @@ using TorchSharp;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Models;
 
 /// <summary>
 /// Finds <c>nn.GroupNorm</c> layers that still hold the arbitrary memory that TorchSharp 0.107 gives them. It cannot repair them, because

@@ -1,6 +1,6 @@
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Models;
 
 /// <summary>Where the values of one of the <see cref="DeferredWeights"/> are.</summary>
 /// <param name="Read">Reads them.</param>

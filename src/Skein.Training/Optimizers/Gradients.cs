@@ -1,5 +1,4 @@
 using System.Runtime.CompilerServices;
-using Skein.Training.LibTorch;
 using TorchSharp;
 using TorchSharp.Modules;
 using static TorchSharp.torch;

@@ -1,3 +1,4 @@
+using Skein.Training.Adapters;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 

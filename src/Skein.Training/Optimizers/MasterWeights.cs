@@ -1,4 +1,3 @@
-using Skein.Training.LibTorch;
 using TorchSharp;
 using TorchSharp.Modules;
 using static TorchSharp.torch;

@@ -1,5 +1,5 @@
 using System.Runtime.ExceptionServices;
-using Skein.Training.LibTorch;
+using Skein.Training.Models.Fused;
 using TorchSharp;
 using static TorchSharp.torch;
 

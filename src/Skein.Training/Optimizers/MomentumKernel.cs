@@ -1,5 +1,6 @@
 using System.Numerics;
 using System.Runtime.CompilerServices;
+using Skein.Training.Models.Fused;
 using static TorchSharp.torch;
 
 namespace Skein.Training.Optimizers;

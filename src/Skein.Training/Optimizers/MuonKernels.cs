@@ -1,4 +1,3 @@
-using Skein.Training.LibTorch;
 using TorchSharp;
 using static TorchSharp.torch;
 

@@ -1,7 +1,7 @@
 namespace Skein.Training.Optimizers;
 
 /// <summary>How Muon scales the update of a matrix by its shape, like <c>adjust_lr_fn</c> of <c>torch.optim.Muon</c>.</summary>
-public enum MuonScaling
+internal enum MuonScaling
 {
     /// <summary>
     /// By 0.2 √max(rows, columns), so that AdamW's learning rate and weight decay carry over (Liu et al. 2025, "Muon is scalable for LLM
@@ -14,7 +14,7 @@ public enum MuonScaling
 }
 
 /// <summary>Settings for the <see cref="Muon"/> optimizer. Immutable; must be the same on every rank.</summary>
-public sealed record MuonOptions
+internal sealed record MuonOptions
 {
     /// <summary>The momentum of the matrices, from 0 to below 1. Default 0.95.</summary>
     public double Momentum { get; init; } = 0.95;

@@ -1,4 +1,4 @@
-using Skein.Training.LibTorch;
+using Skein.Training.Models.Fused;
 using TorchSharp;
 using static TorchSharp.torch;
 

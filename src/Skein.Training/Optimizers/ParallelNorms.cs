@@ -1,4 +1,3 @@
-using Skein.Training.LibTorch;
 using static TorchSharp.torch;
 
 namespace Skein.Training.Optimizers;

@@ -1,5 +1,5 @@
 using System.Numerics.Tensors;
-using Skein.ParameterServer;
+using Skein.ParameterServer.Optimizers;
 
 namespace Skein.Training.Optimizers;
 

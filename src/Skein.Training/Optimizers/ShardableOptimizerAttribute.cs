@@ -5,4 +5,4 @@ namespace Skein.Training.Optimizers;
 /// parallelism then accept it, even if its code reads shapes or computes norms. A purely elementwise optimizer needs no attribute.
 /// </summary>
 [AttributeUsage(AttributeTargets.Class, Inherited = false)]
-public sealed class ShardableOptimizerAttribute : Attribute;
+internal sealed class ShardableOptimizerAttribute : Attribute;

@@ -1,3 +1,4 @@
+using Skein.Training.Models.Fused;
 using TorchSharp;
 using static TorchSharp.torch;
 

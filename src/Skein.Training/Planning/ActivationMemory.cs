@@ -1,4 +1,6 @@
 
+using Skein.Training.Strategies.Pipeline;
+
 namespace Skein.Training.Planning;
 
 /// <summary>The fate of fresh gradients during a backward pass.</summary>

@@ -1,6 +1,6 @@
 using System.Collections.Concurrent;
-using System.ComponentModel;
 using Skein.Collectives.Simulation;
+using Skein.Training.Backends;
 
 namespace Skein.Training.Planning;
 
@@ -8,8 +8,7 @@ namespace Skein.Training.Planning;
 /// A latency and bandwidth cost model for collectives (Thakur et al. 2005, "Optimization of collective communication operations in MPICH",
 /// section 3). Immutable.
 /// </summary>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public sealed class CollectiveCosts
+internal sealed class CollectiveCosts
 {
     // For longer all-reduces, the formula is exact.
     private const long LongestSimulated = 64 << 10;

@@ -1,3 +1,5 @@
+using Skein.Training.Backends;
+
 namespace Skein.Training.Planning;
 
 /// <summary>One rank's share of a layer that a tensor group divides, for one micro-batch. Some costs are divided, others are not.</summary>

@@ -1,5 +1,5 @@
-using System.ComponentModel;
 using System.Text.Json.Serialization;
+using Skein.Training.Backends;
 using Skein.Training.Optimizers;
 
 namespace Skein.Training.Planning;
@@ -72,8 +72,7 @@ internal sealed record LayerProfile
 /// <summary>
 /// A model's per-layer time and memory costs on one machine, measured by <see cref="ModelProfiler"/> and used by the planner. Immutable.
 /// </summary>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public sealed record ModelProfile
+internal sealed record ModelProfile
 {
     /// <summary>The layers in the order of the forward pass; one only for a model that cannot be taken apart.</summary>
     [JsonInclude]

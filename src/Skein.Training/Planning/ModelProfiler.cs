@@ -1,8 +1,8 @@
-using System.ComponentModel;
 using System.Diagnostics;
-using Skein.Collectives;
 using Skein.Training.Data;
+using Skein.Training.Models.Fused;
 using Skein.Training.Optimizers;
+using Skein.Training.Strategies.Pipeline;
 using TorchSharp;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
@@ -20,8 +20,7 @@ namespace Skein.Training.Planning;
 /// exchange; and the optimizer's cost per parameter, the speed of memory copies and a worker's baseline memory. A model that is neither a
 /// <c>Sequential</c> nor an <c>ILayeredModel</c> is profiled as one layer.
 /// </remarks>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public sealed class ModelProfiler
+internal sealed class ModelProfiler
 {
     private const int Repetitions = 3;
 

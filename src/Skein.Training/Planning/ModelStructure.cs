@@ -1,3 +1,5 @@
+using Skein.Training.Strategies.Pipeline;
+using Skein.Training.Strategies.TensorParallelism;
 using static TorchSharp.torch;
 
 namespace Skein.Training.Planning;

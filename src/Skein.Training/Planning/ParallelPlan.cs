@@ -1,6 +1,3 @@
-using System.ComponentModel;
-
-
 namespace Skein.Training.Planning;
 
 /// <summary>A parallelization plan: the device mesh, ZeRO stage and pipeline schedule for training one model.</summary>
@@ -8,8 +5,7 @@ namespace Skein.Training.Planning;
 /// <param name="Zero">The ZeRO stage, or null for no sharding.</param>
 /// <param name="Schedule">A pipeline's schedule; null without one.</param>
 /// <param name="MicroBatches">The number of micro-batches per step; without a pipeline, the gradient accumulation.</param>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public sealed record ParallelPlan(MeshShape Mesh, ZeroStage? Zero = null, PipelineSchedule? Schedule = null, int MicroBatches = 1)
+internal sealed record ParallelPlan(MeshShape Mesh, ZeroStage? Zero = null, PipelineSchedule? Schedule = null, int MicroBatches = 1)
 {
     /// <summary>The data-parallel degree.</summary>
     public int Data => Mesh[MeshShape.Data];
@@ -38,12 +34,10 @@ public sealed record ParallelPlan(MeshShape Mesh, ZeroStage? Zero = null, Pipeli
 /// <param name="BytesPerStep">The most bytes that any rank sends per step.</param>
 /// <param name="StepSeconds">The duration of one optimizer step.</param>
 /// <param name="SamplesPerSecond">Over all ranks.</param>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public sealed record PlanPrediction(
+internal sealed record PlanPrediction(
     ParallelPlan Plan, double MemoryBytes, double BubbleFraction, double BytesPerStep, double StepSeconds, double SamplesPerSecond);
 
 /// <summary>A parallelization plan that cannot be used, with the reason.</summary>
 /// <param name="Plan">The rejected plan.</param>
 /// <param name="Reason">Why it was rejected.</param>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public sealed record ImpossiblePlan(ParallelPlan Plan, string Reason);
+internal sealed record ImpossiblePlan(ParallelPlan Plan, string Reason);

@@ -1,4 +1,4 @@
-using System.ComponentModel;
+using Skein.Training.Strategies.Pipeline;
 
 namespace Skein.Training.Planning;
 
@@ -8,8 +8,7 @@ namespace Skein.Training.Planning;
 /// <c>1f1b</c>, <c>interleaved:2</c> or <c>zero-bubble</c> schedule, with 1, 2 or 4 micro-batches per stage. GPipe is omitted because 1F1B
 /// is as fast and never uses more memory.
 /// </remarks>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public static class PlanCandidates
+internal static class PlanCandidates
 {
     // Fewer than stages leave some without work for most of the time, more than four for each stage gain little: with four,
     // 1f1b waits for less than a fifth of a step.

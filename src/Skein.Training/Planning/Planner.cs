@@ -1,5 +1,3 @@
-using System.ComponentModel;
-
 namespace Skein.Training.Planning;
 
 /// <summary>
@@ -11,8 +9,7 @@ namespace Skein.Training.Planning;
 /// A step's time is the sum of computation, communication and the optimizer update. Pipelines are simulated with their schedule and the
 /// measured layer times. Between hosts, or if cores are idle, communication overlaps the passes.
 /// </remarks>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public static class Planner
+internal static class Planner
 {
     /// <summary>Predicts and ranks plans: first those that fit in memory, fastest first, then the rest, smallest first.</summary>
     /// <param name="profile">The model, measured with the threads that a worker has.</param>

@@ -1,3 +1,6 @@
+using Skein.Training.Backends;
+using Skein.Training.Strategies.Pipeline;
+
 namespace Skein.Training.Planning;
 
 /// <summary>The time of a step and the bytes that a rank sends in it.</summary>

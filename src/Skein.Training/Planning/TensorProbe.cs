@@ -1,4 +1,6 @@
 using System.Diagnostics;
+using Skein.Training.Backends;
+using Skein.Training.Strategies.TensorParallelism;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 

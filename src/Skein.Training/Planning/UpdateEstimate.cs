@@ -1,4 +1,6 @@
+using Skein.Training.Backends;
 using Skein.Training.Optimizers;
+using Skein.Training.Strategies.Optimizers;
 
 namespace Skein.Training.Planning;
 

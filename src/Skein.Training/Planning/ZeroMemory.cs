@@ -1,5 +1,3 @@
-using System.ComponentModel;
-
 namespace Skein.Training.Planning;
 
 /// <summary>
@@ -11,8 +9,7 @@ namespace Skein.Training.Planning;
 /// <param name="OptimizerBytes">
 /// Of what the optimizer keeps for it, K in the paper: 8 for Adam's two moments, 12 with a copy in single precision besides.
 /// </param>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public readonly record struct ZeroMemory(double ParameterBytes, double GradientBytes, double OptimizerBytes)
+internal readonly record struct ZeroMemory(double ParameterBytes, double GradientBytes, double OptimizerBytes)
 {
     /// <summary>Returns the bytes of parameters, gradients and optimizer state that each rank holds at the given ZeRO stage.</summary>
     /// <param name="parameters">The number of parameters.</param>

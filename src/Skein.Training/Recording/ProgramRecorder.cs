@@ -1,9 +1,7 @@
 using System.Collections.Concurrent;
 using Microsoft.Extensions.Logging;
-using Skein.Collectives;
 using Skein.Collectives.Rendezvous;
 using Skein.Core.Runs;
-using Skein.Hosting.Observability;
 using static TorchSharp.torch;
 
 namespace Skein.Training.Recording;

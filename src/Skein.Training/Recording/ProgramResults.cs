@@ -5,6 +5,7 @@ using System.Text.Json;
 using System.Text.Json.Nodes;
 using Skein.Core.Runs;
 using Skein.Training.Checkpointing;
+using Skein.Training.Strategies;
 using static TorchSharp.torch;
 
 namespace Skein.Training.Recording;

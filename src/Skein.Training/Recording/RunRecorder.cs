@@ -1,21 +1,18 @@
-using System.ComponentModel;
 using Skein.Core.Runs;
-using Skein.Hosting.Observability;
-using Skein.Training.Elastic;
+using Skein.Training.Reports;
+using Skein.Training.Strategies;
 using Skein.Training.Telemetry;
 
 namespace Skein.Training.Recording;
 
 /// <summary>A callback that records the run. Under <c>skein launch --run-dir</c>, a trainer without one gets one automatically.</summary>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public interface IRunRecorder : ITrainerCallback;
+internal interface IRunRecorder : ITrainerCallback;
 
 /// <summary>
 /// Records one rank's fits in a run directory: step metrics, and on the first rank TensorBoard events and membership. Short steps are
 /// aggregated once a run is long, so that a rank writes less than 50 MB an hour. Not thread-safe.
 /// </summary>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public sealed class RunRecorder : IRunRecorder
+internal sealed class RunRecorder : IRunRecorder
 {
     private readonly StepLog log;
     private readonly RunWriter? run;

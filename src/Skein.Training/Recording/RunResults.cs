@@ -3,8 +3,6 @@ using System.Runtime.InteropServices;
 using System.Text.Json;
 using System.Text.Json.Nodes;
 using Skein.Core.Runs;
-using Skein.Hosting.Observability;
-using Skein.Training.LibTorch;
 using static TorchSharp.torch;
 
 namespace Skein.Training.Recording;

@@ -1,5 +1,5 @@
-using Skein.Collectives.Files;
 using Skein.Core;
+using Skein.Core.Files;
 using Skein.Core.Runs;
 
 namespace Skein.Training.Recording;

@@ -1,6 +1,6 @@
 using System.Runtime.InteropServices;
 using System.Text;
-using Skein.Hosting.Observability;
+using Skein.Core.Runs;
 using Skein.Training.Telemetry;
 
 namespace Skein.Training.Recording;

@@ -1,8 +1,7 @@
-using Skein.Training.Checkpointing;
 using TorchSharp;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Replication;
 
 /// <summary>Does what a cosmic ray would, to try out whether anybody notices.</summary>
 internal static class BitFlip

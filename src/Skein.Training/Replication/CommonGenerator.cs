@@ -1,10 +1,10 @@
-namespace Skein.Training;
+namespace Skein.Training.Replication;
 
 /// <summary>
 /// Temporarily gives all ranks the same random numbers, for example to initialize a layer added during training. For per-rank random
 /// numbers, see <see cref="RankGenerator"/>.
 /// </summary>
-public static class CommonGenerator
+internal static class CommonGenerator
 {
     /// <summary>
     /// Seeds the generators of the CPU and the GPUs so that all ranks draw the same numbers. Disposing the result restores the CPU

@@ -1,7 +1,7 @@
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Replication;
 
 /// <summary>
 /// Makes sparse gradients, as of <c>nn.Embedding(sparse: true)</c>, dense, so that every strategy, optimizer and clipping treats them like

@@ -1,8 +1,8 @@
-using Skein.Collectives;
+using Skein.Training.Backends;
 using TorchSharp;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Replication;
 
 /// <summary>
 /// Collectives inside a model or a loss. Every rank's loss may depend on every rank's input, so the backward pass sums the gradients over

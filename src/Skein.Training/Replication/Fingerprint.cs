@@ -2,7 +2,7 @@ using System.Runtime.InteropServices;
 using System.Runtime.Intrinsics;
 using System.Runtime.Intrinsics.X86;
 
-namespace Skein.Training;
+namespace Skein.Training.Replication;
 
 /// <summary>
 /// A hash of 64 bits, computed as fast as memory is read: the accumulators of XXH3 (Collet 2019), with a key that moves on with the place.

@@ -2,7 +2,7 @@ using TorchSharp;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Replication;
 
 /// <summary>A model's trained parameters as one vector of float32 on the host, in the order of the model. Not thread-safe.</summary>
 internal sealed class FlatParameters

@@ -1,12 +1,12 @@
 using System.Globalization;
 using System.Runtime.InteropServices;
 using System.Text;
-using Skein.Collectives;
+using Skein.Training.Adapters;
 using Skein.Training.Checkpointing;
 using TorchSharp;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Replication;
 
 /// <summary>
 /// The frozen parameters under a model's LoRA adapters. The training state holds a fingerprint in place of their values, which is the same

@@ -2,7 +2,7 @@ using Skein.Training.Optimizers;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Replication;
 
 /// <summary>
 /// Adds micro-batches' gradients up in single precision where the parameters are in half precision, in which a sum stops growing after a

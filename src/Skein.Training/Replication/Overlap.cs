@@ -1,6 +1,4 @@
-using Skein.Collectives;
-
-namespace Skein.Training;
+namespace Skein.Training.Replication;
 
 /// <summary>Decides whether communication runs beside computation.</summary>
 internal static class Overlap

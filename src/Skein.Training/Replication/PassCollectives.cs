@@ -1,4 +1,4 @@
-namespace Skein.Training;
+namespace Skein.Training.Replication;
 
 /// <summary>The part that a rank plays in a collective that a model or a loss calls.</summary>
 internal enum PassRole

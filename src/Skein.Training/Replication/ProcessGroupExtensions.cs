@@ -1,5 +1,4 @@
 using System.Text.Json;
-using Skein.Collectives;
 using static TorchSharp.torch;
 
 namespace Skein.Training;

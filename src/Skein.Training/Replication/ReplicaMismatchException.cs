@@ -1,12 +1,13 @@
-using Skein.Collectives;
+using Skein.Core.Notices;
+using Skein.Training.Checkpointing;
 
-namespace Skein.Training;
+namespace Skein.Training.Replication;
 
 /// <summary>
 /// Thrown when <see cref="Trainer{TBatch}.VerifyReplicas"/> finds that replicas' parameters or optimizer state differ, which suggests
 /// silent data corruption. All ranks throw it after the same step, and their process group remains usable.
 /// </summary>
-public sealed class ReplicaMismatchException : SkeinException
+internal sealed class ReplicaMismatchException : SkeinException
 {
     /// <param name="step">The step after which they were compared.</param>
     /// <param name="tensor">The first that differs.</param>
@@ -20,7 +21,7 @@ public sealed class ReplicaMismatchException : SkeinException
     /// <summary>The step after which the mismatch was detected, counted from the start of training.</summary>
     public long Step { get; }
 
-    /// <summary>The name (<see cref="Checkpointing.StateTensor.Name"/>) of the first tensor that differs between ranks.</summary>
+    /// <summary>The name (<see cref="StateTensor.Name"/>) of the first tensor that differs between ranks.</summary>
     public string Tensor { get; }
 
     /// <summary>The ranks that differ from the majority; empty if there is no majority, as with two ranks.</summary>

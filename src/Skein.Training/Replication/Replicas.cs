@@ -1,9 +1,9 @@
 using System.Text;
-using Skein.Collectives;
+using Skein.Core.Notices;
 using TorchSharp;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Replication;
 
 /// <summary>Makes the ranks' copies of a model equal.</summary>
 internal static class Replicas

@@ -2,7 +2,7 @@ using Skein.Training.Compression;
 using TorchSharp;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Replication;
 
 /// <summary>The values of tensors as bytes, one tensor after the other, for those who take them over without a process group.</summary>
 internal static class TensorBytes

@@ -1,8 +1,8 @@
-using Skein.Collectives;
+using Skein.Core.Notices;
 using TorchSharp;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Replication;
 
 /// <summary>Gathers tensors whose first dimension differs between the ranks, without gradients.</summary>
 internal static class UnevenRows

@@ -1,8 +1,7 @@
 using System.Numerics;
 using System.Runtime.CompilerServices;
-using Skein.Collectives;
 
-namespace Skein.Training;
+namespace Skein.Training.Replication;
 
 /// <summary>Collectives on flags and small values instead of tensors. Every rank of the group must make the same call.</summary>
 /// <remarks>Where a method has <c>file</c> and <c>line</c>, they let the flight recorder name its caller.</remarks>

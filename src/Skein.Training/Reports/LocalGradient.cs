@@ -1,4 +1,4 @@
-namespace Skein.Training;
+namespace Skein.Training.Reports;
 
 /// <summary>A rank's gradient before it was averaged.</summary>
 /// <param name="Norm">The gradient norm of the mean loss over the rank's samples.</param>

@@ -1,6 +1,4 @@
-using System.ComponentModel;
-
-namespace Skein.Training;
+namespace Skein.Training.Reports;
 
 /// <summary>A breakdown of one rank's time since the previous step ended. The phases are disjoint and add up to the whole time.</summary>
 /// <param name="Data">Waiting for samples, or reading them.</param>
@@ -10,8 +8,7 @@ namespace Skein.Training;
 /// <param name="Optimizer">Clipping gradients and updating parameters.</param>
 /// <param name="Checkpoint">Waiting for checkpoints instead of training.</param>
 /// <param name="Other">All else, such as validation and callbacks.</param>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public readonly record struct StepPhases(
+internal readonly record struct StepPhases(
     TimeSpan Data, TimeSpan Forward, TimeSpan Backward, TimeSpan Communication, TimeSpan Optimizer, TimeSpan Checkpoint, TimeSpan Other)
 {
     /// <summary>The time from the end of the previous step to the end of this one.</summary>

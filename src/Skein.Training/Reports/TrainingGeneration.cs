@@ -1,10 +1,7 @@
-using System.ComponentModel;
-
-namespace Skein.Training.Elastic;
+namespace Skein.Training.Reports;
 
 /// <summary>Describes one generation of an elastic run: a period during which the set of ranks is fixed. The same on all ranks.</summary>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public sealed record TrainingGeneration
+internal sealed record TrainingGeneration
 {
     /// <summary>The generation's zero-based number. A number is skipped when a rendezvous did not lead to any training.</summary>
     public required long Generation { get; init; }
@@ -25,7 +22,7 @@ public sealed record TrainingGeneration
     public required IReadOnlyList<int> Members { get; init; }
 
     /// <summary>
-    /// The transport used for collectives (<see cref="Collectives.ProcessGroup.TransportName"/>), which determines the floating-point
+    /// The transport used for collectives (<see cref="ProcessGroup.TransportName"/>), which determines the floating-point
     /// summation order; null without a process group.
     /// </summary>
     public string? Transport { get; init; }
@@ -55,5 +52,4 @@ public sealed record TrainingGeneration
 /// <summary>The time at which a training step ended, and the total number of samples consumed by then across all ranks.</summary>
 /// <param name="Time">When that was, by the clock of a rank.</param>
 /// <param name="Samples">All samples that had been used by then, over all ranks.</param>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public sealed record StepMark(DateTime Time, long Samples);
+internal sealed record StepMark(DateTime Time, long Samples);

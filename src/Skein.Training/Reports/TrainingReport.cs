@@ -1,4 +1,5 @@
 using System.Collections.ObjectModel;
+using Skein.Training.Reports;
 
 namespace Skein.Training;
 
@@ -21,7 +22,7 @@ public readonly record struct StepInfo(
     TimeSpan CommunicationTime)
 {
     /// <summary>The breakdown of this rank's time since the previous step.</summary>
-    public StepPhases Phases { get; init; }
+    internal StepPhases Phases { get; init; }
 
     /// <summary>
     /// Whether this rank's local loss was finite. A non-finite local loss makes <see cref="Loss"/> non-finite on all ranks, so this

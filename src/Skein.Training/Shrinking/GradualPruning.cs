@@ -1,5 +1,6 @@
 using System.Collections.Frozen;
 using Skein.Training.Checkpointing;
+using Skein.Training.Shrinking;
 using static TorchSharp.torch;
 
 namespace Skein.Training;

@@ -1,3 +1,4 @@
+using Skein.Training.Shrinking;
 using static TorchSharp.torch;
 
 namespace Skein.Training;

@@ -1,9 +1,8 @@
 using System.Reflection;
-using Skein.Training.LibTorch;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Shrinking;
 
 /// <summary>Makes one linear or convolutional layer compute with a rounded input and weight, until it is disposed.</summary>
 internal sealed class QuantizedLayer : IDisposable

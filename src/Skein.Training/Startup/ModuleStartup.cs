@@ -1,8 +1,8 @@
 using System.Diagnostics.CodeAnalysis;
 using System.Runtime.CompilerServices;
-using Skein.Training.LibTorch;
+using Skein.Training.CustomLoops.Check;
 
-namespace Skein.Training;
+namespace Skein.Training.Startup;
 
 /// <summary>Runs when this assembly is loaded, which the startup hook brings about before the program's first line.</summary>
 internal static class ModuleStartup

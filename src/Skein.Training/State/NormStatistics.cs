@@ -1,7 +1,7 @@
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.State;
 
 /// <summary>Finds the buffers that a model's normalization layers update in training.</summary>
 internal static class NormStatistics

@@ -1,8 +1,8 @@
-using System.ComponentModel;
+using Skein.Training.Checkpointing;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
-namespace Skein.Training.Checkpointing;
+namespace Skein.Training.State;
 
 /// <summary>
 /// Maps a tensor that the optimizer updates to the model parameters that it stores on this rank. The tensor is a parameter itself, its FP32
@@ -11,8 +11,7 @@ namespace Skein.Training.Checkpointing;
 /// <param name="Parameter">The tensor that the optimizer updates.</param>
 /// <param name="IsTrained">Whether the parameters are trained.</param>
 /// <param name="Pieces">The location of each parameter in it; gaps are padding.</param>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public sealed record ParameterHolder(Parameter Parameter, bool IsTrained, IReadOnlyList<ParameterPiece> Pieces)
+internal sealed record ParameterHolder(Parameter Parameter, bool IsTrained, IReadOnlyList<ParameterPiece> Pieces)
 {
     /// <summary>Creates a holder for a tensor that stores a single model parameter, or this rank's shard of it.</summary>
     public static ParameterHolder Of(string name, Parameter holder, Placement placement)
@@ -41,5 +40,4 @@ public sealed record ParameterHolder(Parameter Parameter, bool IsTrained, IReadO
 /// <param name="Name">The parameter's, in the whole model.</param>
 /// <param name="Placement">Which elements.</param>
 /// <param name="Offset">Where they begin in the holder.</param>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public sealed record ParameterPiece(string Name, Placement Placement, long Offset);
+internal sealed record ParameterPiece(string Name, Placement Placement, long Offset);

@@ -1,7 +1,8 @@
+using Skein.Training.Checkpointing;
 using TorchSharp;
 using static TorchSharp.torch;
 
-namespace Skein.Training.Checkpointing;
+namespace Skein.Training.State;
 
 /// <summary>
 /// Gives a rank its part of tensors that other ranks, however many, held in parts of their own. Exact: elements are only moved.

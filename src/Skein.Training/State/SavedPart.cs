@@ -1,6 +1,7 @@
+using Skein.Training.Checkpointing;
 using static TorchSharp.torch;
 
-namespace Skein.Training.Checkpointing;
+namespace Skein.Training.State;
 
 /// <summary>One rank's part of a tensor that was saved, wherever its values are.</summary>
 /// <param name="placement">Which part it is.</param>

@@ -1,4 +1,7 @@
-namespace Skein.Training.Checkpointing;
+using Skein.Training.Callbacks;
+using Skein.Training.Checkpointing;
+
+namespace Skein.Training.State;
 
 /// <summary>The kinds of state (<see cref="StateTensor.Kind"/>) under which checkpoints store a trainer's progress.</summary>
 /// <remarks>

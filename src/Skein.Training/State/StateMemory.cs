@@ -1,7 +1,8 @@
-using Skein.Collectives.Memory;
+using Skein.Core.Memory;
+using Skein.Training.Checkpointing;
 using static TorchSharp.torch;
 
-namespace Skein.Training.Checkpointing;
+namespace Skein.Training.State;
 
 /// <summary>Memory for copies of what ranks have learned.</summary>
 internal static unsafe class StateMemory

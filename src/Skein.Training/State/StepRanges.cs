@@ -1,6 +1,6 @@
 using System.Globalization;
 
-namespace Skein.Training;
+namespace Skein.Training.State;
 
 /// <summary>A set of steps, counted from 1. As text, it is a list of inclusive ranges, such as <c>5:9,20:20</c>. Immutable.</summary>
 internal sealed class StepRanges

@@ -2,7 +2,7 @@ using System.Runtime.InteropServices;
 using TorchSharp;
 using static TorchSharp.torch;
 
-namespace Skein.Training.Checkpointing;
+namespace Skein.Training.State;
 
 /// <summary>Moves a tensor's bytes in pieces, because <c>Tensor.bytes</c> is a span and therefore limited to 2 GiB.</summary>
 internal static unsafe class TensorStream

@@ -1,7 +1,7 @@
 using TorchSharp;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Strategies;
 
 /// <summary>
 /// Finds the module in which a NaN or infinity first appears, like PyTorch's <c>detect_anomaly</c>. It hooks every module's output and

@@ -1,6 +1,6 @@
 using System.Diagnostics;
 
-namespace Skein.Training;
+namespace Skein.Training.Strategies;
 
 /// <summary>Measures a <c>using</c> block in which this rank waits for other ranks. It allocates nothing.</summary>
 /// <param name="addWait">Receives the block's duration when the block ends.</param>

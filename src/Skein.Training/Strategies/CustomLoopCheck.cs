@@ -3,7 +3,7 @@ using Skein.Collectives.Rendezvous;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Strategies;
 
 /// <summary>
 /// Finds the mistakes of a custom training loop that would otherwise end with exit code 0: keeping <c>optimizer.step()</c>, which is enough

@@ -1,4 +1,6 @@
-namespace Skein.Training;
+using Skein.Training.Strategies.Optimizers;
+
+namespace Skein.Training.Strategies;
 
 /// <summary>
 /// The traits of every built-in strategy. A job reads them before its workers exist, and a running <see cref="Strategy"/> adds only those

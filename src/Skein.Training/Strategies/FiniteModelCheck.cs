@@ -1,9 +1,9 @@
+using Skein.Core;
 using Skein.Training.Checkpointing;
-using Skein.Training.LibTorch;
 using TorchSharp;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Strategies;
 
 /// <summary>
 /// Checks that a model has no NaN or infinite values, so that a diverged training does not end as a success. It reads this rank's shards,
@@ -49,7 +49,7 @@ internal sealed class FiniteModelCheck(Strategy strategy, nn.Module model)
             fault = ValueCollectives.AllGather(strategy.Others.Groups, fault).Values.OfType<string>().FirstOrDefault();
         }
 
-        if (fault is not null) throw new Core.DivergenceException(fault);
+        if (fault is not null) throw new DivergenceException(fault);
     }
 
     private static bool IsMasked(Tensor parameter) =>

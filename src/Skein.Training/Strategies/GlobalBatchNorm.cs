@@ -1,10 +1,10 @@
 using System.Diagnostics;
-using Skein.Collectives;
+using Skein.Training.Strategies.TensorParallelism;
 using TorchSharp;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Strategies;
 
 /// <summary>The parameters, buffers and settings of a batch norm layer.</summary>
 internal readonly record struct BatchNormValues(

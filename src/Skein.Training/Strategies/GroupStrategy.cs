@@ -1,4 +1,4 @@
-using Skein.Collectives;
+using Skein.Training.Strategies;
 using static TorchSharp.torch;
 
 namespace Skein.Training;

@@ -1,6 +1,6 @@
 using Skein.Training.Checkpointing;
 
-namespace Skein.Training;
+namespace Skein.Training.Strategies;
 
 /// <summary>A strategy that switches between synchronization methods, such as data parallel and local SGD, while it trains.</summary>
 internal interface IChoosesMethod

@@ -1,4 +1,4 @@
-namespace Skein.Training;
+namespace Skein.Training.Strategies;
 
 /// <summary>
 /// The part of an <see cref="IStepQueue"/> that lets workers join and leave during a fit. A chunk is the samples of one worker's step. The

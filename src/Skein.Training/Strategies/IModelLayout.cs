@@ -1,8 +1,7 @@
-using Skein.Training.Checkpointing;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Strategies;
 
 /// <summary>
 /// Describes how a model is distributed over the ranks, and how to run it there. Strategies that shard the model (ZeRO, tensor and pipeline

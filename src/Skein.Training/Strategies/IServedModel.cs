@@ -1,6 +1,6 @@
 using Skein.Training.Checkpointing;
 
-namespace Skein.Training;
+namespace Skein.Training.Strategies;
 
 /// <summary>
 /// A strategy whose parameters and optimizer state live on parameter servers. Rank 0 pulls and pushes that state for checkpoints. A

@@ -1,6 +1,6 @@
-using Skein.Core;
+using Skein.Core.Work;
 
-namespace Skein.Training;
+namespace Skein.Training.Strategies;
 
 /// <summary>
 /// A strategy's connection to the job's <see cref="ChunkQueue"/>, for asynchronous workers such as those of parameter servers. A chunk is

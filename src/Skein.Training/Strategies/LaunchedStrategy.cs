@@ -1,8 +1,7 @@
 using System.Text.Json;
-using Skein.Collectives;
 using Skein.Training.Compression;
 
-namespace Skein.Training;
+namespace Skein.Training.Strategies;
 
 /// <summary>
 /// The strategy that <c>skein launch</c> has chosen for a <see cref="Trainer"/> or a <see cref="DistributedLoop"/>, and passes to the

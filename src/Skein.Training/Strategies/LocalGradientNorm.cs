@@ -1,7 +1,8 @@
 using Skein.Training.Optimizers;
+using Skein.Training.Reports;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Strategies;
 
 /// <summary>
 /// Measures the norm of this rank's gradient before the all-reduce, in a few of a trainer's steps. Only these norms can reveal a faulty

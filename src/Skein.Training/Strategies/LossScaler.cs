@@ -1,6 +1,7 @@
+using Skein.Core;
 using Skein.Training.Checkpointing;
 
-namespace Skein.Training;
+namespace Skein.Training.Strategies;
 
 /// <summary>
 /// The dynamic loss scale of float16 training, like PyTorch's <c>GradScaler</c>. It depends only on the norm of the synchronized gradient,
@@ -71,7 +72,7 @@ internal sealed class LossScaler(MixedPrecision options)
 
         if (Scale <= MinScale)
         {
-            throw new Core.DivergenceException(
+            throw new DivergenceException(
                 $"the gradients are NaN or infinite even at a loss scale of {Scale:G3}; use bfloat16, whose range is wider, or a lower "
                 + "learning rate");
         }

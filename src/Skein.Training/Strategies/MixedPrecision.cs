@@ -1,3 +1,4 @@
+using Skein.Training.Strategies;
 using static TorchSharp.torch;
 
 namespace Skein.Training;

@@ -1,6 +1,6 @@
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Strategies;
 
 /// <summary>
 /// Refuses the changes to an attached model that a strategy would silently ignore: unfreezing a parameter, whose gradient it would not

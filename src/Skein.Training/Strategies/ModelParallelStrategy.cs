@@ -1,5 +1,4 @@
-using System.ComponentModel;
-using Skein.Collectives;
+using Skein.Training.Strategies;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
@@ -10,7 +9,6 @@ namespace Skein.Training;
 /// replicas, treating the partition as its model. <see cref="Rank"/> and <see cref="WorldSize"/> are those of the inner strategy, so they
 /// count model replicas, not processes.
 /// </summary>
-[EditorBrowsable(EditorBrowsableState.Never)]
 public abstract class ModelParallelStrategy : Strategy, IDeclaresTraits
 {
     private protected ModelParallelStrategy(ProcessGroup group, Strategy? inner)

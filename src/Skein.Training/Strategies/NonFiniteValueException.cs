@@ -1,12 +1,12 @@
 using System.Globalization;
 
-namespace Skein.Training;
+namespace Skein.Training.Strategies;
 
 /// <summary>
 /// Thrown by <see cref="Trainer{TBatch}.DetectAnomaly"/> when a loss or gradient is NaN or infinite. It identifies where the value first
 /// appeared on this rank. The failed step has not changed the model.
 /// </summary>
-public sealed class NonFiniteValueException : Exception
+internal sealed class NonFiniteValueException : Exception
 {
     private const int SamplesShown = 8;
 

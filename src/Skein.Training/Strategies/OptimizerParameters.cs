@@ -1,7 +1,8 @@
+using Skein.Training.Optimizers;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
-namespace Skein.Training.Optimizers;
+namespace Skein.Training.Strategies;
 
 /// <summary>
 /// Changes which parameters a TorchSharp optimizer updates, for example to redirect it from a model's parameters to their shards.

@@ -1,6 +1,4 @@
-using Skein.Collectives;
-
-namespace Skein.Training;
+namespace Skein.Training.Strategies;
 
 /// <summary>The actions that one rank can ask all ranks to take between two steps. Strategies send these values over the network.</summary>
 [Flags]

@@ -1,3 +1,4 @@
+using Skein.Core.Numerics;
 using Skein.Training.Checkpointing;
 using static TorchSharp.torch;
 

@@ -1,12 +1,10 @@
-using System.ComponentModel;
 using System.Diagnostics;
-using Skein.Training.LibTorch;
-using Skein.Training.Telemetry;
+using Skein.Training.Losses;
 using TorchSharp;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Strategies;
 
 /// <summary>This rank's part of one global batch, as micro-batches that a <see cref="Strategy"/> runs one after the other.</summary>
 /// <remarks>
@@ -17,8 +15,7 @@ namespace Skein.Training;
 /// <c>SyncBatchNorm</c> does, all ranks must run equally many passes, so a rank with fewer micro-batches adds <em>dummy</em> passes of
 /// weight 0. A rank that has had no sample yet runs a <em>trial</em> forward pass to find out whether it must.</para>
 /// </remarks>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public abstract class StepBatch
+internal abstract class StepBatch
 {
     // The losses that are still on a GPU. Reading each at once would make the host wait for every micro-batch.
     private readonly List<(LossTerm Term, double Factor, double Count)> unreadLosses = [];

@@ -1,7 +1,9 @@
 using System.Diagnostics;
 using Skein.Collectives.Recording;
+using Skein.Training.Reports;
+using Skein.Training.Telemetry;
 
-namespace Skein.Training.Telemetry;
+namespace Skein.Training.Strategies;
 
 /// <summary>The phase that a training thread is in.</summary>
 internal enum StepPhase

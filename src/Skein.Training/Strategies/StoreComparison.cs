@@ -1,8 +1,8 @@
 using System.Text;
-using Skein.Collectives;
+using Skein.Collectives.Membership;
 using Skein.Collectives.Rendezvous;
 
-namespace Skein.Training;
+namespace Skein.Training.Strategies;
 
 /// <summary>Compares each rank's settings with those of rank 0 through the rendezvous store, for ranks without a process group.</summary>
 /// <remarks>

@@ -1,4 +1,7 @@
+using Skein.Training.Adapters;
 using Skein.Training.Optimizers;
+using Skein.Training.Strategies;
+using Skein.Training.Strategies.LoopChecks;
 using TorchSharp;
 using TorchSharp.Modules;
 using static TorchSharp.torch;

@@ -1,4 +1,3 @@
-using Skein.Collectives;
 using static TorchSharp.torch;
 
 namespace Skein.Training;

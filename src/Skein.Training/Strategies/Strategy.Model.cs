@@ -1,7 +1,7 @@
-using Skein.Collectives;
 using Skein.Training.Checkpointing;
 using Skein.Training.Data;
 using Skein.Training.Optimizers;
+using Skein.Training.Strategies;
 using TorchSharp;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
@@ -233,14 +233,14 @@ public abstract partial class Strategy
     /// </summary>
     /// <param name="at">The trainer's position.</param>
     /// <param name="sampler">The fit's sampler.</param>
-    protected internal virtual FitStart StartFit(TrainingPosition at, DistributedSampler sampler) => new(at, at);
+    internal virtual FitStart StartFit(TrainingPosition at, DistributedSampler sampler) => new(at, at);
 
     /// <summary>
     /// Enumerates this rank's samples for each step of an epoch, from its first step. By default they are an equal slice of each global
     /// batch.
     /// </summary>
     /// <param name="sampler">The sampler, set to the epoch.</param>
-    protected internal virtual IEnumerable<SampleRange> AssignSamples(DistributedSampler sampler)
+    internal virtual IEnumerable<SampleRange> AssignSamples(DistributedSampler sampler)
     {
         ArgumentNullException.ThrowIfNull(sampler);
         for (int i = 0; i < sampler.BatchesPerEpoch; i++) yield return sampler.LocalBatch(i);

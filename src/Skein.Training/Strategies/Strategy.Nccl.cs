@@ -1,5 +1,5 @@
-using Skein.Collectives;
-using Skein.Training.LibTorch;
+using Skein.Training.Backends;
+using Skein.Training.Backends.Nccl;
 using static TorchSharp.torch;
 
 namespace Skein.Training;

@@ -1,4 +1,5 @@
 using Skein.Training.Optimizers;
+using Skein.Training.Strategies.Optimizers;
 using static TorchSharp.torch;
 
 namespace Skein.Training;

@@ -1,5 +1,6 @@
 using Skein.Training.Checkpointing;
 using Skein.Training.Optimizers;
+using Skein.Training.Strategies;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 

@@ -1,11 +1,12 @@
 using System.Diagnostics;
 using System.Runtime.InteropServices;
-using Skein.Collectives;
+using Skein.Collectives.Primitives;
 using Skein.Collectives.Recording;
 using Skein.Training.Checkpointing;
 using Skein.Training.Data;
-using Skein.Training.LibTorch;
 using Skein.Training.Optimizers;
+using Skein.Training.Strategies;
+using Skein.Training.Strategies.LoopChecks;
 using Skein.Training.Telemetry;
 using TorchSharp.Modules;
 using static TorchSharp.torch;

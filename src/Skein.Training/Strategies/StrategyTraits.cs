@@ -1,4 +1,6 @@
-namespace Skein.Training;
+using Skein.Training.Strategies.Optimizers;
+
+namespace Skein.Training.Strategies;
 
 /// <summary>A strategy that declares its traits, instead of having those that follow from its base class.</summary>
 internal interface IDeclaresTraits

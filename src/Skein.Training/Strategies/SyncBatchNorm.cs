@@ -1,4 +1,4 @@
-using Skein.Collectives;
+using Skein.Training.Strategies;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 

@@ -1,4 +1,4 @@
-namespace Skein.Training;
+namespace Skein.Training.Strategies;
 
 /// <summary>One line of a run's log of <see cref="TimedChoices"/>.</summary>
 /// <param name="Step">The number of steps that were complete, counted across all fits. The value applies from the next step on.</param>

@@ -1,6 +1,7 @@
-using Skein.Training.LibTorch;
+using Skein.Training.Adapters;
 using Skein.Training.Optimizers;
-using Skein.Training.Telemetry;
+using Skein.Training.Strategies;
+using Skein.Training.Strategies.GlobalBatch;
 using TorchSharp;
 using TorchSharp.Modules;
 using static TorchSharp.torch;

@@ -2,7 +2,7 @@ using TorchSharp.Modules;
 using static TorchSharp.torch;
 using Layer = TorchSharp.torch.nn.Module<TorchSharp.torch.Tensor, TorchSharp.torch.Tensor>;
 
-namespace Skein.Training;
+namespace Skein.Training.Telemetry;
 
 /// <summary>Counts the FLOPs of a model's convolutions and linear layers, as PyTorch's <c>FlopCounterMode</c> does.</summary>
 internal static class LayerFlops

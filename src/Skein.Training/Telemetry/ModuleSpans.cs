@@ -1,5 +1,6 @@
 using System.Diagnostics;
 using Skein.Collectives.Recording;
+using Skein.Training.Strategies.DataParallelism;
 using static TorchSharp.torch;
 
 namespace Skein.Training.Telemetry;

@@ -1,9 +1,8 @@
-using System.ComponentModel;
 using System.Diagnostics;
 using TorchSharp;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Telemetry;
 
 /// <summary>Measures a device's peak matrix-multiplication throughput, the baseline against which training FLOP/s are compared.</summary>
 /// <remarks>
@@ -20,8 +19,7 @@ namespace Skein.Training;
 /// the data sheet.
 /// </para>
 /// </remarks>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public static class PeakFlops
+internal static class PeakFlops
 {
     private const int SmallestSize = 256, ProcessorSize = 1024, LargestSize = 8192;
 

@@ -1,4 +1,4 @@
-namespace Skein.Training;
+namespace Skein.Training.Telemetry;
 
 /// <summary>Reports work that a job could repeat unnoticed, such as a search of a bucket, so that a test can count it.</summary>
 internal static class RepeatedWork

@@ -1,14 +1,14 @@
 using System.Diagnostics;
-using Skein.Training.Telemetry;
+using Skein.Training.Reports;
 
-namespace Skein.Training;
+namespace Skein.Training.Telemetry;
 
 /// <summary>
 /// Accumulates a breakdown of this rank's step time during one fit: by training phase, by wall clock, and by the operating system's
 /// counters for the training thread (0 where unavailable; Linux provides them). The first step is excluded. Call it from
 /// <see cref="Trainer{TBatch}.StepCompleted"/>. Not thread-safe.
 /// </summary>
-public sealed class StepAccount
+internal sealed class StepAccount
 {
     private (long Time, ThreadUsage Usage)? first;
     private ThreadUsage usage;

@@ -1,5 +1,6 @@
 using System.Collections.Frozen;
 using Skein.Core.Runs;
+using Skein.Training.Reports;
 using TorchSharp;
 
 namespace Skein.Training.Telemetry;

@@ -1,5 +1,5 @@
 using System.Diagnostics.Metrics;
-using Skein.Training.Planning;
+using Skein.Training.Reports;
 using static TorchSharp.torch;
 
 namespace Skein.Training.Telemetry;

@@ -1,8 +1,7 @@
 using System.Diagnostics;
-using Skein.Training.Telemetry;
 using TorchSharp;
 
-namespace Skein.Training;
+namespace Skein.Training.Telemetry;
 
 /// <summary>
 /// Writes one line of JSON per step, with its metrics, time breakdown and resource usage. Unless <see cref="IsBatched"/> is set, each line
@@ -13,7 +12,7 @@ namespace Skein.Training;
 /// The log has no size limit. If it writes to the rank's file in the run directory, Skein leaves that file to it.
 /// While the disk is full, up to 4 MiB of lines of each log or metrics file wait in memory. Later lines are dropped until there is space.
 /// </remarks>
-public sealed class StepLog
+internal sealed class StepLog
 {
     // Reading the operating system's counters takes as long as a short step.
     private static readonly long SystemInterval = Stopwatch.Frequency / 5;

@@ -1,6 +1,6 @@
 using System.Diagnostics;
 using System.Diagnostics.Metrics;
-using Skein.Training.Elastic;
+using Skein.Training.Reports;
 
 namespace Skein.Training.Telemetry;
 

@@ -1,6 +1,3 @@
-using Skein.Data;
-using Skein.Data.Prediction;
-
 namespace Skein.Workloads.Anomalies;
 
 /// <summary>Measures a detector's scores against the truth, in bounded memory. Not thread-safe.</summary>

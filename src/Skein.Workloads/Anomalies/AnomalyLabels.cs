@@ -1,5 +1,5 @@
 using Skein.Data;
-using Skein.Data.Csv;
+using Skein.Preprocessing.Csv;
 
 namespace Skein.Workloads.Anomalies;
 

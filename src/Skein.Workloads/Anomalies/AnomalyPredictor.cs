@@ -1,7 +1,6 @@
 using Skein.Data;
-using Skein.Data.Csv;
-using Skein.Data.Prediction;
-using Skein.Data.Preprocessing;
+using Skein.Data.Prediction.Explaining;
+using Skein.Preprocessing.Csv;
 
 namespace Skein.Workloads.Anomalies;
 

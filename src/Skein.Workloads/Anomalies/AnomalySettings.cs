@@ -1,6 +1,5 @@
 using System.Text.Json;
 using System.Text.Json.Serialization;
-using Skein.Data.Preprocessing;
 
 namespace Skein.Workloads.Anomalies;
 

@@ -1,8 +1,3 @@
-using Skein.Data;
-using Skein.Data.Prediction;
-using Skein.Data.Preprocessing;
-using Skein.Training.Data;
-using Skein.Workloads.Tasks;
 using static TorchSharp.torch;
 
 namespace Skein.Workloads.Anomalies;

@@ -1,8 +1,8 @@
 using Skein.Data;
-using Skein.Data.Prediction;
-using Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Encoders;
+using Skein.Data.Preprocessing.Plan;
 using Skein.Workloads.Tables;
-using Skein.Workloads.Tasks;
+using Skein.Workloads.Tables.Streaming;
 using static TorchSharp.torch;
 
 namespace Skein.Workloads.Anomalies;

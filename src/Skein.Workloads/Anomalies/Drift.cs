@@ -1,8 +1,5 @@
-using Skein.Data;
-using Skein.Data.Preprocessing;
-using Skein.Data.Series;
-using Skein.Training.Data;
-using Skein.Workloads.Tasks;
+using Skein.Data.Preprocessing.Encoders;
+using Skein.Preprocessing.Series;
 using static TorchSharp.torch;
 
 namespace Skein.Workloads.Anomalies;

@@ -1,4 +1,3 @@
-using Skein.Workloads.Tasks;
 using static TorchSharp.torch;
 
 namespace Skein.Workloads.Anomalies;

@@ -1,6 +1,3 @@
-using Skein.Data;
-using Skein.Training.Data;
-using Skein.Workloads.Tasks;
 using static TorchSharp.torch;
 
 namespace Skein.Workloads.Anomalies;

@@ -1,5 +1,4 @@
 using System.Globalization;
-using Skein.Workloads.Tasks;
 
 namespace Skein.Workloads.Anomalies;
 

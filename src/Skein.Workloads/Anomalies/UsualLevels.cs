@@ -1,4 +1,3 @@
-using Skein.Data.Preprocessing;
 using static TorchSharp.torch;
 
 namespace Skein.Workloads.Anomalies;

@@ -1,4 +1,4 @@
-using Skein.Data.Images;
+using Skein.Data.Images.Volumes;
 
 namespace Skein.Workloads.Benchmark;
 

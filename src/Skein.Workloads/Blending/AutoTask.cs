@@ -1,10 +1,9 @@
 using Skein.Core.Units;
-using Skein.Data;
-using Skein.Data.Prediction;
-using Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Encoders;
+using Skein.Data.Preprocessing.Plan;
 using Skein.Workloads.Scheduling;
 using Skein.Workloads.Tables;
-using Skein.Workloads.Tasks;
+using Skein.Workloads.Tables.Streaming;
 using Skein.Workloads.Trees;
 using static TorchSharp.torch;
 

@@ -1,8 +1,4 @@
-using Skein.Data;
-using Skein.Data.Preprocessing;
-using Skein.Training.Data;
 using Skein.Workloads.Scheduling;
-using Skein.Workloads.Tasks;
 using Skein.Workloads.Trees;
 using static TorchSharp.torch;
 

@@ -1,8 +1,5 @@
 using Skein.Collectives;
-using Skein.Data;
-using Skein.Data.Preprocessing;
 using Skein.Workloads.Scheduling;
-using Skein.Workloads.Tasks;
 using Skein.Workloads.Trees;
 using static TorchSharp.torch;
 

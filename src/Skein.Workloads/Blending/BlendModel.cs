@@ -1,8 +1,6 @@
 using System.Security.Cryptography;
 using System.Text;
-using Skein.Data.Prediction;
-using Skein.Data.Preprocessing;
-using Skein.Training;
+using Skein.Training.Checkpointing;
 using Skein.Workloads.Scheduling;
 using TorchSharp.Modules;
 using static TorchSharp.torch;

@@ -1,7 +1,4 @@
-using Skein.Data;
-using Skein.Data.Preprocessing;
-using Skein.Workloads.Tables;
-using Skein.Workloads.Tasks;
+using Skein.Workloads.Tables.Streaming;
 
 namespace Skein.Workloads.Blending;
 

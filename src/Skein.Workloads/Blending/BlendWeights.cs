@@ -1,6 +1,4 @@
 using System.Numerics.Tensors;
-using Skein.Data;
-using Skein.Workloads.Tasks;
 
 namespace Skein.Workloads.Blending;
 

@@ -1,11 +1,8 @@
 using System.Text.Json.Nodes;
 using Skein.Collectives;
 using Skein.Core.Units;
-using Skein.Data;
-using Skein.Data.Preprocessing;
 using Skein.Workloads.Scheduling;
-using Skein.Workloads.Tables;
-using Skein.Workloads.Tasks;
+using Skein.Workloads.Tables.Streaming;
 using Skein.Workloads.Trees;
 using static TorchSharp.torch;
 

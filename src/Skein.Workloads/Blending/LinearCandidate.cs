@@ -1,7 +1,6 @@
-using Skein.Data;
-using Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Encoders;
 using Skein.Workloads.Tables;
-using Skein.Workloads.Tasks;
+using Skein.Workloads.Tables.Streaming;
 using Skein.Workloads.Trees;
 using static TorchSharp.torch;
 

@@ -1,12 +1,11 @@
 using System.Text.Json.Nodes;
 using Skein.Collectives;
-using Skein.Data;
-using Skein.Data.Preprocessing;
+using Skein.Data.Migrations;
+using Skein.Data.Preprocessing.Encoders;
 using Skein.Training;
-using Skein.Training.Data;
 using Skein.Training.Optimizers;
 using Skein.Workloads.Tables;
-using Skein.Workloads.Tasks;
+using Skein.Workloads.Tables.Streaming;
 using static TorchSharp.torch;
 
 namespace Skein.Workloads.Blending;

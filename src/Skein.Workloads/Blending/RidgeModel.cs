@@ -1,6 +1,4 @@
-using Skein.Data.Preprocessing;
 using Skein.Workloads.Tables;
-using Skein.Workloads.Tasks;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 

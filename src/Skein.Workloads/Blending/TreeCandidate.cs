@@ -1,10 +1,6 @@
-using Skein.Data;
-using Skein.Data.Prediction;
-using Skein.Data.Preprocessing;
-using Skein.Training.Data;
 using Skein.Workloads.Scheduling;
 using Skein.Workloads.Tables;
-using Skein.Workloads.Tasks;
+using Skein.Workloads.Tables.Streaming;
 using Skein.Workloads.Trees;
 using static TorchSharp.torch;
 

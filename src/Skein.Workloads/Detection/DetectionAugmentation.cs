@@ -1,6 +1,7 @@
+using Skein.Core.Numerics;
 using Skein.Data.Detection;
-using Skein.Data.Images;
-using Skein.Training;
+using Skein.Preprocessing.Images;
+using Skein.Training.LibTorch;
 using static TorchSharp.torch;
 
 namespace Skein.Workloads.Detection;

@@ -1,11 +1,10 @@
 using System.Runtime.InteropServices;
-using Skein.Data;
+using Skein.Core.Numerics;
 using Skein.Data.Detection;
 using Skein.Data.Images;
-using Skein.Training;
-using Skein.Training.Data;
+using Skein.Training.LibTorch;
 using Skein.Workloads.Images;
-using Skein.Workloads.Tables;
+using Skein.Workloads.Recovery;
 using static TorchSharp.torch;
 
 namespace Skein.Workloads.Detection;
@@ -77,7 +76,7 @@ internal sealed class DetectionDataset(
         : new DetectionDataset(all, images, loss, augmentation, new SplitMix64(seed, ~epoch).Next(int.MaxValue));
 
     // Every rank's range then has its share of each batch.
-    protected internal override EpochOrder? Shuffle(long seed, int epoch) =>
+    internal override EpochOrder? Shuffle(long seed, int epoch) =>
         all.IsLarge ? BlockShuffle.Even(Count, rowBytes: int.MaxValue, seed, epoch) : null;
 
     private void ReadPixels(long[] samples, IBorrowedRows? borrowed, Span<byte> batch)

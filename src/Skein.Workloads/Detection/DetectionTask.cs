@@ -1,14 +1,11 @@
 using System.Numerics;
-using Skein.Data;
 using Skein.Data.Detection;
 using Skein.Data.Images;
-using Skein.Data.Prediction;
-using Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Splitting;
 using Skein.Data.Schemas;
 using Skein.Training;
-using Skein.Training.Data;
+using Skein.Workloads.Detection.Federated;
 using Skein.Workloads.Images;
-using Skein.Workloads.Tasks;
 using static TorchSharp.torch;
 
 namespace Skein.Workloads.Detection;

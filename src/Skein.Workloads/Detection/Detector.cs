@@ -1,5 +1,5 @@
 using Skein.Data.Detection;
-using Skein.Training;
+using Skein.Training.LibTorch;
 using Skein.Workloads.Images;
 using Skein.Workloads.Models;
 using TorchSharp.Modules;

@@ -1,7 +1,7 @@
 using System.Diagnostics;
 using System.Formats.Tar;
 using System.Text.RegularExpressions;
-using Skein.Core;
+using Skein.Core.Files;
 
 namespace Skein.Workloads.Fetching;
 

@@ -1,7 +1,7 @@
 using System.IO.Compression;
 using System.Security.Cryptography;
-using Skein.Collectives.Files;
 using Skein.Collectives.Rendezvous;
+using Skein.Core.Files;
 using Skein.Core.Platform;
 
 namespace Skein.Workloads.Fetching;

@@ -1,13 +1,11 @@
-using System.ComponentModel;
-using Skein.Collectives.Files;
+using Skein.Core.Files;
 
 namespace Skein.Workloads.Fetching;
 
 /// <summary>
 /// An exclusive, cross-process lock on a directory. It is a file lock, so it is released however its holder exits. Not thread-safe.
 /// </summary>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public sealed class Turn : IDisposable
+internal sealed class Turn : IDisposable
 {
     internal const string FileName = ".lock";
 

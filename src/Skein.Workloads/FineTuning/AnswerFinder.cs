@@ -1,4 +1,5 @@
 using System.Text.RegularExpressions;
+using Skein.Preprocessing.Csv;
 using Skein.Workloads.FineTuning.Jinja;
 
 namespace Skein.Workloads.FineTuning;
@@ -109,7 +110,7 @@ internal sealed partial class AnswerFinder
 
         foreach (string field in turn.Fields.Keys.Except([Turn.Reasoning, "reasoning", "thinking"]).Where(name => !template.Mentions(name)))
         {
-            findings.Add(NoticeCode.UnusedColumn, $"the field {Data.Csv.CellText.Quote(field)} of a message is not used");
+            findings.Add(NoticeCode.UnusedColumn, $"the field {CellText.Quote(field)} of a message is not used");
         }
 
         if (turn.Calls.All(call => Holds(letters, call.Name))) return true;

@@ -1,6 +1,6 @@
 using System.Text;
 using System.Text.Json.Nodes;
-using Skein.Collectives.Files;
+using Skein.Core.Files;
 using Skein.Workloads.Pretrained;
 
 namespace Skein.Workloads.FineTuning;

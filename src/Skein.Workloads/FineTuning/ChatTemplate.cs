@@ -7,13 +7,13 @@ namespace Skein.Workloads.FineTuning;
 /// <summary>One turn of a conversation.</summary>
 /// <param name="Role"><c>system</c>, <c>user</c>, <c>assistant</c>, or another role that the template knows.</param>
 /// <param name="Content">The text.</param>
-public sealed record ChatMessage(string Role, string Content);
+internal sealed record ChatMessage(string Role, string Content);
 
 /// <summary>
 /// The chat template of a Hugging Face folder. It renders the text of <c>apply_chat_template</c>, or refuses a template that uses Jinja
 /// beyond conditions, loops, variables, macros and common filters. Immutable and thread-safe.
 /// </summary>
-public sealed class ChatTemplate
+internal sealed class ChatTemplate
 {
     private const int LongestTemplate = 1 << 20;
 

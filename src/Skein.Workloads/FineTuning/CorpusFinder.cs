@@ -1,6 +1,9 @@
 using Skein.Data;
-using Skein.Data.Preprocessing;
-using Skein.Workloads.Language;
+using Skein.Data.Preprocessing.Splitting;
+using Skein.Data.Tables;
+using Skein.Data.Tables.Formats;
+using Skein.Workloads.Language.Corpus;
+using Skein.Workloads.Language.Splitting;
 
 namespace Skein.Workloads.FineTuning;
 

@@ -1,5 +1,5 @@
 using System.Collections;
-using Skein.Workloads.Language;
+using Skein.Workloads.Language.Corpus;
 using Skein.Workloads.Pretrained;
 
 namespace Skein.Workloads.FineTuning;

@@ -1,4 +1,4 @@
-using Skein.Data;
+using Skein.Data.Tables;
 
 namespace Skein.Workloads.FineTuning;
 

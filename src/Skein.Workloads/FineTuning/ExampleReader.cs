@@ -1,6 +1,6 @@
 using Skein.Data;
-using Skein.Data.Csv;
-using Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Splitting;
+using Skein.Preprocessing.Csv;
 using Skein.Workloads.FineTuning.Jinja;
 
 namespace Skein.Workloads.FineTuning;

@@ -1,5 +1,6 @@
-using Skein.Data.Preprocessing;
-using Skein.Workloads.Language;
+using Skein.Data.Preprocessing.Splitting;
+using Skein.Workloads.Language.Corpus;
+using Skein.Workloads.Migrations;
 
 namespace Skein.Workloads.FineTuning;
 

@@ -1,8 +1,8 @@
 using System.Security.Cryptography;
 using System.Text.Json.Nodes;
-using Skein.Data.Csv;
-using Skein.Data.Prediction;
+using Skein.Preprocessing.Csv;
 using Skein.Workloads.Pretrained;
+using Skein.Workloads.Texts;
 
 namespace Skein.Workloads.FineTuning;
 

@@ -1,6 +1,8 @@
 using Skein.Data;
-using Skein.Data.Preprocessing;
-using Skein.Workloads.Language;
+using Skein.Data.Migrations;
+using Skein.Data.Preprocessing.Decisions;
+using Skein.Data.Preprocessing.Splitting;
+using Skein.Workloads.Language.Corpus;
 using Skein.Workloads.Pretrained;
 
 namespace Skein.Workloads.FineTuning;

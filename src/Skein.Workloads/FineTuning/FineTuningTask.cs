@@ -1,10 +1,9 @@
 using System.Runtime.InteropServices;
-using Skein.Collectives.Files;
+using Skein.Core.Files;
 using Skein.Training;
 using Skein.Training.Checkpointing;
-using Skein.Workloads.Language;
+using Skein.Workloads.Language.Corpus;
 using Skein.Workloads.Pretrained;
-using Skein.Workloads.Tasks;
 using static TorchSharp.torch;
 
 namespace Skein.Workloads.FineTuning;

@@ -1,11 +1,13 @@
-using Skein.Data.Prediction;
-using Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Splitting;
 using Skein.Data.Texts;
 using Skein.Training;
+using Skein.Training.Models;
 using Skein.Workloads.Language;
+using Skein.Workloads.Language.Corpus;
 using Skein.Workloads.Pretrained;
+using Skein.Workloads.Pretrained.Families;
 using Skein.Workloads.Tables;
-using Skein.Workloads.Tasks;
+using Skein.Workloads.Texts;
 using static TorchSharp.torch;
 
 namespace Skein.Workloads.FineTuning;
@@ -138,7 +140,7 @@ public static class FineTuningWorkload
     /// <param name="prepare">Reads the texts; called at most once.</param>
     /// <param name="options">Null for the defaults.</param>
     /// <exception cref="ArgumentException">The model is not BERT, or the context length is out of range.</exception>
-    public static Workload ForClassifier(PretrainedModel model, Func<PreparedTexts> prepare, FineTuningOptions? options = null)
+    internal static Workload ForClassifier(PretrainedModel model, Func<PreparedTexts> prepare, FineTuningOptions? options = null)
     {
         return ForTexts(model, Read, options ?? new());
 

@@ -1,7 +1,7 @@
 using Skein.Training;
+using Skein.Training.Adapters;
 using Skein.Training.Checkpointing;
 using Skein.Workloads.Pretrained;
-using Skein.Workloads.Tasks;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 

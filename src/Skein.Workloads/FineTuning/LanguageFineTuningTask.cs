@@ -1,6 +1,5 @@
 using Skein.Core.Runs;
 using Skein.Training.Checkpointing;
-using Skein.Workloads.Tasks;
 
 namespace Skein.Workloads.FineTuning;
 

@@ -1,5 +1,4 @@
-using Skein.Training;
-using Skein.Training.Data;
+using Skein.Core.Numerics;
 
 namespace Skein.Workloads.FineTuning;
 

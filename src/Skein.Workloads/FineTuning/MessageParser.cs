@@ -1,4 +1,4 @@
-using Skein.Data.Csv;
+using Skein.Preprocessing.Csv;
 using Skein.Workloads.FineTuning.Jinja;
 using Mapping = System.Collections.Generic.Dictionary<string, object?>;
 

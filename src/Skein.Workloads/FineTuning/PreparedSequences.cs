@@ -1,9 +1,9 @@
 using System.Diagnostics.CodeAnalysis;
-using Skein.Data;
-using Skein.Data.Preprocessing;
-using Skein.Workloads.Language;
+using Skein.Data.Migrations;
+using Skein.Data.Preprocessing.Splitting;
+using Skein.Workloads.Language.Corpus;
+using Skein.Workloads.Language.Splitting;
 using Skein.Workloads.Pretrained;
-using Skein.Workloads.Tasks;
 
 namespace Skein.Workloads.FineTuning;
 

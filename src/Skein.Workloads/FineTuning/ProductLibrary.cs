@@ -1,5 +1,5 @@
-using Skein.Training;
-using Skein.Workloads.Language;
+using Skein.Training.LibTorch;
+using Skein.Workloads.Transformers;
 
 namespace Skein.Workloads.FineTuning;
 

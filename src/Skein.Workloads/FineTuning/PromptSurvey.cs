@@ -1,3 +1,4 @@
+using Skein.Workloads.FineTuning.Answers;
 using Skein.Workloads.FineTuning.Jinja;
 
 namespace Skein.Workloads.FineTuning;

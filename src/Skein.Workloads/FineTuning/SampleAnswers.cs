@@ -1,7 +1,8 @@
-using Skein.Training;
+using Skein.Training.Models;
+using Skein.Workloads.FineTuning.Answers;
 using Skein.Workloads.Language;
+using Skein.Workloads.Language.Corpus;
 using Skein.Workloads.Pretrained;
-using Skein.Workloads.Tasks;
 using static TorchSharp.torch;
 
 namespace Skein.Workloads.FineTuning;

@@ -1,4 +1,5 @@
 using System.Text.Json.Nodes;
+using Skein.Workloads.FineTuning.Answers;
 using Skein.Workloads.Pretrained;
 
 namespace Skein.Workloads.FineTuning;

@@ -1,6 +1,5 @@
-using Skein.Training;
-using Skein.Training.Data;
-using Skein.Workloads.Language;
+using Skein.Training.LibTorch;
+using Skein.Workloads.Language.Corpus;
 using static TorchSharp.torch;
 
 namespace Skein.Workloads.FineTuning;

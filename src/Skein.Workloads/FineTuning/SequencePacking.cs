@@ -1,4 +1,4 @@
-using Skein.Workloads.Language;
+using Skein.Workloads.Language.Corpus;
 
 namespace Skein.Workloads.FineTuning;
 

@@ -1,9 +1,11 @@
 using System.Security.Cryptography;
 using System.Text.Json;
 using Skein.Data;
-using Skein.Data.Csv;
-using Skein.Data.Preprocessing;
-using Skein.Workloads.Language;
+using Skein.Data.Preprocessing.Plan;
+using Skein.Data.Tables.Shares;
+using Skein.Preprocessing.Csv;
+using Skein.Workloads.Language.Corpus;
+using Skein.Workloads.Language.Splitting;
 using Skein.Workloads.Pretrained;
 
 namespace Skein.Workloads.FineTuning;

@@ -1,5 +1,5 @@
-using Skein.Data;
 using Skein.Workloads.Language;
+using Skein.Workloads.Language.Corpus;
 
 namespace Skein.Workloads.FineTuning;
 

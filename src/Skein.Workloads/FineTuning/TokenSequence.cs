@@ -1,6 +1,6 @@
 using System.Collections;
-using Skein.Training;
-using Skein.Workloads.Language;
+using Skein.Core.Numerics;
+using Skein.Workloads.Language.Corpus;
 
 namespace Skein.Workloads.FineTuning;
 

@@ -1,4 +1,4 @@
-using Skein.Workloads.Language;
+using Skein.Workloads.Language.Corpus;
 using Skein.Workloads.Pretrained;
 
 namespace Skein.Workloads.FineTuning;
@@ -7,7 +7,7 @@ namespace Skein.Workloads.FineTuning;
 /// <param name="Ids">The token ids.</param>
 /// <param name="Tokens">The tokens as the vocabulary spells them.</param>
 /// <param name="Learned">For each token, whether the loss includes it.</param>
-public sealed record TokenizedExample(IReadOnlyList<int> Ids, IReadOnlyList<string> Tokens, IReadOnlyList<bool> Learned)
+internal sealed record TokenizedExample(IReadOnlyList<int> Ids, IReadOnlyList<string> Tokens, IReadOnlyList<bool> Learned)
 {
     /// <summary>Tokenizes data as training does, without loading LibTorch.</summary>
     /// <param name="model">A language model.</param>

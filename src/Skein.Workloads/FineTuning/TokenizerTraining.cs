@@ -1,6 +1,8 @@
 using Skein.Data;
-using Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Plan;
+using Skein.Data.Preprocessing.Splitting;
 using Skein.Workloads.Language;
+using Skein.Workloads.Language.Corpus;
 
 namespace Skein.Workloads.FineTuning;
 

@@ -1,6 +1,5 @@
-using Skein.Data;
 using Skein.Training.Checkpointing;
-using Skein.Workloads.Language;
+using Skein.Workloads.Language.Corpus;
 using Skein.Workloads.Pretrained;
 
 namespace Skein.Workloads.FineTuning;

@@ -1,8 +1,5 @@
-using Skein.Data;
-using Skein.Data.Prediction;
-using Skein.Data.Preprocessing;
-using Skein.Data.Series;
-using Skein.Training.Data;
+using Skein.Data.Tables.Inference;
+using Skein.Preprocessing.Series.Forecasting;
 
 namespace Skein.Workloads.Forecasting;
 

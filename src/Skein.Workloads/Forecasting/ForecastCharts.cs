@@ -1,6 +1,6 @@
 using System.Text.Json.Nodes;
-using Skein.Data;
-using Skein.Data.Series;
+using Skein.Preprocessing.Series;
+using Skein.Preprocessing.Series.Forecasting;
 
 namespace Skein.Workloads.Forecasting;
 

@@ -1,8 +1,7 @@
 using System.Text.Json.Nodes;
-using Skein.Data.Csv;
-using Skein.Data.Prediction;
-using Skein.Data.Preprocessing;
-using Skein.Data.Series;
+using Skein.Data.Preprocessing.Encoders;
+using Skein.Preprocessing.Csv;
+using Skein.Preprocessing.Series.Forecasting;
 using Skein.Workloads.Trees;
 
 namespace Skein.Workloads.Forecasting;

@@ -1,8 +1,7 @@
 using System.Text.Json.Nodes;
-using Skein.Data;
-using Skein.Data.Preprocessing;
-using Skein.Data.Series;
-using Skein.Workloads.Tasks;
+using Skein.Preprocessing.Series;
+using Skein.Preprocessing.Series.Forecasting;
+using Skein.Workloads.Recovery;
 
 namespace Skein.Workloads.Forecasting;
 

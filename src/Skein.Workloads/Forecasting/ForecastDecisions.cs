@@ -1,8 +1,8 @@
 using Skein.Data;
-using Skein.Data.Csv;
-using Skein.Data.Preprocessing;
-using Skein.Data.Series;
-using Skein.Workloads.Tasks;
+using Skein.Data.Preprocessing.Decisions;
+using Skein.Data.Preprocessing.Splitting;
+using Skein.Preprocessing.Csv;
+using Skein.Preprocessing.Series.Forecasting;
 
 namespace Skein.Workloads.Forecasting;
 

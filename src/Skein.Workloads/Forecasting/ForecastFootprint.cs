@@ -1,4 +1,3 @@
-using Skein.Workloads.Tasks;
 using Skein.Workloads.Trees;
 
 namespace Skein.Workloads.Forecasting;

@@ -1,7 +1,9 @@
 using Skein.Data;
-using Skein.Data.Csv;
-using Skein.Data.Prediction;
-using Skein.Data.Series;
+using Skein.Data.Tables.Series;
+using Skein.Preprocessing.Csv;
+using Skein.Preprocessing.Inputs;
+using Skein.Preprocessing.Series;
+using Skein.Preprocessing.Series.Forecasting;
 
 namespace Skein.Workloads.Forecasting;
 

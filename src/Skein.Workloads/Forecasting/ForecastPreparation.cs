@@ -1,11 +1,15 @@
 using System.Numerics;
 using System.Text.Json.Nodes;
+using Skein.Core.Numerics;
 using Skein.Data;
-using Skein.Data.Csv;
-using Skein.Data.Preprocessing;
-using Skein.Data.Series;
-using Skein.Training.Checkpointing;
-using Skein.Workloads.Tasks;
+using Skein.Data.Preprocessing.Plan;
+using Skein.Data.Preprocessing.Splitting;
+using Skein.Data.Tables.Inference;
+using Skein.Data.Tables.Series;
+using Skein.Data.Tables.Shares;
+using Skein.Preprocessing.Csv;
+using Skein.Preprocessing.Series;
+using Skein.Preprocessing.Series.Forecasting;
 
 namespace Skein.Workloads.Forecasting;
 

@@ -1,6 +1,4 @@
-using Skein.Data.Preprocessing;
-using Skein.Data.Series;
-using Skein.Training.Data;
+using Skein.Preprocessing.Series.Forecasting;
 using static TorchSharp.torch;
 
 namespace Skein.Workloads.Forecasting;

@@ -1,10 +1,7 @@
 using System.Collections.ObjectModel;
-using Skein.Data;
-using Skein.Data.Prediction;
-using Skein.Data.Preprocessing;
-using Skein.Data.Series;
+using Skein.Preprocessing.Series.Forecasting;
+using Skein.Workloads.Recovery;
 using Skein.Workloads.Scheduling;
-using Skein.Workloads.Tasks;
 using Skein.Workloads.Trees;
 using static TorchSharp.torch;
 

@@ -1,5 +1,3 @@
-using Skein.Data;
-
 namespace Skein.Workloads.Forecasting;
 
 /// <summary>

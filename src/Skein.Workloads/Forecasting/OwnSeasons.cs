@@ -1,5 +1,4 @@
-using Skein.Data;
-using Skein.Data.Series;
+using Skein.Preprocessing.Series.Forecasting;
 
 namespace Skein.Workloads.Forecasting;
 

@@ -1,6 +1,8 @@
 using Skein.Data;
-using Skein.Data.Preprocessing;
-using Skein.Data.Series;
+using Skein.Data.Tables;
+using Skein.Data.Tables.Series;
+using Skein.Preprocessing.Series;
+using Skein.Preprocessing.Series.Forecasting;
 
 namespace Skein.Workloads.Forecasting;
 

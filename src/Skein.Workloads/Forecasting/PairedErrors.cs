@@ -1,6 +1,3 @@
-using Skein.Data;
-using Skein.Data.Prediction;
-
 namespace Skein.Workloads.Forecasting;
 
 /// <summary>The absolute errors of a backtest's model and baseline, in consecutive periods. Not thread-safe.</summary>

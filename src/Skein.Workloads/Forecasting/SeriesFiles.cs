@@ -1,6 +1,7 @@
 using Skein.Data;
-using Skein.Data.Prediction;
-using Skein.Data.Series;
+using Skein.Preprocessing.Csv;
+using Skein.Preprocessing.Series;
+using Skein.Preprocessing.Series.Forecasting;
 
 namespace Skein.Workloads.Forecasting;
 
@@ -33,7 +34,7 @@ internal static class SeriesFiles
         if (rows.Skipped > 0) notice?.Invoke(NoticeCode.BadRows, $"skipped {Plural.Count(rows.Skipped, "bad row")} of {tables[0].Name}");
         if (tables[0].ColumnNames.Except(needed.Select(tables[0].GetColumn)).ToArray() is [_, ..] unused)
         {
-            notice?.Invoke(NoticeCode.UnusedColumn, $"the model does not read {Data.Csv.NameLookup.List(unused)}");
+            notice?.Invoke(NoticeCode.UnusedColumn, $"the model does not read {NameLookup.List(unused)}");
         }
 
         return rows;

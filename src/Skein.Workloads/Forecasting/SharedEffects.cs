@@ -1,6 +1,6 @@
-using Skein.Data;
-using Skein.Data.Preprocessing;
-using Skein.Data.Series;
+using Skein.Data.Preprocessing.Splitting;
+using Skein.Data.Tables.Inference;
+using Skein.Preprocessing.Series.Forecasting;
 
 namespace Skein.Workloads.Forecasting;
 

@@ -1,6 +1,5 @@
 using System.Numerics.Tensors;
-using Skein.Data;
-using Skein.Data.Series;
+using Skein.Preprocessing.Series.Forecasting;
 
 namespace Skein.Workloads.Forecasting;
 

@@ -1,7 +1,7 @@
 namespace Skein.Workloads.Images;
 
 /// <summary>The random changes to training images.</summary>
-public enum ImageAugmentation
+internal enum ImageAugmentation
 {
     /// <summary>Shifts by up to a twelfth of each side.</summary>
     Shift,

@@ -1,6 +1,5 @@
 using Skein.Data.Images;
 using Skein.Workloads.Models;
-using Skein.Workloads.Tasks;
 
 namespace Skein.Workloads.Images;
 

@@ -1,9 +1,9 @@
-using Skein.Collectives.Files;
+using Skein.Core.Files;
 using Skein.Data;
 using Skein.Data.Images;
-using Skein.Data.Prediction;
+using Skein.Data.Images.Cases;
+using Skein.Data.Images.Streamed;
 using Skein.Data.Schemas;
-using Skein.Workloads.Tasks;
 using static TorchSharp.torch;
 
 namespace Skein.Workloads.Images;

@@ -1,6 +1,6 @@
 using Skein.Data.Images;
-using Skein.Data.Prediction;
-using Skein.Data.Preprocessing;
+using Skein.Data.Images.Streamed;
+using Skein.Data.Preprocessing.Splitting;
 
 namespace Skein.Workloads.Images;
 

@@ -1,8 +1,10 @@
 using System.Buffers;
 using System.Buffers.Binary;
+using Skein.Core.Numerics;
 using Skein.Data.Images;
-using Skein.Training;
-using Skein.Training.Data;
+using Skein.Training.LibTorch;
+using Skein.Workloads.Models;
+using Skein.Workloads.Recovery;
 using static TorchSharp.torch;
 
 namespace Skein.Workloads.Images;

@@ -1,6 +1,5 @@
 using Skein.Data.Images;
 using Skein.Data.Schemas;
-using Skein.Workloads.Tasks;
 using static TorchSharp.torch;
 
 namespace Skein.Workloads.Images;

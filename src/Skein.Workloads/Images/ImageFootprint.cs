@@ -1,7 +1,6 @@
-using Skein.Data;
 using Skein.Data.Images;
+using Skein.Data.Images.Streamed;
 using Skein.Workloads.Models;
-using Skein.Workloads.Tasks;
 
 namespace Skein.Workloads.Images;
 

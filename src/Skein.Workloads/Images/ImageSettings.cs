@@ -1,5 +1,4 @@
 using Skein.Data.Images;
-using Skein.Workloads.Tasks;
 
 namespace Skein.Workloads.Images;
 

@@ -1,13 +1,11 @@
 using Skein.Data.Images;
-using Skein.Data.Prediction;
-using Skein.Training;
-using Skein.Workloads.Tasks;
+using Skein.Training.LibTorch;
 using static TorchSharp.torch;
 
 namespace Skein.Workloads.Images;
 
 /// <summary>Creates the workload that learns to classify images, with the models <c>cnn</c> and <c>resnet18</c>.</summary>
-public static class ImageWorkload
+internal static class ImageWorkload
 {
     /// <summary>The name of the workload, and of the architecture in <c>model.json</c>.</summary>
     public const string Name = "images";

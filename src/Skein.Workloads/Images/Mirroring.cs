@@ -1,5 +1,5 @@
 using System.Text.RegularExpressions;
-using Skein.Data.Csv;
+using Skein.Preprocessing.Csv;
 
 namespace Skein.Workloads.Images;
 

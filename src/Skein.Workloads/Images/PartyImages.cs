@@ -1,9 +1,9 @@
-using Skein.Data;
 using Skein.Data.Images;
-using Skein.Data.Preprocessing;
+using Skein.Data.Images.Cases;
+using Skein.Data.Images.Volumes;
+using Skein.Data.Migrations;
+using Skein.Data.Preprocessing.Splitting;
 using Skein.Data.Schemas;
-using Skein.Training.Data;
-using Skein.Workloads.Tasks;
 using static TorchSharp.torch;
 
 namespace Skein.Workloads.Images;

@@ -1,6 +1,4 @@
 using Skein.Data.Images;
-using Skein.Training.Data;
-using Skein.Workloads.Tables;
 
 namespace Skein.Workloads.Images;
 
@@ -18,7 +16,7 @@ internal sealed class PreparedImageDataset(PreparedImages all, LabeledImages ima
     public override ImageEntry FindEntry(long sample) => images.Scanned[(int)sample].Entry;
 
     // Blocks of one image, since images are read at random anyway.
-    protected internal override EpochOrder? Shuffle(long seed, int epoch) =>
+    internal override EpochOrder? Shuffle(long seed, int epoch) =>
         all.IsLarge ? BlockShuffle.Even(Count, rowBytes: int.MaxValue, seed, epoch) : null;
 
     protected override void Read(long[] samples, Span<byte> pixels, long[] labels)

@@ -9,7 +9,7 @@ namespace Skein.Workloads.Images;
 /// They come from a <c>torch.save</c> or safetensors file, or from its folder. A classifier replaces the last layer, and trains all layers
 /// at a lower learning rate, on RGB images of 64 to 224 pixels with ImageNet's statistics.
 /// </remarks>
-public sealed class ResNetWeights
+internal sealed class ResNetWeights
 {
     internal const string Prefix = "torchvision-";
 

@@ -1,6 +1,5 @@
 using Skein.Data.Images;
-using Skein.Training.Data;
-using Skein.Workloads.Tables;
+using Skein.Data.Images.Streamed;
 
 namespace Skein.Workloads.Images;
 
@@ -19,7 +18,7 @@ internal sealed class StreamedImageDataset(StreamedImages all, StreamedSplit spl
 
     public override ImageEntry FindEntry(long sample) => split.Images.Local[sample - split.Images.First].ToEntry();
 
-    protected internal override EpochOrder Shuffle(long seed, int epoch) =>
+    internal override EpochOrder Shuffle(long seed, int epoch) =>
         BlockShuffle.OfStreams(Count, all.Layout.BlockImages, all.Layout.IsSequential, seed, epoch, split.Expect);
 
     protected override void Read(long[] samples, Span<byte> pixels, long[] labels) => split.Read(samples, pixels, labels);

@@ -1,8 +1,7 @@
 using System.Text.Json;
 using System.Text.Json.Nodes;
-using Skein.Data;
 using Skein.Data.Images;
-using Skein.Data.Prediction;
+using Skein.Data.Images.Cases;
 
 namespace Skein.Workloads.Images;
 

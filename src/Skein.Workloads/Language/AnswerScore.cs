@@ -1,6 +1,5 @@
 using System.Runtime.InteropServices;
 using System.Text;
-using Skein.Data;
 
 namespace Skein.Workloads.Language;
 

@@ -1,5 +1,4 @@
 using System.Text.RegularExpressions;
-using Skein.Training.Data;
 
 namespace Skein.Workloads.Language;
 

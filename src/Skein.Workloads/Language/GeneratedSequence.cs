@@ -1,4 +1,5 @@
-using Skein.Training;
+using Skein.Core.Numerics;
+using Skein.Workloads.Language.Constraints;
 
 namespace Skein.Workloads.Language;
 

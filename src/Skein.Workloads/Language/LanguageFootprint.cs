@@ -1,6 +1,6 @@
 using Skein.Training;
 using Skein.Workloads.Models;
-using Skein.Workloads.Tasks;
+using Skein.Workloads.Transformers;
 
 namespace Skein.Workloads.Language;
 

@@ -1,6 +1,7 @@
 using System.Text.Json;
 using Skein.Training;
-using Skein.Workloads.Tasks;
+using Skein.Training.LibTorch;
+using Skein.Workloads.Transformers;
 using static TorchSharp.torch;
 
 namespace Skein.Workloads.Language;

@@ -1,5 +1,4 @@
-using Skein.Collectives.Files;
-using Skein.Workloads.Tasks;
+using Skein.Core.Files;
 
 namespace Skein.Workloads.Language;
 

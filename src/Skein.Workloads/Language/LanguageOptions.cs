@@ -1,5 +1,5 @@
 using System.Text.Json.Serialization;
-using Skein.Collectives.Files;
+using Skein.Core.Files;
 
 namespace Skein.Workloads.Language;
 

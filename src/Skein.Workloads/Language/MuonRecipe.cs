@@ -1,4 +1,4 @@
-using Skein.Workloads.Tasks;
+using Skein.Workloads.Transformers;
 
 namespace Skein.Workloads.Language;
 

@@ -1,4 +1,4 @@
-using Skein.Data;
+using Skein.Workloads.Language.Corpus;
 
 namespace Skein.Workloads.Language;
 

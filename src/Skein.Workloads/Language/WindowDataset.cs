@@ -1,8 +1,7 @@
 using System.Runtime.InteropServices;
-using Skein.Data;
-using Skein.Training;
-using Skein.Training.Checkpointing;
-using Skein.Training.Data;
+using Skein.Core.Numerics;
+using Skein.Training.LibTorch;
+using Skein.Workloads.Language.Corpus;
 using static TorchSharp.torch;
 
 namespace Skein.Workloads.Language;

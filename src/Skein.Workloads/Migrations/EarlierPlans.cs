@@ -1,4 +1,4 @@
-namespace Skein.Workloads.Tasks;
+namespace Skein.Workloads.Migrations;
 
 /// <summary>Brings the <see cref="ResolvedValues"/> of an earlier release's run into today's form.</summary>
 internal static class EarlierPlans

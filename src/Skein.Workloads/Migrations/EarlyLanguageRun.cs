@@ -1,9 +1,9 @@
 using System.Text.Json;
-using Skein.Collectives.Files;
+using Skein.Core.Files;
 using Skein.Core.Runs;
 using Skein.Workloads.Language;
 
-namespace Skein.Workloads;
+namespace Skein.Workloads.Migrations;
 
 /// <summary>The <c>config.json</c> of a language model's run by a release that wrote no model folder, only the weights beside it.</summary>
 internal sealed record EarlyLanguageRun(string Model, LanguageOptions Language)

@@ -1,7 +1,7 @@
-using Skein.Data;
-using Skein.Workloads.Tasks;
+using Skein.Data.Migrations;
+using Skein.Workloads.Language;
 
-namespace Skein.Workloads.Language;
+namespace Skein.Workloads.Migrations;
 
 /// <summary>Chooses how the workload <c>language-model</c> splits its text. Up to 0.6.0, it always held out the end.</summary>
 internal static class NamedTextRules

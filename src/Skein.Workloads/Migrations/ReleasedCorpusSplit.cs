@@ -1,7 +1,9 @@
-using Skein.Data;
-using Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Splitting;
+using Skein.Data.Tables;
+using Skein.Workloads.Language.Corpus;
+using Skein.Workloads.Language.Splitting;
 
-namespace Skein.Workloads.Language;
+namespace Skein.Workloads.Migrations;
 
 /// <summary>The split of a corpus up to data rules 5, which ignores the names of its files, and holds out the end of plain text.</summary>
 internal static class ReleasedCorpusSplit

@@ -1,7 +1,7 @@
-using Skein.Data;
-using Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Splitting;
+using Skein.Workloads.FineTuning;
 
-namespace Skein.Workloads.FineTuning;
+namespace Skein.Workloads.Migrations;
 
 /// <summary>The split of a fine-tune's examples up to data rules 5, which draws first and moves the copies afterwards.</summary>
 internal sealed class ReleasedExampleSplit(SampleKeys examples, SplitRequest request)

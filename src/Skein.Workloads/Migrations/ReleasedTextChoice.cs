@@ -1,11 +1,10 @@
 using System.Text.Json;
 using Skein.Core.Runs;
-using Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Plan;
 using Skein.Training.Checkpointing;
 using Skein.Workloads.Tables;
-using Skein.Workloads.Tasks;
 
-namespace Skein.Workloads;
+namespace Skein.Workloads.Migrations;
 
 /// <summary>Finds how a run of release 347dc2e8 has read the text of its table, which its <c>job.json</c> does not say.</summary>
 internal static class ReleasedTextChoice

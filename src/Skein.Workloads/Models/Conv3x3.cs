@@ -1,4 +1,4 @@
-using Skein.Training;
+using Skein.Training.Models.Fused;
 using TorchSharp;
 using TorchSharp.Modules;
 using static TorchSharp.torch;

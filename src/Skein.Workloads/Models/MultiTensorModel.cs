@@ -1,4 +1,4 @@
-using Skein.Training;
+using Skein.Training.Models;
 using static TorchSharp.torch;
 
 namespace Skein.Workloads;

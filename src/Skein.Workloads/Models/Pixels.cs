@@ -1,10 +1,11 @@
 using System.Runtime.CompilerServices;
 using System.Runtime.Intrinsics;
-using Skein.Training;
+using Skein.Training.LibTorch;
+using Skein.Training.Models.Fused;
 using TorchSharp;
 using static TorchSharp.torch;
 
-namespace Skein.Workloads.Images;
+namespace Skein.Workloads.Models;
 
 /// <summary>Conversions of image bytes.</summary>
 internal static unsafe class Pixels

@@ -1,5 +1,5 @@
 using System.Text;
-using Skein.Collectives.Files;
+using Skein.Core.Files;
 using Skein.Core.Platform;
 
 namespace Skein.Workloads.Pretrained;

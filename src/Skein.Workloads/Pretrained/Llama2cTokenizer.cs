@@ -1,7 +1,7 @@
 using System.Text;
 using System.Text.Json;
 using System.Text.Json.Nodes;
-using Skein.Collectives.Files;
+using Skein.Core.Files;
 
 namespace Skein.Workloads.Pretrained;
 

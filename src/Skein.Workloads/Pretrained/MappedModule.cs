@@ -1,4 +1,4 @@
-using Skein.Workloads.Language;
+using Skein.Workloads.Transformers;
 
 namespace Skein.Workloads.Pretrained;
 

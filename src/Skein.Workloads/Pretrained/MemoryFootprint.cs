@@ -1,8 +1,9 @@
 using System.IO.Enumeration;
 using Skein.Training;
+using Skein.Training.Models;
 using Skein.Training.Planning;
-using Skein.Workloads.Language;
-using Skein.Workloads.Tasks;
+using Skein.Training.Strategies.Pipeline;
+using Skein.Workloads.Transformers;
 using static TorchSharp.torch;
 
 namespace Skein.Workloads.Pretrained;

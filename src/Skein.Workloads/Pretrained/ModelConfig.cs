@@ -1,10 +1,11 @@
 using System.Globalization;
-using Skein.Workloads.Language;
+using Skein.Workloads.Pretrained.Families;
+using Skein.Workloads.Transformers;
 
 namespace Skein.Workloads.Pretrained;
 
 /// <summary>The architectures that <see cref="PretrainedModel"/> loads.</summary>
-public enum ModelFamily
+internal enum ModelFamily
 {
     /// <summary>Llama 2 and 3, Mistral, Qwen2, Qwen3, Gemma 3, Phi-3 and SmolLM3: causal language models.</summary>
     Llama,

@@ -1,9 +1,10 @@
 using System.Globalization;
 using System.Text.Json;
 using System.Text.Json.Nodes;
-using Skein.Collectives.Files;
-using Skein.Collectives.Memory;
+using Skein.Core.Files;
+using Skein.Core.Memory;
 using Skein.Training;
+using Skein.Training.Adapters;
 using Skein.Training.Checkpointing;
 using TorchSharp;
 using static TorchSharp.torch;

@@ -1,10 +1,12 @@
 using System.Runtime.CompilerServices;
 using System.Text.Json;
 using System.Text.Json.Nodes;
-using Skein.Collectives.Files;
+using Skein.Core.Files;
 using Skein.Core.Runs;
 using Skein.Training;
 using Skein.Workloads.Language;
+using Skein.Workloads.Pretrained.Families;
+using Skein.Workloads.Transformers;
 using static TorchSharp.torch;
 
 namespace Skein.Workloads.Pretrained;
@@ -67,7 +69,7 @@ public sealed class PretrainedModel
     public string Folder { get; }
 
     /// <summary>The family, which decides whether the model is a language model or a classifier.</summary>
-    public ModelFamily Family => Config.Family.Kind;
+    internal ModelFamily Family => Config.Family.Kind;
 
     /// <summary>The <c>model_type</c>, such as <c>llama</c>, <c>qwen3</c>, <c>gemma3_text</c> or <c>bert</c>.</summary>
     public string ModelType => Config.Family.Type;

@@ -1,5 +1,5 @@
 using System.Text.Json.Nodes;
-using Skein.Collectives.Files;
+using Skein.Core.Files;
 using Skein.Workloads.Language;
 using Tokenizers.HuggingFace.Tokenizer;
 
@@ -8,7 +8,7 @@ namespace Skein.Workloads.Pretrained;
 /// <summary>A special token of a <see cref="PretrainedTokenizer"/>.</summary>
 /// <param name="Text">Its text, such as <c>&lt;/s&gt;</c>.</param>
 /// <param name="Id">Its id.</param>
-public sealed record SpecialToken(string Text, int Id);
+internal sealed record SpecialToken(string Text, int Id);
 
 /// <summary>
 /// The tokenizer of a Hugging Face folder, run by Hugging Face's <c>tokenizers</c> library. Like transformers, it ignores the truncation
@@ -72,13 +72,13 @@ public sealed class PretrainedTokenizer : TextTokenizer
     public override int Vocabulary => file.Vocabulary;
 
     /// <summary>The beginning-of-sequence token; null if the model has none.</summary>
-    public SpecialToken? BosToken { get; }
+    internal SpecialToken? BosToken { get; }
 
     /// <summary>The end-of-sequence token; null if the model has none.</summary>
-    public SpecialToken? EosToken { get; }
+    internal SpecialToken? EosToken { get; }
 
     /// <summary>The padding token; null if the model has none.</summary>
-    public SpecialToken? PadToken { get; }
+    internal SpecialToken? PadToken { get; }
 
     /// <summary>The Jinja source of the default chat template; null if the model has none.</summary>
     public string? ChatTemplate { get; }

@@ -1,7 +1,6 @@
 using System.Text.Json;
 using System.Text.Json.Nodes;
-using Skein.Collectives.Files;
-using Skein.Core;
+using Skein.Core.Files;
 
 namespace Skein.Workloads.Pretrained;
 

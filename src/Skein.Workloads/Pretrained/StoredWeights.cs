@@ -1,5 +1,7 @@
 using Skein.Training;
+using Skein.Training.Adapters;
 using Skein.Training.Checkpointing;
+using Skein.Workloads.Pretrained.Families;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 

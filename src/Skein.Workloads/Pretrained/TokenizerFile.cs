@@ -1,7 +1,7 @@
 using System.Buffers.Binary;
 using System.Buffers.Text;
 using System.Text.Json.Nodes;
-using Skein.Data;
+using Skein.Preprocessing.Inputs;
 using Tokenizers.HuggingFace.Tokenizer;
 
 namespace Skein.Workloads.Pretrained;

@@ -1,6 +1,6 @@
 using Skein.Training;
 using Skein.Training.Optimizers;
-using Skein.Workloads.Tasks;
+using Skein.Training.Strategies.Sharded;
 
 namespace Skein.Workloads.Pretrained;
 

@@ -1,5 +1,4 @@
 using System.Text.Json.Nodes;
-using Skein.Workloads.Tasks;
 
 namespace Skein.Workloads.Pretraining;
 

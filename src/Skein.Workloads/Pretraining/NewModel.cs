@@ -2,7 +2,6 @@ using System.Numerics;
 using System.Text.Json.Nodes;
 using Skein.Workloads.FineTuning;
 using Skein.Workloads.Pretrained;
-using Skein.Workloads.Tasks;
 
 namespace Skein.Workloads.Pretraining;
 

@@ -1,5 +1,4 @@
 using System.Numerics;
-using Skein.Workloads.Tasks;
 
 namespace Skein.Workloads.Pretraining;
 

@@ -1,5 +1,4 @@
 using Skein.Workloads.Pretrained;
-using Skein.Workloads.Tasks;
 
 namespace Skein.Workloads.Pretraining;
 

@@ -1,7 +1,6 @@
 using Skein.Core.Units;
 using Skein.Workloads.Language;
 using Skein.Workloads.Pretrained;
-using Skein.Workloads.Tasks;
 
 namespace Skein.Workloads.Pretraining;
 

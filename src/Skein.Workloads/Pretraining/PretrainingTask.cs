@@ -3,7 +3,7 @@ using Skein.Data;
 using Skein.Workloads.FineTuning;
 using Skein.Workloads.Language;
 using Skein.Workloads.Pretrained;
-using Skein.Workloads.Tasks;
+using Skein.Workloads.Transformers;
 using static Skein.Workloads.Pretraining.PretrainingRequest;
 
 namespace Skein.Workloads.Pretraining;

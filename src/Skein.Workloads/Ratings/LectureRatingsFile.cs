@@ -1,6 +1,6 @@
 using System.Reflection;
 using System.Security.Cryptography;
-using Skein.Collectives.Files;
+using Skein.Core.Files;
 using Skein.Workloads.Fetching;
 
 namespace Skein.Workloads.Ratings;

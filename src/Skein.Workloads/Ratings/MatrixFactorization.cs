@@ -9,7 +9,7 @@ namespace Skein.Workloads.Ratings;
 /// a context bias (one per combination of a lecture's department, age and service flag). Maps the features described by a
 /// <see cref="RatingShape"/> to ratings [n].
 /// </summary>
-public sealed class MatrixFactorization : nn.Module<Tensor, Tensor>
+internal sealed class MatrixFactorization : nn.Module<Tensor, Tensor>
 {
     private const float InitialDeviation = 0.05f;
 

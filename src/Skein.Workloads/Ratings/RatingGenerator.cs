@@ -1,5 +1,4 @@
-using Skein.Training;
-using Skein.Training.Data;
+using Skein.Core.Numerics;
 using static TorchSharp.torch;
 
 namespace Skein.Workloads.Ratings;
@@ -13,7 +12,7 @@ namespace Skein.Workloads.Ratings;
 /// Rating i depends only on the seed and i, so ranks may generate any ranges in any order. Latent values are computed from the index on
 /// demand rather than stored. Thread-safe.
 /// </remarks>
-public sealed class RatingGenerator
+internal sealed class RatingGenerator
 {
     /// <summary>The mean of all ratings.</summary>
     public const double Mean = 3.2;

@@ -1,6 +1,4 @@
-using Skein.Data;
-using Skein.Data.Prediction;
-using Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Splitting;
 using TorchSharp;
 using static TorchSharp.torch;
 

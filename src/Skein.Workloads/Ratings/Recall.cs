@@ -1,4 +1,3 @@
-using Skein.Training.Data;
 using TorchSharp;
 using static TorchSharp.torch;
 

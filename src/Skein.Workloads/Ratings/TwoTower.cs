@@ -10,7 +10,7 @@ namespace Skein.Workloads.Ratings;
 /// user's embeddings, and one over those of the item and lecture. A rating is the dot product of their outputs plus the mean and the user
 /// and item biases. Maps features of a <see cref="RatingShape"/> to ratings [n].
 /// </summary>
-public sealed class TwoTower : nn.Module<Tensor, Tensor>
+internal sealed class TwoTower : nn.Module<Tensor, Tensor>
 {
     private const float InitialDeviation = 0.05f;
     private const int SmallDimension = 4;

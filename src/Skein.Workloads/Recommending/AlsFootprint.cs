@@ -1,5 +1,4 @@
 using Skein.Training;
-using Skein.Workloads.Tasks;
 
 namespace Skein.Workloads.Recommending;
 

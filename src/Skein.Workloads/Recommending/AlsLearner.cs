@@ -1,7 +1,5 @@
 using System.Runtime.InteropServices;
 using Skein.Core;
-using Skein.Data.Prediction;
-using Skein.Workloads.Tasks;
 
 namespace Skein.Workloads.Recommending;
 

@@ -1,7 +1,5 @@
-using Skein.Data;
-using Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Splitting;
 using Skein.Workloads.Scheduling;
-using Skein.Workloads.Tasks;
 
 namespace Skein.Workloads.Recommending;
 

@@ -1,7 +1,5 @@
 using Skein.Collectives;
-using Skein.Data;
-using Skein.Training;
-using Skein.Workloads.Tasks;
+using Skein.Core.Numerics;
 
 namespace Skein.Workloads.Recommending;
 

@@ -2,10 +2,9 @@ using System.Buffers;
 using System.Text;
 using System.Text.Encodings.Web;
 using System.Text.Json;
-using Skein.Collectives.Files;
-using Skein.Data.Csv;
+using Skein.Core.Files;
+using Skein.Preprocessing.Csv;
 using Skein.Training.Checkpointing;
-using Skein.Workloads.Tasks;
 
 namespace Skein.Workloads.Recommending;
 

@@ -1,5 +1,4 @@
 using System.Runtime.CompilerServices;
-using Skein.Data;
 
 namespace Skein.Workloads.Recommending;
 

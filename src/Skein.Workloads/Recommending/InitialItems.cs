@@ -1,5 +1,3 @@
-using Skein.Workloads.Tasks;
-
 namespace Skein.Workloads.Recommending;
 
 /// <summary>

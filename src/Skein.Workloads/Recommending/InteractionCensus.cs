@@ -1,6 +1,4 @@
 using System.Runtime.CompilerServices;
-using Skein.Data;
-using Skein.Data.Preprocessing;
 
 namespace Skein.Workloads.Recommending;
 

@@ -1,7 +1,6 @@
 using System.Runtime.CompilerServices;
 using System.Runtime.InteropServices;
-using Skein.Data;
-using Skein.Workloads.Tasks;
+using Skein.Data.Tables.Formats;
 
 namespace Skein.Workloads.Recommending;
 

@@ -1,6 +1,6 @@
 using System.Runtime.CompilerServices;
 using System.Runtime.InteropServices;
-using Skein.Data;
+using Skein.Workloads.Recovery;
 
 namespace Skein.Workloads.Recommending;
 

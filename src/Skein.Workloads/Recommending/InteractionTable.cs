@@ -1,8 +1,10 @@
 using System.Runtime.CompilerServices;
 using System.Runtime.InteropServices;
 using Skein.Data;
-using Skein.Data.Csv;
-using Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Splitting;
+using Skein.Data.Tables;
+using Skein.Data.Tables.Formats;
+using Skein.Preprocessing.Csv;
 
 namespace Skein.Workloads.Recommending;
 

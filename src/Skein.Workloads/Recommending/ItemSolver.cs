@@ -1,7 +1,5 @@
 using System.Buffers;
 using Skein.Collectives;
-using Skein.Data;
-using Skein.Workloads.Tasks;
 
 namespace Skein.Workloads.Recommending;
 

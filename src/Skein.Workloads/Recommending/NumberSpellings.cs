@@ -1,6 +1,5 @@
 using System.Runtime.CompilerServices;
-using Skein.Data;
-using Skein.Data.Csv;
+using Skein.Preprocessing.Csv;
 
 namespace Skein.Workloads.Recommending;
 

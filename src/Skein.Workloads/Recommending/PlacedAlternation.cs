@@ -1,6 +1,4 @@
-using Skein.Data;
 using Skein.Workloads.Scheduling;
-using Skein.Workloads.Tasks;
 
 namespace Skein.Workloads.Recommending;
 

@@ -1,6 +1,3 @@
-using Skein.Data;
-using Skein.Data.Prediction;
-
 namespace Skein.Workloads.Recommending;
 
 /// <summary>

@@ -1,9 +1,5 @@
 using System.Text.Json.Nodes;
-using Skein.Data;
-using Skein.Data.Prediction;
-using Skein.Data.Preprocessing;
 using Skein.Training;
-using Skein.Workloads.Tasks;
 using static TorchSharp.torch;
 
 namespace Skein.Workloads.Recommending;

@@ -1,5 +1,5 @@
 using Skein.Data;
-using Skein.Data.Prediction;
+using Skein.Preprocessing.Inputs;
 
 namespace Skein.Workloads.Recommending;
 

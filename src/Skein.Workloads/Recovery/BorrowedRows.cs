@@ -1,8 +1,7 @@
 using Microsoft.Win32.SafeHandles;
 using Skein.Core.Platform;
-using Skein.Data;
 
-namespace Skein.Workloads;
+namespace Skein.Workloads.Recovery;
 
 /// <summary>
 /// Rows of other ranks that this rank trains on. They are kept in a deleted file, so the page cache holds them while there is room, and no

@@ -1,10 +1,9 @@
 using System.Runtime.InteropServices;
 using Skein.Collectives;
-using Skein.Training.Data;
-using Skein.Workloads.Language;
+using Skein.Workloads.Language.Corpus;
 using static TorchSharp.torch;
 
-namespace Skein.Workloads;
+namespace Skein.Workloads.Recovery;
 
 /// <summary>
 /// Shows divided data as a whole, by fetching each batch's samples from their owners. Asynchronous workers can then take any chunk, and
@@ -53,7 +52,7 @@ internal sealed class FetchedDataset : Dataset<(Tensor Features, Tensor Labels)>
         return IMovableRows.Of(source).Gather(samples, new FetchedRows(division, wanted, replies), device);
     }
 
-    protected internal override EpochOrder? Shuffle(long seed, int epoch) => source.Shuffle(seed, epoch);
+    internal override EpochOrder? Shuffle(long seed, int epoch) => source.Shuffle(seed, epoch);
 
     protected internal override Dataset<(Tensor Features, Tensor Labels)> ForEpoch(long seed, int epoch) =>
         new FetchedDataset(source.ForEpoch(seed, epoch), links);

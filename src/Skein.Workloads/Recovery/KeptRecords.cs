@@ -1,7 +1,7 @@
 using Skein.Data;
-using Skein.Workloads.Tasks;
+using Skein.Data.Tables.Shares;
 
-namespace Skein.Workloads;
+namespace Skein.Workloads.Recovery;
 
 /// <summary>
 /// Keeps data that the ranks divide by key, such as series or users, from one generation of an elastic job to the next. The rows of one key

@@ -1,9 +1,8 @@
 using System.Buffers;
-using Skein.Training;
-using Skein.Training.Data;
+using Skein.Training.LibTorch;
 using static TorchSharp.torch;
 
-namespace Skein.Workloads;
+namespace Skein.Workloads.Recovery;
 
 /// <summary>A divided dataset whose rows can travel to another rank as bytes, before any augmentation.</summary>
 internal interface IMovableRows

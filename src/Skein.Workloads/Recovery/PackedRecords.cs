@@ -1,7 +1,7 @@
 using System.Runtime.CompilerServices;
 using System.Runtime.InteropServices;
 
-namespace Skein.Workloads;
+namespace Skein.Workloads.Recovery;
 
 /// <summary>
 /// Packs records into 64-bit words for <see cref="KeptRecords{T}"/>. A record is its place, its length in words, and its fields. A field is

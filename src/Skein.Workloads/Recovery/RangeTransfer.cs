@@ -1,6 +1,4 @@
-using Skein.Data;
-
-namespace Skein.Workloads;
+namespace Skein.Workloads.Recovery;
 
 /// <summary>Consecutive rows of a split.</summary>
 internal readonly record struct RowSpan(int First, int Count)

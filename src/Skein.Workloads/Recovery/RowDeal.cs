@@ -1,7 +1,6 @@
-using Skein.Training;
-using Skein.Training.Data;
+using Skein.Core.Numerics;
 
-namespace Skein.Workloads;
+namespace Skein.Workloads.Recovery;
 
 /// <summary>
 /// Assigns every rank rows from all over a table. Each run of as many rows as a batch has is cut into the ranks' shares. A hash chooses the

@@ -1,9 +1,7 @@
 using System.Buffers;
-using Skein.Data;
-using Skein.Training.Data;
 using static TorchSharp.torch;
 
-namespace Skein.Workloads;
+namespace Skein.Workloads.Recovery;
 
 /// <summary>
 /// Mixes a divided table by a <see cref="RowDeal"/>. A row travels once, and again only if new shares give it to another rank. The ranges

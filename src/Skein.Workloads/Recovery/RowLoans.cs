@@ -1,9 +1,7 @@
-using Skein.Data;
-using Skein.Training.Data;
-using Skein.Workloads.Language;
+using Skein.Workloads.Language.Corpus;
 using static TorchSharp.torch;
 
-namespace Skein.Workloads;
+namespace Skein.Workloads.Recovery;
 
 /// <summary>
 /// Gives divided data unequal shares of the batch. A rank computes the samples that it holds, so a slow rank lends the end of its range to

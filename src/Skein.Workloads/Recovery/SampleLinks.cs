@@ -2,10 +2,11 @@ using System.Collections.Concurrent;
 using System.Runtime.InteropServices;
 using System.Text;
 using Skein.Collectives;
-using Skein.Collectives.Rendezvous;
+using Skein.Collectives.Connections;
+using Skein.Collectives.Membership;
 using Skein.Training.LibTorch;
 
-namespace Skein.Workloads;
+namespace Skein.Workloads.Recovery;
 
 /// <summary>
 /// Lets the ranks of a job ask each other for samples at any time, without a collective. A connection carries one request at a time, and

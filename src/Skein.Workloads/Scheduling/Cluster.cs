@@ -1,5 +1,5 @@
 using Skein.Collectives;
-using Skein.Training;
+using Skein.Training.Strategies.Auto;
 
 namespace Skein.Workloads.Scheduling;
 

@@ -1,4 +1,4 @@
-using Skein.Training.Planning;
+using Skein.Training.Backends;
 
 namespace Skein.Workloads.Scheduling;
 

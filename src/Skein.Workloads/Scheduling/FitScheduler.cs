@@ -1,6 +1,5 @@
 using System.Diagnostics;
-using Skein.Collectives;
-using Skein.Workloads.Tasks;
+using Skein.Collectives.Primitives;
 using static TorchSharp.torch;
 
 namespace Skein.Workloads.Scheduling;

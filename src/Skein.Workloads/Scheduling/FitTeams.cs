@@ -1,4 +1,5 @@
 using Skein.Collectives;
+using Skein.Collectives.Primitives;
 
 namespace Skein.Workloads.Scheduling;
 

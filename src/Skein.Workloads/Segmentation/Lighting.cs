@@ -2,8 +2,9 @@ using System.Buffers;
 using System.Numerics;
 using System.Runtime.CompilerServices;
 using System.Runtime.InteropServices;
+using Skein.Core.Numerics;
 using Skein.Data.Images;
-using Skein.Training;
+using Skein.Preprocessing.Images;
 
 namespace Skein.Workloads.Segmentation;
 

@@ -1,7 +1,8 @@
 using System.Runtime.InteropServices;
+using Skein.Core.Numerics;
 using Skein.Data.Images;
 using Skein.Data.Segmentation;
-using Skein.Training;
+using Skein.Preprocessing.Images;
 
 namespace Skein.Workloads.Segmentation;
 

@@ -1,9 +1,8 @@
 using System.Numerics;
-using Skein.Data;
 using Skein.Data.Images;
+using Skein.Data.Images.Volumes;
 using Skein.Data.Segmentation;
 using Skein.Workloads.Images;
-using Skein.Workloads.Tasks;
 
 namespace Skein.Workloads.Segmentation;
 

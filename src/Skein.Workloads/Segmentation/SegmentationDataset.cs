@@ -1,13 +1,12 @@
 using System.Buffers;
 using System.Numerics;
 using System.Runtime.InteropServices;
-using Skein.Data;
+using Skein.Core.Numerics;
 using Skein.Data.Images;
 using Skein.Data.Segmentation;
-using Skein.Training;
-using Skein.Training.Data;
+using Skein.Training.LibTorch;
 using Skein.Workloads.Images;
-using Skein.Workloads.Tables;
+using Skein.Workloads.Recovery;
 using static TorchSharp.torch;
 
 namespace Skein.Workloads.Segmentation;
@@ -68,7 +67,7 @@ internal sealed class SegmentationDataset(
         new SegmentationDataset(store, augmentation, patchSide, owners) { EpochSeed = new SplitMix64(seed, ~epoch).Next(int.MaxValue) };
 
     // Every rank's range then has its share of each batch.
-    protected internal override EpochOrder? Shuffle(long seed, int epoch) =>
+    internal override EpochOrder? Shuffle(long seed, int epoch) =>
         IsLarge ? BlockShuffle.Even(Count, rowBytes: int.MaxValue, seed, epoch) : null;
 
     private static RowPartition Divide(int count, ReadingGroup ranks) =>

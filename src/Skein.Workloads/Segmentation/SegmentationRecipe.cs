@@ -1,6 +1,5 @@
 using Skein.Data.Images;
 using Skein.Workloads.Images;
-using Skein.Workloads.Tasks;
 
 namespace Skein.Workloads.Segmentation;
 

@@ -1,11 +1,10 @@
 using Skein.Data.Images;
-using Skein.Data.Prediction;
-using Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Splitting;
 using Skein.Data.Schemas;
 using Skein.Data.Segmentation;
 using Skein.Training;
 using Skein.Workloads.Images;
-using Skein.Workloads.Tasks;
+using Skein.Workloads.Segmentation.Federated;
 using static TorchSharp.torch;
 
 namespace Skein.Workloads.Segmentation;

@@ -2,8 +2,8 @@ using System.Numerics;
 using System.Runtime.CompilerServices;
 using System.Runtime.Intrinsics;
 using System.Runtime.Intrinsics.X86;
+using Skein.Core.Numerics;
 using Skein.Data.Images;
-using Skein.Training;
 
 namespace Skein.Workloads.Segmentation;
 

@@ -1,9 +1,10 @@
 using Skein.Data;
-using Skein.Data.Prediction;
-using Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Decisions;
+using Skein.Data.Preprocessing.Encoders;
+using Skein.Data.Preprocessing.Plan;
 using Skein.Data.Schemas;
-using Skein.Training.Data;
-using Skein.Workloads.Tasks;
+using Skein.Workloads.Tables.Recovery;
+using Skein.Workloads.Tables.Streaming;
 using static TorchSharp.torch;
 
 namespace Skein.Workloads.Tables;

@@ -1,6 +1,3 @@
-using Skein.Data;
-using Skein.Data.Preprocessing;
-
 namespace Skein.Workloads.Tables;
 
 /// <summary>

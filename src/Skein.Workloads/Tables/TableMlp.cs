@@ -1,5 +1,5 @@
-using Skein.Data.Preprocessing;
 using Skein.Training;
+using Skein.Training.Models;
 using Skein.Workloads.Models;
 using TorchSharp.Modules;
 using static TorchSharp.torch;

@@ -1,8 +1,6 @@
 using System.Text.Json.Nodes;
-using Skein.Data.Prediction;
-using Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Encoders;
 using Skein.Workloads.Models;
-using Skein.Workloads.Tasks;
 using static TorchSharp.torch;
 
 namespace Skein.Workloads.Tables;
@@ -11,7 +9,7 @@ namespace Skein.Workloads.Tables;
 /// The models for tables: <c>mlp</c> and <c>linear</c>. Each maps preprocessed rows, float32 [n, width], to logits [n, classes] or to the
 /// standardized target [n, 1].
 /// </summary>
-public static class TableModels
+internal static class TableModels
 {
     /// <summary>The name of the workload, and of the architecture in <c>model.json</c>.</summary>
     public const string WorkloadName = "table";

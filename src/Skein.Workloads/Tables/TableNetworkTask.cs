@@ -1,6 +1,8 @@
-using Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Encoders;
+using Skein.Data.Preprocessing.Plan;
+using Skein.Data.Preprocessing.Stages;
 using Skein.Data.Schemas;
-using Skein.Workloads.Tasks;
+using Skein.Workloads.Tables.Streaming;
 using static TorchSharp.torch;
 
 namespace Skein.Workloads.Tables;

@@ -1,7 +1,7 @@
-using Skein.Core;
-using Skein.Data;
-using Skein.Data.Preprocessing;
-using Skein.Workloads.Tasks;
+using Skein.Core.Migrations;
+using Skein.Data.Migrations;
+using Skein.Data.Preprocessing.Encoders;
+using Skein.Workloads.Tables.Streaming;
 using static TorchSharp.torch;
 
 namespace Skein.Workloads.Tables;
@@ -22,7 +22,7 @@ public static class TableWorkload
     /// <summary>Returns a workload that reads no data until it is inspected or loaded.</summary>
     /// <param name="prepare">Reads the table; called at most once, and not at all if its rows are in the cache.</param>
     /// <param name="streaming">Null for the defaults.</param>
-    public static Workload Create(Func<PreparedTable> prepare, TableStreaming? streaming = null) =>
+    internal static Workload Create(Func<PreparedTable> prepare, TableStreaming? streaming = null) =>
         Outline(DeferredWorkload.Unfitted).FittedBy(() => CreateForProgram(prepare, streaming ?? new()));
 
     /// <summary>Returns the workload for a prepared table, with defaults that suit its size. A large table is streamed.</summary>

@@ -1,5 +1,4 @@
-using Skein.Data.Prediction;
-using Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Encoders;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 

@@ -1,4 +1,4 @@
-using Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Encoders;
 using Skein.Workloads.Models;
 using TorchSharp.Modules;
 using static TorchSharp.torch;

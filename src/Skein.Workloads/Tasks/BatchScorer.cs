@@ -1,6 +1,3 @@
-using Skein.Data;
-using Skein.Data.Prediction;
-using Skein.Training.Data;
 using static TorchSharp.torch;
 
 namespace Skein.Workloads.Tasks;

@@ -1,7 +1,6 @@
-using Skein.Training;
-using Skein.Training.Data;
+using Skein.Core.Numerics;
 
-namespace Skein.Workloads.Tables;
+namespace Skein.Workloads.Tasks;
 
 /// <summary>
 /// One epoch's order for rows on disk. The rows are cut into small blocks, and the blocks into up to 512 consecutive strata. Each window of

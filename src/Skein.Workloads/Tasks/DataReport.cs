@@ -1,11 +1,10 @@
 using System.Collections;
 using Skein.Data;
 using Skein.Data.Images;
-using Skein.Data.Prediction;
-using Skein.Data.Preprocessing;
+using Skein.Data.Tables.Inference;
 using Skein.Data.Texts;
 
-namespace Skein.Workloads;
+namespace Skein.Workloads.Tasks;
 
 /// <summary>Describes prepared data for the user. As a list, it holds the printed lines: the description, notes and warnings.</summary>
 internal sealed class DataReport(IEnumerable<string> lines, IEnumerable<Notice> notices) : IReadOnlyList<string>

@@ -1,8 +1,7 @@
 using System.Runtime.InteropServices;
-using Skein.Data;
-using Skein.Data.Prediction;
-using Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Splitting;
 using Skein.Training;
+using Skein.Training.Loop;
 using static TorchSharp.torch;
 
 namespace Skein.Workloads.Tasks;

@@ -1,10 +1,10 @@
 using Skein.Data;
 using Skein.Data.Images;
-using Skein.Data.Prediction;
-using Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Plan;
+using Skein.Data.Preprocessing.Splitting;
 using Skein.Data.Schemas;
+using Skein.Data.Tables;
 using Skein.Training;
-using Skein.Training.Data;
 using static TorchSharp.torch;
 
 namespace Skein.Workloads.Tasks;

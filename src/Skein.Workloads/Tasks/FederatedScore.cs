@@ -1,6 +1,4 @@
-using Skein.Data.Prediction;
-using Skein.Data.Preprocessing;
-using Skein.Training.Data;
+using Skein.Data.Preprocessing.Splitting;
 using static TorchSharp.torch;
 
 namespace Skein.Workloads.Tasks;

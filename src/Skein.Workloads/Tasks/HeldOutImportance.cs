@@ -1,7 +1,5 @@
-using Skein.Data.Prediction;
-using Skein.Data.Preprocessing;
-using Skein.Training;
-using Skein.Training.Data;
+using Skein.Core.Numerics;
+using Skein.Data.Prediction.Explaining;
 using static TorchSharp.torch;
 
 namespace Skein.Workloads.Tasks;

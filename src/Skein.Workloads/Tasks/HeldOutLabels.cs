@@ -1,5 +1,3 @@
-using Skein.Data.Prediction;
-
 namespace Skein.Workloads.Tasks;
 
 /// <summary>The rows by which models are compared. It measures their outputs: logits or standardized numbers, row after row.</summary>

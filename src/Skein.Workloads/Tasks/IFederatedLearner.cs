@@ -1,5 +1,4 @@
 using System.Text.Json;
-using Skein.Training.Data;
 using static TorchSharp.torch;
 
 namespace Skein.Workloads.Tasks;

@@ -1,4 +1,3 @@
-using Skein.Data.Preprocessing;
 using Skein.Training.Checkpointing;
 using static TorchSharp.torch;
 

@@ -1,5 +1,3 @@
-using Skein.Data;
-using Skein.Data.Prediction;
 using Skein.Data.Schemas;
 using Skein.Training;
 using Skein.Training.Checkpointing;

@@ -1,5 +1,4 @@
 using Skein.Core.Runs;
-using Skein.Data.Prediction;
 
 namespace Skein.Workloads.Tasks;
 

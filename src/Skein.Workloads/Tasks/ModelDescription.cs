@@ -1,10 +1,7 @@
 using System.Text.Json;
 using System.Text.Json.Nodes;
 using System.Text.Json.Serialization;
-using Skein.Collectives.Files;
-using Skein.Core;
-using Skein.Data.Prediction;
-using Skein.Data.Preprocessing;
+using Skein.Core.Files;
 using Skein.Training;
 using Skein.Training.Checkpointing;
 using static TorchSharp.torch;

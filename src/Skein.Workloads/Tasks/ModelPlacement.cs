@@ -1,8 +1,9 @@
 using Skein.Training;
+using Skein.Training.Models;
 using TorchSharp;
 using static TorchSharp.torch;
 
-namespace Skein.Workloads;
+namespace Skein.Workloads.Tasks;
 
 /// <summary>Moves a model to a device, with an error instead of a crash if the device is full.</summary>
 internal static class ModelPlacement

@@ -1,15 +1,13 @@
 using System.Runtime.InteropServices;
-using Skein.Data;
-using Skein.Data.Prediction;
-using Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Splitting;
 using Skein.Training;
-using Skein.Workloads.Tasks;
+using Skein.Training.Models;
 using static TorchSharp.torch;
 
-namespace Skein.Workloads;
+namespace Skein.Workloads.Tasks;
 
 /// <summary>Measures a trained classifier or regression model on the held-out data of its run.</summary>
-public static class ModelScoring
+internal static class ModelScoring
 {
     /// <summary>
     /// Chooses the decision threshold on the validation split (<see cref="Evaluation.TuneThreshold"/>), and evaluates the test split.

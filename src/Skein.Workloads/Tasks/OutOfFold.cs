@@ -1,7 +1,6 @@
 using System.Runtime.InteropServices;
-using Skein.Data;
-using Skein.Data.Prediction;
-using Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Plan;
+using Skein.Data.Preprocessing.Splitting;
 
 namespace Skein.Workloads.Tasks;
 

@@ -1,5 +1,3 @@
-using Skein.Data.Prediction;
-using Skein.Data.Preprocessing;
 using static TorchSharp.torch;
 
 namespace Skein.Workloads.Tasks;

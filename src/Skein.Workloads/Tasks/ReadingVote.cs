@@ -1,6 +1,7 @@
 using System.Text;
 using Skein.Collectives;
-using Skein.Collectives.Rendezvous;
+using Skein.Collectives.Connections;
+using Skein.Collectives.Membership;
 
 namespace Skein.Workloads.Tasks;
 

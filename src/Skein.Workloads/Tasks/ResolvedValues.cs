@@ -1,6 +1,7 @@
 using System.Collections.Concurrent;
 using System.Security.Cryptography;
 using System.Text;
+using Skein.Workloads.Migrations;
 
 namespace Skein.Workloads.Tasks;
 

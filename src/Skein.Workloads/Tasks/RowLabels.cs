@@ -1,4 +1,3 @@
-using Skein.Data.Prediction;
 using static TorchSharp.torch;
 
 namespace Skein.Workloads.Tasks;

@@ -1,5 +1,4 @@
-using Skein.Core;
-using Skein.Data;
+using Skein.Core.Memory;
 
 namespace Skein.Workloads.Tasks;
 

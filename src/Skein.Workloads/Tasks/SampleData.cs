@@ -1,11 +1,9 @@
 using System.Numerics;
 using System.Runtime.InteropServices;
-using Skein.Data;
 using Skein.Data.Images;
-using Skein.Data.Prediction;
-using Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Decisions;
+using Skein.Data.Preprocessing.Splitting;
 using Skein.Training;
-using Skein.Training.Data;
 using static TorchSharp.torch;
 
 namespace Skein.Workloads.Tasks;

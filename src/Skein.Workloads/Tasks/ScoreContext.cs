@@ -1,5 +1,3 @@
-using Skein.Data;
-using Skein.Training.Data;
 using static TorchSharp.torch;
 
 namespace Skein.Workloads.Tasks;

@@ -1,6 +1,6 @@
-using Skein.Training;
+using Skein.Core.Numerics;
 
-namespace Skein.Workloads.Tables;
+namespace Skein.Workloads.Tasks;
 
 /// <summary>
 /// One epoch's order for a large table. The rows are cut into 4,096 equal strata, which take turns, so every range of the rows has nearly

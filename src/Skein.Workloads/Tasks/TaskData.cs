@@ -1,4 +1,3 @@
-using Skein.Data;
 using Skein.Training;
 using static TorchSharp.torch;
 

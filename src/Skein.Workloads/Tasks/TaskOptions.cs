@@ -1,10 +1,15 @@
 using System.Text.Json;
 using System.Text.Json.Serialization;
-using Skein.Collectives.Files;
+using Skein.Core.Files;
 using Skein.Core.Runs;
 using Skein.Data;
-using Skein.Data.Preprocessing;
-using Skein.Data.Records;
+using Skein.Data.Migrations;
+using Skein.Data.Preprocessing.Decisions;
+using Skein.Data.Preprocessing.Plan;
+using Skein.Data.Preprocessing.Splitting;
+using Skein.Data.Preprocessing.Stages;
+using Skein.Data.Tables.Inference;
+using Skein.Preprocessing.Records;
 
 namespace Skein.Workloads.Tasks;
 

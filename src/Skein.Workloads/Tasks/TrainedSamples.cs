@@ -1,12 +1,10 @@
 using System.Buffers.Binary;
 using System.Security.Cryptography;
 using System.Text.Json;
-using Skein.Collectives.Files;
+using Skein.Core.Files;
 using Skein.Core.Runs;
-using Skein.Data;
-using Skein.Data.Csv;
-using Skein.Data.Preprocessing;
-using Skein.Training.Data;
+using Skein.Data.Preprocessing.Splitting;
+using Skein.Preprocessing.Csv;
 using static TorchSharp.torch;
 
 namespace Skein.Workloads.Tasks;

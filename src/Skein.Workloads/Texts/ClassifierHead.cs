@@ -1,9 +1,7 @@
-using Skein.Data.Prediction;
 using Skein.Workloads.Pretrained;
-using Skein.Workloads.Tasks;
 using static TorchSharp.torch;
 
-namespace Skein.Workloads.FineTuning;
+namespace Skein.Workloads.Texts;
 
 /// <summary>Matches the head of a classifier that Skein fine-tuned earlier to the target of a new run.</summary>
 internal static class ClassifierHead

@@ -1,19 +1,16 @@
-using System.ComponentModel;
-using Skein.Data.Prediction;
 using Skein.Data.Texts;
-using Skein.Training.Data;
-using Skein.Workloads.Language;
+using Skein.Workloads.FineTuning;
 using Skein.Workloads.Pretrained;
+using Skein.Workloads.Transformers;
 using static TorchSharp.torch;
 
-namespace Skein.Workloads.FineTuning;
+namespace Skein.Workloads.Texts;
 
 /// <summary>
 /// A BERT classifier whose text column and labels are agreed in advance, so that each party of a federation builds the same model from its
 /// own copy of the pretrained folder.
 /// </summary>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public sealed class FederatedClassifier
+internal sealed class FederatedClassifier
 {
     private const int Padding = -1;
 

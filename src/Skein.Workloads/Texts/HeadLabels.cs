@@ -1,11 +1,10 @@
 using System.Globalization;
-using Skein.Data.Csv;
-using Skein.Data.Prediction;
+using Skein.Preprocessing.Csv;
 using Skein.Training;
 using Skein.Workloads.Pretrained;
 using static TorchSharp.torch;
 
-namespace Skein.Workloads.FineTuning;
+namespace Skein.Workloads.Texts;
 
 /// <summary>Keeps each row of a stored head with its name in <c>id2label</c>, whatever the order of the new labels.</summary>
 internal static class HeadLabels

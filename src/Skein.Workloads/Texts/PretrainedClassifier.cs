@@ -1,16 +1,16 @@
 using System.Globalization;
 using Skein.Data;
-using Skein.Data.Csv;
-using Skein.Data.Prediction;
 using Skein.Data.Texts;
+using Skein.Preprocessing.Csv;
+using Skein.Workloads.FineTuning;
 using Skein.Workloads.Pretrained;
 using TorchSharp;
 using static TorchSharp.torch;
 
-namespace Skein.Workloads.FineTuning;
+namespace Skein.Workloads.Texts;
 
 /// <summary>Runs a Hugging Face classifier that Skein did not train, and whose folder therefore names no columns.</summary>
-public static class PretrainedClassifier
+internal static class PretrainedClassifier
 {
     /// <summary>
     /// Returns a predictor for a labeled table. Its target is the first column that holds only labels of <c>id2label</c>, or else only

@@ -1,14 +1,14 @@
 using Skein.Data;
-using Skein.Data.Prediction;
-using Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Decisions;
+using Skein.Data.Preprocessing.Plan;
 using Skein.Data.Schemas;
 using Skein.Data.Texts;
-using Skein.Workloads.Language;
+using Skein.Workloads.FineTuning;
+using Skein.Workloads.Language.Corpus;
 using Skein.Workloads.Pretrained;
-using Skein.Workloads.Tasks;
 using static TorchSharp.torch;
 
-namespace Skein.Workloads.FineTuning;
+namespace Skein.Workloads.Texts;
 
 /// <summary>Fine-tunes BERT to predict the class or the number of a table's text column.</summary>
 internal sealed class TextClassificationTask : FineTuningTask

@@ -1,11 +1,10 @@
-using Skein.Data;
-using Skein.Data.Prediction;
-using Skein.Training;
-using Skein.Training.Data;
-using Skein.Workloads.Language;
+using Skein.Preprocessing.Inputs;
+using Skein.Training.LibTorch;
+using Skein.Workloads.FineTuning;
+using Skein.Workloads.Language.Corpus;
 using static TorchSharp.torch;
 
-namespace Skein.Workloads.FineTuning;
+namespace Skein.Workloads.Texts;
 
 /// <summary>Texts as batches [n, 3, t] with labels [n]. Without a fixed length, t is that of the longest sample.</summary>
 internal sealed class TextDataset(CorpusSplit split, Target target, int? fixedLength) : TokenDataset(split)

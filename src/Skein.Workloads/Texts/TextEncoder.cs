@@ -1,14 +1,13 @@
-using Skein.Data;
-using Skein.Data.Prediction;
+using Skein.Preprocessing.Inputs;
 using Skein.Training.Checkpointing;
 using Skein.Workloads.Pretrained;
 using Tokenizers.HuggingFace.Tokenizer;
 using static TorchSharp.torch;
 
-namespace Skein.Workloads.FineTuning;
+namespace Skein.Workloads.Texts;
 
 /// <summary>Turns texts into a BERT classifier's input, in the same way for training, prediction and export. Thread-safe.</summary>
-public sealed class TextEncoder
+internal sealed class TextEncoder
 {
     private readonly BertInput input;
 

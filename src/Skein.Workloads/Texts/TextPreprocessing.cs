@@ -1,14 +1,14 @@
 using System.Text.Json;
 using System.Text.Json.Nodes;
-using Skein.Data.Csv;
+using Skein.Preprocessing.Csv;
 
-namespace Skein.Workloads.FineTuning;
+namespace Skein.Workloads.Texts;
 
 /// <summary>How a row becomes a BERT classifier's input, as <c>model.json</c> records it. Immutable.</summary>
 /// <param name="Column">The text column.</param>
 /// <param name="Context">The most tokens of a text with the special ones, 2 or more. Longer texts are truncated.</param>
 /// <param name="TokenizerSha256">The checksum of the model's <c>tokenizer.json</c>.</param>
-public sealed record TextPreprocessing(string Column, int Context, string TokenizerSha256)
+internal sealed record TextPreprocessing(string Column, int Context, string TokenizerSha256)
 {
     /// <summary>The <c>kind</c> of this preprocessing in <c>model.json</c>.</summary>
     public const string Kind = "text";

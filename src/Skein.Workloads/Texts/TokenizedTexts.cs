@@ -1,12 +1,10 @@
-using Skein.Data;
-using Skein.Data.Prediction;
-using Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Splitting;
 using Skein.Data.Texts;
-using Skein.Training.Data;
-using Skein.Workloads.Language;
-using Skein.Workloads.Tables;
+using Skein.Workloads.FineTuning;
+using Skein.Workloads.Language.Corpus;
+using Skein.Workloads.Tables.Streaming;
 
-namespace Skein.Workloads.FineTuning;
+namespace Skein.Workloads.Texts;
 
 /// <summary>The rows from which a classifier's samples are made.</summary>
 /// <param name="Table">Their columns, target and split.</param>

@@ -1,17 +1,17 @@
-using Skein.Data;
-using Skein.Data.Prediction;
+using Skein.Workloads.FineTuning;
 using Skein.Workloads.Language;
+using Skein.Workloads.Language.Corpus;
 using Skein.Workloads.Pretrained;
-using Skein.Workloads.Tasks;
+using Skein.Workloads.Trained.Language;
 using static TorchSharp.torch;
 
-namespace Skein.Workloads.FineTuning;
+namespace Skein.Workloads.Trained;
 
 /// <summary>The loss of a language model on some data, over the tokens that training would learn.</summary>
 /// <param name="Sequences">The number of examples, or of windows of text.</param>
 /// <param name="Tokens">The number of tokens that count.</param>
 /// <param name="Loss">Their mean cross-entropy in nats.</param>
-public sealed record LanguageEvaluation(int Sequences, long Tokens, double Loss)
+internal sealed record LanguageEvaluation(int Sequences, long Tokens, double Loss)
 {
     /// <summary>
     /// The total loss in bits, divided by the UTF-8 bytes that the tokens spell, which compares models with different tokenizers. Null if

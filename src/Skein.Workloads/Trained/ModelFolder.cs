@@ -1,8 +1,9 @@
-using Skein.Collectives.Files;
+using Skein.Core.Files;
 using Skein.Core.Runs;
 using Skein.Training;
 using Skein.Training.Checkpointing;
-using Skein.Workloads.Tasks;
+using Skein.Workloads.Trained;
+using Skein.Workloads.Trained.Checkpoints;
 using static TorchSharp.torch;
 
 namespace Skein.Workloads;

@@ -1,16 +1,13 @@
 using System.Runtime.InteropServices;
 using System.Text.Json;
-using Skein.Collectives.Files;
+using Skein.Core.Files;
 using Skein.Core.Runs;
 using Skein.Data;
 using Skein.Data.Images;
-using Skein.Data.Prediction;
-using Skein.Data.Preprocessing;
 using Skein.Workloads.Images;
-using Skein.Workloads.Tasks;
 using static TorchSharp.torch;
 
-namespace Skein.Workloads;
+namespace Skein.Workloads.Trained;
 
 /// <summary>
 /// Judges an evaluation by the run directory around a model, which itself holds nothing of its rows. The rows of tables and of image

@@ -1,15 +1,16 @@
-using Skein.Collectives.Files;
+using Skein.Core.Files;
 using Skein.Training.Checkpointing;
 using Skein.Workloads.FineTuning;
+using Skein.Workloads.Pretrained;
 using static TorchSharp.torch;
 
-namespace Skein.Workloads.Pretrained;
+namespace Skein.Workloads.Trained;
 
 /// <summary>
 /// Exports the result of a fine-tuning run, which <see cref="PretrainedModel.Find"/> opens, for transformers or peft. The output appears
 /// atomically, in a new or empty folder or in place of an earlier export. One tensor at a time is in memory.
 /// </summary>
-public static class PretrainedExporter
+internal static class PretrainedExporter
 {
     /// <summary>Writes a folder that <c>from_pretrained</c> loads: merged weights, configuration, labels and tokenizer.</summary>
     /// <param name="model">The model to export.</param>

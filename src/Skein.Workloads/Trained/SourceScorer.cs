@@ -1,9 +1,9 @@
-using Skein.Data;
 using Skein.Training;
+using Skein.Workloads.FineTuning;
 using Skein.Workloads.Language;
 using static TorchSharp.torch;
 
-namespace Skein.Workloads.FineTuning;
+namespace Skein.Workloads.Trained;
 
 /// <summary>The total loss of one source folder. Data without sources has one, whose name is null.</summary>
 internal sealed record SourceLoss(string? Name, double Nats, TextSize Size)

@@ -1,5 +1,6 @@
-using Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Plan;
 using Skein.Workloads.Anomalies;
+using Skein.Workloads.Anomalies.Spikes;
 using Skein.Workloads.Blending;
 using Skein.Workloads.Detection;
 using Skein.Workloads.FineTuning;
@@ -10,9 +11,10 @@ using Skein.Workloads.Pretraining;
 using Skein.Workloads.Recommending;
 using Skein.Workloads.Segmentation;
 using Skein.Workloads.Tables;
+using Skein.Workloads.Texts;
 using Skein.Workloads.Trees;
 
-namespace Skein.Workloads.Tasks;
+namespace Skein.Workloads.Trained;
 
 /// <summary>All tasks. Training, federation, loading, prediction and export find theirs here.</summary>
 internal static class TaskRegistry

@@ -1,13 +1,10 @@
-using System.ComponentModel;
-using Skein.Collectives;
-using Skein.Data.Prediction;
+using Skein.Collectives.Primitives;
 using static TorchSharp.torch;
 
-namespace Skein.Workloads;
+namespace Skein.Workloads.Trained;
 
 /// <summary>Applies a classifier to the test split of the workload that trained it. The data is named by the workload's name.</summary>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public sealed class TestSplitPredictor : Predictor
+internal sealed class TestSplitPredictor : Predictor
 {
     private const int BatchSize = 256;
 
@@ -48,7 +45,7 @@ public sealed class TestSplitPredictor : Predictor
     public override Target Target { get; }
 
     /// <inheritdoc/>
-    protected override PredictionInput Open(string data, PredictionOptions options, bool withTarget)
+    private protected override PredictionInput Open(string data, PredictionOptions options, bool withTarget)
     {
         ArgumentNullException.ThrowIfNull(options);
         if (data != workload.Name) throw new ArgumentException($"this predictor reads only '{workload.Name}', not {data}");

@@ -1,14 +1,14 @@
 using System.Text.Json;
 using Skein.Data.Images;
-using Skein.Data.Prediction;
 using Skein.Data.Texts;
 using Skein.Training;
 using Skein.Training.Checkpointing;
-using Skein.Workloads.FineTuning;
 using Skein.Workloads.Images;
-using Skein.Workloads.Language;
 using Skein.Workloads.Tables;
-using Skein.Workloads.Tasks;
+using Skein.Workloads.Texts;
+using Skein.Workloads.Trained;
+using Skein.Workloads.Trained.Checkpoints;
+using Skein.Workloads.Trained.Language;
 using static TorchSharp.torch;
 
 namespace Skein.Workloads;
@@ -159,7 +159,7 @@ public sealed class TrainedModel : IDisposable
 
     /// <summary>Returns a predictor for a fine-tuned BERT model. Disposing it disposes this model.</summary>
     /// <exception cref="InvalidDataException">The model is of another kind, or its tokenizer is missing or has changed.</exception>
-    public TextPredictor ToTextPredictor() => new TextClassificationTask().CreatePredictor(Folder, Description, Module);
+    internal TextPredictor ToTextPredictor() => new TextClassificationTask().CreatePredictor(Folder, Description, Module);
 
     /// <summary>Frees the network.</summary>
     public void Dispose() => Module.Dispose();

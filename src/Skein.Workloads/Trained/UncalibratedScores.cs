@@ -1,4 +1,4 @@
-namespace Skein.Workloads;
+namespace Skein.Workloads.Trained;
 
 /// <summary>Says that a private classifier's scores are not probabilities, unless its federation has calibrated them.</summary>
 internal static class UncalibratedScores

@@ -1,8 +1,9 @@
-using Skein.Training;
+using Skein.Training.Models;
+using Skein.Training.Models.Fused;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
-namespace Skein.Workloads.Language;
+namespace Skein.Workloads.Transformers;
 
 /// <summary>
 /// One layer of a <see cref="Gpt"/>, [n, t, w] to [n, t, w]: attention, then a feed-forward network, each with a residual connection. A

@@ -1,6 +1,6 @@
 using static TorchSharp.torch;
 
-namespace Skein.Workloads.Language;
+namespace Skein.Workloads.Transformers;
 
 /// <summary>The texts that one pass of a <see cref="Gpt"/> continues. Its tensor belongs to the current dispose scope.</summary>
 internal sealed class CachedTexts

@@ -1,8 +1,8 @@
-using Skein.Training;
+using Skein.Training.Models.Fused;
 using TorchSharp;
 using static TorchSharp.torch;
 
-namespace Skein.Workloads.Language;
+namespace Skein.Workloads.Transformers;
 
 /// <summary>
 /// Causal attention as two batched matrix products, for training on short sequences on a CPU. There LibTorch's flash attention makes

@@ -1,7 +1,7 @@
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
-namespace Skein.Workloads.Language;
+namespace Skein.Workloads.Transformers;
 
 /// <summary>The settings that make a <see cref="Gpt"/> a BERT classifier (Devlin et al. 2019).</summary>
 /// <param name="TokenTypes">The number of token types (segments); 0 for a model without them.</param>

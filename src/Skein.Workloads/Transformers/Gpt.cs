@@ -1,8 +1,9 @@
 using Skein.Training;
+using Skein.Training.Models;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
-namespace Skein.Workloads.Language;
+namespace Skein.Workloads.Transformers;
 
 /// <summary>
 /// A decoder-only transformer: token ids (int64, [n, t]) to the logits of each position's next token ([n, t, vocabulary]), as Radford et

@@ -1,4 +1,4 @@
-namespace Skein.Workloads.Language;
+namespace Skein.Workloads.Transformers;
 
 /// <summary>The ways in which a transformer knows the order of its tokens.</summary>
 internal enum PositionEncoding

@@ -1,6 +1,6 @@
 using static TorchSharp.torch;
 
-namespace Skein.Workloads.Language;
+namespace Skein.Workloads.Transformers;
 
 /// <summary>
 /// The keys and values of the tokens that a <see cref="Gpt"/> has read of one text, so that it computes only the next token. It grows with

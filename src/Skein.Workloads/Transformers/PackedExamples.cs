@@ -1,8 +1,9 @@
 using System.Numerics;
-using Skein.Training;
+using Skein.Core;
+using Skein.Training.LibTorch;
 using static TorchSharp.torch;
 
-namespace Skein.Workloads.Language;
+namespace Skein.Workloads.Transformers;
 
 /// <summary>
 /// The examples of packed rows, in groups of similar length. Attention within each group costs the squares of the examples' lengths,
@@ -56,7 +57,7 @@ internal sealed class PackedExamples
     {
         if (input is not { device_type: TorchSharp.DeviceType.CUDA, shape: [_, 2, _] }) return null;
         shared = new(PinnedMemory.PreferHost(input).select(1, 1).eq(0), input.device);
-        return new Core.OnDispose(static () => shared = null);
+        return new OnDispose(static () => shared = null);
     }
 
     /// <summary>Applies a causal attention, which never reads the padding, to each example alone.</summary>

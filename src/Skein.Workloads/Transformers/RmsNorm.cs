@@ -1,9 +1,10 @@
-using Skein.Training;
 using Skein.Training.LibTorch;
+using Skein.Training.Models;
+using Skein.Training.Models.Fused;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
-namespace Skein.Workloads.Language;
+namespace Skein.Workloads.Transformers;
 
 /// <summary>
 /// x / √(mean(x²) + ε) · weight over the last dimension, in float32 whatever the input's type (Zhang and Sennrich 2019, "Root mean square

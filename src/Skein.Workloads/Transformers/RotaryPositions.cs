@@ -1,7 +1,8 @@
-using Skein.Training;
+using Skein.Training.LibTorch;
+using Skein.Training.Models.Fused;
 using static TorchSharp.torch;
 
-namespace Skein.Workloads.Language;
+namespace Skein.Workloads.Transformers;
 
 /// <summary>
 /// Turns pair i of a query or key at position m by the angle m · 10,000^(-2i/d), so that the product of a query and a key depends on the

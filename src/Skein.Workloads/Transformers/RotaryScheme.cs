@@ -1,6 +1,6 @@
 using static TorchSharp.torch;
 
-namespace Skein.Workloads.Language;
+namespace Skein.Workloads.Transformers;
 
 /// <summary>Phi-3's scaling with one divisor for each frequency (Ding et al. 2024, "LongRoPE").</summary>
 /// <param name="Context">The original context length.</param>

@@ -1,7 +1,7 @@
-using Skein.Training;
+using Skein.Training.Models;
 using static TorchSharp.torch;
 
-namespace Skein.Workloads.Language;
+namespace Skein.Workloads.Transformers;
 
 /// <summary>
 /// Multi-head attention (Vaswani et al. 2017, section 3.2): causal in a decoder, within each example of a packed row, and over all tokens

@@ -1,7 +1,5 @@
 using System.Globalization;
-using Skein.Data;
-using Skein.Data.Prediction;
-using Skein.Workloads.Tasks;
+using Skein.Workloads.Trees.Federated;
 
 namespace Skein.Workloads.Trees;
 

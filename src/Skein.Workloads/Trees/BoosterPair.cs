@@ -1,7 +1,7 @@
 using System.Diagnostics;
 using System.Numerics.Tensors;
 using System.Runtime.InteropServices;
-using Skein.Collectives;
+using Skein.Collectives.Primitives;
 
 namespace Skein.Workloads.Trees;
 

@@ -1,7 +1,7 @@
 using System.Text;
 using Skein.Collectives;
+using Skein.Collectives.Primitives;
 using Skein.Workloads.Scheduling;
-using Skein.Workloads.Tasks;
 
 namespace Skein.Workloads.Trees;
 

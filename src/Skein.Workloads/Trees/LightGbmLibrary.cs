@@ -4,6 +4,7 @@ using System.Security.Cryptography;
 using System.Text;
 using System.Text.Json;
 using Skein.Training.LibTorch;
+using Skein.Training.LibTorch.Platforms;
 
 namespace Skein.Workloads.Trees;
 

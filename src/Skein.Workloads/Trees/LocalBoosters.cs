@@ -1,10 +1,7 @@
 using Skein.Collectives;
-using Skein.Collectives.Memory;
-using Skein.Core;
+using Skein.Core.Memory;
 using Skein.Core.Platform;
-using Skein.Data;
-using Skein.Training.Data;
-using Skein.Workloads.Tasks;
+using Skein.Workloads.Trees.Federated;
 using static TorchSharp.torch;
 
 namespace Skein.Workloads.Trees;

@@ -1,5 +1,5 @@
 using System.Runtime.CompilerServices;
-using Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Encoders;
 
 namespace Skein.Workloads.Trees;
 

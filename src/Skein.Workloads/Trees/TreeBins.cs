@@ -1,4 +1,5 @@
 using System.Runtime.CompilerServices;
+using Skein.Workloads.Trees.Federated;
 
 namespace Skein.Workloads.Trees;
 

@@ -1,5 +1,3 @@
-using Skein.Data.Preprocessing;
-
 namespace Skein.Workloads.Trees;
 
 /// <summary>Keeps the values of the columns that no tree splits on out of a saved model.</summary>

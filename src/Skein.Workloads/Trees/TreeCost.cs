@@ -1,5 +1,3 @@
-using Skein.Data.Preprocessing;
-using Skein.Training.Data;
 using Skein.Workloads.Scheduling;
 using static TorchSharp.torch;
 

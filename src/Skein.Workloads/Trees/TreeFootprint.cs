@@ -1,6 +1,5 @@
-using Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Encoders;
 using Skein.Training;
-using Skein.Workloads.Tasks;
 
 namespace Skein.Workloads.Trees;
 

@@ -1,5 +1,5 @@
 using Skein.Workloads.Scheduling;
-using Skein.Workloads.Tasks;
+using Skein.Workloads.Trees.Federated;
 
 namespace Skein.Workloads.Trees;
 

@@ -2,8 +2,6 @@ using System.Buffers;
 using System.Runtime.InteropServices;
 using System.Security.Cryptography;
 using System.Text;
-using Skein.Data.Prediction;
-using Skein.Data.Preprocessing;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 

@@ -1,5 +1,6 @@
 using System.Runtime.ExceptionServices;
 using System.Runtime.InteropServices;
+using Skein.Workloads.Trees.Federated;
 
 namespace Skein.Workloads.Trees;
 

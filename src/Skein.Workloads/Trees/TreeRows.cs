@@ -1,9 +1,4 @@
-using Skein.Data;
-using Skein.Data.Prediction;
-using Skein.Data.Preprocessing;
-using Skein.Training.Data;
 using Skein.Workloads.Scheduling;
-using Skein.Workloads.Tasks;
 using static TorchSharp.torch;
 
 namespace Skein.Workloads.Trees;

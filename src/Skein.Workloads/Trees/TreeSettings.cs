@@ -1,7 +1,4 @@
 using System.Globalization;
-using Skein.Data;
-using Skein.Data.Prediction;
-using Skein.Workloads.Tasks;
 
 namespace Skein.Workloads.Trees;
 

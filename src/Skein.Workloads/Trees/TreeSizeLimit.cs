@@ -1,6 +1,5 @@
 using System.Text;
 using Skein.Core.Units;
-using Skein.Workloads.Tasks;
 
 namespace Skein.Workloads.Trees;
 

@@ -1,7 +1,6 @@
 using System.Text;
 using System.Text.Json;
-using Skein.Collectives.Files;
-using Skein.Workloads.Tasks;
+using Skein.Core.Files;
 
 namespace Skein.Workloads.Trees;
 

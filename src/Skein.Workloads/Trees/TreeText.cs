@@ -1,6 +1,6 @@
 using System.Text;
 using System.Text.Json;
-using Skein.Collectives.Files;
+using Skein.Core.Files;
 
 namespace Skein.Workloads.Trees;
 

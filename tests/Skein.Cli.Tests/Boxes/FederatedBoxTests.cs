@@ -1,9 +1,13 @@
 using System.Text.Json;
 using Skein.Data.Detection;
+using Skein.Data.Detection.Annotations;
 using Skein.Data.Schemas;
 using Skein.Edge;
 using Skein.Federated;
 using Skein.Federated.Privacy;
+using Skein.Jobs.Federated;
+using Skein.Jobs.Federated.Data;
+using Skein.Jobs.Federated.Tasks;
 using Skein.TestKit;
 using Skein.Workloads;
 using Skein.Workloads.Detection;

@@ -3,6 +3,7 @@ using System.Numerics;
 using System.Text.Json;
 using Microsoft.Extensions.DependencyInjection;
 using Skein.Data.Detection;
+using Skein.Data.Detection.Annotations;
 using Skein.Data.Tests.Images;
 using Skein.Edge;
 using Skein.TestKit;

@@ -1,6 +1,7 @@
 using System.Diagnostics;
 using k8s.Models;
 using Skein.Hosting.Clusters;
+using Skein.Hosting.Clusters.Slurm;
 using Skein.Kubernetes;
 
 namespace Skein.Cli.Tests.Clusters;

@@ -1,5 +1,5 @@
 using Skein.Cli.Launch;
-using Skein.Hosting;
+using Skein.Hosting.Launching;
 
 namespace Skein.Cli.Tests;
 

@@ -2,6 +2,8 @@ using System.Text.Json;
 using Azure.Storage.Blobs;
 using Skein.Collectives;
 using Skein.Data.Prediction;
+using Skein.Jobs.Replay;
+using Skein.Jobs.Workers;
 using Skein.TestKit;
 using Skein.Workloads;
 

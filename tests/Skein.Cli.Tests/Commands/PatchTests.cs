@@ -3,7 +3,8 @@ using System.Text.RegularExpressions;
 using Skein.Cli.Doctor;
 using Skein.TestKit;
 using Skein.Training.LibTorch;
-using Skein.Workloads.Trees;
+using Skein.Training.LibTorch.Platforms;
+using Skein.Workloads.Trees.Federated;
 
 namespace Skein.Cli.Tests;
 

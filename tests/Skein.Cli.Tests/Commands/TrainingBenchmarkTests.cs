@@ -1,8 +1,10 @@
 using System.Text.Json;
 using Skein.Cli.Bench;
-using Skein.Core;
+using Skein.Core.Files;
 using Skein.Core.Runs;
 using Skein.Jobs.Benchmark;
+using Skein.Jobs.Resolving;
+using Skein.Jobs.Results;
 using Skein.Workloads.Benchmark;
 
 namespace Skein.Cli.Tests;

@@ -1,6 +1,6 @@
 using System.Text;
 using System.Text.RegularExpressions;
-using Skein.Collectives.Files;
+using Skein.Core.Files;
 using Skein.TestKit;
 
 namespace Skein.Cli.Tests.Compatibility;

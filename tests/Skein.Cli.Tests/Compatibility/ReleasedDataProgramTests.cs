@@ -1,6 +1,6 @@
 using System.Text.Json;
 using System.Text.RegularExpressions;
-using Skein.Core;
+using Skein.Core.Migrations;
 using Skein.TestKit;
 using Xunit.Sdk;
 

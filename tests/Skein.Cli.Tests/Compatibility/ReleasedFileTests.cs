@@ -2,7 +2,7 @@ using System.Globalization;
 using System.Net;
 using System.Net.Http.Headers;
 using System.Text.Json;
-using Skein.Hosting.Observability;
+using Skein.Hosting.Observability.Dashboard;
 using Skein.TestKit;
 
 namespace Skein.Cli.Tests.Compatibility;

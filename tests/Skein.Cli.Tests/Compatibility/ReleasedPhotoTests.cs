@@ -1,3 +1,4 @@
+using Skein.Jobs.Settings;
 using Skein.TestKit;
 using Skein.Workloads.Tasks;
 

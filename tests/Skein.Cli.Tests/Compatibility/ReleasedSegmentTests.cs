@@ -4,7 +4,7 @@ using System.Text.Json;
 using Microsoft.Extensions.Logging.Abstractions;
 using Skein.Jobs.RemoteRuns;
 using Skein.TestKit;
-using Skein.Training.Checkpointing;
+using Skein.Training.Checkpointing.Buckets;
 
 namespace Skein.Cli.Tests.Compatibility;
 

@@ -2,6 +2,10 @@ using System.CommandLine;
 using System.Net;
 using Skein.Cli.Federated;
 using Skein.Export;
+using Skein.Jobs.Federated.Data;
+using Skein.Jobs.Federated.Sites;
+using Skein.Jobs.Strategies;
+using Skein.Jobs.Workers;
 using Skein.TestKit;
 using Skein.Workloads.Recommending;
 

@@ -1,9 +1,12 @@
 using System.CommandLine;
 using Skein.Cli.Launch;
 using Skein.Cli.Tests.Faults;
-using Skein.Core;
+using Skein.Core.Migrations;
 using Skein.Data;
+using Skein.Data.Migrations;
 using Skein.Data.Preprocessing;
+using Skein.Jobs.Resolving;
+using Skein.Jobs.Specification;
 using Skein.Training;
 using Skein.Training.Checkpointing;
 using Skein.Workloads;

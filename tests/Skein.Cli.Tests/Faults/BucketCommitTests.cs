@@ -2,7 +2,11 @@ using System.Collections.Immutable;
 using System.Text;
 using System.Text.Json;
 using Skein.Core.Runs;
+using Skein.Jobs.Commands;
 using Skein.Jobs.RemoteRuns;
+using Skein.Jobs.Resolving;
+using Skein.Jobs.Settings;
+using Skein.Jobs.Status;
 
 namespace Skein.Cli.Tests.Faults;
 

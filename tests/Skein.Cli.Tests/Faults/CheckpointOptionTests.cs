@@ -1,4 +1,6 @@
 using Skein.Hosting.Clusters;
+using Skein.Jobs.Resolving;
+using Skein.Jobs.Settings;
 using Skein.Training.Checkpointing;
 
 namespace Skein.Cli.Tests.Faults;

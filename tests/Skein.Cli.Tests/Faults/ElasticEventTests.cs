@@ -1,4 +1,5 @@
 using System.Collections.Concurrent;
+using Skein.Jobs.Results;
 using Skein.Training.Checkpointing;
 
 namespace Skein.Cli.Tests.Faults;

@@ -1,4 +1,4 @@
-using Skein.Training.Compression;
+using Skein.Core.Compression;
 
 namespace Skein.Cli.Tests.Faults;
 

@@ -1,10 +1,13 @@
 using Skein.Collectives;
 using Skein.Core.Runs;
 using Skein.Hosting.Observability;
+using Skein.Jobs.Workers;
 using Skein.TestKit;
 using Skein.Training;
 using Skein.Training.Data;
+using Skein.Training.Telemetry;
 using Skein.Workloads.Language;
+using Skein.Workloads.Language.Corpus;
 using Skein.Workloads.Tasks;
 using static TorchSharp.torch;
 

@@ -1,8 +1,10 @@
 using System.Globalization;
 using Azure.Storage.Blobs;
 using Skein.Jobs.RemoteRuns;
+using Skein.Jobs.Settings;
 using Skein.TestKit;
 using Skein.Training.Checkpointing;
+using Skein.Training.Checkpointing.Buckets;
 
 namespace Skein.Cli.Tests.Faults;
 

@@ -1,3 +1,5 @@
+using Skein.Jobs.Results;
+
 namespace Skein.Cli.Tests.Faults;
 
 /// <summary>Runs every strategy and compressor at two sizes. A rank's costs may grow with the logarithm of the ranks.</summary>

@@ -1,4 +1,7 @@
 using Skein.Collectives;
+using Skein.Core.Notices;
+using Skein.Jobs.Resolving;
+using Skein.Jobs.Specification;
 using Skein.TestKit;
 
 namespace Skein.Cli.Tests.Faults;

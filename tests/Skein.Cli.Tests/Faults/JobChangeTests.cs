@@ -1,6 +1,10 @@
 using System.Security.Cryptography;
 using System.Text;
 using System.Text.RegularExpressions;
+using Skein.Core.Notices;
+using Skein.Jobs.Resolving;
+using Skein.Jobs.Specification;
+using Skein.Jobs.Workers;
 using Skein.TestKit;
 using Skein.Workloads.Tasks;
 

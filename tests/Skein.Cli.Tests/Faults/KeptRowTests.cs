@@ -1,11 +1,11 @@
 using System.IO.Compression;
 using Skein.Collectives;
-using Skein.Data;
-using Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Splitting;
+using Skein.Data.Storage;
 using Skein.TestKit;
 using Skein.Training.Data;
 using Skein.Workloads;
-using Skein.Workloads.Tables;
+using Skein.Workloads.Tables.Recovery;
 using Skein.Workloads.Tasks;
 using Skein.Workloads.Trees;
 using static TorchSharp.torch;

@@ -1,7 +1,7 @@
 using System.Runtime.InteropServices;
 using Skein.Collectives;
-using Skein.Data;
 using Skein.Data.Images;
+using Skein.Data.Storage;
 using Skein.TestKit;
 using Skein.Workloads.Forecasting;
 using Skein.Workloads.Recommending;

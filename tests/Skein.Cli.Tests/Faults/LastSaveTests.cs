@@ -1,6 +1,7 @@
 using Skein.Collectives;
 using Skein.Core;
 using Skein.Core.Runs;
+using Skein.Jobs.Results;
 using Skein.Training;
 using Skein.Training.Checkpointing;
 using Skein.Workloads;

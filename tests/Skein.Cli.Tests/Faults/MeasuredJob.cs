@@ -1,4 +1,5 @@
 using System.Runtime.InteropServices;
+using Skein.Jobs.Results;
 using Skein.TestKit;
 using Skein.Training;
 using Skein.Training.Data;

@@ -1,6 +1,7 @@
 using System.Diagnostics;
 using System.Text.Json.Nodes;
 using System.Text.RegularExpressions;
+using Skein.Jobs.Specification;
 using Skein.TestKit;
 using Skein.Training.Checkpointing;
 

@@ -1,4 +1,7 @@
+using Skein.Core.Notices;
 using Skein.Core.Runs;
+using Skein.Jobs.Migrations;
+using Skein.Jobs.Specification;
 using Skein.Training.Checkpointing;
 
 namespace Skein.Cli.Tests.Faults;

@@ -1,4 +1,5 @@
 using Skein.Hosting.Observability;
+using Skein.Jobs.Replay;
 using Skein.Training.Checkpointing;
 
 namespace Skein.Cli.Tests.Faults;

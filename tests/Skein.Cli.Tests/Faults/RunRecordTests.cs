@@ -2,6 +2,7 @@ using System.Text.Json;
 using Skein.Cli.Observability;
 using Skein.Core.Runs;
 using Skein.Hosting.Observability;
+using Skein.Jobs.Launching;
 
 namespace Skein.Cli.Tests.Faults;
 

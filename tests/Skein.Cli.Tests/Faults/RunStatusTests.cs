@@ -1,5 +1,7 @@
 using System.Text.Json;
-using Skein.Hosting;
+using Skein.Hosting.Launching;
+using Skein.Jobs.Launching;
+using Skein.Jobs.Status;
 
 namespace Skein.Cli.Tests.Faults;
 

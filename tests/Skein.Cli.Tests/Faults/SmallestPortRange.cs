@@ -1,7 +1,7 @@
 using System.Net;
 using System.Net.Sockets;
 using Skein.Collectives;
-using Skein.Hosting;
+using Skein.Hosting.Launching;
 
 namespace Skein.Cli.Tests.Faults;
 

@@ -1,7 +1,11 @@
 using System.Collections.Concurrent;
 using Skein.Core.Runs;
+using Skein.Jobs.Resolving;
+using Skein.Jobs.Results;
+using Skein.Jobs.Strategies;
 using Skein.Training;
 using Skein.Training.Checkpointing;
+using Skein.Training.Strategies.Auto;
 
 namespace Skein.Cli.Tests.Faults;
 

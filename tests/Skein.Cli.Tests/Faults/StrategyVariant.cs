@@ -1,5 +1,7 @@
 using Skein.Core.Runs;
-using Skein.Training;
+using Skein.Jobs.Results;
+using Skein.Training.Strategies;
+using Skein.Training.Strategies.Auto;
 
 namespace Skein.Cli.Tests.Faults;
 

@@ -1,5 +1,6 @@
 using System.Text.Json.Nodes;
 using Skein.Data.Images;
+using Skein.Data.Images.Streamed;
 using Skein.Workloads.Images;
 using Skein.Workloads.Tasks;
 using Skein.Workloads.Tests.Images;

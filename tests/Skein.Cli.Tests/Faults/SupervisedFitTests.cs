@@ -1,5 +1,7 @@
 using System.Collections.Concurrent;
 using System.Globalization;
+using Skein.Core.Notices;
+using Skein.Jobs.Results;
 using Skein.Training.Checkpointing;
 
 namespace Skein.Cli.Tests.Faults;

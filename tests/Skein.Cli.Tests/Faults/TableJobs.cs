@@ -1,4 +1,6 @@
 using System.Collections.Concurrent;
+using Skein.Core.Notices;
+using Skein.Jobs.Resolving;
 
 namespace Skein.Cli.Tests.Faults;
 

@@ -1,9 +1,18 @@
 using System.Collections.Concurrent;
 using System.Net;
 using Skein.Collectives;
+using Skein.Collectives.Membership;
 using Skein.Collectives.Rendezvous;
+using Skein.Collectives.Stores;
+using Skein.Core.Notices;
 using Skein.Core.Runs;
-using Skein.Data;
+using Skein.Data.Storage;
+using Skein.Hosting.Launching;
+using Skein.Jobs.Commands;
+using Skein.Jobs.Resolving;
+using Skein.Jobs.Results;
+using Skein.Jobs.Strategies;
+using Skein.Jobs.Workers;
 using Skein.TestKit;
 using Skein.Training.LibTorch;
 using static TorchSharp.torch;
@@ -180,9 +189,9 @@ internal sealed class ThreadCluster : IAsyncDisposable
         Environment.SetEnvironmentVariable(RunFiles.DirectoryVariable, null);
     }
 
-    private Hosting.LaunchOptions DescribeLaunch()
+    private LaunchOptions DescribeLaunch()
     {
-        var launch = new Hosting.LaunchOptions { Program = "skein", ProcessesPerNode = place.WorldSize, Elastic = place.Elastic };
+        var launch = new LaunchOptions { Program = "skein", ProcessesPerNode = place.WorldSize, Elastic = place.Elastic };
         ValidatedJob options = JobResolver.Validate(job, place.WorldSize);
         if (options.Strategy.Traits.HasServers) options = JobResolver.PrepareData(options);
         return options.Strategy.Launch([launch.Program], launch);

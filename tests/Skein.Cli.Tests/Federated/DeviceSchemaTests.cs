@@ -1,12 +1,16 @@
 using System.Text;
 using System.Text.Json;
+using Skein.Core.Notices;
 using Skein.Data.Schemas;
 using Skein.Edge;
 using Skein.Export;
 using Skein.Federated;
-using Skein.Federated.Devices;
+using Skein.Federated.Devices.Client;
+using Skein.Federated.Devices.Statistics;
 using Skein.Federated.Server;
-using Skein.Federated.Statistics;
+using Skein.Jobs.Federated.Data;
+using Skein.Jobs.Federated.Tasks;
+using Skein.Preprocessing.Schemas;
 using Skein.Training.Data;
 using TorchSharp;
 using static Skein.Cli.Tests.HospitalFederation;

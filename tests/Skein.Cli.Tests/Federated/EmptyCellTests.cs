@@ -1,12 +1,16 @@
 using System.Text.Json;
+using Skein.Core.Numerics;
 using Skein.Data;
 using Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Encoders;
 using Skein.Data.Schemas;
 using Skein.Edge;
 using Skein.Export;
+using Skein.Jobs.Federated;
+using Skein.Jobs.Federated.Tasks;
 using Skein.TestKit;
-using Skein.Training;
 using Skein.Workloads;
+using Skein.Workloads.Migrations;
 
 namespace Skein.Cli.Tests;
 
@@ -53,7 +57,7 @@ public sealed class EmptyCellTests : IDisposable
     public async Task A_released_run_keeps_its_features()
     {
         SimulationJob job = Simulate("ward") with { Model = "linear", Rounds = 1 };
-        job = job with { Spec = job.Spec with { Resolved = Workloads.Tasks.EarlierPlans.Unrecorded } };
+        job = job with { Spec = job.Spec with { Resolved = EarlierPlans.Unrecorded } };
 
         string run = (await job.RunAsync()).Summary.RunDirectory;
 

@@ -1,9 +1,13 @@
 using Skein.Data;
 using Skein.Data.Prediction;
 using Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Encoders;
 using Skein.Data.Schemas;
+using Skein.Federated.Devices.Statistics;
 using Skein.Federated.Privacy;
-using Skein.Federated.Statistics;
+using Skein.Federated.Simulation;
+using Skein.Jobs.Federated.Data;
+using Skein.Jobs.Federated.Tasks;
 using Skein.Workloads.Tasks;
 
 namespace Skein.Cli.Tests;

@@ -1,5 +1,6 @@
 using System.Globalization;
 using Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Encoders;
 using Skein.Data.Schemas;
 using Skein.Edge;
 using Skein.Export;

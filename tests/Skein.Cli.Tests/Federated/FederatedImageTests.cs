@@ -1,14 +1,21 @@
 using System.Text.Json;
+using Skein.Core.Notices;
+using Skein.Core.Numerics;
 using Skein.Data;
 using Skein.Data.Images;
 using Skein.Data.Schemas;
 using Skein.Data.Tests.Images;
 using Skein.Federated;
 using Skein.Federated.Privacy;
+using Skein.Jobs.Federated.Data;
+using Skein.Jobs.Federated.ScoreOnly;
+using Skein.Jobs.Federated.Sites;
+using Skein.Jobs.Federated.Tasks;
 using Skein.TestKit;
 using Skein.Training.Checkpointing;
 using Skein.Training.Data;
 using Skein.Workloads;
+using Skein.Workloads.Migrations;
 using Skein.Workloads.Tasks;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
@@ -339,7 +346,7 @@ public sealed class FederatedImageTests : IDisposable
     private static string? RangeOf(string run) => ModelFolder.Describe(run).Preprocessing!["pixel_range"]?.GetValue<string>();
 
     // From 0 to 15, which every white level here is a multiple of.
-    private static int ShadeOf(int image, int pixel) => new Training.SplitMix64(image, pixel).Next(10) + (image % 2 * 6);
+    private static int ShadeOf(int image, int pixel) => new SplitMix64(image, pixel).Next(10) + (image % 2 * 6);
 
     private static Dictionary<string, Tensor> WriteResNet(string path)
     {

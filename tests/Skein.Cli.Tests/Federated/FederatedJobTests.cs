@@ -2,10 +2,10 @@ using System.Collections.Concurrent;
 using System.Net;
 using System.Net.Sockets;
 using Skein.Core;
+using Skein.Core.Runs;
 using Skein.Federated;
 using Skein.Federated.Devices;
 using Skein.Federated.Privacy;
-using Skein.Hosting;
 using Skein.Workloads;
 
 namespace Skein.Cli.Tests;

@@ -1,8 +1,12 @@
 using Skein.Data;
 using Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Encoders;
 using Skein.Data.Schemas;
 using Skein.Federated.Devices;
+using Skein.Federated.Devices.Client;
 using Skein.Federated.Devices.Protocol;
+using Skein.Jobs.Federated.Data;
+using Skein.Jobs.Federated.Tasks;
 using Skein.TestKit;
 using Skein.Workloads;
 

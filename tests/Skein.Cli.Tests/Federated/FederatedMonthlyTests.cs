@@ -1,4 +1,8 @@
+using Skein.Core.Notices;
 using Skein.Federated.Privacy;
+using Skein.Jobs.Federated.Data;
+using Skein.Jobs.Federated.Sites;
+using Skein.Jobs.Federated.Tasks;
 using static Skein.Cli.Tests.HospitalFederation;
 
 namespace Skein.Cli.Tests;

@@ -1,5 +1,7 @@
+using Skein.Core.Notices;
+using Skein.Core.Numerics;
 using Skein.Federated.Privacy;
-using Skein.Training;
+using Skein.Jobs.Federated.Data;
 using Skein.Workloads;
 
 namespace Skein.Cli.Tests;

@@ -2,8 +2,11 @@ using System.Text;
 using System.Text.Json.Nodes;
 using Skein.Data;
 using Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Encoders;
 using Skein.Data.Schemas;
 using Skein.Federated.Privacy;
+using Skein.Jobs.Federated.Data;
+using Skein.Jobs.Federated.Tasks;
 using Skein.Workloads;
 
 namespace Skein.Cli.Tests;

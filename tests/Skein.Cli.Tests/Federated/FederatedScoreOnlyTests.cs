@@ -3,6 +3,7 @@ using System.Text.Json.Nodes;
 using Skein.Data.Prediction;
 using Skein.Edge;
 using Skein.Federated;
+using Skein.Jobs.Federated.ScoreOnly;
 using Skein.Workloads;
 using static Skein.Cli.Tests.HospitalFederation;
 

@@ -1,5 +1,6 @@
 using System.Globalization;
 using System.Text.Json;
+using Skein.Core.Numerics;
 using Skein.Data.Schemas;
 using Skein.Federated.Privacy;
 using Skein.Workloads;
@@ -126,7 +127,7 @@ public sealed class FederatedScoreTests : IDisposable
 
     private static IEnumerable<string> Rows(string kind, int seed, int count)
     {
-        var random = new Training.SplitMix64(seed, 0);
+        var random = new SplitMix64(seed, 0);
         for (int row = 0; row < count; row++)
         {
             double[] x = [.. Enumerable.Range(0, Columns).Select(_ => Normal())];

@@ -1,7 +1,8 @@
 using Google.Protobuf;
 using Skein.Federated;
-using Skein.Federated.Devices;
+using Skein.Federated.Devices.Client;
 using Skein.Federated.Devices.Protocol;
+using Skein.Federated.Devices.Sites;
 using static Skein.Cli.Tests.HospitalFederation;
 
 namespace Skein.Cli.Tests;

@@ -1,6 +1,10 @@
+using Skein.Core.Notices;
+using Skein.Core.Numerics;
 using Skein.Data;
 using Skein.Data.Schemas;
-using Skein.Training;
+using Skein.Jobs.Federated.Data;
+using Skein.Jobs.Federated.Sites;
+using Skein.Jobs.Federated.Tasks;
 
 namespace Skein.Cli.Tests;
 

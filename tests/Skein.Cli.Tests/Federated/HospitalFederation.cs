@@ -1,8 +1,8 @@
+using Skein.Core.Numerics;
 using Skein.Data;
 using Skein.Data.Schemas;
 using Skein.Data.Tests.Images;
 using Skein.TestKit;
-using Skein.Training;
 
 namespace Skein.Cli.Tests;
 

@@ -1,4 +1,5 @@
 using Skein.Federated.Devices.Protocol;
+using Skein.Jobs.Federated;
 
 namespace Skein.Cli.Tests;
 

@@ -1,6 +1,6 @@
 using System.Net;
 using Skein.Federated;
-using Skein.Training;
+using Skein.Training.Checkpointing;
 using Skein.Workloads;
 
 namespace Skein.Cli.Tests;

@@ -1,4 +1,5 @@
 using Skein.Federated;
+using Skein.Jobs.Federated.Results;
 using Skein.Workloads;
 using static Skein.Cli.Tests.HospitalFederation;
 

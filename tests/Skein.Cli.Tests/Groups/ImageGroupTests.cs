@@ -1,9 +1,14 @@
+using Skein.Core.Notices;
 using Skein.Data;
 using Skein.Data.Detection;
 using Skein.Data.Images;
+using Skein.Data.Migrations;
 using Skein.Data.Schemas;
+using Skein.Data.Storage;
 using Skein.Data.Tests;
 using Skein.Data.Tests.Images;
+using Skein.Jobs.Federated.Data;
+using Skein.Jobs.Federated.Tasks;
 using Skein.Workloads.Images;
 
 namespace Skein.Cli.Tests.Groups;

@@ -1,6 +1,7 @@
 using System.Globalization;
 using System.Text.Json.Nodes;
 using Skein.Cli.Tests.Faults;
+using Skein.Core.Notices;
 using Skein.Data;
 using Skein.Data.Images;
 using Skein.Data.Schemas;

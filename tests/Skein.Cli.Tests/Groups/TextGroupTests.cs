@@ -1,10 +1,13 @@
-using Skein.Data;
-using Skein.Data.Preprocessing;
+using Skein.Core.Notices;
+using Skein.Data.Migrations;
+using Skein.Data.Preprocessing.Plan;
+using Skein.Data.Preprocessing.Splitting;
+using Skein.Data.Storage;
 using Skein.Data.Tests;
 using Skein.Data.Texts;
 using Skein.TestKit;
 using Skein.Workloads.FineTuning;
-using Skein.Workloads.Language;
+using Skein.Workloads.Language.Corpus;
 using Skein.Workloads.Pretrained;
 using Skein.Workloads.Tasks;
 

@@ -1,7 +1,9 @@
 using System.Collections.Concurrent;
 using System.Globalization;
 using Microsoft.Extensions.Logging;
+using Skein.Core.Notices;
 using Skein.Core.Runs;
+using Skein.Jobs.Commands;
 using Skein.TestKit;
 
 namespace Skein.Cli.Tests;

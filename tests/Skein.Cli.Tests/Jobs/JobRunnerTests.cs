@@ -1,3 +1,4 @@
+using Skein.Jobs.Resolving;
 using Skein.Training.Data;
 using Skein.Training.LibTorch;
 using Skein.Workloads;

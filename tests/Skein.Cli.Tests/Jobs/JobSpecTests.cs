@@ -1,6 +1,8 @@
 using System.Text;
 using Skein.Cli.Tests.Faults;
 using Skein.Cli.Train;
+using Skein.Jobs.Specification;
+using Skein.Jobs.Strategies;
 
 namespace Skein.Cli.Tests;
 

@@ -1,6 +1,10 @@
 using System.Collections.Concurrent;
 using System.Reflection;
-using Skein.Training;
+using Skein.Hosting.Launching;
+using Skein.Jobs.Resolving;
+using Skein.Jobs.Results;
+using Skein.Jobs.Workers;
+using Skein.Training.Telemetry;
 using Skein.Workloads.Tasks;
 
 namespace Skein.Cli.Tests;

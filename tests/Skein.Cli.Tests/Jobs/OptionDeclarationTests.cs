@@ -2,6 +2,7 @@ using System.Globalization;
 using System.Text.Json;
 using System.Text.RegularExpressions;
 using Skein.Cli.Train;
+using Skein.Jobs.Specification;
 using Skein.TestKit;
 
 namespace Skein.Cli.Tests;

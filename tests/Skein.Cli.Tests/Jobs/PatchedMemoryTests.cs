@@ -3,9 +3,8 @@ using System.Reflection.PortableExecutable;
 using System.Runtime.InteropServices;
 using Skein.Cli.Doctor;
 using Skein.TestKit;
-using Skein.Training;
 using Skein.Training.LibTorch;
-using Skein.Training.Planning;
+using Skein.Training.LibTorch.Platforms;
 using static TorchSharp.torch;
 
 namespace Skein.Cli.Tests;

@@ -2,11 +2,17 @@ using System.CommandLine.Parsing;
 using System.Text.Json;
 using Skein.Cli.Plan;
 using Skein.Jobs.Functions;
+using Skein.Jobs.Planning;
+using Skein.Jobs.Replay;
+using Skein.Jobs.Resolving;
+using Skein.Jobs.Specification;
+using Skein.Jobs.Strategies.Functions;
 using Skein.TestKit;
 using Skein.Training;
 using Skein.Training.Planning;
 using Skein.Workloads;
 using Skein.Workloads.Blending;
+using Skein.Workloads.Migrations;
 using Skein.Workloads.Tasks;
 using Skein.Workloads.Trees;
 

@@ -1,4 +1,4 @@
-using Skein.Training.Planning;
+using Skein.Training.LibTorch.Platforms;
 
 namespace Skein.Cli.Tests;
 

@@ -1,5 +1,6 @@
 using System.Text.Json;
 using Skein.Cli.Tests.Faults;
+using Skein.Jobs.Results;
 using Skein.TestKit;
 using Skein.Training;
 

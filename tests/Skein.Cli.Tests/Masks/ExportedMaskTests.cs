@@ -2,6 +2,7 @@ using System.Numerics;
 using System.Text.Json;
 using Microsoft.Extensions.DependencyInjection;
 using Skein.Data.Images;
+using Skein.Data.Images.Volumes;
 using Skein.Data.Tests.Images;
 using Skein.Edge;
 using Skein.TestKit;

@@ -1,6 +1,9 @@
 using System.Text.Json;
 using Skein.Data.Schemas;
 using Skein.Federated.Privacy;
+using Skein.Jobs.Federated;
+using Skein.Jobs.Federated.Data;
+using Skein.Jobs.Federated.Tasks;
 using Skein.TestKit;
 using Skein.Workloads;
 

@@ -1,6 +1,6 @@
 using System.Text;
 using System.Text.Json;
-using Skein.Data.Images;
+using Skein.Data.Images.Volumes;
 using Skein.Data.Tests.Images;
 using Skein.Edge;
 using Skein.TestKit;

@@ -1,7 +1,8 @@
+using Skein.Core.Numerics;
 using Skein.Data.Images;
+using Skein.Data.Images.Volumes;
 using Skein.Data.Tests.Images;
 using Skein.TestKit;
-using Skein.Training;
 
 namespace Skein.Cli.Tests;
 

@@ -1,11 +1,15 @@
 using System.Numerics;
-using Skein.Data;
+using Skein.Core.Notices;
+using Skein.Core.Numerics;
 using Skein.Data.Images;
+using Skein.Data.Images.Volumes;
+using Skein.Data.Migrations;
 using Skein.Data.Schemas;
 using Skein.Data.Segmentation;
+using Skein.Data.Storage;
 using Skein.Data.Tests.Images;
+using Skein.Preprocessing.Images;
 using Skein.TestKit;
-using Skein.Training;
 using Skein.Workloads.Images;
 using Skein.Workloads.Segmentation;
 using Skein.Workloads.Tasks;

@@ -1,4 +1,4 @@
-using Skein.Data.Images;
+using Skein.Data.Images.Volumes;
 using Skein.Data.Segmentation;
 using Skein.Data.Tests.Images;
 using Skein.TestKit;

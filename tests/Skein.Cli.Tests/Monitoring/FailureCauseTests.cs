@@ -1,8 +1,9 @@
 using System.Text;
 using Grpc.Core;
 using Skein.Core;
-using Skein.Federated.Devices;
-using Skein.Hosting;
+using Skein.Federated.Devices.Client;
+using Skein.Hosting.Launching;
+using Skein.Jobs.Commands;
 
 namespace Skein.Cli.Tests;
 

@@ -1,5 +1,5 @@
 using Skein.Jobs.Benchmark;
-using Skein.Training;
+using Skein.Training.Telemetry;
 using Skein.Workloads.Benchmark;
 using Skein.Workloads.Images;
 using Skein.Workloads.Pretrained;

@@ -2,6 +2,7 @@ using System.Text;
 using Skein.Cli.Tests.Formats;
 using Skein.Data;
 using Skein.Data.Schemas;
+using Skein.Data.Tables.Writing;
 
 namespace Skein.Cli.Tests.Neighbours;
 

@@ -1,12 +1,16 @@
 using System.Numerics.Tensors;
 using Skein.Data;
+using Skein.Data.Migrations;
 using Skein.Data.Schemas;
 using Skein.Data.Tests.Images;
 using Skein.Federated;
+using Skein.Federated.Ledger;
 using Skein.Federated.Privacy;
+using Skein.Jobs.Federated;
 using Skein.TestKit;
 using Skein.Workloads;
 using Skein.Workloads.Tasks;
+using Skein.Workloads.Trained;
 
 namespace Skein.Cli.Tests.Neighbours;
 

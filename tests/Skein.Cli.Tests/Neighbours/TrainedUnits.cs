@@ -1,4 +1,7 @@
 using System.Security.Cryptography;
+using Skein.Jobs.Federated.Data;
+using Skein.Jobs.Federated.Scoring;
+using Skein.Jobs.Federated.Tasks;
 using Skein.Training.Data;
 using Skein.Workloads;
 using static TorchSharp.torch;

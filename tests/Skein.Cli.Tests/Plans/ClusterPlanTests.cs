@@ -1,6 +1,9 @@
 using System.Text.Json;
 using System.Text.RegularExpressions;
 using Skein.Cli.Plan;
+using Skein.Jobs.Planning;
+using Skein.Jobs.Resolving;
+using Skein.Jobs.Workers;
 using Skein.TestKit;
 using Skein.Training;
 using Skein.Training.Planning;

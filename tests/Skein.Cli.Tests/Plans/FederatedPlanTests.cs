@@ -1,11 +1,12 @@
 using System.Text.Json;
+using Skein.Core.Numerics;
 using Skein.Data;
 using Skein.Data.Schemas;
 using Skein.Edge;
 using Skein.Export;
 using Skein.Federated.Privacy;
+using Skein.Jobs.Results.Outcome;
 using Skein.TestKit;
-using Skein.Training;
 
 namespace Skein.Cli.Tests;
 

@@ -1,7 +1,7 @@
-using Skein.Core;
+using Skein.Core.Files;
+using Skein.Jobs.Resolving;
 using Skein.TestKit;
 using Skein.Workloads;
-using Skein.Workloads.Tasks;
 
 namespace Skein.Cli.Tests;
 

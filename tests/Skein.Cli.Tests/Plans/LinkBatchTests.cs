@@ -1,6 +1,10 @@
 using System.Text.RegularExpressions;
+using Skein.Jobs.Resolving;
+using Skein.Jobs.Resolving.Plan;
+using Skein.Jobs.Strategies;
+using Skein.Jobs.Workers;
 using Skein.TestKit;
-using Skein.Training;
+using Skein.Training.Strategies.Auto;
 using Skein.Workloads.Scheduling;
 
 namespace Skein.Cli.Tests;

@@ -1,10 +1,13 @@
 using System.Text.Json;
 using System.Text.RegularExpressions;
+using Skein.Core.Numerics;
 using Skein.Data;
 using Skein.Data.Schemas;
-using Skein.Federated;
+using Skein.Federated.Ledger;
 using Skein.Federated.Privacy;
-using Skein.Training;
+using Skein.Jobs.Federated;
+using Skein.Jobs.Federated.Plan;
+using Skein.Jobs.Federated.Tasks;
 
 namespace Skein.Cli.Tests;
 

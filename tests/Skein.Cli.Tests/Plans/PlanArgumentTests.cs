@@ -2,6 +2,7 @@ using System.Text.Json;
 using System.Text.Json.Nodes;
 using System.Text.RegularExpressions;
 using Skein.Cli.Tests.Faults;
+using Skein.Jobs.Planning;
 using static Skein.Cli.Tests.InProcess;
 
 namespace Skein.Cli.Tests;

@@ -1,4 +1,6 @@
+using Skein.Jobs.Resolving;
 using Skein.Workloads.Tasks;
+using Skein.Workloads.Trained;
 
 namespace Skein.Cli.Tests;
 

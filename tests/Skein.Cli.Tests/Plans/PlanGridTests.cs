@@ -1,4 +1,6 @@
 using System.Globalization;
+using Skein.Jobs.Resolving;
+using Skein.Jobs.Resolving.Plan;
 using Skein.TestKit;
 
 namespace Skein.Cli.Tests;

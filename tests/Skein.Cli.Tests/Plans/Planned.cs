@@ -1,3 +1,7 @@
+using Skein.Jobs.Resolving;
+using Skein.Jobs.Resolving.Plan;
+using Skein.Training.Loop;
+
 namespace Skein.Cli.Tests;
 
 /// <summary>Resolves jobs up to their training plan, without training.</summary>
@@ -13,7 +17,7 @@ internal static class Planned
     /// <summary>Returns the learning rate by step of a run that is never interrupted.</summary>
     public static Func<long, double> CreateSchedule(this PreparedJob job)
     {
-        var budget = new Training.FitBudget(job.Plan.SampleBudget);
+        var budget = new FitBudget(job.Plan.SampleBudget);
         budget.Recalculate(default, job.Plan.EpochLimit, (int)job.Size.Samples, job.Plan.BatchSize);
         return new RateSchedule(job.Plan, job.Spec, budget).ComputeRate;
     }

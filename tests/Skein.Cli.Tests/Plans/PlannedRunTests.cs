@@ -1,5 +1,7 @@
 using System.Text.Json;
 using Skein.Cli.Tests.Faults;
+using Skein.Jobs.Resolving;
+using Skein.Jobs.Workers;
 using Skein.TestKit;
 
 namespace Skein.Cli.Tests;

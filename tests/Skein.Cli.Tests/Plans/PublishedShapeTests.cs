@@ -1,9 +1,11 @@
 using System.Text.Json.Nodes;
 using Skein.Collectives;
 using Skein.TestKit;
-using Skein.Training;
+using Skein.Training.Backends;
 using Skein.Training.Checkpointing;
+using Skein.Training.Strategies.Sharded;
 using Skein.Workloads.Pretrained;
+using Skein.Workloads.Pretrained.Families;
 using static TorchSharp.torch;
 
 namespace Skein.Cli.Tests;

@@ -1,3 +1,4 @@
+using Skein.Core.Notices;
 using Skein.Federated;
 using Skein.Federated.Privacy;
 using Skein.Training.Data;

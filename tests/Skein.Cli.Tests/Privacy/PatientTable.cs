@@ -1,7 +1,7 @@
+using Skein.Core.Numerics;
 using Skein.Data;
 using Skein.Data.Schemas;
 using Skein.Federated.Privacy;
-using Skein.Training;
 
 namespace Skein.Cli.Tests;
 

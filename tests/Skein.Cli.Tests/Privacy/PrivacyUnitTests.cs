@@ -1,10 +1,14 @@
 using System.Text.Json;
 using Skein.Cli.Tests.Groups;
+using Skein.Core.Notices;
 using Skein.Data;
 using Skein.Data.Schemas;
 using Skein.Federated;
+using Skein.Federated.Devices.Statistics;
+using Skein.Federated.Ledger;
 using Skein.Federated.Privacy;
-using Skein.Federated.Statistics;
+using Skein.Jobs.Federated.Data;
+using Skein.Jobs.Federated.Tasks;
 using Skein.Workloads.Tasks;
 using static Skein.Cli.Tests.HospitalFederation;
 

@@ -1,5 +1,6 @@
 using System.Text.Json.Nodes;
 using Skein.Federated.Privacy;
+using Skein.Jobs.Federated;
 
 namespace Skein.Cli.Tests;
 

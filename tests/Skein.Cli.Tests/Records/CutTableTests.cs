@@ -2,6 +2,10 @@ using System.ComponentModel.DataAnnotations.Schema;
 using System.Globalization;
 using System.Text.RegularExpressions;
 using Skein.Data;
+using Skein.Data.Migrations;
+using Skein.Data.Storage;
+using Skein.Data.Tables.Inference;
+using Skein.Data.Tables.Writing;
 
 namespace Skein.Cli.Tests;
 

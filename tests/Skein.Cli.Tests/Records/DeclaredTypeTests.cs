@@ -1,4 +1,5 @@
 using System.Data;
+using Skein.Core.Files;
 using Skein.Edge;
 using Skein.Export;
 using Skein.TestKit;
@@ -121,7 +122,7 @@ public sealed class DeclaredTypeTests : IDisposable
         using TableModel model = await new JobRunner().TrainAsync(rows, Job with { RunDirectory = null }, Token);
         Directory.Delete(model.Path, recursive: true);
         Assert.DoesNotContain(model.Summary!.Notices, static notice => notice.Code == "table-layout");
-        Assert.Equal(Collectives.Files.UserCache.PathOf("runs"), Path.GetDirectoryName(model.Path));
+        Assert.Equal(UserCache.PathOf("runs"), Path.GetDirectoryName(model.Path));
     }
 
     [Theory]

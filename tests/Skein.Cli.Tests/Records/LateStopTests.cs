@@ -1,4 +1,5 @@
 using Skein.Export;
+using Skein.Jobs.Status;
 using Skein.TestKit;
 
 namespace Skein.Cli.Tests;

@@ -2,6 +2,7 @@ using System.Collections.Concurrent;
 using Skein.Cli.Tests.Faults;
 using Skein.Data.Prediction;
 using Skein.Export;
+using Skein.Jobs.Specification;
 using Skein.Jobs.Tuning;
 using Skein.TestKit;
 

@@ -1,6 +1,6 @@
 using System.Numerics;
 using System.Text.Json.Nodes;
-using Skein.Data.Records;
+using Skein.Preprocessing.Records;
 using Skein.TestKit;
 
 namespace Skein.Cli.Tests;

@@ -1,4 +1,4 @@
-using Skein.Data;
+using Skein.Data.Tables.Writing;
 using Skein.TestKit;
 
 namespace Skein.Cli.Tests;

@@ -1,6 +1,7 @@
 using System.Collections.Concurrent;
 using System.Globalization;
 using Skein.Data;
+using Skein.Data.Tables.Writing;
 using Skein.TestKit;
 
 namespace Skein.Cli.Tests;

@@ -1,7 +1,9 @@
 using System.Net;
 using Skein.Collectives;
 using Skein.Collectives.Rendezvous;
+using Skein.Collectives.Stores;
 using Skein.Data;
+using Skein.Data.Tables.Writing;
 using Skein.TestKit;
 
 namespace Skein.Cli.Tests;

@@ -1,6 +1,7 @@
 using System.Globalization;
 using System.Text.Json;
 using Skein.Export;
+using Skein.Jobs.Records;
 using Skein.TestKit;
 
 namespace Skein.Cli.Tests;

@@ -1,7 +1,7 @@
 using System.CommandLine;
 using System.Text.RegularExpressions;
 using Skein.Cli.Help;
-using Skein.Workloads.Tasks;
+using Skein.Workloads.Trained;
 
 namespace Skein.Cli.Tests;
 

@@ -4,7 +4,8 @@ using Skein.Cli.Bench;
 using Skein.Cli.Launch;
 using Skein.Cli.Plan;
 using Skein.Cli.Train;
-using Skein.Hosting;
+using Skein.Hosting.Launching;
+using Skein.Jobs.Resolving;
 using Skein.TestKit;
 
 namespace Skein.Cli.Tests;

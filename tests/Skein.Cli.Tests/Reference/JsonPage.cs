@@ -8,6 +8,7 @@ using Skein.Cli.Predict;
 using Skein.Data.Prediction;
 using Skein.Federated.Server;
 using Skein.Jobs.Tuning;
+using Skein.Training.CustomLoops.Check;
 
 namespace Skein.Cli.Tests;
 
@@ -44,7 +45,7 @@ internal sealed class JsonPage
         new(null, typeof(TaskEvaluateResult), "Forecasts, recommendations, anomalies, object detection and segmentation have these:"),
         new(null, typeof(LanguageEvaluateResult), "A language model has these:"),
         new("skein explain", typeof(ImportanceReport), "Skein measures a column's importance by shuffling that column among the rows."),
-        new("skein launch --check", typeof(Training.LoopCheckResult), "The verdict decides the exit code: 0, 3 or 1."),
+        new("skein launch --check", typeof(LoopCheckResult), "The verdict decides the exit code: 0, 3 or 1."),
         new("skein diagnose", typeof(DiagnoseResult), "The command exits with code 3 if `findings` is not empty."),
         new("skein federated client", typeof(DeviceResult), """
             This result is meant only for the owner of the site's data. C# has it as `DeviceResult`.

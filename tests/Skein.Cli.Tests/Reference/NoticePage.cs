@@ -1,3 +1,4 @@
+using Skein.Core.Notices;
 using Skein.TestKit;
 
 namespace Skein.Cli.Tests;

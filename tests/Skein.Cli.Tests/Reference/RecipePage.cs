@@ -1,3 +1,5 @@
+using Skein.Jobs.Resolving;
+
 namespace Skein.Cli.Tests;
 
 /// <summary>Writes the tables of default recipes from the plans that Skein resolves.</summary>

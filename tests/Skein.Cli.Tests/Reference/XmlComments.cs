@@ -1,6 +1,7 @@
 using System.Reflection;
 using System.Text.Json;
 using System.Xml.Linq;
+using Skein.Jobs.Specification;
 
 namespace Skein.Cli.Tests;
 

@@ -1,5 +1,7 @@
 using System.Text.RegularExpressions;
 using Skein.Hosting.Observability;
+using Skein.Jobs.Results.Outcome;
+using Skein.Jobs.Workers;
 using Skein.Training;
 
 namespace Skein.Cli.Tests;

@@ -1,10 +1,12 @@
 using System.Globalization;
 using System.Text.Json;
-using Skein.Data.Prediction;
+using Skein.Data.Preprocessing;
 using Skein.Edge;
 using Skein.Export;
+using Skein.Federated.Devices.Privacy.Noise;
 using Skein.Federated.Privacy;
-using Skein.Federated.Privacy.Noise;
+using Skein.Jobs.Federated.Scoring;
+using Skein.Jobs.Federated.Tasks;
 using Skein.Workloads;
 
 namespace Skein.Cli.Tests;

@@ -1,10 +1,15 @@
 using System.Text.Json;
+using Skein.Core.Numerics;
 using Skein.Data;
 using Skein.Data.Schemas;
 using Skein.Edge;
 using Skein.Export;
 using Skein.Federated;
+using Skein.Federated.Ledger;
 using Skein.Federated.Privacy;
+using Skein.Jobs.Federated.Data;
+using Skein.Jobs.Federated.Scoring;
+using Skein.Jobs.Federated.Tasks;
 using Skein.Workloads;
 
 namespace Skein.Cli.Tests;
@@ -201,7 +206,7 @@ public sealed class CompactScoreTests : IDisposable
 
     private static string Generate(int row)
     {
-        var random = new Training.SplitMix64(row, stream: 0);
+        var random = new SplitMix64(row, stream: 0);
         double x = random.NextDouble(), luck = random.NextDouble();
         string rare = luck < 0.4 * x * x * x ? "yes" : "no";
         return FormattableString.Invariant($"p{row / 4},{100 * x:F4},{rare},c{(int)((2 * x) + luck)},{(100 * x) + (50 * luck):F2}");

@@ -4,6 +4,7 @@ using Skein.Cli.Tests.Faults;
 using Skein.Data;
 using Skein.Data.Prediction;
 using Skein.Data.Preprocessing;
+using Skein.Data.Storage;
 
 namespace Skein.Cli.Tests;
 

@@ -2,10 +2,12 @@ using System.Numerics.Tensors;
 using Skein.Data;
 using Skein.Data.Prediction;
 using Skein.Data.Schemas;
-using Skein.Federated.Devices;
+using Skein.Federated.Devices.Privacy.Noise;
+using Skein.Federated.Devices.Scoring;
 using Skein.Federated.Privacy;
-using Skein.Federated.Privacy.Noise;
-using Skein.Federated.Statistics;
+using Skein.Federated.Simulation;
+using Skein.Jobs.Federated.Scoring;
+using Skein.Jobs.Federated.Tasks;
 
 namespace Skein.Cli.Tests;
 

@@ -1,4 +1,6 @@
 using System.Text.Json;
+using Skein.Jobs.Commands;
+using Skein.Jobs.Results;
 using Skein.TestKit;
 using static Skein.Cli.Tests.InProcess;
 

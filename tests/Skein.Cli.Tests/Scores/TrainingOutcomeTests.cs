@@ -1,4 +1,6 @@
 using Skein.Hosting.Observability;
+using Skein.Jobs.Resolving;
+using Skein.Jobs.Results.Outcome;
 using Skein.TestKit;
 
 namespace Skein.Cli.Tests;

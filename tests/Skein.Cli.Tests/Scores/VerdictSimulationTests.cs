@@ -1,8 +1,11 @@
-using Skein.Data;
 using Skein.Data.Detection;
 using Skein.Data.Prediction;
 using Skein.Data.Segmentation;
-using Skein.Data.Series;
+using Skein.Data.Storage;
+using Skein.Jobs.Results;
+using Skein.Jobs.Workers;
+using Skein.Preprocessing.Series;
+using Skein.Preprocessing.Series.Forecasting;
 using Skein.Workloads.Forecasting;
 using Skein.Workloads.Recommending;
 

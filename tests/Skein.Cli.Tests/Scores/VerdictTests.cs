@@ -1,6 +1,7 @@
-using Skein.Data;
 using Skein.Data.Prediction;
+using Skein.Data.Storage;
 using Skein.Data.Tests;
+using Skein.Jobs.Results;
 using static Skein.Cli.Tests.InProcess;
 
 namespace Skein.Cli.Tests;

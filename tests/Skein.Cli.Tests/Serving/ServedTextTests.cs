@@ -4,6 +4,7 @@ using Skein.Cli.Tests.Compatibility;
 using Skein.Data;
 using Skein.Edge;
 using Skein.Edge.Inputs;
+using Skein.Preprocessing.Inputs;
 using Skein.TestKit;
 
 namespace Skein.Cli.Tests.Serving;

@@ -1,6 +1,7 @@
 using Skein.Collectives;
-using Skein.Data;
-using Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Decisions;
+using Skein.Data.Preprocessing.Splitting;
+using Skein.Data.Storage;
 using Skein.TestKit;
 using Skein.Workloads.Tables;
 using Skein.Workloads.Tasks;

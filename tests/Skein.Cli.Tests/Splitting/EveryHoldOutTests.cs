@@ -1,4 +1,5 @@
 using Skein.Workloads.Tasks;
+using Skein.Workloads.Trained;
 
 namespace Skein.Cli.Tests.Splitting;
 

@@ -1,7 +1,12 @@
 using Skein.Data;
 using Skein.Data.Images;
+using Skein.Data.Images.Streamed;
+using Skein.Data.Migrations;
 using Skein.Data.Schemas;
 using Skein.Data.Tests.Images;
+using Skein.Jobs.Federated.Data;
+using Skein.Jobs.Federated.Sites;
+using Skein.Jobs.Federated.Tasks;
 using Skein.Workloads.Images;
 
 namespace Skein.Cli.Tests.Splitting;

@@ -4,6 +4,7 @@ using Skein.Data;
 using Skein.Data.Schemas;
 using Skein.Federated.Privacy;
 using Skein.Workloads.Tasks;
+using Skein.Workloads.Trained;
 
 namespace Skein.Cli.Tests.Splitting;
 

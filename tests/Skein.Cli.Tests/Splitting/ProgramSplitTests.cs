@@ -1,6 +1,8 @@
 using Skein.Data;
 using Skein.Data.Images;
 using Skein.Data.Preprocessing;
+using Skein.Jobs.Resolving;
+using Skein.Jobs.Workers;
 using Skein.TestKit;
 using Skein.Training.Data;
 using Skein.Workloads;

@@ -1,6 +1,6 @@
-using Skein.Data;
-using Skein.Data.Preprocessing;
-using Skein.Training;
+using Skein.Core.Numerics;
+using Skein.Data.Preprocessing.Splitting;
+using Skein.Data.Storage;
 
 namespace Skein.Cli.Tests.Splitting;
 

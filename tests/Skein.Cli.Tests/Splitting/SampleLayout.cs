@@ -1,5 +1,6 @@
 using System.Formats.Tar;
 using System.Text;
+using Skein.Core.Numerics;
 using Skein.Data.Tests.Images;
 using Skein.Workloads;
 using Skein.Workloads.Tasks;
@@ -46,7 +47,7 @@ internal sealed record SampleLayout(string Name, Func<string, int[], bool, strin
         return path;
     }
 
-    private static Random Draw(int sample) => new((int)Training.SplitMix64.Hash((ulong)sample));
+    private static Random Draw(int sample) => new((int)SplitMix64.Hash((ulong)sample));
 
     private static char ClassOf(int sample) => "ab"[sample % 2];
 

@@ -1,6 +1,8 @@
 using Skein.Data;
 using Skein.Data.Schemas;
 using Skein.Federated.Privacy;
+using Skein.Jobs.Federated.Data;
+using Skein.Jobs.Federated.Tasks;
 using Skein.TestKit;
 
 namespace Skein.Cli.Tests.Splitting;

@@ -1,6 +1,8 @@
-using Skein.Data;
 using Skein.Data.Detection;
-using Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Driver;
+using Skein.Data.Preprocessing.Plan;
+using Skein.Data.Preprocessing.Splitting;
+using Skein.Data.Storage;
 using Skein.Data.Tests;
 using Skein.Workloads.Tasks;
 

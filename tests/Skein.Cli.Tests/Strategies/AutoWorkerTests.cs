@@ -1,6 +1,8 @@
 using Skein.Cli.Launch;
-using Skein.Core.Platform;
-using Skein.Hosting;
+using Skein.Core.Platform.Linux;
+using Skein.Hosting.Launching;
+using Skein.Jobs.Planning;
+using Skein.Jobs.Specification;
 
 namespace Skein.Cli.Tests;
 

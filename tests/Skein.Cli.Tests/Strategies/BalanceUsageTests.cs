@@ -1,4 +1,5 @@
 using Skein.Cli.Train;
+using Skein.Jobs.Specification;
 
 namespace Skein.Cli.Tests;
 

@@ -1,4 +1,7 @@
+using Skein.Jobs.Replay;
+using Skein.Jobs.Resolving;
 using Skein.Training;
+using Skein.Training.LibTorch.Cuda;
 using Skein.Workloads;
 using static TorchSharp.torch;
 

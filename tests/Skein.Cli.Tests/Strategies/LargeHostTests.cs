@@ -1,3 +1,6 @@
+using Skein.Jobs.Resolving;
+using Skein.Jobs.Results;
+using Skein.Jobs.Workers;
 using Skein.TestKit;
 using Skein.Training;
 

@@ -1,3 +1,7 @@
+using Skein.Jobs.Resolving;
+using Skein.Jobs.Results;
+using Skein.Jobs.Strategies;
+
 namespace Skein.Cli.Tests;
 
 /// <summary>The defaults of local SGD. The workload's own rates are 0.05 with momentum, and 0.001 with Adam.</summary>

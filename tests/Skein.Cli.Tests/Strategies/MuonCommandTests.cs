@@ -1,5 +1,6 @@
 using System.Text.Json;
-using Skein.Core;
+using Skein.Core.Files;
+using Skein.Jobs.Resolving;
 using Skein.Workloads;
 
 namespace Skein.Cli.Tests;

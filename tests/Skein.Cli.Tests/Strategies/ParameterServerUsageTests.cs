@@ -1,6 +1,5 @@
 using System.CommandLine;
 using Skein.Cli.Launch;
-using Skein.Cli.Servers;
 using Skein.ParameterServer;
 
 namespace Skein.Cli.Tests;

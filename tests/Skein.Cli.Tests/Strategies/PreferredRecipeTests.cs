@@ -1,3 +1,5 @@
+using Skein.Jobs.Resolving;
+using Skein.Jobs.Resolving.Plan;
 using Skein.TestKit;
 using Skein.Workloads;
 

@@ -1,5 +1,7 @@
 using System.Text.Json;
 using Skein.Cli.Federated;
+using Skein.Hosting.Launching;
+using Skein.Jobs.Resolving;
 using Skein.Workloads;
 
 namespace Skein.Cli.Tests;
@@ -70,7 +72,7 @@ public sealed class RegularizationTests : IDisposable
         Workload.Register(Problem with { Name = name, Defaults = new(1, 8, "adamw", 0.002) { MaxGradientNorm = 2 } });
         PreparedJob job = Planned.Resolve(
             new JobSpec { Workload = name, Strategy = "parameter-server", ServerOptimizer = optimizer, WeightDecay = decay });
-        var launch = new Hosting.LaunchOptions { Program = "skein", ProcessesPerNode = 1 };
+        var launch = new LaunchOptions { Program = "skein", ProcessesPerNode = 1 };
         Assert.Equal(expected, job.Strategy.Launch(["skein"], launch).Servers!.Settings.Optimizer.ToString());
         Assert.Equal(rate, job.Plan.LearningRate);
         Assert.Equal(2, job.Plan.MaxGradientNorm);

@@ -1,5 +1,5 @@
 using Skein.Cli.Tests.Faults;
-using Skein.Core;
+using Skein.Core.Files;
 
 namespace Skein.Cli.Tests;
 

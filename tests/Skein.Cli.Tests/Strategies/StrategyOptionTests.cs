@@ -1,6 +1,9 @@
 using System.CommandLine;
 using System.Text.RegularExpressions;
 using Skein.Cli.Train;
+using Skein.Jobs.Resolving;
+using Skein.Jobs.Specification;
+using Skein.Jobs.Strategies;
 
 namespace Skein.Cli.Tests;
 

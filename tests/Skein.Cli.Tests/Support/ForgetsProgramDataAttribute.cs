@@ -1,5 +1,5 @@
 using System.Reflection;
-using Skein.Core;
+using Skein.Core.Migrations;
 using Xunit.v3;
 
 [assembly: Skein.Cli.Tests.ForgetsProgramData]

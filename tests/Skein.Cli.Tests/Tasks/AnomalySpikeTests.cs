@@ -1,5 +1,7 @@
 using Skein.Data;
 using Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Plan;
+using Skein.Data.Storage;
 using Skein.Data.Tests;
 using Skein.Workloads.Anomalies;
 using Skein.Workloads.Tasks;

@@ -1,7 +1,7 @@
 using System.Globalization;
 using System.Text.Json;
-using Skein.Data;
 using Skein.Data.Prediction;
+using Skein.Data.Storage;
 using Skein.Data.Tests;
 using Skein.Edge;
 using Skein.Workloads;

@@ -1,6 +1,6 @@
-using Skein.Data;
 using Skein.Data.Prediction;
-using Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Splitting;
+using Skein.Data.Storage;
 using Skein.Training.Data;
 using Skein.Workloads.Blending;
 using Skein.Workloads.Trees;

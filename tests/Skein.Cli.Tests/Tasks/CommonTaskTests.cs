@@ -5,10 +5,15 @@ using Skein.Cli.Tests.Faults;
 using Skein.Collectives;
 using Skein.Data.Prediction;
 using Skein.Hosting.Observability;
+using Skein.Jobs.Planning;
+using Skein.Jobs.Resolving;
+using Skein.Jobs.Results;
+using Skein.Jobs.Strategies;
+using Skein.Jobs.Workers;
 using Skein.TestKit;
 using Skein.Training;
 using Skein.Training.Checkpointing;
-using Skein.Workloads.Tasks;
+using Skein.Workloads.Trained;
 
 namespace Skein.Cli.Tests;
 

@@ -1,5 +1,5 @@
 using Skein.TestKit;
-using Skein.Workloads;
+using Skein.Workloads.Tasks;
 
 namespace Skein.Cli.Tests;
 

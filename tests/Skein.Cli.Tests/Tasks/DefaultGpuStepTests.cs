@@ -1,10 +1,10 @@
 using System.Text.Json.Nodes;
 using System.Text.RegularExpressions;
-using Skein.Core;
+using Skein.Core.Files;
 using Skein.Training.Checkpointing;
 using Skein.Training.LibTorch;
 using Skein.Workloads;
-using Skein.Workloads.Tasks;
+using Skein.Workloads.Trained;
 using TorchSharp;
 
 namespace Skein.Cli.Tests;

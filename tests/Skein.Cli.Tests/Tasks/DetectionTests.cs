@@ -1,10 +1,11 @@
 using System.Globalization;
 using System.Text.Json;
 using Skein.Data.Detection;
-using Skein.Data.Images;
 using Skein.Edge;
 using Skein.Export;
+using Skein.Preprocessing.Images;
 using Skein.Workloads.Detection;
+using Skein.Workloads.Migrations;
 using Skein.Workloads.Tasks;
 using SkiaSharp;
 using static TorchSharp.torch;

@@ -1,8 +1,10 @@
 using System.Text.Json;
 using Skein.Collectives;
-using Skein.Data;
 using Skein.Data.Prediction;
+using Skein.Data.Tables.Writing;
 using Skein.Data.Tests;
+using Skein.Jobs.Resolving;
+using Skein.Jobs.Workers;
 using Skein.TestKit;
 using Skein.Workloads;
 using Skein.Workloads.Tasks;

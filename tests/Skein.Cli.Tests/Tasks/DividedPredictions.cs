@@ -1,5 +1,5 @@
-using Skein.Data;
 using Skein.Data.Prediction;
+using Skein.Data.Storage;
 using Skein.Data.Tests;
 using Skein.Workloads;
 

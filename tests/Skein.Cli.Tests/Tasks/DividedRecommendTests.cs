@@ -1,6 +1,7 @@
 using Skein.Collectives;
-using Skein.Data;
+using Skein.Data.Storage;
 using Skein.Data.Tests;
+using Skein.Jobs.Workers;
 using Skein.TestKit;
 using Skein.Workloads.Recommending;
 using Skein.Workloads.Tasks;

@@ -1,6 +1,8 @@
 using System.Text.Json.Nodes;
 using Skein.Cli.Tests.Faults;
-using Skein.Core;
+using Skein.Core.Files;
+using Skein.Jobs.Resolving;
+using Skein.Training.LibTorch;
 
 namespace Skein.Cli.Tests;
 
@@ -84,7 +86,7 @@ public sealed class FastCpuStepTests : IDisposable
         TrainSummary oneDnn = await TrainInTwoProcessesAsync(job, oneDnn: "auto");
 
         Assert.Equal(mkl.LossHistory, oneDnn.LossHistory, static (a, b) => Math.Abs(a - b) < 1e-3 * a);
-        Assert.Equal(Training.OneDnnMatmul.IsNeeded, mkl.ParameterChecksum != oneDnn.ParameterChecksum);
+        Assert.Equal(OneDnnMatmul.IsNeeded, mkl.ParameterChecksum != oneDnn.ParameterChecksum);
     }
 
     [Theory]
@@ -116,7 +118,7 @@ public sealed class FastCpuStepTests : IDisposable
     {
         PreparedJob prepared = Planned.Resolve(spec);
         using var model = prepared.Data.CreateModel(prepared.Model);
-        return Training.OneDnnMatmul.IsPreferredBy(model);
+        return OneDnnMatmul.IsPreferredBy(model);
     }
 
     private async Task AssertEqualLossesAsync(JobSpec job, string strategy)

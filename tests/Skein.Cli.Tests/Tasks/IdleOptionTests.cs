@@ -1,5 +1,6 @@
 using System.Text.Json;
 using Skein.Cli.Tests.Faults;
+using Skein.Core.Notices;
 using Skein.TestKit;
 
 namespace Skein.Cli.Tests;

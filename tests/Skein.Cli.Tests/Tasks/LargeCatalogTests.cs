@@ -1,8 +1,9 @@
 using System.Text.Json;
 using System.Text.Json.Nodes;
 using Skein.Collectives;
-using Skein.Data;
+using Skein.Data.Storage;
 using Skein.Edge;
+using Skein.Jobs.Settings;
 using Skein.TestKit;
 using Skein.Workloads;
 using Skein.Workloads.Recommending;

@@ -1,3 +1,7 @@
+using Skein.Jobs.Planning;
+using Skein.Jobs.Resolving;
+using Skein.Jobs.Results;
+using Skein.Jobs.Workers;
 using Skein.TestKit;
 using Skein.Workloads.Scheduling;
 

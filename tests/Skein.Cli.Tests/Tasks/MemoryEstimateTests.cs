@@ -1,5 +1,10 @@
 using System.Globalization;
 using System.Text.RegularExpressions;
+using Skein.Data.Storage;
+using Skein.Jobs.Commands;
+using Skein.Jobs.Resolving;
+using Skein.Jobs.Results;
+using Skein.Jobs.Workers;
 using Skein.TestKit;
 using Skein.Workloads.Detection;
 using Skein.Workloads.Images;
@@ -61,7 +66,7 @@ public sealed partial class MemoryEstimateTests : IDisposable
             largest = Math.Max(largest, input.shape[0]);
             return input;
         });
-        var context = new ScoreContext(data, data.Describe(job.Model), model, Skein.Data.ReadingGroup.Alone);
+        var context = new ScoreContext(data, data.Describe(job.Model), model, ReadingGroup.Alone);
 
         SavedModel.Score(folder: null, context with { MicroBatch = WorkerMemory.FindScoringLimit(job) });
 

@@ -1,5 +1,7 @@
 using Skein.Cli.Tests.Faults;
+using Skein.Core.Notices;
 using Skein.Core.Runs;
+using Skein.Jobs.Resolving;
 using Skein.TestKit;
 
 namespace Skein.Cli.Tests;

@@ -1,3 +1,5 @@
+using Skein.Jobs.Resolving;
+using Skein.Jobs.Workers;
 using Skein.Training.LibTorch;
 using Skein.Workloads.Tasks;
 using static TorchSharp.torch;

@@ -6,7 +6,9 @@ using Skein.Data.Preprocessing;
 using Skein.Data.Schemas;
 using Skein.Workloads;
 using Skein.Workloads.Tables;
+using Skein.Workloads.Tables.Streaming;
 using Skein.Workloads.Tasks;
+using Skein.Workloads.Trained;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 

@@ -1,6 +1,7 @@
 using System.Numerics;
+using Skein.Core.Numerics;
 using Skein.Data.Images;
-using Skein.Training;
+using Skein.Preprocessing.Images;
 using Skein.Workloads.Segmentation;
 
 namespace Skein.Cli.Tests;

@@ -1,6 +1,8 @@
 using System.Text.Json;
 using System.Text.Json.Nodes;
 using Microsoft.Extensions.AI;
+using Skein.Jobs.Planning;
+using Skein.Jobs.Resolving;
 using Skein.TestKit;
 using Skein.Workloads;
 using Skein.Workloads.FineTuning;

@@ -1,4 +1,4 @@
-using Skein.Workloads;
+using Skein.Workloads.Tasks;
 using static TorchSharp.torch;
 
 namespace Skein.Cli.Tests;

@@ -2,6 +2,8 @@ using System.Globalization;
 using System.Text.Json;
 using Skein.Data;
 using Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Encoders;
+using Skein.Data.Tables.Inference;
 using Skein.Training;
 using Skein.Training.Checkpointing;
 using Skein.Training.Data;

@@ -1,9 +1,15 @@
+using Skein.Core.Notices;
 using Skein.Data;
 using Skein.Data.Preprocessing;
+using Skein.Data.Storage;
+using Skein.Jobs.Federated.Scoring;
+using Skein.Jobs.Federated.Sites;
+using Skein.Jobs.Results.Outcome;
 using Skein.Training.Data;
 using Skein.Workloads.Anomalies;
 using Skein.Workloads.Recommending;
 using Skein.Workloads.Tables;
+using Skein.Workloads.Tables.Streaming;
 using Skein.Workloads.Tasks;
 using static System.FormattableString;
 using static TorchSharp.torch;

@@ -1,14 +1,15 @@
 using System.Buffers.Binary;
 using System.Text.Json;
 using Skein.Collectives;
-using Skein.Data;
-using Skein.Data.Images;
 using Skein.Data.Schemas;
 using Skein.Data.Segmentation;
+using Skein.Data.Storage;
 using Skein.Data.Tests.Images;
+using Skein.Preprocessing.Images;
 using Skein.TestKit;
 using Skein.Workloads;
 using Skein.Workloads.Images;
+using Skein.Workloads.Recovery;
 using Skein.Workloads.Segmentation;
 using Skein.Workloads.Tasks;
 using SkiaSharp;

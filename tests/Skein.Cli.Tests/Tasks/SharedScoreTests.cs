@@ -1,10 +1,15 @@
 using System.Text.Json;
 using Skein.Collectives;
-using Skein.Data;
 using Skein.Data.Prediction;
+using Skein.Data.Storage;
+using Skein.Jobs.Resolving;
+using Skein.Jobs.Settings;
+using Skein.Jobs.Specification;
+using Skein.Jobs.Workers;
 using Skein.TestKit;
 using Skein.Workloads;
 using Skein.Workloads.Tasks;
+using Skein.Workloads.Trained;
 
 namespace Skein.Cli.Tests;
 

@@ -2,6 +2,7 @@ using System.Globalization;
 using System.Text.Json;
 using Skein.Data;
 using Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Encoders;
 
 namespace Skein.Cli.Tests;
 

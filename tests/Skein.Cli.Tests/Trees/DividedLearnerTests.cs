@@ -1,7 +1,8 @@
 using System.Text.Json;
 using Skein.Collectives;
-using Skein.Data;
 using Skein.Data.Prediction;
+using Skein.Data.Storage;
+using Skein.Jobs.Workers;
 using Skein.TestKit;
 using Skein.Workloads;
 using Skein.Workloads.Blending;

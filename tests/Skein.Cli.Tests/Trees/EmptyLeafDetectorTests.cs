@@ -1,4 +1,4 @@
-using Skein.Workloads.Trees;
+using Skein.Workloads.Trees.Federated;
 
 namespace Skein.Cli.Tests.Trees;
 

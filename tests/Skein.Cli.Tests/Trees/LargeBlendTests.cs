@@ -1,6 +1,7 @@
 using System.Text;
 using System.Text.Json;
-using Skein.Data;
+using Skein.Data.Storage;
+using Skein.Jobs.Settings;
 using Skein.Workloads.Blending;
 using Skein.Workloads.Tasks;
 

@@ -1,9 +1,11 @@
 using System.Text.Json;
 using Skein.Collectives;
+using Skein.Jobs.Federated.Trees;
 using Skein.TestKit;
 using Skein.Workloads.Scheduling;
 using Skein.Workloads.Tasks;
 using Skein.Workloads.Trees;
+using Skein.Workloads.Trees.Federated;
 
 namespace Skein.Cli.Tests.Trees;
 

@@ -1,5 +1,6 @@
 using System.Text.Json;
 using Skein.Jobs.Tuning;
+using Skein.Jobs.Tuning.Space;
 using Skein.TestKit;
 using Skein.Workloads;
 using Skein.Workloads.Tasks;

@@ -1,5 +1,6 @@
 using Skein.Collectives;
-using Skein.Data;
+using Skein.Data.Storage;
+using Skein.Jobs.Settings;
 using Skein.TestKit;
 using Skein.Workloads.Tasks;
 using Skein.Workloads.Trees;

@@ -1,5 +1,6 @@
 using Skein.Core;
 using Skein.Hosting.Clusters;
+using Skein.Jobs.Commands;
 using Skein.Jobs.Tuning;
 
 namespace Skein.Cli.Tests.Tuning;

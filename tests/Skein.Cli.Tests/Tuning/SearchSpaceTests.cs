@@ -1,4 +1,5 @@
 using Skein.Jobs.Tuning;
+using Skein.Jobs.Tuning.Space;
 
 namespace Skein.Cli.Tests.Tuning;
 

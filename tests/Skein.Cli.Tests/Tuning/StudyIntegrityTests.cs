@@ -1,7 +1,10 @@
 using Skein.Core;
-using Skein.Data;
+using Skein.Data.Migrations;
 using Skein.Hosting.Clusters;
+using Skein.Jobs.Commands;
+using Skein.Jobs.Specification;
 using Skein.Jobs.Tuning;
+using Skein.Jobs.Tuning.Trials;
 using Skein.Kubernetes;
 using Skein.TestKit;
 using Skein.Workloads;

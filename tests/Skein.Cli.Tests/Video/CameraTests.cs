@@ -1,5 +1,5 @@
-using Skein.Core.Video;
 using Skein.Edge;
+using Skein.Preprocessing.Video;
 
 namespace Skein.Cli.Tests.Video;
 

@@ -1,10 +1,11 @@
 using System.Globalization;
-using Skein.Core.Video;
+using Skein.Core.Notices;
 using Skein.Data;
 using Skein.Data.Detection;
 using Skein.Data.Images;
 using Skein.Data.Prediction;
 using Skein.Data.Tests;
+using Skein.Preprocessing.Video;
 
 namespace Skein.Cli.Tests.Video;
 

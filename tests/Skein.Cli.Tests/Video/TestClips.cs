@@ -1,6 +1,6 @@
 using System.Buffers.Binary;
 using System.Diagnostics;
-using Skein.Core;
+using Skein.Core.Files;
 using Skein.Core.Platform;
 
 namespace Skein.Cli.Tests.Video;

@@ -1,3 +1,6 @@
+using Skein.Collectives.Calls;
+using Skein.Collectives.Operations;
+
 namespace Skein.Collectives.Tests.Calls;
 
 public sealed class CallQueueTests

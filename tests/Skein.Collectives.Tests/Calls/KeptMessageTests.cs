@@ -1,3 +1,4 @@
+using Skein.Collectives.Calls;
 using Skein.TestKit;
 
 namespace Skein.Collectives.Tests;

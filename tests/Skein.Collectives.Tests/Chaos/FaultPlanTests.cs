@@ -1,4 +1,4 @@
-using Skein.Collectives.Chaos;
+using Skein.Core.Chaos;
 using Skein.TestKit;
 
 namespace Skein.Collectives.Tests.Chaos;

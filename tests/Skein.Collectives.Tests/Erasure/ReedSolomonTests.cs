@@ -1,4 +1,4 @@
-using Skein.Collectives.Erasure;
+using Skein.Core.Erasure;
 
 namespace Skein.Collectives.Tests.Erasure;
 

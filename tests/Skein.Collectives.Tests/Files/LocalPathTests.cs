@@ -1,6 +1,6 @@
-using Skein.Collectives.Files;
 using Skein.Collectives.Recording;
 using Skein.Collectives.Rendezvous;
+using Skein.Core.Files;
 
 namespace Skein.Collectives.Tests.Files;
 

@@ -1,5 +1,5 @@
 using System.Runtime.InteropServices;
-using Skein.Collectives.Files;
+using Skein.Core.Files;
 using Skein.TestKit;
 
 namespace Skein.Collectives.Tests;

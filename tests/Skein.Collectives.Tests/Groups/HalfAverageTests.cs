@@ -1,4 +1,5 @@
 using System.Collections.Concurrent;
+using Skein.Collectives.Primitives;
 using Skein.TestKit;
 
 namespace Skein.Collectives.Tests.Groups;

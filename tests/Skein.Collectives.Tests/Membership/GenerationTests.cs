@@ -1,5 +1,7 @@
 using System.Net;
+using Skein.Collectives.Membership;
 using Skein.Collectives.Rendezvous;
+using Skein.Collectives.Stores;
 using Skein.Collectives.Tests.Rendezvous;
 using Skein.TestKit;
 

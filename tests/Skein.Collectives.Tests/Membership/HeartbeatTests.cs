@@ -1,5 +1,6 @@
 using Microsoft.Extensions.Time.Testing;
-using Skein.Collectives.Rendezvous;
+using Skein.Collectives.Membership;
+using Skein.Collectives.Stores;
 
 namespace Skein.Collectives.Tests.Membership;
 

@@ -1,6 +1,8 @@
 using System.Collections.Concurrent;
 using System.Reflection;
+using Skein.Collectives.Membership;
 using Skein.Collectives.Rendezvous;
+using Skein.Collectives.Stores;
 
 namespace Skein.Collectives.Tests.Membership;
 

@@ -1,8 +1,8 @@
 using System.Text;
-using Skein.Collectives.Files;
+using Skein.Core.Files;
 using Skein.Core.Platform;
+using Skein.Core.Platform.Windows;
 using Skein.Core.Runs;
-using Skein.Hosting;
 
 namespace Skein.Collectives.Tests.Platform;
 

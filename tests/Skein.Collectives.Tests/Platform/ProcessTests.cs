@@ -1,6 +1,7 @@
 using System.Diagnostics;
 using System.Runtime.Versioning;
 using Skein.Core.Platform;
+using Skein.Core.Platform.Posix;
 using Skein.TestKit;
 
 namespace Skein.Collectives.Tests.Platform;

@@ -1,5 +1,5 @@
 using System.Net.Sockets;
-using Skein.Core;
+using Skein.Core.Files;
 using Skein.Core.Platform;
 
 namespace Skein.Collectives.Tests.Platform;

@@ -2,8 +2,9 @@ using System.Buffers.Binary;
 using System.Text;
 using System.Text.Json;
 using Microsoft.Extensions.Logging.Abstractions;
-using Skein.Collectives.Files;
+using Skein.Collectives.Operations;
 using Skein.Collectives.Recording;
+using Skein.Core.Files;
 
 namespace Skein.Collectives.Tests.Recording;
 

@@ -1,4 +1,6 @@
 using System.Diagnostics;
+using Skein.Collectives.Operations;
+using Skein.Collectives.Primitives;
 using Skein.Collectives.Recording;
 
 namespace Skein.Collectives.Tests.Recording;

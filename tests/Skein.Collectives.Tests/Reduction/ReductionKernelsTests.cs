@@ -1,4 +1,5 @@
 using System.Runtime.InteropServices;
+using Skein.Collectives.Primitives;
 using Skein.Collectives.Reduction;
 
 namespace Skein.Collectives.Tests.Reduction;
@@ -6,7 +7,7 @@ namespace Skein.Collectives.Tests.Reduction;
 [Trait("Kind", "Numeric")]
 public sealed unsafe class ReductionKernelsTests
 {
-    public static TheoryData<ElementType, ReduceOperation> TypesAndOperations()
+    internal static TheoryData<ElementType, ReduceOperation> TypesAndOperations()
     {
         TheoryData<ElementType, ReduceOperation> data = [];
         foreach (ElementType type in Enum.GetValues<ElementType>())
@@ -20,7 +21,7 @@ public sealed unsafe class ReductionKernelsTests
     [Theory]
     [MemberData(nameof(TypesAndOperations))]
     [Trait("Tier", "Full")]
-    public void Equals_the_scalar_reference_for_every_count_offset_and_number_of_sources(ElementType type, ReduceOperation operation)
+    internal void Equals_the_scalar_reference_for_every_count_offset_and_number_of_sources(ElementType type, ReduceOperation operation)
     {
         switch (type)
         {

@@ -1,6 +1,6 @@
 using System.Net;
 using System.Net.Sockets;
-using Skein.Collectives.Rendezvous;
+using Skein.Collectives.Connections;
 using Skein.Collectives.Transports;
 using Skein.Collectives.Transports.Tcp;
 

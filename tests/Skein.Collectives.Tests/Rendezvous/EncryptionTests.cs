@@ -2,6 +2,8 @@ using System.Net;
 using System.Net.Sockets;
 using System.Security.Cryptography;
 using System.Text;
+using Skein.Collectives.Connections;
+using Skein.Collectives.Primitives;
 using Skein.Collectives.Rendezvous;
 using Skein.TestKit;
 

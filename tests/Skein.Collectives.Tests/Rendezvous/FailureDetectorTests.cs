@@ -1,6 +1,8 @@
 using System.Net;
 using System.Threading.Channels;
 using Microsoft.Extensions.Time.Testing;
+using Skein.Collectives.Connections;
+using Skein.Collectives.Membership;
 using Skein.Collectives.Rendezvous;
 using Skein.TestKit;
 

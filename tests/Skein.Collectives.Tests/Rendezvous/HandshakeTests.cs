@@ -2,6 +2,7 @@ using System.Diagnostics;
 using System.Net;
 using System.Net.Sockets;
 using Microsoft.Extensions.Time.Testing;
+using Skein.Collectives.Connections;
 using Skein.Collectives.Rendezvous;
 using Skein.TestKit;
 

@@ -1,4 +1,4 @@
-using Skein.Collectives.Rendezvous;
+using Skein.Core.Wire;
 
 namespace Skein.Collectives.Tests.Rendezvous;
 

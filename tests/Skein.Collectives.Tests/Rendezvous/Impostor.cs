@@ -1,5 +1,6 @@
 using System.Net;
 using System.Net.Sockets;
+using Skein.Collectives.Connections;
 using Skein.Collectives.Rendezvous;
 
 namespace Skein.Collectives.Tests.Rendezvous;

@@ -1,3 +1,4 @@
+using Skein.Collectives.Configuration;
 using Skein.Collectives.Rendezvous;
 
 namespace Skein.Collectives.Tests.Rendezvous;

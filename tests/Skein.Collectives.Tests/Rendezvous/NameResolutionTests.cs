@@ -1,6 +1,6 @@
 using System.Net;
 using System.Net.Sockets;
-using Skein.Collectives.Rendezvous;
+using Skein.Collectives.Connections;
 
 namespace Skein.Collectives.Tests.Rendezvous;
 

@@ -1,7 +1,7 @@
 using System.Net;
 using System.Security.Cryptography;
 using System.Security.Cryptography.X509Certificates;
-using Skein.Collectives.Rendezvous;
+using Skein.Collectives.Stores;
 using StackExchange.Redis;
 
 namespace Skein.Collectives.Tests.Rendezvous;

@@ -2,6 +2,7 @@ using System.Net;
 using System.Net.Sockets;
 using System.Text;
 using Skein.Collectives.Rendezvous;
+using Skein.Collectives.Stores;
 using Skein.TestKit;
 using StackExchange.Redis;
 

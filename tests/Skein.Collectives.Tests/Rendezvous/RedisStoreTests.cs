@@ -1,5 +1,7 @@
 using System.Diagnostics;
+using Skein.Collectives.Membership;
 using Skein.Collectives.Rendezvous;
+using Skein.Collectives.Stores;
 using Skein.TestKit;
 using StackExchange.Redis;
 

@@ -1,5 +1,6 @@
 using System.Text;
 using Skein.Collectives.Rendezvous;
+using Skein.Collectives.Stores;
 
 namespace Skein.Collectives.Tests.Rendezvous;
 

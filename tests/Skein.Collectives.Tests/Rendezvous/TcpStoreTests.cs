@@ -1,6 +1,8 @@
 using System.Net;
 using System.Net.Sockets;
+using Skein.Collectives.Connections;
 using Skein.Collectives.Rendezvous;
+using Skein.Collectives.Stores;
 using Skein.TestKit;
 
 namespace Skein.Collectives.Tests.Rendezvous;

@@ -1,6 +1,8 @@
 using FsCheck;
 using FsCheck.Fluent;
+using Skein.Collectives.Membership;
 using Skein.Collectives.Rendezvous;
+using Skein.Collectives.Stores;
 
 namespace Skein.Collectives.Tests.Rendezvous;
 

@@ -3,7 +3,14 @@ using System.Net;
 using System.Net.Sockets;
 using System.Runtime.InteropServices;
 using System.Text;
+using Skein.Collectives.Calls;
+using Skein.Collectives.Connections;
+using Skein.Collectives.Membership;
+using Skein.Collectives.Operations;
+using Skein.Collectives.Primitives;
 using Skein.Collectives.Rendezvous;
+using Skein.Collectives.Stores;
+using Skein.Core.Wire;
 using Skein.TestKit;
 
 namespace Skein.Collectives.Tests.Rendezvous;

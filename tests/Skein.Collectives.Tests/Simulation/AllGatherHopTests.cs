@@ -1,4 +1,6 @@
 using Skein.Collectives.Algorithms;
+using Skein.Collectives.Operations;
+using Skein.Collectives.Primitives;
 using Skein.Collectives.Simulation;
 using Skein.Collectives.Transports;
 

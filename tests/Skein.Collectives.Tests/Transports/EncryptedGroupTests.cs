@@ -1,5 +1,7 @@
 using System.Runtime.CompilerServices;
 using System.Runtime.InteropServices;
+using Skein.Collectives.Membership;
+using Skein.Collectives.Primitives;
 using Skein.Collectives.Tests.Rendezvous;
 using Skein.TestKit;
 

@@ -1,6 +1,9 @@
 using System.Net;
 using System.Net.Sockets;
+using Skein.Collectives.Connections;
+using Skein.Collectives.Membership;
 using Skein.Collectives.Rendezvous;
+using Skein.Collectives.Stores;
 using Skein.Collectives.Transports;
 using Skein.Collectives.Transports.Tcp;
 using Skein.Core.Platform;

@@ -1,3 +1,4 @@
+using Skein.Collectives.Operations;
 using Skein.TestKit;
 
 namespace Skein.Collectives.Tests.Transports;

@@ -1,4 +1,6 @@
+using Skein.Core.Notices;
 using Skein.Data.Detection;
+using Skein.Data.Detection.Annotations;
 using Skein.Data.Images;
 using Skein.Data.Tests.Images;
 

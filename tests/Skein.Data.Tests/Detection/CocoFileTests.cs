@@ -1,6 +1,6 @@
 using System.Text;
 using System.Text.Json;
-using Skein.Data.Detection;
+using Skein.Data.Detection.Annotations;
 
 namespace Skein.Data.Tests.Detection;
 

@@ -1,3 +1,4 @@
+using Skein.Core.Notices;
 using Skein.Data.Detection;
 using Skein.Data.Prediction;
 using Skein.Data.Tests.Images;

@@ -1,6 +1,8 @@
 using System.Globalization;
 using System.Text.RegularExpressions;
 using Skein.Data.Images;
+using Skein.Data.Images.Cases;
+using Skein.Data.Migrations;
 using Skein.Data.Prediction;
 using Skein.TestKit;
 

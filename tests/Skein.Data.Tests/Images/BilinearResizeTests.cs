@@ -1,4 +1,4 @@
-using Skein.Data.Images;
+using Skein.Preprocessing.Images;
 
 namespace Skein.Data.Tests.Images;
 

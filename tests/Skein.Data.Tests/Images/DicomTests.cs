@@ -1,7 +1,11 @@
 using System.Formats.Tar;
-using Skein.Data.Detection;
+using Skein.Data.Detection.Annotations;
 using Skein.Data.Images;
+using Skein.Data.Images.Streamed;
+using Skein.Data.Images.Volumes;
+using Skein.Data.Migrations;
 using Skein.Data.Segmentation;
+using Skein.Preprocessing.Images;
 using Skein.TestKit;
 using static Skein.Data.Tests.Images.ScanFolder;
 using static Skein.TestKit.TestDicom;

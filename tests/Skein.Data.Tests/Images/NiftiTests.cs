@@ -1,6 +1,7 @@
 using System.IO.Compression;
 using System.Runtime.InteropServices;
 using Skein.Data.Images;
+using Skein.Data.Images.Volumes;
 using Skein.Data.Segmentation;
 using Skein.TestKit;
 using static Skein.Data.Tests.Images.ScanFolder;

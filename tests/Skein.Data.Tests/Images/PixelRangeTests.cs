@@ -1,4 +1,6 @@
 using Skein.Data.Images;
+using Skein.Data.Images.Volumes;
+using Skein.Preprocessing.Images;
 using Skein.TestKit;
 
 namespace Skein.Data.Tests.Images;

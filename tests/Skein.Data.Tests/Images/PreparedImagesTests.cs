@@ -1,4 +1,5 @@
 using Skein.Data.Images;
+using Skein.Data.Migrations;
 
 namespace Skein.Data.Tests.Images;
 

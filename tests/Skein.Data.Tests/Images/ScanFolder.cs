@@ -1,4 +1,5 @@
 using Skein.Data.Images;
+using Skein.Data.Images.Volumes;
 
 namespace Skein.Data.Tests.Images;
 

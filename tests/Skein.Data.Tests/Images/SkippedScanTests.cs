@@ -1,6 +1,10 @@
 using System.Formats.Tar;
 using Skein.Data.Detection;
 using Skein.Data.Images;
+using Skein.Data.Images.Clips;
+using Skein.Data.Images.Streamed;
+using Skein.Data.Images.Volumes;
+using Skein.Data.Migrations;
 using Skein.TestKit;
 
 namespace Skein.Data.Tests.Images;

@@ -1,4 +1,8 @@
-using Skein.Data.Preprocessing;
+using Skein.Core.Notices;
+using Skein.Data.Preprocessing.Driver;
+using Skein.Data.Preprocessing.Encoders;
+using Skein.Data.Preprocessing.Plan;
+using Skein.Data.Storage;
 
 namespace Skein.Data.Tests;
 

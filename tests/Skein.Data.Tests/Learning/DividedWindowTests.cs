@@ -1,5 +1,8 @@
-using Skein.Data.Preprocessing;
-using Skein.Data.Series;
+using Skein.Data.Preprocessing.Driver;
+using Skein.Data.Preprocessing.Plan;
+using Skein.Data.Preprocessing.Stages;
+using Skein.Data.Storage;
+using Skein.Preprocessing.Series;
 
 namespace Skein.Data.Tests;
 

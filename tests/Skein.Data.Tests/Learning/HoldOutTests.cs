@@ -1,4 +1,4 @@
-using Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Splitting;
 
 namespace Skein.Data.Tests;
 

@@ -1,4 +1,5 @@
 using Skein.Data.Preprocessing;
+using Skein.Data.Storage;
 using Skein.TestKit;
 
 namespace Skein.Data.Tests;

@@ -1,4 +1,5 @@
-using Skein.Data.Series;
+using Skein.Preprocessing.Series;
+using Skein.Preprocessing.Series.Forecasting;
 
 namespace Skein.Data.Tests;
 

@@ -1,3 +1,5 @@
+using Skein.Preprocessing.Inputs;
+
 namespace Skein.Data.Tests;
 
 public sealed class NgramTests

@@ -1,5 +1,6 @@
-using Skein.Data.Preprocessing;
-using Skein.Data.Series;
+using Skein.Data.Preprocessing.Splitting;
+using Skein.Preprocessing.Csv;
+using Skein.Preprocessing.Series;
 
 namespace Skein.Data.Tests;
 

@@ -1,5 +1,5 @@
 using Skein.Data.Prediction;
-using Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Encoders;
 
 namespace Skein.Data.Tests;
 

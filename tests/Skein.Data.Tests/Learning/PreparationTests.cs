@@ -1,7 +1,13 @@
 using System.Reflection;
+using Skein.Data.Migrations;
 using Skein.Data.Prediction;
 using Skein.Data.Preprocessing;
-using Skein.Data.Series;
+using Skein.Data.Preprocessing.Driver;
+using Skein.Data.Preprocessing.Encoders;
+using Skein.Data.Preprocessing.Plan;
+using Skein.Data.Preprocessing.Stages;
+using Skein.Data.Storage;
+using Skein.Preprocessing.Series;
 
 namespace Skein.Data.Tests;
 

@@ -1,6 +1,7 @@
 using System.Text.Json.Nodes;
 using Skein.Data.Prediction;
 using Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Encoders;
 
 namespace Skein.Data.Tests;
 

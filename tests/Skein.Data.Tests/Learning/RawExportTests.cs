@@ -1,5 +1,11 @@
-using Skein.Data.Csv;
+using Skein.Core.Notices;
+using Skein.Data.Migrations;
 using Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Encoders;
+using Skein.Data.Preprocessing.Plan;
+using Skein.Data.Storage;
+using Skein.Data.Tables.Inference;
+using Skein.Preprocessing.Csv;
 
 namespace Skein.Data.Tests;
 

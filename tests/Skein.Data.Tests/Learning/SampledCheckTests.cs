@@ -1,4 +1,6 @@
+using Skein.Data.Migrations;
 using Skein.Data.Preprocessing;
+using Skein.Data.Storage;
 
 namespace Skein.Data.Tests;
 

@@ -1,4 +1,10 @@
+using Skein.Data.Migrations;
 using Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Driver;
+using Skein.Data.Preprocessing.Encoders;
+using Skein.Data.Preprocessing.Plan;
+using Skein.Data.Preprocessing.Stages;
+using Skein.Data.Storage;
 
 namespace Skein.Data.Tests;
 

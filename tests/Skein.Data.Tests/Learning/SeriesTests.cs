@@ -1,4 +1,7 @@
-using Skein.Data.Series;
+using Skein.Data.Storage;
+using Skein.Data.Tables.Series;
+using Skein.Preprocessing.Series;
+using Skein.Preprocessing.Series.Forecasting;
 
 namespace Skein.Data.Tests;
 

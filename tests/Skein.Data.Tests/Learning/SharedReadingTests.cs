@@ -1,5 +1,6 @@
 using Skein.Data.Images;
 using Skein.Data.Preprocessing;
+using Skein.Data.Storage;
 using Skein.Data.Tests.Images;
 
 namespace Skein.Data.Tests;

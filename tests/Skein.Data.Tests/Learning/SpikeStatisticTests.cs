@@ -1,4 +1,4 @@
-using Skein.Data.Series;
+using Skein.Preprocessing.Series;
 
 namespace Skein.Data.Tests;
 

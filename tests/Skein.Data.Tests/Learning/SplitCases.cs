@@ -2,6 +2,9 @@ using System.Security.Cryptography;
 using System.Text;
 using Skein.Data.Anomalies;
 using Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Plan;
+using Skein.Data.Preprocessing.Splitting;
+using Skein.Data.Storage;
 
 namespace Skein.Data.Tests;
 

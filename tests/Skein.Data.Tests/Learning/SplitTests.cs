@@ -1,6 +1,10 @@
 using System.Globalization;
 using System.Text.Json;
+using Skein.Data.Migrations;
 using Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Plan;
+using Skein.Data.Preprocessing.Splitting;
+using Skein.Data.Storage;
 using Skein.TestKit;
 
 namespace Skein.Data.Tests;

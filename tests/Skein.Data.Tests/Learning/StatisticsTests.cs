@@ -1,4 +1,6 @@
 using Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Encoders;
+using Skein.Data.Tables.Shares;
 
 namespace Skein.Data.Tests;
 

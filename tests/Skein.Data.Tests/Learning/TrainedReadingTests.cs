@@ -1,7 +1,11 @@
 using System.Text;
+using Skein.Core.Files;
 using Skein.Data.Prediction;
 using Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Encoders;
+using Skein.Data.Tables.Writing;
 using Skein.Data.Texts;
+using Skein.Preprocessing.Inputs;
 using Skein.TestKit;
 
 namespace Skein.Data.Tests;
@@ -116,7 +120,7 @@ public sealed class TrainedReadingTests : TableTest
     [Fact]
     public void The_options_of_training_are_remembered()
     {
-        Encoding cyrillic = Core.TextDecoding.FindEncoding("cp1251")!;
+        Encoding cyrillic = TextDecoding.FindEncoding("cp1251")!;
         string rows =
             string.Concat(Enumerable.Range(0, 40).Select(static row => $"{(row % 2 == 0 ? "Москва" : "Омск")}:{row * row}:{row}.5\n"));
         var options = new TableOptions { Encoding = "cp1251", Separator = ':', Missing = ["-999"] };

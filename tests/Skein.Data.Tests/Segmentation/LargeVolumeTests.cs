@@ -1,7 +1,10 @@
 using System.Runtime.InteropServices;
 using Skein.Data.Images;
+using Skein.Data.Images.Volumes;
+using Skein.Data.Migrations;
 using Skein.Data.Segmentation;
 using Skein.Data.Tests.Images;
+using Skein.Preprocessing.Images;
 
 namespace Skein.Data.Tests.Segmentation;
 

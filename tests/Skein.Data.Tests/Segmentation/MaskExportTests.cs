@@ -2,7 +2,10 @@ using System.Security.Cryptography;
 using System.Text;
 using System.Text.Json;
 using Skein.Data.Images;
+using Skein.Data.Images.Volumes;
+using Skein.Data.Migrations;
 using Skein.Data.Segmentation;
+using Skein.Data.Segmentation.Layouts;
 using Skein.Data.Tests.Images;
 using Skein.TestKit;
 

@@ -1,5 +1,6 @@
-using Skein.Data.Images;
+using Skein.Data.Images.Volumes;
 using Skein.Data.Segmentation;
+using Skein.Data.Segmentation.Layouts;
 using Skein.Data.Tests.Images;
 using SkiaSharp;
 

@@ -1,3 +1,5 @@
+using Skein.Data.Storage;
+
 namespace Skein.Data.Tests;
 
 public sealed class DataCacheTests : TableTest

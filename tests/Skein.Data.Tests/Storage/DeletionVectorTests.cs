@@ -1,5 +1,7 @@
 using System.Net;
-using Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Splitting;
+using Skein.Data.Storage;
+using Skein.Data.Tables;
 
 namespace Skein.Data.Tests;
 

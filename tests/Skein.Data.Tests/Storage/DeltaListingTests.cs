@@ -1,5 +1,7 @@
 using System.Text;
 using Skein.Data.Images;
+using Skein.Data.Storage;
+using Skein.Data.Storage.Lake;
 
 namespace Skein.Data.Tests;
 

@@ -1,6 +1,7 @@
 using System.Text.Json;
 using System.Text.Json.Nodes;
-using Skein.Data.Csv;
+using Skein.Data.Storage.Lake;
+using Skein.Preprocessing.Csv;
 
 namespace Skein.Data.Tests;
 

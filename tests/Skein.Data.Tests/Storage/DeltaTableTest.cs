@@ -1,5 +1,6 @@
 using System.Text.Json;
 using Apache.Arrow;
+using Skein.Data.Storage;
 
 namespace Skein.Data.Tests;
 

@@ -1,4 +1,6 @@
 using System.IO.Compression;
+using Skein.Data.Storage;
+using Skein.Data.Storage.Lake;
 using Skein.TestKit;
 
 namespace Skein.Data.Tests;

@@ -1,6 +1,8 @@
 using System.Formats.Tar;
 using System.Security.Cryptography;
 using Skein.Data.Images;
+using Skein.Data.Storage;
+using Skein.Data.Tables.Writing;
 using Skein.Data.Tests.Images;
 
 namespace Skein.Data.Tests;

@@ -1,3 +1,6 @@
+using Skein.Data.Storage;
+using Skein.Data.Tables;
+
 namespace Skein.Data.Tests;
 
 public sealed class SmallDownloadsTests : TableTest

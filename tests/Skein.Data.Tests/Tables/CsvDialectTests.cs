@@ -1,4 +1,5 @@
 using System.Text;
+using Skein.Preprocessing.Csv;
 
 namespace Skein.Data.Tests;
 
@@ -91,7 +92,7 @@ public sealed class CsvDialectTests : TableTest
     {
         string training = Write("a\tb\nx\t\"Best\"\ny\t27\" tv\nz\t32\" tv\n", "train.tsv");
         var table = Table.Open(training, new() { SkipsDialectDetection = hasEarlierRules });
-        var stored = Csv.TableReading.FromJson(table.RecordReading([]).ToJson());
+        var stored = TableReading.FromJson(table.RecordReading([]).ToJson());
 
         Assert.Equal(cell, Read(Write(rows), 1, new() { Trained = stored }).Cells[1]);
     }
@@ -101,7 +102,7 @@ public sealed class CsvDialectTests : TableTest
     {
         string path = Write("a,b\n\"x\",y\n");
         var options = new TableOptions { Quote = '\0' };
-        var stored = Csv.TableReading.FromJson(Table.Open(path, options).RecordReading([]).ToJson());
+        var stored = TableReading.FromJson(Table.Open(path, options).RecordReading([]).ToJson());
 
         Assert.Equal(["\"x\"", "y"], Read(path, 1, new() { Trained = stored }).Cells);
         string json = Write("{\"a\":1}\n", "t.jsonl");

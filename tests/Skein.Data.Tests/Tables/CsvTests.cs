@@ -1,4 +1,5 @@
 using System.Text;
+using Skein.Data.Tables;
 
 namespace Skein.Data.Tests;
 

@@ -3,6 +3,7 @@ using Apache.Arrow.Ipc;
 using Apache.Arrow.Types;
 using Microsoft.ML;
 using Microsoft.ML.Data;
+using Skein.Data.Tables.Writing;
 
 namespace Skein.Data.Tests;
 

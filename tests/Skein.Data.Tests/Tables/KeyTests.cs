@@ -2,6 +2,10 @@ using Apache.Arrow;
 using Apache.Arrow.Types;
 using Skein.Data.Prediction;
 using Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Encoders;
+using Skein.Data.Storage;
+using Skein.Data.Tables.Formats;
+using Skein.Data.Tables.Writing;
 using Skein.TestKit;
 
 namespace Skein.Data.Tests;

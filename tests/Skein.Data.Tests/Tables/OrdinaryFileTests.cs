@@ -4,6 +4,8 @@ using Apache.Arrow.Ipc;
 using Apache.Arrow.Types;
 using Skein.Data.Prediction;
 using Skein.Data.Preprocessing;
+using Skein.Data.Tables.Inference;
+using Skein.Data.Tables.Writing;
 
 namespace Skein.Data.Tests;
 

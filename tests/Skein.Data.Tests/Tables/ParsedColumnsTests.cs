@@ -1,4 +1,7 @@
 using System.Globalization;
+using Skein.Data.Storage;
+using Skein.Data.Tables.Writing;
+using Skein.Preprocessing.Csv;
 
 namespace Skein.Data.Tests;
 

@@ -1,3 +1,5 @@
+using Skein.Data.Tables.Formats;
+
 namespace Skein.Data.Tests;
 
 public sealed class PrefetchingTests

@@ -1,7 +1,8 @@
 using System.ComponentModel.DataAnnotations.Schema;
 using System.Globalization;
 using System.Text;
-using Skein.Data.Records;
+using Skein.Data.Tables.Writing;
+using Skein.Preprocessing.Records;
 using Skein.TestKit;
 
 namespace Skein.Data.Tests;

@@ -1,6 +1,10 @@
 using System.Text;
 using Apache.Arrow;
 using Apache.Arrow.Ipc;
+using Skein.Core.Files;
+using Skein.Data.Tables;
+using Skein.Data.Tables.Inference;
+using Skein.Data.Tables.Shares;
 
 namespace Skein.Data.Tests;
 
@@ -122,7 +126,7 @@ public sealed class ShareTests : TableTest
     [Fact]
     public void A_file_in_a_named_code_page_is_divided()
     {
-        string path = Write(Core.TextDecoding.FindEncoding("cp1251")!.GetBytes("a,b\n" + string.Concat(
+        string path = Write(TextDecoding.FindEncoding("cp1251")!.GetBytes("a,b\n" + string.Concat(
             Enumerable.Repeat("1,Москва\n", 9))));
         Assert.All(
             AssertLikeWhole(path, Deferred with { Encoding = "cp1251" }, 3),

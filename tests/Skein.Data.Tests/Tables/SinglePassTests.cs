@@ -1,5 +1,7 @@
 using System.IO.Compression;
 using System.Text;
+using Skein.Data.Tables;
+using Skein.Data.Tables.Shares;
 using Skein.TestKit;
 
 namespace Skein.Data.Tests;

@@ -1,5 +1,6 @@
-using Skein.Data.Csv;
-using Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Encoders;
+using Skein.Data.Tables.Writing;
+using Skein.Preprocessing.Csv;
 
 namespace Skein.Data.Tests;
 

@@ -4,6 +4,10 @@ using Apache.Arrow.Compression;
 using Apache.Arrow.Ipc;
 using Apache.Arrow.Types;
 using Skein.Data.Preprocessing;
+using Skein.Data.Storage;
+using Skein.Data.Tables;
+using Skein.Data.Tables.Shares;
+using Skein.Data.Tables.Writing;
 using Skein.TestKit;
 
 namespace Skein.Data.Tests;

@@ -1,3 +1,5 @@
+using Skein.Data.Tables;
+
 namespace Skein.Data.Tests;
 
 public sealed class TableNotationTests : TableTest

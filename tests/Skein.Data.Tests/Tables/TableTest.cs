@@ -1,4 +1,5 @@
 using System.IO.Compression;
+using Skein.Data.Tables.Inference;
 
 namespace Skein.Data.Tests;
 

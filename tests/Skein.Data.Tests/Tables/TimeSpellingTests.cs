@@ -1,7 +1,10 @@
 using System.Globalization;
 using Apache.Arrow.Types;
-using Skein.Data.Csv;
-using Skein.Data.Series;
+using Skein.Data.Tables.Inference;
+using Skein.Data.Tables.Series;
+using Skein.Data.Tables.Writing;
+using Skein.Preprocessing.Csv;
+using Skein.Preprocessing.Series;
 
 namespace Skein.Data.Tests;
 

@@ -1,7 +1,8 @@
 using System.Net;
 using System.Text.Json;
-using Skein.Collectives.Chaos;
 using Skein.Collectives.Rendezvous;
+using Skein.Collectives.Stores;
+using Skein.Core.Chaos;
 using Skein.TestKit;
 
 namespace Skein.EndToEnd;

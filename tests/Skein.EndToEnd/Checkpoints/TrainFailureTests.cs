@@ -1,6 +1,7 @@
 using System.Net;
 using Skein.Collectives.Recording;
 using Skein.Collectives.Rendezvous;
+using Skein.Collectives.Stores;
 using Skein.Hosting.Observability;
 using Skein.TestKit;
 

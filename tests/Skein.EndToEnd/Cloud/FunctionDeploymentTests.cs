@@ -2,7 +2,7 @@ using System.Net;
 using System.Net.Sockets;
 using System.Text.Json;
 using Skein.Jobs;
-using Skein.Jobs.Functions;
+using Skein.Jobs.Strategies.Functions;
 using Skein.TestKit;
 
 namespace Skein.EndToEnd.Cloud;

@@ -2,7 +2,7 @@ using System.Collections.Concurrent;
 using System.Net;
 using System.Text.Json;
 using Skein.Collectives.Rendezvous;
-using Skein.Jobs.Functions;
+using Skein.Jobs.Strategies.Functions;
 using Skein.TestKit;
 
 namespace Skein.EndToEnd.Cloud;

@@ -6,6 +6,7 @@ using Amazon.Runtime.Signing;
 using Skein.Collectives.Rendezvous;
 using Skein.Jobs;
 using Skein.Jobs.Functions;
+using Skein.Jobs.Strategies.Functions;
 
 namespace Skein.EndToEnd.Cloud;
 

@@ -3,7 +3,7 @@ using Microsoft.AspNetCore.Builder;
 using Microsoft.AspNetCore.Hosting;
 using Microsoft.Extensions.DependencyInjection;
 using Microsoft.Extensions.Hosting;
-using Skein.Jobs.Functions;
+using Skein.Jobs.Strategies.Functions;
 
 namespace Skein.EndToEnd.Cloud;
 

@@ -1,4 +1,4 @@
-using Skein.Core;
+using Skein.Core.Files;
 
 namespace Skein.EndToEnd;
 

@@ -1,4 +1,4 @@
-using Skein.Hosting.Observability;
+using Skein.Hosting.Observability.Traces;
 
 namespace Skein.EndToEnd;
 

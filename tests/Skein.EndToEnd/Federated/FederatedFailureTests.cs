@@ -1,4 +1,4 @@
-using Skein.Federated;
+using Skein.Federated.Ledger;
 using Skein.TestKit;
 
 namespace Skein.EndToEnd;

@@ -3,7 +3,7 @@ using System.Text.Json;
 using Skein.Data;
 using Skein.Data.Preprocessing;
 using Skein.TestKit;
-using Skein.Training;
+using Skein.Training.Checkpointing;
 using Skein.Workloads;
 
 namespace Skein.EndToEnd;

@@ -3,6 +3,7 @@ using System.Net.NetworkInformation;
 using System.Net.Sockets;
 using Skein.Collectives.Recording;
 using Skein.Collectives.Rendezvous;
+using Skein.Collectives.Stores;
 using Skein.TestKit;
 
 namespace Skein.EndToEnd;

@@ -1,5 +1,5 @@
 using System.Text.Json;
-using Skein.Hosting.Observability;
+using Skein.Hosting.Observability.Traces;
 
 namespace Skein.EndToEnd;
 

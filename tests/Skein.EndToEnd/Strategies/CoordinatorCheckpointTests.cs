@@ -1,5 +1,4 @@
 using System.Text.Json;
-using Skein.TestKit;
 
 namespace Skein.EndToEnd;
 

@@ -1,9 +1,9 @@
 using Skein.Cli;
 using Skein.Cli.Train;
 using Skein.Collectives.Rendezvous;
-using Skein.Hosting;
+using Skein.Hosting.Launching;
 using Skein.Hosting.ParameterServers;
-using Skein.Jobs;
+using Skein.Jobs.Resolving;
 using Skein.ParameterServer;
 using Skein.ParameterServer.Control;
 

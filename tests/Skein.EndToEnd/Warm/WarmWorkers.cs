@@ -1,6 +1,7 @@
 using System.Net;
 using System.Text;
 using Skein.Collectives.Rendezvous;
+using Skein.Collectives.Stores;
 
 namespace Skein.EndToEnd;
 

@@ -2,8 +2,8 @@ using System.Text.Json;
 using Skein.Data;
 using Skein.Data.Schemas;
 using Skein.Edge;
+using Skein.Federated.Devices.Statistics;
 using Skein.Federated.Server;
-using Skein.Federated.Statistics;
 using Skein.Workloads.Tables;
 
 namespace Skein.Export.Tests.Edge;

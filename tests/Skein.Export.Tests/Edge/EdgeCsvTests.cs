@@ -1,5 +1,5 @@
-using Skein.Data.Schemas;
 using Skein.Edge.Inputs;
+using Skein.Preprocessing.Schemas;
 
 namespace Skein.Export.Tests.Edge;
 

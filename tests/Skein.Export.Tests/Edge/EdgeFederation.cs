@@ -5,6 +5,7 @@ using Microsoft.Extensions.Logging;
 using Skein.Data;
 using Skein.Data.Prediction;
 using Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Encoders;
 using Skein.Edge;
 using Skein.Federated;
 using Skein.Federated.Server;

@@ -3,12 +3,14 @@ using Onnx;
 using Skein.Data;
 using Skein.Data.Prediction;
 using Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Encoders;
 using Skein.Edge;
 using Skein.Export.Graphs;
 using Skein.Export.Models;
 using Skein.Export.Tests.Modules;
 using Skein.Workloads;
 using Skein.Workloads.Tables;
+using Skein.Workloads.Tasks;
 using Predictor = Skein.Data.Prediction.Predictor;
 
 namespace Skein.Export.Tests.Models;

@@ -1,4 +1,5 @@
 using Onnx;
+using Skein.Export.Options;
 using Skein.Training;
 using Skein.Workloads;
 using TorchSharp.Modules;

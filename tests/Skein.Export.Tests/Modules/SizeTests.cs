@@ -1,5 +1,6 @@
 using Onnx;
 using Skein.Edge;
+using Skein.Export.Options;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 using F = TorchSharp.torch.nn.functional;

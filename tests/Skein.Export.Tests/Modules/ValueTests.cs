@@ -1,4 +1,5 @@
 using Skein.Edge;
+using Skein.Export.Options;
 using static TorchSharp.torch;
 
 namespace Skein.Export.Tests.Modules;

@@ -2,6 +2,7 @@ using System.Runtime.InteropServices;
 using Skein.Export.Capture;
 using Skein.TestKit;
 using Skein.Training.LibTorch;
+using Skein.Training.LibTorch.Platforms;
 using static TorchSharp.torch;
 
 namespace Skein.Export.Tests.Rules;

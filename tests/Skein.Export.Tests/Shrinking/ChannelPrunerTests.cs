@@ -1,3 +1,4 @@
+using Skein.Export.Options;
 using Skein.Export.Tests.Modules;
 using static TorchSharp.torch;
 

@@ -4,7 +4,7 @@ using System.Net.Sockets;
 using System.Security.Cryptography;
 using System.Security.Cryptography.X509Certificates;
 using System.Text;
-using Skein.Federated.Devices;
+using Skein.Federated.Devices.Client;
 using Skein.Federated.Server;
 using Skein.TestKit;
 using static Skein.Federated.Tests.Devices.LocalFederation;

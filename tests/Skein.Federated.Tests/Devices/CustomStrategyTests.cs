@@ -1,5 +1,7 @@
 using System.Diagnostics;
+using Skein.Federated.Devices.Updates;
 using Skein.Federated.Server;
+using Skein.Federated.Strategies;
 using Skein.Training.Data;
 using static Skein.Federated.Tests.Devices.LocalFederation;
 using static TorchSharp.torch;
@@ -163,14 +165,14 @@ public sealed class CustomStrategyTests : IDisposable
     {
         public override LocalTraining Configure(LocalTraining asked) => asked with { MaxSteps = 2 };
 
-        public override GradientTerm? TermOf(int client) => client == 0 ? null : new(Proximity: 2, default);
+        internal override GradientTerm? TermOf(int client) => client == 0 ? null : new(Proximity: 2, default);
     }
 
     private sealed class Diverging(int equalRounds) : FedAvg
     {
         private int round;
 
-        public override GradientTerm TermOf(int client) => new(round < equalRounds ? 0 : client, default);
+        internal override GradientTerm TermOf(int client) => new(round < equalRounds ? 0 : client, default);
 
         protected override void Step(Span<float> model, Span<float> change) => round++;
     }

@@ -1,4 +1,5 @@
-using Skein.Federated.Devices;
+using Skein.Federated.Devices.Client;
+using Skein.Federated.Devices.Privacy;
 using Skein.Federated.Devices.Protocol;
 using Skein.Federated.Privacy;
 using Skein.Federated.Privacy.SecureAggregation;

@@ -1,4 +1,4 @@
-using Skein.Federated.Devices;
+using Skein.Federated.Devices.Client;
 using Skein.Federated.Server;
 using static Skein.Federated.Tests.Devices.LocalFederation;
 

@@ -1,10 +1,11 @@
 using System.Net;
-using Skein.Federated.Devices;
+using Skein.Federated.Devices.Client;
 using Skein.Federated.Devices.Protocol;
+using Skein.Federated.Ledger;
 using Skein.Federated.Privacy;
 using Skein.Federated.Server;
 using Skein.TestKit;
-using Skein.Training;
+using Skein.Training.Checkpointing;
 using Skein.Training.Data;
 using Skein.Workloads;
 using TorchSharp;

@@ -1,6 +1,6 @@
 using Skein.Federated.Devices;
 using Skein.Federated.Server;
-using Skein.Training;
+using Skein.Training.Checkpointing;
 using Skein.Training.Data;
 using static Skein.Federated.Tests.Devices.LocalFederation;
 using static TorchSharp.torch;

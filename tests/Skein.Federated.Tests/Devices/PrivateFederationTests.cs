@@ -1,5 +1,6 @@
 using System.Net;
 using System.Text.Json.Nodes;
+using Skein.Federated.Ledger;
 using Skein.Federated.Privacy;
 using Skein.Federated.Privacy.SecureAggregation;
 using Skein.Federated.Server;

@@ -2,7 +2,7 @@ using System.Net;
 using System.Security.Cryptography.X509Certificates;
 using Grpc.Core;
 using Grpc.Net.Client;
-using Skein.Federated.Devices;
+using Skein.Federated.Devices.Client;
 using Skein.Federated.Devices.Protocol;
 using Skein.Federated.Server;
 using static Skein.Federated.Tests.Devices.LocalFederation;

@@ -1,7 +1,9 @@
 using System.Globalization;
 using System.Text.RegularExpressions;
-using Skein.Federated.Devices;
+using Skein.Federated.Devices.Client;
 using Skein.Federated.Devices.Protocol;
+using Skein.Federated.Devices.Scoring;
+using Skein.Federated.Ledger;
 using Skein.Federated.Privacy;
 using Skein.Federated.Server;
 using Skein.Federated.Tests.Privacy;

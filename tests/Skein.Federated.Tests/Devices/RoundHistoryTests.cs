@@ -1,3 +1,4 @@
+using Skein.Federated.Ledger;
 using Skein.Federated.Privacy;
 using Skein.Federated.Server;
 using static Skein.Federated.Tests.Devices.LocalFederation;

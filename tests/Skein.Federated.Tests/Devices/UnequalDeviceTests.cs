@@ -1,5 +1,6 @@
 using System.Collections.Concurrent;
 using System.Net;
+using Skein.Federated.Ledger;
 using Skein.Federated.Server;
 using Skein.TestKit;
 using Skein.Training.Data;

@@ -1,4 +1,3 @@
-using Skein.Federated.Server.FrontEnd;
 using Skein.Federated.Server.Grains;
 
 namespace Skein.Federated.Tests.Devices;

@@ -1,5 +1,5 @@
 using MathNet.Numerics;
-using Skein.Federated.Privacy.Accounting;
+using Skein.Federated.Devices.Privacy.Accounting;
 
 namespace Skein.Federated.Tests.Privacy;
 
@@ -13,7 +13,7 @@ public sealed class AccountantTests
     [InlineData(256 / 60000.0, 1.3, 15 * 234, RenyiConversion.Classic, 1.19, 0.005)]
     [InlineData(256 / 60000.0, 1.1, 60 * 234, RenyiConversion.Classic, 3.01, 0.005)]
     [InlineData(256 / 60000.0, 0.7, 45 * 234, RenyiConversion.Classic, 7.10, 0.005)]
-    public void Renyi_accounting_gives_the_published_epsilon(
+    internal void Renyi_accounting_gives_the_published_epsilon(
         double samplingRate, double noise, int steps, RenyiConversion conversion, double published, double rounding)
     {
         Assert.Equal(published, Cost(new RenyiAccountant(conversion), samplingRate, noise, steps).Epsilon, rounding);

@@ -1,6 +1,7 @@
 using System.Numerics.Tensors;
 using Skein.Data;
 using Skein.Data.Preprocessing;
+using Skein.Federated.Clients;
 using Skein.Federated.Privacy;
 using Skein.Training.Data;
 using Skein.Workloads.Tables;

@@ -1,8 +1,10 @@
 using MathNet.Numerics.Distributions;
 using Skein.Data.Prediction;
 using Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Encoders;
+using Skein.Federated.Clients;
+using Skein.Federated.Devices.Privacy.Noise;
 using Skein.Federated.Privacy;
-using Skein.Federated.Privacy.Noise;
 using Skein.Training.Data;
 using Skein.Workloads.Tables;
 using static TorchSharp.torch;

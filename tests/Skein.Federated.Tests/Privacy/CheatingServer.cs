@@ -1,5 +1,6 @@
 using System.Runtime.CompilerServices;
 using System.Security.Cryptography;
+using Skein.Federated.Devices.Privacy.SecureAggregation;
 using Skein.Federated.Privacy.SecureAggregation;
 
 namespace Skein.Federated.Tests.Privacy;

@@ -1,6 +1,6 @@
 using MathNet.Numerics.Distributions;
+using Skein.Federated.Devices.Privacy.Accounting;
 using Skein.Federated.Privacy;
-using Skein.Federated.Privacy.Accounting;
 using Skein.Federated.Privacy.Noise;
 
 namespace Skein.Federated.Tests.Privacy;

@@ -1,7 +1,9 @@
 using System.Numerics.Tensors;
+using Skein.Federated.Devices.Privacy.Accounting;
+using Skein.Federated.Devices.Updates;
+using Skein.Federated.Ledger;
 using Skein.Federated.Privacy;
-using Skein.Federated.Privacy.Accounting;
-using Skein.Training;
+using Skein.Training.Checkpointing;
 using Skein.Training.Data;
 using TorchSharp.Modules;
 using static TorchSharp.torch;

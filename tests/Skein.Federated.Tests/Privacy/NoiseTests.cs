@@ -1,4 +1,5 @@
 using MathNet.Numerics.Distributions;
+using Skein.Federated.Devices.Privacy.Noise;
 using Skein.Federated.Privacy.Noise;
 
 namespace Skein.Federated.Tests.Privacy;

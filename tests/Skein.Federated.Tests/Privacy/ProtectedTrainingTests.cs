@@ -1,5 +1,7 @@
 using Skein.Federated.Privacy;
+using Skein.Federated.Strategies;
 using Skein.Training;
+using Skein.Training.Checkpointing;
 using Skein.Training.Data;
 using Skein.Workloads;
 

@@ -1,4 +1,5 @@
 using System.Security.Cryptography;
+using Skein.Federated.Devices.Privacy.SecureAggregation;
 using Skein.Federated.Privacy.SecureAggregation;
 
 namespace Skein.Federated.Tests.Privacy;

@@ -1,5 +1,6 @@
 using System.Numerics;
 using System.Runtime.InteropServices;
+using Skein.Federated.Devices.Privacy.SecureAggregation;
 using Skein.Federated.Privacy.SecureAggregation;
 
 namespace Skein.Federated.Tests.Privacy;

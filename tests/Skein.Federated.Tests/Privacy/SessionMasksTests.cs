@@ -1,8 +1,8 @@
 using System.Security.Cryptography;
 using Google.Protobuf;
-using Skein.Federated.Devices;
+using Skein.Federated.Devices.Privacy.SecureAggregation;
 using Skein.Federated.Devices.Protocol;
-using Skein.Federated.Privacy.SecureAggregation;
+using Skein.Federated.Devices.Sites;
 
 namespace Skein.Federated.Tests.Privacy;
 

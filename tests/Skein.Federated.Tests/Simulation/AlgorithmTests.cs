@@ -1,3 +1,4 @@
+using Skein.Federated.Strategies;
 using static Skein.Federated.Tests.Updates;
 
 namespace Skein.Federated.Tests;

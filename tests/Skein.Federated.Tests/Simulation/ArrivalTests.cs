@@ -1,4 +1,6 @@
 using System.Runtime.InteropServices;
+using Skein.Federated.Devices.Updates;
+using Skein.Federated.Strategies;
 using static Skein.Federated.Tests.Updates;
 
 namespace Skein.Federated.Tests;

@@ -1,6 +1,7 @@
 using Skein.Federated.Devices;
 using Skein.Federated.Privacy;
 using Skein.Federated.Server;
+using Skein.Federated.Strategies;
 using Skein.Federated.Tests.Devices;
 using Skein.Training.Compression;
 using Skein.Training.Data;

@@ -1,4 +1,6 @@
-using Skein.Training;
+using Skein.Federated.Simulation;
+using Skein.Federated.Strategies;
+using Skein.Training.Checkpointing;
 using Skein.Training.Compression;
 using Skein.Training.Data;
 using Skein.Workloads;

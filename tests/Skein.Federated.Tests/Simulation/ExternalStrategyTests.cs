@@ -6,7 +6,7 @@ using static TorchSharp.torch;
 
 namespace Skein.Federated.Tests;
 
-/// <summary>A custom strategy can use every hook. The test is here because this assembly cannot see Skein.Training's internals.</summary>
+/// <summary>A custom strategy can use every hook: each of them is protected.</summary>
 public sealed class ExternalStrategyTests : IDisposable
 {
     private readonly string directory = Directory.CreateTempSubdirectory("skein-strategy-").FullName;
@@ -61,7 +61,7 @@ public sealed class ExternalStrategyTests : IDisposable
 
         public override int WorldSize => 1;
 
-        protected override TimeSpan GradientCopyTime => Note(TimeSpan.Zero);
+        protected internal override TimeSpan GradientCopyTime => Note(TimeSpan.Zero);
 
         public override IEnumerable<StateTensor> State(nn.Module model) =>
             [.. base.State(model), new("count", "", saved.fill_(count).alias(), Placement.Whole())];
@@ -72,28 +72,28 @@ public sealed class ExternalStrategyTests : IDisposable
             return step.Update(step.Backward(1));
         }
 
-        protected override void OnRestored(nn.Module model, IReadOnlySet<string> names)
+        protected internal override void OnRestored(nn.Module model, IReadOnlySet<string> names)
         {
             base.OnRestored(model, names);
             count = Note(saved.item<long>());
         }
 
-        protected override StepInfo WithMeasurements(StepInfo step) =>
+        protected internal override StepInfo WithMeasurements(StepInfo step) =>
             step with { Metrics = new Dictionary<string, double> { ["count"] = count } };
 
-        protected override void Sum(Span<double> values) { }
+        protected internal override void Sum(Span<double> values) { }
 
         protected override void Prepare(nn.Module model, bool isChanged) => Note(0);
 
-        protected override void Finish() => Note(0);
+        protected internal override void Finish() => Note(0);
 
-        protected override void ClearStopRequest() => Note(0);
+        protected internal override void ClearStopRequest() => Note(0);
 
         protected override void BroadcastBuffers() => Note(0);
 
-        protected override FitStart StartFit(TrainingPosition at, DistributedSampler sampler) => Note(base.StartFit(at, sampler));
+        internal override FitStart StartFit(TrainingPosition at, DistributedSampler sampler) => Note(base.StartFit(at, sampler));
 
-        protected override IEnumerable<SampleRange> AssignSamples(DistributedSampler sampler) => Note(base.AssignSamples(sampler));
+        internal override IEnumerable<SampleRange> AssignSamples(DistributedSampler sampler) => Note(base.AssignSamples(sampler));
 
         protected override IDisposable BeginNoSync() => Note(base.BeginNoSync());
 

@@ -1,3 +1,4 @@
+using Skein.Federated.Simulation;
 using Skein.Federated.Tests.Devices;
 using Skein.Training;
 using Skein.Training.Data;

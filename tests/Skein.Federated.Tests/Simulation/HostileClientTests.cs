@@ -1,3 +1,4 @@
+using Skein.Federated.Strategies;
 using Skein.Training;
 using Skein.Training.Data;
 using Skein.Workloads;

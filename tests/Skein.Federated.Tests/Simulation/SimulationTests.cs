@@ -1,4 +1,7 @@
+using Skein.Federated.Simulation;
+using Skein.Federated.Strategies;
 using Skein.Training;
+using Skein.Training.Checkpointing;
 using Skein.Training.Data;
 using Skein.Workloads;
 using TorchSharp;

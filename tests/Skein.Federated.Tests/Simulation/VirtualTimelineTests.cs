@@ -1,3 +1,5 @@
+using Skein.Federated.Simulation;
+
 namespace Skein.Federated.Tests;
 
 /// <summary>Whose updates count, in virtual time.</summary>
@@ -27,7 +29,7 @@ public sealed class VirtualTimelineTests
             float[] model = [round];
             RoundSelection turn = time.RunBuffered(round, model, updates: 3);
             Assert.Equal(3, turn.Arrivals.Count);
-            foreach (Arrival one in turn.Arrivals)
+            foreach (Upload one in turn.Arrivals)
             {
                 Assert.Equal(round - one.Staleness, one.Model[0]);
                 if (one.Client == 3) late.Add((round, one.Staleness, turn.Seconds));

@@ -1,7 +1,7 @@
 using System.Text.Json;
+using Skein.Federated.Devices.Statistics;
 using Skein.Federated.Privacy;
 using Skein.Federated.Server;
-using Skein.Federated.Statistics;
 using Skein.Federated.Tests.Devices;
 using static Skein.Federated.Tests.Devices.LocalFederation;
 

@@ -1,5 +1,5 @@
 using System.Text;
-using Skein.Federated.Statistics;
+using Skein.Federated.Devices.Statistics;
 
 namespace Skein.Federated.Tests.Statistics;
 

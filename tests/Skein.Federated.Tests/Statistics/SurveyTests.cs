@@ -1,7 +1,8 @@
 using System.Text;
+using Skein.Federated.Devices.Privacy.Accounting;
+using Skein.Federated.Devices.Statistics;
 using Skein.Federated.Privacy;
-using Skein.Federated.Privacy.Accounting;
-using Skein.Federated.Statistics;
+using Skein.Federated.Simulation;
 
 namespace Skein.Federated.Tests.Statistics;
 

@@ -3,7 +3,7 @@ using System.Text.RegularExpressions;
 using Deque.AxeCore.Commons;
 using Microsoft.Playwright;
 using Skein.Core.Runs;
-using Skein.Hosting.Observability;
+using Skein.Hosting.Observability.Dashboard;
 using Skein.TestKit;
 
 namespace Skein.Hosting.Tests.Dashboards;

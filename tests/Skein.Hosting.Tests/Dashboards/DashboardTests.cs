@@ -1,6 +1,6 @@
 using System.Net;
 using System.Text.Json;
-using Skein.Hosting.Observability;
+using Skein.Hosting.Observability.Dashboard;
 
 namespace Skein.Hosting.Tests.Dashboards;
 

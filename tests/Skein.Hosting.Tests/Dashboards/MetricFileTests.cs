@@ -1,7 +1,7 @@
 using System.Globalization;
 using FsCheck;
 using FsCheck.Fluent;
-using Skein.Hosting.Observability;
+using Skein.Hosting.Observability.Dashboard;
 
 namespace Skein.Hosting.Tests.Dashboards;
 

@@ -1,6 +1,8 @@
 using System.Runtime.CompilerServices;
 using System.Text;
 using Skein.Hosting.Clusters;
+using Skein.Hosting.Clusters.Slurm;
+using Skein.Hosting.Clusters.Ssh;
 
 namespace Skein.Hosting.Tests;
 

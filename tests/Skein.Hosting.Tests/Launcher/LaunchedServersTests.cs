@@ -1,4 +1,5 @@
 using System.Diagnostics;
+using Skein.Hosting.Launching;
 using Skein.Hosting.ParameterServers;
 using Skein.ParameterServer;
 

@@ -1,4 +1,7 @@
-using Skein.Collectives.Chaos;
+using Skein.Core.Chaos;
+using Skein.Core.Runs;
+using Skein.Hosting.Launching;
+using Skein.Hosting.Launching.Hangs;
 using Skein.TestKit;
 
 namespace Skein.Hosting.Tests;

@@ -1,6 +1,7 @@
 using System.Text;
 using FsCheck;
 using FsCheck.Fluent;
+using Skein.Hosting.Launching;
 
 namespace Skein.Hosting.Tests;
 

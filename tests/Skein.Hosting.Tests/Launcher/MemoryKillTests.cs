@@ -1,5 +1,7 @@
-using Skein.Core;
+using Skein.Core.Memory;
 using Skein.Core.Platform;
+using Skein.Core.Platform.Linux;
+using Skein.Hosting.Launching;
 using Skein.TestKit;
 
 namespace Skein.Hosting.Tests;

@@ -2,6 +2,9 @@ using System.Collections.Concurrent;
 using System.Net;
 using Skein.Collectives;
 using Skein.Collectives.Rendezvous;
+using Skein.Collectives.Stores;
+using Skein.Core.Runs;
+using Skein.Hosting.Launching;
 using Skein.TestKit;
 
 namespace Skein.Hosting.Tests;

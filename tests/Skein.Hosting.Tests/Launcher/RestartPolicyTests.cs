@@ -1,5 +1,8 @@
 using Skein.Collectives;
+using Skein.Collectives.Membership;
 using Skein.Collectives.Rendezvous;
+using Skein.Collectives.Stores;
+using Skein.Hosting.Launching;
 using Skein.TestKit;
 
 namespace Skein.Hosting.Tests;

@@ -1,6 +1,7 @@
 using System.Collections.Concurrent;
 using Skein.Collectives;
 using Skein.Collectives.Rendezvous;
+using Skein.Hosting.Launching;
 using Skein.TestKit;
 
 namespace Skein.Hosting.Tests;

@@ -1,5 +1,6 @@
-using Skein.Core;
-using Skein.Core.Platform;
+using Skein.Core.Files;
+using Skein.Core.Platform.Linux;
+using Skein.Hosting.Launching;
 
 namespace Skein.Hosting.Tests;
 

@@ -1,6 +1,8 @@
 using System.Globalization;
 using Skein.Collectives;
+using Skein.Collectives.Membership;
 using Skein.Collectives.Rendezvous;
+using Skein.Hosting.Launching;
 
 namespace Skein.Hosting.Tests.Membership;
 

@@ -1,5 +1,7 @@
 using Skein.Collectives;
+using Skein.Collectives.Membership;
 using Skein.Collectives.Rendezvous;
+using Skein.Hosting.Launching;
 
 namespace Skein.Hosting.Tests.Membership;
 

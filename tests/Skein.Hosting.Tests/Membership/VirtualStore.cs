@@ -1,6 +1,7 @@
 using System.Text;
 using Skein.Collectives;
 using Skein.Collectives.Rendezvous;
+using Skein.Collectives.Stores;
 
 namespace Skein.Hosting.Tests.Membership;
 

@@ -1,4 +1,5 @@
 using Skein.Hosting.Observability;
+using Skein.Hosting.Observability.Dashboard;
 using Skein.TestKit;
 
 namespace Skein.Hosting.Tests.Observability;

@@ -1,4 +1,4 @@
-using Skein.Collectives.Files;
+using Skein.Core.Files;
 using Skein.Hosting.Observability;
 using Skein.TestKit;
 

@@ -2,8 +2,10 @@ using System.Text.Json;
 using Microsoft.AspNetCore.Http;
 using Microsoft.AspNetCore.WebUtilities;
 using Skein.Collectives.Recording;
+using Skein.Core.Notices;
 using Skein.Core.Runs;
 using Skein.Hosting.Observability;
+using Skein.Hosting.Observability.Dashboard;
 using Skein.TestKit;
 
 namespace Skein.Hosting.Tests.Observability;

@@ -1,5 +1,5 @@
 using Skein.Collectives.Recording;
-using Skein.Hosting.Observability;
+using Skein.Hosting.Observability.Traces;
 
 namespace Skein.Hosting.Tests.Observability;
 

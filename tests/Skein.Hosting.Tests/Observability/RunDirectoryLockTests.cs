@@ -1,3 +1,5 @@
+using Skein.Core.Runs;
+
 namespace Skein.Hosting.Tests;
 
 public sealed class RunDirectoryLockTests : IDisposable

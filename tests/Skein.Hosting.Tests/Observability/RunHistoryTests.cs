@@ -2,7 +2,9 @@ using System.Globalization;
 using System.Net;
 using System.Net.Sockets;
 using Skein.Core.Runs;
+using Skein.Hosting.Launching;
 using Skein.Hosting.Observability;
+using Skein.Hosting.Observability.Dashboard;
 using Skein.TestKit;
 
 namespace Skein.Hosting.Tests.Observability;

@@ -1,6 +1,6 @@
 using System.Buffers.Binary;
 using System.Text;
-using Skein.Hosting.Observability;
+using Skein.Core.Runs;
 
 namespace Skein.Hosting.Tests;
 

@@ -1,3 +1,5 @@
+using Skein.ParameterServer.Staleness;
+
 namespace Skein.ParameterServer.Tests;
 
 public class ConsistencyTests

@@ -1,3 +1,5 @@
+using Skein.ParameterServer.Optimizers;
+
 namespace Skein.ParameterServer.Tests;
 
 [Trait("Kind", "Numeric")]

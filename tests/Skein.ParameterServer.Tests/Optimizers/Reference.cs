@@ -1,3 +1,5 @@
+using Skein.ParameterServer.Optimizers;
+
 namespace Skein.ParameterServer.Tests;
 
 /// <summary>One parameter under an optimizer, by the formulas of torch's documentation in double precision.</summary>

@@ -1,5 +1,6 @@
 using FsCheck;
 using FsCheck.Fluent;
+using Skein.ParameterServer.Placement;
 
 namespace Skein.ParameterServer.Tests;
 

@@ -1,4 +1,6 @@
+using Skein.ParameterServer.Client;
 using Skein.ParameterServer.Control;
+using Skein.ParameterServer.Optimizers;
 
 namespace Skein.ParameterServer.Tests.Shards;
 

@@ -1,3 +1,7 @@
+using Skein.ParameterServer.Client;
+using Skein.ParameterServer.Optimizers;
+using Skein.ParameterServer.Tables;
+
 namespace Skein.ParameterServer.Tests.Shards;
 
 /// <summary>How shards weight and clip the pushes of a global batch, against values computed by hand.</summary>

@@ -1,8 +1,10 @@
 using System.Net;
 using System.Net.Sockets;
 using System.Runtime.InteropServices;
-using Skein.Collectives.Rendezvous;
+using Skein.Collectives.Connections;
+using Skein.ParameterServer.Client;
 using Skein.ParameterServer.Shards;
+using Skein.ParameterServer.Tables;
 using Skein.ParameterServer.Wire;
 using Skein.TestKit;
 

@@ -1,5 +1,9 @@
 using System.Runtime.InteropServices;
+using Skein.ParameterServer.Client;
 using Skein.ParameterServer.Control;
+using Skein.ParameterServer.Optimizers;
+using Skein.ParameterServer.Placement;
+using Skein.ParameterServer.Tables;
 using Skein.TestKit;
 
 namespace Skein.ParameterServer.Tests.Shards;

@@ -2,9 +2,11 @@ using System.Text;
 using Grpc.Core;
 using Grpc.Net.Client;
 using Skein.Collectives;
+using Skein.Collectives.Connections;
 using Skein.Collectives.Rendezvous;
 using Skein.ParameterServer.Control;
 using Skein.ParameterServer.Shards;
+using Skein.ParameterServer.Tables;
 using Skein.ParameterServer.Wire;
 using Skein.TestKit;
 

@@ -1,8 +1,11 @@
 using System.Net;
 using System.Runtime.InteropServices;
+using Skein.Collectives.Connections;
 using Skein.Collectives.Rendezvous;
 using Skein.Hosting.ParameterServers;
+using Skein.ParameterServer.Client;
 using Skein.ParameterServer.Control;
+using Skein.ParameterServer.Placement;
 using Skein.ParameterServer.Wire;
 using Skein.TestKit;
 

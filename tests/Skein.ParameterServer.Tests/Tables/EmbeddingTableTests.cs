@@ -1,5 +1,7 @@
 using FsCheck;
 using FsCheck.Fluent;
+using Skein.ParameterServer.Optimizers;
+using Skein.ParameterServer.Tables;
 using Skein.TestKit;
 
 namespace Skein.ParameterServer.Tests;

@@ -1,3 +1,5 @@
+using Skein.ParameterServer.Tables;
+
 namespace Skein.ParameterServer.Tests;
 
 public class InitialRowsTests

@@ -1,5 +1,6 @@
 using FsCheck;
 using FsCheck.Fluent;
+using Skein.ParameterServer.Tables;
 
 namespace Skein.ParameterServer.Tests;
 

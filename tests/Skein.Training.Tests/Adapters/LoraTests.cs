@@ -1,3 +1,4 @@
+using Skein.Training.Adapters;
 using Skein.Training.Data;
 using TorchSharp.Modules;
 using static TorchSharp.torch;

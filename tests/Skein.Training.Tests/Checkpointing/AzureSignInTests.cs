@@ -6,7 +6,9 @@ using Azure.Identity;
 using Azure.Storage.Blobs;
 using Microsoft.Extensions.Logging.Abstractions;
 using Microsoft.Identity.Client;
+using Skein.Training.Azure;
 using Skein.Training.Checkpointing;
+using Skein.Training.Checkpointing.Buckets;
 
 namespace Skein.Training.Tests;
 

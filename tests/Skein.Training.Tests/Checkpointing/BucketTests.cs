@@ -2,6 +2,7 @@ using System.Net;
 using System.Text.RegularExpressions;
 using Skein.TestKit;
 using Skein.Training.Checkpointing;
+using Skein.Training.Checkpointing.Buckets;
 
 namespace Skein.Training.Tests;
 

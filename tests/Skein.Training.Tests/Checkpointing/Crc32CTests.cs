@@ -1,4 +1,4 @@
-using Skein.Training.Checkpointing;
+using Skein.Core.Numerics;
 
 namespace Skein.Training.Tests;
 

@@ -2,6 +2,7 @@ using Skein.Collectives;
 using Skein.Training.Checkpointing;
 using Skein.Training.Compression;
 using Skein.Training.Data;
+using Skein.Training.Strategies.DataParallelism;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 

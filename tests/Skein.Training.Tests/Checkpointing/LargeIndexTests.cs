@@ -1,6 +1,7 @@
 using Skein.Collectives;
 using Skein.TestKit;
 using Skein.Training.Checkpointing;
+using Skein.Training.Checkpointing.Transfer;
 using static TorchSharp.torch;
 
 namespace Skein.Training.Tests;

@@ -1,6 +1,7 @@
 using System.IO.Compression;
 using System.Text;
 using System.Text.Json.Nodes;
+using Skein.Core.Numerics;
 using Skein.TestKit;
 using Skein.Training.Checkpointing;
 using TorchSharp;

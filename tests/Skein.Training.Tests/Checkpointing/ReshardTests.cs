@@ -1,6 +1,7 @@
 using FsCheck;
 using FsCheck.Fluent;
 using Skein.Training.Checkpointing;
+using Skein.Training.State;
 using TorchSharp;
 using static TorchSharp.torch;
 

@@ -1,5 +1,6 @@
 using Skein.Training.Checkpointing;
 using Skein.Training.Data;
+using Skein.Training.State;
 using static TorchSharp.torch;
 
 namespace Skein.Training.Tests;

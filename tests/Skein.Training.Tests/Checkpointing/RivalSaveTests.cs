@@ -1,6 +1,7 @@
 using Skein.Collectives;
 using Skein.TestKit;
 using Skein.Training.Checkpointing;
+using Skein.Training.State;
 using TorchSharp;
 using static TorchSharp.torch;
 

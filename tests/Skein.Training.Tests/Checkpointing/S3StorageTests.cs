@@ -3,7 +3,8 @@ using Amazon.S3;
 using Amazon.S3.Model;
 using Skein.TestKit;
 using Skein.Training.Checkpointing;
-using S3Bucket = Skein.Training.Checkpointing.S3Bucket;
+using Skein.Training.Checkpointing.Buckets;
+using S3Bucket = Skein.Training.S3.S3Bucket;
 
 namespace Skein.Training.Tests;
 

@@ -1,6 +1,7 @@
 using Skein.Training.Checkpointing;
 using Skein.Training.Data;
 using Skein.Training.Optimizers;
+using Skein.Training.State;
 using TorchSharp;
 using TorchSharp.Modules;
 using static TorchSharp.torch;

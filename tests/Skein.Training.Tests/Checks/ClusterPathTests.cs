@@ -1,6 +1,7 @@
 using Skein.Collectives;
 using Skein.TestKit;
 using Skein.Training.Data;
+using Skein.Training.Models;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 

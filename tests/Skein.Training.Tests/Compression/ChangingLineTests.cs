@@ -1,4 +1,5 @@
 using Skein.Collectives;
+using Skein.Training.Checkpointing;
 using Skein.Training.Compression;
 using TorchSharp;
 using static TorchSharp.torch;

@@ -1,5 +1,6 @@
+using Skein.Core.Compression.Codecs;
+using Skein.Core.Numerics;
 using Skein.Training.Compression;
-using Skein.Training.Compression.Codecs;
 
 namespace Skein.Training.Tests;
 

@@ -1,6 +1,8 @@
 using Skein.Collectives;
+using Skein.Core.Compression;
 using Skein.Training.Checkpointing;
 using Skein.Training.Compression;
+using Skein.Training.State;
 
 namespace Skein.Training.Tests.Compression;
 

@@ -1,3 +1,4 @@
+using Skein.Core.Notices;
 using Skein.Training.Checkpointing;
 using Skein.Training.Compression;
 using Skein.Training.Data;

@@ -1,3 +1,4 @@
+using Skein.Core.Compression;
 using Skein.TestKit;
 using Skein.Training.Compression;
 

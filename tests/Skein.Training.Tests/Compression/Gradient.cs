@@ -1,3 +1,5 @@
+using Skein.Core.Numerics;
+
 namespace Skein.Training.Tests.Compression;
 
 /// <summary>Made-up gradients: heavy tails, some zeros, magnitudes that differ from block to block.</summary>

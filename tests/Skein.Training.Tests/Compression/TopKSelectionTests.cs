@@ -1,4 +1,4 @@
-using Skein.Training.Compression.Codecs;
+using Skein.Core.Compression.Codecs;
 
 namespace Skein.Training.Tests.Compression;
 

@@ -1,3 +1,4 @@
+using Skein.Training.Models;
 using TorchSharp.Modules;
 using static Skein.Training.Tests.LoopKit;
 using static TorchSharp.torch;

@@ -1,5 +1,6 @@
 using Skein.Collectives;
 using Skein.Training.Compression;
+using Skein.Training.Strategies.Auto;
 using TorchSharp;
 using TorchSharp.Modules;
 using static Skein.Training.Tests.LoopKit;

@@ -1,5 +1,6 @@
 using Skein.Collectives;
 using Skein.TestKit;
+using Skein.Training.CustomLoops;
 using TorchSharp.Modules;
 using static Skein.Training.Tests.LoopKit;
 using static TorchSharp.torch;

@@ -1,3 +1,4 @@
+using Skein.Core.Numerics;
 using Skein.TestKit;
 using Skein.Training.Data;
 using static TorchSharp.torch;

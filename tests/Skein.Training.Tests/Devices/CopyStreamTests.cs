@@ -1,5 +1,6 @@
 using System.Runtime.InteropServices;
 using Skein.Training.Data;
+using Skein.Training.LibTorch.Cuda;
 using static TorchSharp.torch;
 
 namespace Skein.Training.Tests.Devices;

@@ -1,6 +1,8 @@
 using System.Collections.Concurrent;
 using Skein.Training.Checkpointing;
 using Skein.Training.Data;
+using Skein.Training.Models;
+using Skein.Training.Strategies.DataParallelism;
 using static TorchSharp.torch;
 
 namespace Skein.Training.Tests.Devices;

@@ -1,4 +1,5 @@
 using Skein.Training.Data;
+using Skein.Training.LibTorch;
 using TorchSharp;
 using static TorchSharp.torch;
 

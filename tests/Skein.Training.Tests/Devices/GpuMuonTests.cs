@@ -1,5 +1,6 @@
 using System.Collections.Concurrent;
 using Skein.Collectives;
+using Skein.Training.Backends.Nccl;
 using Skein.Training.Data;
 using Skein.Training.Optimizers;
 using TorchSharp;

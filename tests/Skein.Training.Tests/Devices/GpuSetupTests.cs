@@ -1,4 +1,6 @@
+using Skein.Training.Backends.Nccl;
 using Skein.Training.LibTorch;
+using Skein.Training.LibTorch.Cuda;
 
 namespace Skein.Training.Tests.Devices;
 

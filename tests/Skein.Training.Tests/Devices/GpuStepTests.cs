@@ -1,5 +1,7 @@
 using Skein.Training.Checkpointing;
 using Skein.Training.Data;
+using Skein.Training.LibTorch;
+using Skein.Training.Loop;
 using TorchSharp;
 using TorchSharp.Modules;
 using static TorchSharp.torch;

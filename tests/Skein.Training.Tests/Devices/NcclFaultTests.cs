@@ -1,4 +1,6 @@
 using Skein.Collectives;
+using Skein.Training.Backends;
+using Skein.Training.Backends.Nccl;
 using Skein.Training.Elastic;
 using static TorchSharp.torch;
 

@@ -1,5 +1,7 @@
 using System.Collections.Concurrent;
+using Skein.Training.Backends.Nccl;
 using Skein.Training.Data;
+using Skein.Training.Models;
 using static TorchSharp.torch;
 
 namespace Skein.Training.Tests.Devices;

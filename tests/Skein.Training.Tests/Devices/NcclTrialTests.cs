@@ -1,3 +1,5 @@
+using Skein.Training.Backends;
+using Skein.Training.Backends.Nccl;
 using static TorchSharp.torch;
 
 namespace Skein.Training.Tests.Devices;

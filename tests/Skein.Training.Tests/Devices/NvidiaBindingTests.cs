@@ -3,6 +3,8 @@ using System.Reflection;
 using System.Runtime.InteropServices;
 using System.Text.RegularExpressions;
 using Skein.TestKit;
+using Skein.Training.Backends.Nccl;
+using Skein.Training.LibTorch.Cuda;
 
 namespace Skein.Training.Tests.Devices;
 

@@ -1,7 +1,10 @@
 using Skein.Collectives;
 using Skein.ParameterServer;
+using Skein.ParameterServer.Optimizers;
 using Skein.Training.Compression;
 using Skein.Training.Data;
+using Skein.Training.Strategies.DataParallelism;
+using Skein.Training.Strategies.ParameterServers;
 using Skein.Training.Tests.TensorParallelism;
 using TorchSharp;
 using static TorchSharp.torch;

@@ -1,3 +1,4 @@
+using Skein.Training.LibTorch;
 using TorchSharp;
 using static TorchSharp.torch;
 

@@ -1,4 +1,5 @@
 using Skein.Training.Elastic;
+using Skein.Training.Reports;
 
 namespace Skein.Training.Tests.Elastic;
 

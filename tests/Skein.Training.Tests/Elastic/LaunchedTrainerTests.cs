@@ -1,5 +1,7 @@
 using Skein.Collectives;
 using Skein.Training.Data;
+using Skein.Training.Launched;
+using Skein.Training.Strategies;
 using static TorchSharp.torch;
 
 namespace Skein.Training.Tests;

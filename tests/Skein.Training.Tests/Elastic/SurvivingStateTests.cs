@@ -1,7 +1,9 @@
 using Skein.Collectives;
 using Skein.TestKit;
 using Skein.Training.Checkpointing;
+using Skein.Training.Checkpointing.Transfer;
 using Skein.Training.Elastic;
+using Skein.Training.State;
 using static TorchSharp.torch;
 
 namespace Skein.Training.Tests.Elastic;

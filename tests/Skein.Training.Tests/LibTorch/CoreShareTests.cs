@@ -1,3 +1,4 @@
+using Skein.Core.Platform.Linux;
 using Skein.Training.LibTorch;
 
 namespace Skein.Training.Tests;
@@ -40,5 +41,5 @@ public sealed class CoreShareTests
     [InlineData("", null)]
     [InlineData("3-1", null)]
     [InlineData("all", null)]
-    public void Lists_of_cores_are_counted(string list, int? expected) => Assert.Equal(expected, Core.Platform.CpuList.Parse(list)?.Length);
+    public void Lists_of_cores_are_counted(string list, int? expected) => Assert.Equal(expected, CpuList.Parse(list)?.Length);
 }

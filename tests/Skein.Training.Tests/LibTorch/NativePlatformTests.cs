@@ -1,5 +1,6 @@
 using System.IO.MemoryMappedFiles;
 using Skein.Training.LibTorch;
+using Skein.Training.LibTorch.Platforms;
 
 namespace Skein.Training.Tests;
 

@@ -1,5 +1,6 @@
 using Skein.TestKit;
 using Skein.Training.Data;
+using Skein.Training.Strategies;
 using static TorchSharp.torch;
 
 namespace Skein.Training.Tests;

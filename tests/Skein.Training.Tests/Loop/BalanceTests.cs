@@ -2,6 +2,8 @@ using Skein.Collectives;
 using Skein.Training.Compression;
 using Skein.Training.Data;
 using Skein.Training.Elastic;
+using Skein.Training.Loop.Balancing;
+using Skein.Training.Strategies;
 using static TorchSharp.torch;
 
 namespace Skein.Training.Tests;

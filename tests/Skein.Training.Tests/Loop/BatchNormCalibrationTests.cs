@@ -1,4 +1,8 @@
+using Skein.Core.Notices;
 using Skein.Training.Data;
+using Skein.Training.Loop.Balancing;
+using Skein.Training.Models;
+using Skein.Training.Strategies;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 

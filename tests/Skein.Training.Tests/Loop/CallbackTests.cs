@@ -1,5 +1,6 @@
 using Skein.Training.Checkpointing;
 using Skein.Training.Data;
+using Skein.Training.Loop;
 using static TorchSharp.torch;
 
 namespace Skein.Training.Tests;
@@ -157,7 +158,7 @@ public sealed class CallbackTests : IDisposable
 
         public override Tensor Gather(ReadOnlySpan<long> samples, Device device) => tensor(samples.ToArray()).to(float32);
 
-        protected internal override EpochOrder Shuffle(long seed, int epoch) => static (start, samples) =>
+        internal override EpochOrder Shuffle(long seed, int epoch) => static (start, samples) =>
         {
             for (int i = 0; i < samples.Length; i++) samples[i] = start + i < 6 ? 5 - (start + i) : start + i;
         };

@@ -1,4 +1,6 @@
-using Skein.Core.Platform;
+using Skein.Core.Platform.Linux;
+using Skein.Training.Loop.Balancing;
+using Skein.Training.Reports;
 
 namespace Skein.Training.Tests;
 

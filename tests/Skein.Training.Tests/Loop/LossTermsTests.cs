@@ -1,5 +1,6 @@
 using Skein.TestKit;
 using Skein.Training.Data;
+using Skein.Training.Losses;
 using TorchSharp;
 using TorchSharp.Modules;
 using static TorchSharp.torch;

@@ -1,4 +1,5 @@
 using Skein.ParameterServer;
+using Skein.ParameterServer.Optimizers;
 using Skein.TestKit;
 using Skein.Training.Data;
 using TorchSharp;

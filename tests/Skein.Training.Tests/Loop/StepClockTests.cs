@@ -1,7 +1,8 @@
 using System.Diagnostics;
 using Skein.Collectives;
 using Skein.TestKit;
-using Skein.Training.Telemetry;
+using Skein.Training.Reports;
+using Skein.Training.Strategies;
 
 namespace Skein.Training.Tests;
 

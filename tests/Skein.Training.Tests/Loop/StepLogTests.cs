@@ -1,6 +1,7 @@
 using System.Collections.Concurrent;
 using System.Text;
 using System.Text.Json;
+using Skein.Training.Telemetry;
 
 namespace Skein.Training.Tests;
 

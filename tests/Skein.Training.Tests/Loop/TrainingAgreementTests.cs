@@ -1,5 +1,7 @@
 using Skein.Collectives;
 using Skein.Training.Data;
+using Skein.Training.Loop;
+using Skein.Training.Replication;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 

@@ -1,6 +1,9 @@
 using Microsoft.Extensions.Logging;
 using Skein.ParameterServer;
+using Skein.ParameterServer.Optimizers;
 using Skein.Training.Data;
+using Skein.Training.Loop;
+using Skein.Training.Strategies.ParameterServers;
 using TorchSharp;
 using static TorchSharp.torch;
 

@@ -1,6 +1,6 @@
 using Skein.TestKit;
 using Skein.Training.Data;
-using Skein.Training.Planning;
+using Skein.Training.LibTorch;
 using Skein.Training.Tests.Pipeline;
 using TorchSharp.Modules;
 using static TorchSharp.torch;

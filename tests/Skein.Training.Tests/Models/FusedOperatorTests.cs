@@ -1,4 +1,5 @@
 using System.Numerics;
+using Skein.Training.Models.Fused;
 using TorchSharp;
 using static TorchSharp.torch;
 

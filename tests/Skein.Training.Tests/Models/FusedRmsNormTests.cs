@@ -1,4 +1,5 @@
 using Skein.Training.LibTorch;
+using Skein.Training.Models;
 using TorchSharp;
 using static TorchSharp.torch;
 

@@ -1,4 +1,5 @@
 using Skein.Collectives;
+using Skein.Training.Strategies;
 using TorchSharp;
 using static TorchSharp.torch;
 

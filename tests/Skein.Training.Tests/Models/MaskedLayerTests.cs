@@ -1,4 +1,5 @@
 using Skein.TestKit;
+using Skein.Training.Strategies.Sharded;
 using TorchSharp;
 using TorchSharp.Modules;
 using static TorchSharp.torch;

@@ -1,5 +1,6 @@
 using Skein.TestKit;
 using Skein.Training.Data;
+using Skein.Training.Strategies.Sharded;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 

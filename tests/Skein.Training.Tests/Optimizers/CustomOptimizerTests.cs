@@ -1,5 +1,6 @@
 using Skein.Collectives;
 using Skein.ParameterServer;
+using Skein.ParameterServer.Optimizers;
 using Skein.TestKit;
 using Skein.Training.Data;
 using Skein.Training.Optimizers;

@@ -1,10 +1,12 @@
 using Skein.Collectives;
-using Skein.Core;
+using Skein.Core.Files;
 using Skein.TestKit;
 using Skein.Training.Checkpointing;
 using Skein.Training.Data;
 using Skein.Training.LibTorch;
 using Skein.Training.Optimizers;
+using Skein.Training.Strategies.DataParallelism;
+using Skein.Training.Strategies.Optimizers;
 using TorchSharp;
 using TorchSharp.Modules;
 using static TorchSharp.torch;

@@ -1,5 +1,7 @@
 using Skein.Training.LibTorch;
+using Skein.Training.Models.Fused;
 using Skein.Training.Optimizers;
+using Skein.Training.Strategies.Optimizers;
 using TorchSharp;
 using TorchSharp.Modules;
 using static TorchSharp.torch;

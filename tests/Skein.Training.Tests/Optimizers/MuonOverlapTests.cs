@@ -2,6 +2,7 @@ using Skein.Collectives;
 using Skein.TestKit;
 using Skein.Training.LibTorch;
 using Skein.Training.Optimizers;
+using Skein.Training.Strategies.Optimizers;
 using TorchSharp;
 using TorchSharp.Modules;
 using static TorchSharp.torch;

@@ -1,4 +1,5 @@
 using Skein.Training.Optimizers;
+using Skein.Training.Strategies.Optimizers;
 
 namespace Skein.Training.Tests;
 

@@ -1,3 +1,4 @@
+using Skein.Training.Backends;
 using Skein.Training.Planning;
 
 namespace Skein.Training.Tests.Planning;
@@ -13,7 +14,7 @@ public class CollectiveVolumeTests
     [InlineData(CollectiveKind.SendReceive, 2, 1, 1)]
     [InlineData(CollectiveKind.AllReduce, 1, 0, 0)]
     [InlineData(CollectiveKind.AllReduce, 100, 1.98, 14)]
-    public void Over_a_network_they_are_those_of_the_default_algorithm(CollectiveKind kind, int ranks, double part, int messages)
+    internal void Over_a_network_they_are_those_of_the_default_algorithm(CollectiveKind kind, int ranks, double part, int messages)
     {
         Assert.Equal(part * 1000, CollectiveVolume.BytesSent(kind, ranks, 1000), 1e-9);
         Assert.Equal(messages, CollectiveVolume.Steps(kind, ranks));

@@ -5,6 +5,7 @@ using Skein.ParameterServer;
 using Skein.Training.Checkpointing;
 using Skein.Training.Data;
 using Skein.Training.Recording;
+using Skein.Training.Telemetry;
 using static TorchSharp.torch;
 
 namespace Skein.Training.Tests;

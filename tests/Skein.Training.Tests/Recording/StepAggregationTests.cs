@@ -1,6 +1,8 @@
 using System.Text.Json;
-using Skein.Hosting.Observability;
+using Skein.Core.Runs;
 using Skein.Training.Recording;
+using Skein.Training.Reports;
+using Skein.Training.Telemetry;
 
 namespace Skein.Training.Tests;
 

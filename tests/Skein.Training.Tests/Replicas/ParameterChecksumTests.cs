@@ -1,5 +1,6 @@
 using System.Runtime.InteropServices;
 using System.Security.Cryptography;
+using Skein.Training.Checkpointing;
 using static TorchSharp.torch;
 
 namespace Skein.Training.Tests.Gradients;

@@ -2,6 +2,7 @@ using System.Globalization;
 using Skein.Hosting.Observability;
 using Skein.TestKit;
 using Skein.Training.Data;
+using Skein.Training.Replication;
 using static TorchSharp.torch;
 
 namespace Skein.Training.Tests.Gradients;

@@ -1,3 +1,4 @@
+using Skein.Training.Replication;
 using static TorchSharp.torch;
 
 namespace Skein.Training.Tests.Gradients;

@@ -1,5 +1,6 @@
 using Skein.Collectives;
 using Skein.Training.Data;
+using Skein.Training.Models;
 using static TorchSharp.torch;
 
 namespace Skein.Training.Tests;

@@ -1,4 +1,5 @@
 using Skein.Collectives;
+using Skein.Collectives.Primitives;
 using Skein.TestKit;
 using Skein.Training.Data;
 using TorchSharp.Modules;

@@ -1,6 +1,9 @@
 using Skein.Collectives;
 using Skein.ParameterServer;
+using Skein.ParameterServer.Optimizers;
 using Skein.Training.Data;
+using Skein.Training.Strategies.DataParallelism;
+using Skein.Training.Strategies.ParameterServers;
 using TorchSharp;
 using static TorchSharp.torch;
 

@@ -1,5 +1,8 @@
 using Skein.Collectives;
+using Skein.Training.Backends;
 using Skein.Training.Checkpointing;
+using Skein.Training.LibTorch;
+using Skein.Training.Strategies.DataParallelism;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 

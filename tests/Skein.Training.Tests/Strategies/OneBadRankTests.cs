@@ -1,5 +1,5 @@
 using Skein.Collectives;
-using Skein.Jobs;
+using Skein.Jobs.Workers;
 using Skein.TestKit;
 using Skein.Training.Data;
 using static TorchSharp.torch;

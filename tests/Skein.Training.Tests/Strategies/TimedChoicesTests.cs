@@ -1,3 +1,5 @@
+using Skein.Training.Strategies;
+
 namespace Skein.Training.Tests;
 
 public sealed class TimedChoicesTests

@@ -1,6 +1,10 @@
 using System.Runtime.CompilerServices;
 using Skein.Collectives;
 using Skein.Training.Compression;
+using Skein.Training.Models;
+using Skein.Training.Strategies.Auto;
+using Skein.Training.Strategies.DataParallelism;
+using Skein.Training.Strategies.LocalUpdates;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 

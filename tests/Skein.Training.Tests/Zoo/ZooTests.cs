@@ -1,7 +1,10 @@
 using System.Collections.Concurrent;
 using Skein.Collectives;
+using Skein.Collectives.Primitives;
 using Skein.ParameterServer;
+using Skein.ParameterServer.Optimizers;
 using Skein.TestKit;
+using Skein.Training.Strategies.Auto;
 using static TorchSharp.torch;
 
 namespace Skein.Training.Tests.Zoo;

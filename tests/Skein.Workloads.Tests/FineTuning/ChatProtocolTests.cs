@@ -3,7 +3,9 @@ using System.Text.Json;
 using System.Text.Json.Nodes;
 using System.Text.Json.Serialization;
 using Microsoft.Extensions.AI;
-using Skein.Workloads.Language;
+using Skein.Workloads.Language.Constraints;
+using Skein.Workloads.Trained.Chat;
+using Skein.Workloads.Trained.Language;
 using ChatMarkup = Skein.Workloads.FineTuning.ChatMarkup;
 using LanguageData = Skein.Workloads.FineTuning.LanguageData;
 

@@ -1,13 +1,14 @@
 using System.Text.Json;
-using Skein.Collectives;
-using Skein.Data;
-using Skein.Data.Preprocessing;
+using Skein.Collectives.Primitives;
+using Skein.Data.Migrations;
+using Skein.Data.Preprocessing.Splitting;
 using Skein.TestKit;
 using Skein.Workloads.FineTuning;
-using Skein.Workloads.Language;
+using Skein.Workloads.Language.Corpus;
 using Skein.Workloads.Pretrained;
 using Skein.Workloads.Tasks;
 using Skein.Workloads.Tests.Language;
+using Skein.Workloads.Texts;
 
 namespace Skein.Workloads.Tests.FineTuning;
 

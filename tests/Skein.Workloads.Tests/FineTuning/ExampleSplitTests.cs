@@ -1,8 +1,8 @@
 using System.Text.Json;
-using Skein.Data;
+using Skein.Data.Migrations;
 using Skein.TestKit;
 using Skein.Workloads.FineTuning;
-using Skein.Workloads.Language;
+using Skein.Workloads.Language.Corpus;
 using Skein.Workloads.Pretrained;
 using Skein.Workloads.Tests.Language;
 

@@ -1,12 +1,16 @@
 using System.Text.Json;
 using Skein.Collectives;
+using Skein.Collectives.Primitives;
 using Skein.Data;
+using Skein.Data.Migrations;
 using Skein.Data.Preprocessing;
+using Skein.Data.Tables.Inference;
 using Skein.Data.Texts;
 using Skein.TestKit;
 using Skein.Training;
 using Skein.Workloads.FineTuning;
 using Skein.Workloads.Pretrained;
+using Skein.Workloads.Texts;
 using static TorchSharp.torch;
 
 namespace Skein.Workloads.Tests.FineTuning;

@@ -6,6 +6,8 @@ using Skein.TestKit;
 using Skein.Workloads.FineTuning;
 using Skein.Workloads.Language;
 using Skein.Workloads.Pretrained;
+using Skein.Workloads.Texts;
+using Skein.Workloads.Trained.Language;
 
 namespace Skein.Workloads.Tests.FineTuning;
 

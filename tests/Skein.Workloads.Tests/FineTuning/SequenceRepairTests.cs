@@ -1,9 +1,9 @@
 using System.Text.Json;
-using Skein.Collectives;
-using Skein.Data;
+using Skein.Collectives.Primitives;
+using Skein.Data.Migrations;
 using Skein.TestKit;
 using Skein.Workloads.FineTuning;
-using Skein.Workloads.Language;
+using Skein.Workloads.Language.Corpus;
 using Skein.Workloads.Pretrained;
 using Skein.Workloads.Tests.Language;
 

@@ -1,5 +1,6 @@
 using Skein.TestKit;
 using Skein.Training;
+using Skein.Training.Adapters;
 using Skein.Workloads.FineTuning;
 using Skein.Workloads.Language;
 using Skein.Workloads.Pretrained;

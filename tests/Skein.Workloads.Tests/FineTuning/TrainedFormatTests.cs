@@ -1,11 +1,13 @@
 using System.Text.Json;
 using Microsoft.Extensions.AI;
+using Skein.Data.Migrations;
 using Skein.Data.Prediction;
 using Skein.TestKit;
 using Skein.Workloads.FineTuning;
 using Skein.Workloads.Language;
 using Skein.Workloads.Pretrained;
 using Skein.Workloads.Tasks;
+using Skein.Workloads.Trained;
 
 namespace Skein.Workloads.Tests.FineTuning;
 
@@ -42,7 +44,7 @@ public sealed class TrainedFormatTests : IDisposable
         PretrainedModel model = folder.Create(template);
         LanguageData data = WriteData(row) with { ChatTemplateFile = own is null ? null : folder.Write("own.jinja", own) };
         Assert.StartsWith(prompt + "a", string.Concat(TokenizedExample.Read(model, data).Examples.Single().Tokens));
-        PretrainedModel run = await SaveAsync(model, data, new() { Rules = Skein.Data.DataRuleSet.Latest });
+        PretrainedModel run = await SaveAsync(model, data, new() { Rules = DataRuleSet.Latest });
         IReadOnlyList<int> tokens = model.Tokenizer.Encode(prompt, addSpecialTokens: false);
         using var module = model.CreateLanguageModel();
         var generator = new TextGenerator(module, model.Tokenizer, model.Context);

@@ -1,10 +1,11 @@
-using Skein.Data;
 using Skein.Data.Images;
+using Skein.Data.Migrations;
 using Skein.Data.Prediction;
 using Skein.Data.Tests;
 using Skein.Data.Tests.Images;
 using Skein.Training.Data;
 using Skein.Workloads.Images;
+using Skein.Workloads.Recovery;
 using SkiaSharp;
 using static TorchSharp.torch;
 

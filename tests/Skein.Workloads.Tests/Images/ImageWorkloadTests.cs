@@ -3,6 +3,7 @@ using Skein.Data;
 using Skein.Data.Images;
 using Skein.Data.Tests.Images;
 using Skein.Training;
+using Skein.Training.Checkpointing;
 using Skein.Workloads.Images;
 using SkiaSharp;
 using static TorchSharp.torch;

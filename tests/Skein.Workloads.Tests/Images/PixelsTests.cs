@@ -1,4 +1,4 @@
-using Skein.Workloads.Images;
+using Skein.Workloads.Models;
 using static TorchSharp.torch;
 
 namespace Skein.Workloads.Tests.Images;

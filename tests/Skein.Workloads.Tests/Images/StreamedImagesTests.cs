@@ -1,5 +1,6 @@
-using Skein.Data;
 using Skein.Data.Images;
+using Skein.Data.Migrations;
+using Skein.Data.Storage;
 using Skein.Data.Tests;
 using Skein.Data.Tests.Images;
 using Skein.Training;

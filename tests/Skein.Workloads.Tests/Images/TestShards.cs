@@ -2,7 +2,7 @@ using System.Collections.Concurrent;
 using System.Formats.Tar;
 using System.IO.Compression;
 using System.Text;
-using Skein.Data;
+using Skein.Data.Storage;
 using Skein.Data.Tests.Images;
 
 namespace Skein.Workloads.Tests.Images;

@@ -1,5 +1,5 @@
 using System.IO.Compression;
-using Skein.Workloads.Language;
+using Skein.Workloads.Language.Corpus;
 
 namespace Skein.Workloads.Tests.Language;
 

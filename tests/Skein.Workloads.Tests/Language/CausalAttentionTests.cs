@@ -1,4 +1,4 @@
-using Skein.Workloads.Language;
+using Skein.Workloads.Transformers;
 using TorchSharp;
 using static TorchSharp.torch;
 

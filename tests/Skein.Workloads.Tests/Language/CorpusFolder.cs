@@ -1,7 +1,7 @@
-using Skein.Data;
+using Skein.Data.Storage;
 using Skein.Data.Tests;
 using Skein.Training.Data;
-using Skein.Workloads.Language;
+using Skein.Workloads.Language.Corpus;
 using static TorchSharp.torch;
 
 namespace Skein.Workloads.Tests.Language;

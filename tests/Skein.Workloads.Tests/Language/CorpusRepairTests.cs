@@ -3,6 +3,7 @@ using System.Text;
 using System.Text.Json;
 using Skein.Workloads.FineTuning;
 using Skein.Workloads.Language;
+using Skein.Workloads.Language.Corpus;
 using Skein.Workloads.Tests.Pretrained;
 
 namespace Skein.Workloads.Tests.Language;

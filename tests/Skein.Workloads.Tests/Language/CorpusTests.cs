@@ -1,9 +1,11 @@
 using System.IO.Compression;
 using System.Text;
 using System.Text.Json;
-using Skein.Data;
+using Skein.Data.Migrations;
+using Skein.Data.Storage;
 using Skein.TestKit;
 using Skein.Workloads.Language;
+using Skein.Workloads.Language.Corpus;
 using Skein.Workloads.Tasks;
 
 namespace Skein.Workloads.Tests.Language;

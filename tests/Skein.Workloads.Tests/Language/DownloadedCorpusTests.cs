@@ -2,9 +2,14 @@ using System.Text;
 using System.Text.Json;
 using ICSharpCode.SharpZipLib.BZip2;
 using Skein.Data;
+using Skein.Data.Migrations;
+using Skein.Data.Storage;
+using Skein.Data.Tables;
+using Skein.Data.Tables.Formats;
 using Skein.TestKit;
 using Skein.Workloads.FineTuning;
 using Skein.Workloads.Language;
+using Skein.Workloads.Language.Corpus;
 using Skein.Workloads.Pretrained;
 using Skein.Workloads.Tests.FineTuning;
 

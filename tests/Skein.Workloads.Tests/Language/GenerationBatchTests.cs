@@ -1,8 +1,9 @@
 using System.Text;
-using Skein.Training;
+using Skein.Training.Models;
 using Skein.Workloads.Language;
 using Skein.Workloads.Pretrained;
 using Skein.Workloads.Tests.Pretrained;
+using Skein.Workloads.Transformers;
 using static TorchSharp.torch;
 
 namespace Skein.Workloads.Tests.Language;

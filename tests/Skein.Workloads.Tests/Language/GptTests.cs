@@ -1,6 +1,6 @@
 using Skein.TestKit;
 using Skein.Training;
-using Skein.Workloads.Language;
+using Skein.Workloads.Transformers;
 using TorchSharp;
 using TorchSharp.Modules;
 using static TorchSharp.torch;

@@ -3,6 +3,7 @@ using Skein.TestKit;
 using Skein.Training;
 using Skein.Training.Data;
 using Skein.Workloads.Language;
+using Skein.Workloads.Transformers;
 using TorchSharp;
 using static TorchSharp.torch;
 

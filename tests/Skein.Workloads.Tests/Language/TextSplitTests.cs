@@ -1,5 +1,6 @@
 using System.Text;
 using Skein.Workloads.Language;
+using Skein.Workloads.Language.Corpus;
 using Skein.Workloads.Tasks;
 
 namespace Skein.Workloads.Tests.Language;

@@ -1,10 +1,13 @@
 using Skein.Collectives;
-using Skein.Data;
+using Skein.Collectives.Primitives;
+using Skein.Data.Storage;
 using Skein.TestKit;
 using Skein.Training;
 using Skein.Training.Data;
 using Skein.Workloads.FineTuning;
 using Skein.Workloads.Language;
+using Skein.Workloads.Language.Corpus;
+using Skein.Workloads.Recovery;
 using Skein.Workloads.Tasks;
 using static TorchSharp.torch;
 

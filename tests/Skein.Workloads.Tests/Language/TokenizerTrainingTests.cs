@@ -2,9 +2,9 @@ using System.Security.Cryptography;
 using System.Text;
 using System.Text.Json;
 using System.Text.Json.Nodes;
-using Skein.Data;
+using Skein.Data.Migrations;
 using Skein.Workloads.FineTuning;
-using Skein.Workloads.Language;
+using Skein.Workloads.Language.Corpus;
 using Skein.Workloads.Pretrained;
 
 namespace Skein.Workloads.Tests.Language;

@@ -1,12 +1,14 @@
 using Skein.Collectives;
+using Skein.Collectives.Primitives;
 using Skein.Data.Prediction;
 using Skein.TestKit;
 using Skein.Training;
 using Skein.Training.Checkpointing;
 using Skein.Training.Data;
+using Skein.Training.Models;
 using Skein.Workloads.FineTuning;
-using Skein.Workloads.Language;
 using Skein.Workloads.Pretrained;
+using Skein.Workloads.Transformers;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 

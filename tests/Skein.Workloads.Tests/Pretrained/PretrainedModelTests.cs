@@ -3,6 +3,7 @@ using System.Text.Json.Nodes;
 using Skein.TestKit;
 using Skein.Workloads.Language;
 using Skein.Workloads.Pretrained;
+using Skein.Workloads.Pretrained.Families;
 using static TorchSharp.torch;
 
 namespace Skein.Workloads.Tests.Pretrained;

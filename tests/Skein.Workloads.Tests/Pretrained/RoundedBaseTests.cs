@@ -1,4 +1,5 @@
 using Skein.Training;
+using Skein.Training.Adapters;
 using Skein.Training.Checkpointing;
 using Skein.Workloads.Pretrained;
 using static TorchSharp.torch;

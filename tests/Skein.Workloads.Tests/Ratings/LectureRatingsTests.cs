@@ -1,4 +1,5 @@
 using Skein.Training;
+using Skein.Training.Models;
 using static TorchSharp.torch;
 
 namespace Skein.Workloads.Tests.Ratings;

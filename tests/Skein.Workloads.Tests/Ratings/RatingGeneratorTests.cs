@@ -1,5 +1,6 @@
 using Skein.Training;
 using Skein.Training.Data;
+using Skein.Training.Models;
 using Skein.Workloads.Ratings;
 using TorchSharp;
 using static TorchSharp.torch;

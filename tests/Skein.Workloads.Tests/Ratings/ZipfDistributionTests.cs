@@ -1,4 +1,4 @@
-using Skein.Training;
+using Skein.Core.Numerics;
 using Skein.Workloads.Ratings;
 
 namespace Skein.Workloads.Tests.Ratings;

@@ -1,5 +1,5 @@
 using Skein.Training.Data;
-using Skein.Workloads.Tables;
+using Skein.Workloads.Tasks;
 
 namespace Skein.Workloads.Tests;
 

@@ -3,11 +3,17 @@ using Skein.Collectives;
 using Skein.Data;
 using Skein.Data.Prediction;
 using Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Plan;
+using Skein.Data.Preprocessing.Splitting;
+using Skein.Data.Storage;
 using Skein.Data.Tests;
 using Skein.TestKit;
 using Skein.Training;
 using Skein.Training.Data;
+using Skein.Training.Strategies;
+using Skein.Workloads.Recovery;
 using Skein.Workloads.Tables;
+using Skein.Workloads.Tables.Streaming;
 using Skein.Workloads.Tasks;
 using static TorchSharp.torch;
 

@@ -1,11 +1,15 @@
 using System.Collections.Concurrent;
 using Skein.Collectives;
-using Skein.Data;
+using Skein.Collectives.Primitives;
+using Skein.Data.Storage;
 using Skein.Data.Tests;
 using Skein.TestKit;
 using Skein.Training;
 using Skein.Training.Checkpointing;
 using Skein.Training.Data;
+using Skein.Training.Strategies;
+using Skein.Training.Strategies.Auto;
+using Skein.Workloads.Recovery;
 using Skein.Workloads.Tasks;
 using static TorchSharp.torch;
 

@@ -1,5 +1,6 @@
-using Skein.Data;
-using Skein.Workloads.Tables;
+using Skein.Data.Migrations;
+using Skein.Workloads.Tables.Streaming;
+using Skein.Workloads.Tasks;
 
 namespace Skein.Workloads.Tests;
 

@@ -1,10 +1,12 @@
 using System.Security.Cryptography;
 using System.Text.Json;
-using Skein.Data;
 using Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Plan;
+using Skein.Data.Preprocessing.Splitting;
+using Skein.Data.Storage;
 using Skein.Data.Tests;
 using Skein.Training.Data;
-using Skein.Workloads.Tables;
+using Skein.Workloads.Tables.Streaming;
 using Skein.Workloads.Tasks;
 using static TorchSharp.torch;
 

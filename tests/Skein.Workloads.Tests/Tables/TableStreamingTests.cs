@@ -3,6 +3,8 @@ using Skein.Data.Preprocessing;
 using Skein.Training;
 using Skein.Training.Data;
 using Skein.Workloads.Tables;
+using Skein.Workloads.Tables.Streaming;
+using Skein.Workloads.Tasks;
 using static TorchSharp.torch;
 
 namespace Skein.Workloads.Tests;

@@ -1,6 +1,7 @@
 using System.Diagnostics;
 using System.Runtime.InteropServices;
-using Skein.Collectives.Memory;
+using Skein.Collectives.Native;
+using Skein.Core.Memory;
 
 namespace Skein.Collectives.Transports.Mpi;
 

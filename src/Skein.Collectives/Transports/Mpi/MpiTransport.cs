@@ -1,4 +1,5 @@
 using System.Runtime.InteropServices;
+using Skein.Collectives.Native;
 
 namespace Skein.Collectives.Transports.Mpi;
 

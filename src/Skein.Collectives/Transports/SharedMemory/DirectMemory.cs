@@ -1,4 +1,6 @@
 using System.Runtime.CompilerServices;
+using Skein.Collectives.Operations;
+using Skein.Collectives.Primitives;
 using Skein.Collectives.Recording;
 using Skein.Collectives.Reduction;
 

@@ -1,5 +1,6 @@
 using System.Numerics;
 using System.Runtime.InteropServices;
+using Skein.Collectives.Operations;
 
 namespace Skein.Collectives.Transports.SharedMemory;
 

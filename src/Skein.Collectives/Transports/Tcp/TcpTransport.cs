@@ -1,5 +1,6 @@
-using Skein.Collectives.Chaos;
-using Skein.Collectives.Rendezvous;
+using Skein.Collectives.Connections;
+using Skein.Collectives.Primitives;
+using Skein.Core.Chaos;
 using Skein.Core.Platform;
 
 namespace Skein.Collectives.Transports.Tcp;

@@ -1,7 +1,7 @@
 using System.Buffers.Binary;
 using System.Numerics;
 
-namespace Skein.Training.Compression.Codecs;
+namespace Skein.Core.Compression.Codecs;
 
 /// <summary>Appends bits to bytes, lowest bit first.</summary>
 internal ref struct BitWriter(Span<byte> target)

@@ -2,9 +2,10 @@ using System.Numerics;
 using System.Numerics.Tensors;
 using System.Runtime.InteropServices;
 using Skein.Collectives;
-using Skein.Collectives.Reduction;
+using Skein.Core.Numerics;
+using Skein.Training.Compression;
 
-namespace Skein.Training.Compression.Codecs;
+namespace Skein.Core.Compression.Codecs;
 
 /// <summary>The base of the <c>fp16</c> and <c>bf16</c> codecs, which encode every value in 16 bits and so halve the bytes.</summary>
 /// <remarks>Values are processed in blocks that stay in the L1 cache between finding their largest magnitude and converting them.</remarks>

@@ -1,7 +1,8 @@
 using System.Runtime.CompilerServices;
 using System.Runtime.Intrinsics;
+using Skein.Training.Compression;
 
-namespace Skein.Training.Compression.Codecs;
+namespace Skein.Core.Compression.Codecs;
 
 /// <summary>
 /// The base of the quantizing codecs, <c>int8</c> and <c>qsgd</c>. Every value becomes a small signed integer, its "level". Each block of

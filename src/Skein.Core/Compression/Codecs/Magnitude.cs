@@ -2,7 +2,7 @@ using System.Numerics;
 using System.Runtime.CompilerServices;
 using System.Runtime.InteropServices;
 
-namespace Skein.Training.Compression.Codecs;
+namespace Skein.Core.Compression.Codecs;
 
 /// <summary>Computes the largest absolute value of a vector with SIMD. Quantizing codecs derive their scales from it.</summary>
 internal static class Magnitude

@@ -3,7 +3,7 @@ using System.Runtime.InteropServices;
 using System.Runtime.Intrinsics;
 using System.Runtime.Intrinsics.X86;
 
-namespace Skein.Training.Compression.Codecs;
+namespace Skein.Core.Compression.Codecs;
 
 /// <summary>
 /// Bit-packs QSGD's quantization levels, which are small signed integers, at a fixed width. An offset makes each number nonnegative. Eight

@@ -4,7 +4,7 @@ using System.Runtime.CompilerServices;
 using System.Runtime.InteropServices;
 using System.Runtime.Intrinsics;
 
-namespace Skein.Training.Compression.Codecs;
+namespace Skein.Core.Compression.Codecs;
 
 /// <summary>
 /// A variable-length code for QSGD's quantization levels, which gives the shortest codes to numbers near zero. A number first becomes its

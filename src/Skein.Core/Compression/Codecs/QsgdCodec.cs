@@ -4,7 +4,7 @@ using System.Runtime.CompilerServices;
 using System.Runtime.InteropServices;
 using System.Runtime.Intrinsics;
 
-namespace Skein.Training.Compression.Codecs;
+namespace Skein.Core.Compression.Codecs;
 
 /// <summary>
 /// QSGD (Alistarh et al. 2017): unbiased stochastic quantization. Every value is rounded up or down to a multiple of its block's scale, at

@@ -1,7 +1,9 @@
 using System.Buffers.Binary;
 using System.Runtime.InteropServices;
+using Skein.Core.Numerics;
+using Skein.Training.Compression;
 
-namespace Skein.Training.Compression.Codecs;
+namespace Skein.Core.Compression.Codecs;
 
 /// <summary>
 /// Random-k sparsification (Stich et al. 2018, "Sparsified SGD with memory"): splits the vector into k equal ranges ("strata"), and sends

@@ -1,8 +1,9 @@
 using System.Buffers.Binary;
 using System.Numerics.Tensors;
 using System.Runtime.Intrinsics;
+using Skein.Training.Compression;
 
-namespace Skein.Training.Compression.Codecs;
+namespace Skein.Core.Compression.Codecs;
 
 /// <summary>
 /// signSGD: sends one bit for each value, its sign. A sign decodes as ± the mean magnitude of its block (Karimireddy et al. 2019, "Error

@@ -1,9 +1,10 @@
 using System.Buffers.Binary;
 using System.Numerics.Tensors;
 using System.Runtime.InteropServices;
-using Skein.Collectives.Reduction;
+using Skein.Core.Numerics;
+using Skein.Training.Compression;
 
-namespace Skein.Training.Compression.Codecs;
+namespace Skein.Core.Compression.Codecs;
 
 /// <summary>
 /// Top-k sparsification (Aji and Heafield 2017): sends only the values of largest magnitude. The payload holds their count, one scale, the

@@ -4,7 +4,7 @@ using System.Runtime.InteropServices;
 using System.Runtime.Intrinsics;
 using System.Runtime.Intrinsics.X86;
 
-namespace Skein.Training.Compression.Codecs;
+namespace Skein.Core.Compression.Codecs;
 
 /// <summary>
 /// Selects the k values of largest magnitude, like <c>torch.topk</c> on absolute values, in little more than one pass over memory. The

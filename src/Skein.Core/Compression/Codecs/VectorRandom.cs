@@ -1,7 +1,8 @@
 using System.Runtime.CompilerServices;
 using System.Runtime.Intrinsics;
+using Skein.Core.Numerics;
 
-namespace Skein.Training.Compression.Codecs;
+namespace Skein.Core.Compression.Codecs;
 
 /// <summary>
 /// A SIMD random number generator for stochastic rounding: sixteen streams of Marsaglia's xorshift32 (2003), one in each lane.

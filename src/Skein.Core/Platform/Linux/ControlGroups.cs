@@ -1,4 +1,4 @@
-namespace Skein.Core.Platform;
+namespace Skein.Core.Platform.Linux;
 
 /// <summary>The control groups of a process, of version 1 or 2.</summary>
 /// <param name="Membership">The file that lists the process's groups.</param>

@@ -1,6 +1,6 @@
 using System.Globalization;
 
-namespace Skein.Core.Platform;
+namespace Skein.Core.Platform.Linux;
 
 /// <summary>Reads the kernel's lists of processors or NUMA nodes, such as <c>0-3,8</c>.</summary>
 internal static class CpuList

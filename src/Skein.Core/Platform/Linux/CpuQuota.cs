@@ -1,6 +1,6 @@
 using System.Globalization;
 
-namespace Skein.Core.Platform;
+namespace Skein.Core.Platform.Linux;
 
 /// <summary>Reads a process's CPU quota from its control groups, of version 1 or 2.</summary>
 internal static class CpuQuota

@@ -1,4 +1,4 @@
-namespace Skein.Core.Platform;
+namespace Skein.Core.Platform.Linux;
 
 /// <summary>Reads the text files of <c>/proc</c> and <c>/sys</c>.</summary>
 internal static class KernelFile

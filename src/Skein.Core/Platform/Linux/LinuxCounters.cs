@@ -2,7 +2,7 @@ using System.Buffers.Text;
 using System.Runtime.InteropServices;
 using Microsoft.Win32.SafeHandles;
 
-namespace Skein.Core.Platform;
+namespace Skein.Core.Platform.Linux;
 
 internal sealed unsafe partial class LinuxCounters : SystemCounters
 {

@@ -2,8 +2,9 @@ using System.IO.Pipes;
 using System.Runtime.InteropServices;
 using System.Runtime.Versioning;
 using Microsoft.Win32.SafeHandles;
+using Skein.Core.Platform.Posix;
 
-namespace Skein.Core.Platform;
+namespace Skein.Core.Platform.Linux;
 
 [SupportedOSPlatform("linux")]
 internal sealed unsafe partial class LinuxFiles : PosixFiles

@@ -1,7 +1,8 @@
 using System.Runtime.InteropServices;
 using Microsoft.Win32.SafeHandles;
+using Skein.Core.Platform.Posix;
 
-namespace Skein.Core.Platform;
+namespace Skein.Core.Platform.Linux;
 
 /// <summary>
 /// A segment is a memory file without a name, which others open through its owner's <c>/proc</c> entry: it can have huge pages and cannot

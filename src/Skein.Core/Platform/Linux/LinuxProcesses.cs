@@ -1,8 +1,9 @@
 using System.Diagnostics;
 using System.Runtime.InteropServices;
 using System.Runtime.Versioning;
+using Skein.Core.Platform.Posix;
 
-namespace Skein.Core.Platform;
+namespace Skein.Core.Platform.Linux;
 
 [SupportedOSPlatform("linux")]
 internal sealed unsafe class LinuxProcesses : PosixProcesses

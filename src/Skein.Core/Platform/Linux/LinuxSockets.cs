@@ -2,8 +2,9 @@ using System.Globalization;
 using System.Net.Sockets;
 using System.Runtime.InteropServices;
 using System.Runtime.Versioning;
+using Skein.Core.Platform.Posix;
 
-namespace Skein.Core.Platform;
+namespace Skein.Core.Platform.Linux;
 
 [SupportedOSPlatform("linux")]
 internal sealed unsafe partial class LinuxSockets : PosixSockets

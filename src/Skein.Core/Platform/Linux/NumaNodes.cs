@@ -1,4 +1,4 @@
-namespace Skein.Core.Platform;
+namespace Skein.Core.Platform.Linux;
 
 /// <summary>Reads the NUMA nodes of this host, and their physical cores.</summary>
 internal static class NumaNodes

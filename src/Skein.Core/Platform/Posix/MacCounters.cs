@@ -1,6 +1,6 @@
 using System.Runtime.InteropServices;
 
-namespace Skein.Core.Platform;
+namespace Skein.Core.Platform.Posix;
 
 internal sealed unsafe partial class MacCounters : SystemCounters
 {

@@ -1,8 +1,9 @@
 using System.Runtime.InteropServices;
 using System.Runtime.Versioning;
 using Microsoft.Win32.SafeHandles;
+using Skein.Core.Notices;
 
-namespace Skein.Core.Platform;
+namespace Skein.Core.Platform.Posix;
 
 /// <remarks>It calls <c>fopen</c> because the flags of <c>open</c> differ between systems, and its mode is a variadic argument.</remarks>
 [UnsupportedOSPlatform("windows")]

@@ -1,6 +1,6 @@
 using System.IO.MemoryMappedFiles;
 
-namespace Skein.Core.Platform;
+namespace Skein.Core.Platform.Posix;
 
 /// <summary>A segment is a temporary file, which its owner deletes once all have mapped it. Waiting threads poll.</summary>
 internal unsafe class PosixMemory : SystemMemory

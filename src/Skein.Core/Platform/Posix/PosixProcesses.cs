@@ -3,7 +3,7 @@ using System.Diagnostics;
 using System.Runtime.InteropServices;
 using System.Runtime.Versioning;
 
-namespace Skein.Core.Platform;
+namespace Skein.Core.Platform.Posix;
 
 /// <summary>Needs neither <c>/proc</c> nor the program <c>setsid</c>, which macOS lacks.</summary>
 [UnsupportedOSPlatform("windows")]

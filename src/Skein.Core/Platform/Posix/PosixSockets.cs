@@ -1,7 +1,7 @@
 using System.Net.Sockets;
 using System.Runtime.InteropServices;
 
-namespace Skein.Core.Platform;
+namespace Skein.Core.Platform.Posix;
 
 internal unsafe partial class PosixSockets : SystemSockets
 {

@@ -4,7 +4,7 @@ using System.Runtime.InteropServices;
 using System.Runtime.Versioning;
 using Microsoft.Win32.SafeHandles;
 
-namespace Skein.Core.Platform;
+namespace Skein.Core.Platform.Windows;
 
 /// <summary>Holds a process and its descendants. The system kills them when the handle is closed, however this process ends.</summary>
 [SupportedOSPlatform("windows")]

@@ -1,7 +1,7 @@
 using System.Runtime.InteropServices;
 using System.Runtime.Versioning;
 
-namespace Skein.Core.Platform;
+namespace Skein.Core.Platform.Windows;
 
 [SupportedOSPlatform("windows")]
 internal sealed unsafe partial class WindowsCounters : SystemCounters

@@ -4,8 +4,9 @@ using System.Runtime.Versioning;
 using System.Security.AccessControl;
 using System.Security.Principal;
 using Microsoft.Win32.SafeHandles;
+using Skein.Core.Notices;
 
-namespace Skein.Core.Platform;
+namespace Skein.Core.Platform.Windows;
 
 /// <summary>File operations on Windows.</summary>
 /// <remarks>

@@ -2,7 +2,7 @@ using System.Collections.Concurrent;
 using System.IO.MemoryMappedFiles;
 using System.Runtime.Versioning;
 
-namespace Skein.Core.Platform;
+namespace Skein.Core.Platform.Windows;
 
 /// <summary>
 /// A segment is a named section of the paging file, which vanishes with its last handle. <c>WaitOnAddress</c> does not work between

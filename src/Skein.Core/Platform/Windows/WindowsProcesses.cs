@@ -4,7 +4,7 @@ using System.Runtime.Versioning;
 using System.Text;
 using Microsoft.Win32.SafeHandles;
 
-namespace Skein.Core.Platform;
+namespace Skein.Core.Platform.Windows;
 
 /// <summary>Starts, signals and identifies processes on Windows.</summary>
 /// <remarks>

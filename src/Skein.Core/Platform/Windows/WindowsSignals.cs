@@ -1,7 +1,7 @@
 using System.Runtime.InteropServices;
 using System.Runtime.Versioning;
 
-namespace Skein.Core.Platform;
+namespace Skein.Core.Platform.Windows;
 
 /// <summary>
 /// Signals between processes, which Windows lacks. While a process handles a signal, it waits on a semaphore that is named after its ID and

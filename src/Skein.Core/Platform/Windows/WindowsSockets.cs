@@ -2,7 +2,7 @@ using System.Net;
 using System.Net.Sockets;
 using System.Runtime.InteropServices;
 
-namespace Skein.Core.Platform;
+namespace Skein.Core.Platform.Windows;
 
 internal sealed unsafe partial class WindowsSockets : SystemSockets
 {

@@ -1,11 +1,13 @@
 using System.Text.RegularExpressions;
-using Skein.Collectives.Files;
-using Skein.Core;
-using Skein.Core.Video;
+using Skein.Core.Files;
 using Skein.Data.Images;
-using Skein.Data.Preprocessing;
+using Skein.Data.Images.Volumes;
+using Skein.Data.Migrations;
+using Skein.Data.Preprocessing.Splitting;
+using Skein.Data.Tables;
+using Skein.Preprocessing.Video;
 
-namespace Skein.Data.Detection;
+namespace Skein.Data.Detection.Annotations;
 
 /// <summary>
 /// The files of a detection dataset, by names that are relative to its root and joined by '/'. Tools arrange them in many ways and write

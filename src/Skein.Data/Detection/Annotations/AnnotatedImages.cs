@@ -1,9 +1,10 @@
 using System.Globalization;
-using Skein.Data.Csv;
 using Skein.Data.Images;
-using Skein.Data.Preprocessing;
+using Skein.Data.Images.Cases;
+using Skein.Data.Preprocessing.Splitting;
+using Skein.Data.Tables;
 
-namespace Skein.Data.Detection;
+namespace Skein.Data.Detection.Annotations;
 
 /// <summary>Lists the images of a COCO, Pascal VOC or YOLO dataset with their boxes, and checks each box against its image.</summary>
 /// <remarks>

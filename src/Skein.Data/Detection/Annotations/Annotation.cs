@@ -1,6 +1,7 @@
-using Skein.Data.Preprocessing;
+using Skein.Data.Images;
+using Skein.Data.Preprocessing.Splitting;
 
-namespace Skein.Data.Detection;
+namespace Skein.Data.Detection.Annotations;
 
 /// <summary>What an annotation file says about one image, before it is checked against that image.</summary>
 /// <param name="File">The annotation file's name in its <see cref="AnnotatedFolder"/>.</param>
@@ -43,7 +44,7 @@ internal sealed class AnnotationFindings(bool skipBad)
     private readonly OrderedDictionary<(NoticeCode Code, string Text), (int Count, string First)> counts = [];
     private readonly HashSet<string> missing = [];
 
-    /// <inheritdoc cref="Images.ImageTask.IsolatesImages"/>
+    /// <inheritdoc cref="ImageTask.IsolatesImages"/>
     public bool IsolatesImages { get; init; }
 
     /// <summary>One note for each kind of finding, with its count and its first example.</summary>

@@ -1,6 +1,6 @@
 using Skein.Data.Images;
 
-namespace Skein.Data.Detection;
+namespace Skein.Data.Detection.Annotations;
 
 /// <summary>An annotation with its image's upright size and EXIF orientation.</summary>
 internal sealed record MeasuredAnnotation(Annotation Annotation, ImageEntry Entry, ImageHeader Header)

@@ -1,7 +1,7 @@
 using System.Text.Json;
-using Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Splitting;
 
-namespace Skein.Data.Detection;
+namespace Skein.Data.Detection.Annotations;
 
 /// <summary>Reads the boxes of COCO's JSON files.</summary>
 internal static class CocoAnnotations

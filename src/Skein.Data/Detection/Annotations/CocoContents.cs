@@ -1,6 +1,6 @@
 using System.Text.Json;
 
-namespace Skein.Data.Detection;
+namespace Skein.Data.Detection.Annotations;
 
 /// <summary>Collects the images and objects of a <see cref="CocoFile"/>, whose lists may come in any order.</summary>
 /// <param name="readShape">Returns the part of an annotation that is to stay in memory.</param>

@@ -1,8 +1,8 @@
 using System.Text.Json;
-using Skein.Core;
-using Skein.Data.Preprocessing;
+using Skein.Core.Files;
+using Skein.Data.Preprocessing.Splitting;
 
-namespace Skein.Data.Detection;
+namespace Skein.Data.Detection.Annotations;
 
 /// <summary>One of COCO's JSON files, which describes many images. It is streamed, so its size is not limited.</summary>
 /// <param name="folder">Its dataset.</param>

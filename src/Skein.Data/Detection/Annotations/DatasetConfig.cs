@@ -1,10 +1,10 @@
 using System.Globalization;
 using System.Text.RegularExpressions;
-using Skein.Core;
+using Skein.Core.Files;
 using YamlDotNet.Core;
 using YamlDotNet.Core.Events;
 
-namespace Skein.Data.Detection;
+namespace Skein.Data.Detection.Annotations;
 
 /// <summary>The fields of an Ultralytics <c>data.yaml</c> that Skein uses. Each is a value, a list, or a map from numbers.</summary>
 /// <remarks>YamlDotNet's document model recurses without a limit and refuses a repeated key, unlike PyYAML, so this reads events.</remarks>

@@ -1,6 +1,6 @@
 using System.Text.Json;
 
-namespace Skein.Data.Detection;
+namespace Skein.Data.Detection.Annotations;
 
 /// <summary>Streams a JSON object whose members are long lists, and holds only one of their items at a time.</summary>
 internal sealed class JsonItems

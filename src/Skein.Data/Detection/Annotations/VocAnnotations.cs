@@ -3,7 +3,7 @@ using System.Xml;
 using System.Xml.Linq;
 using Skein.Data.Images;
 
-namespace Skein.Data.Detection;
+namespace Skein.Data.Detection.Annotations;
 
 /// <summary>Reads Pascal VOC's XML files, one for each image.</summary>
 internal static class VocAnnotations

@@ -1,7 +1,7 @@
 using System.Globalization;
-using Skein.Core;
+using Skein.Core.Files;
 
-namespace Skein.Data.Detection;
+namespace Skein.Data.Detection.Annotations;
 
 /// <summary>Reads YOLO's text files: one for each image, with a line <c>class x y width height</c> or a polygon for each object.</summary>
 /// <remarks>

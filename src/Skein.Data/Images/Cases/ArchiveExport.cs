@@ -1,6 +1,6 @@
-using Skein.Data.Csv;
+using Skein.Data.Images.Volumes;
 
-namespace Skein.Data.Images;
+namespace Skein.Data.Images.Cases;
 
 /// <summary>Separates the images of an archive's export from the scouts, screens and reports that come with them.</summary>
 /// <remarks>

@@ -1,6 +1,8 @@
-using Skein.Data.Preprocessing;
+using Skein.Data.Images.Volumes;
+using Skein.Data.Preprocessing.Splitting;
+using Skein.Data.Tables;
 
-namespace Skein.Data.Images;
+namespace Skein.Data.Images.Cases;
 
 /// <summary>Finds the images of the patients, studies or series that the rows of a table name.</summary>
 /// <remarks>

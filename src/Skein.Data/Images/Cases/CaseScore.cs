@@ -1,7 +1,7 @@
 using Skein.Data.Prediction;
-using Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Splitting;
 
-namespace Skein.Data.Images;
+namespace Skein.Data.Images.Cases;
 
 /// <summary>Scores whole patients or series, each by the mean probabilities of its images. Thread-safe.</summary>
 internal sealed class CaseScore

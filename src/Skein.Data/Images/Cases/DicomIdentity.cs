@@ -1,7 +1,8 @@
 using System.Text.RegularExpressions;
-using Skein.Data.Preprocessing;
+using Skein.Data.Images.Volumes;
+using Skein.Data.Preprocessing.Splitting;
 
-namespace Skein.Data.Images;
+namespace Skein.Data.Images.Cases;
 
 /// <summary>The kind of a DICOM file, and hashes of its identifiers. The default stands for a damaged file, or another format.</summary>
 /// <param name="Kind">Its kind.</param>

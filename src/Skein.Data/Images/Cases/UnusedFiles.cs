@@ -1,4 +1,4 @@
-namespace Skein.Data.Images;
+namespace Skein.Data.Images.Cases;
 
 /// <summary>Counts the files of a folder that belong to no case, with the reason.</summary>
 internal static class UnusedFiles

@@ -1,9 +1,10 @@
 using System.Buffers;
-using Skein.Collectives.Files;
-using Skein.Core.Video;
+using Skein.Core.Files;
 using Skein.Data.Prediction;
+using Skein.Preprocessing.Images;
+using Skein.Preprocessing.Video;
 
-namespace Skein.Data.Images;
+namespace Skein.Data.Images.Clips;
 
 /// <summary>Writes a copy of a clip with a model's results drawn on each frame.</summary>
 internal static class ClipDrawing

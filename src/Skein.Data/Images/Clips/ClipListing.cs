@@ -1,8 +1,10 @@
-using Skein.Collectives.Files;
-using Skein.Core.Video;
+using Skein.Core.Files;
+using Skein.Data.Images.Volumes;
 using Skein.Data.Prediction;
+using Skein.Data.Tables;
+using Skein.Preprocessing.Video;
 
-namespace Skein.Data.Images;
+namespace Skein.Data.Images.Clips;
 
 /// <summary>Finds the clips in a predictor's data. Frames have other columns than images, so only one kind is read.</summary>
 /// <remarks>

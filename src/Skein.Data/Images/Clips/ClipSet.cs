@@ -1,8 +1,8 @@
 using System.Collections.Concurrent;
-using Skein.Core.Video;
 using Skein.Data.Prediction;
+using Skein.Preprocessing.Video;
 
-namespace Skein.Data.Images;
+namespace Skein.Data.Images.Clips;
 
 /// <summary>The clips that a predictor was given, and their frames as a model's input. Ranks take whole clips.</summary>
 /// <remarks>

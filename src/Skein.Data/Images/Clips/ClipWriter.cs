@@ -1,7 +1,8 @@
 using Skein.Core.Platform;
-using Skein.Core.Video;
+using Skein.Preprocessing.Images;
+using Skein.Preprocessing.Video;
 
-namespace Skein.Data.Images;
+namespace Skein.Data.Images.Clips;
 
 /// <summary>Encodes frames as MP4 through ffmpeg, each at its own time. The file appears only in <see cref="Complete"/>.</summary>
 internal sealed class ClipWriter(string path, CancellationToken cancellationToken) : IDisposable

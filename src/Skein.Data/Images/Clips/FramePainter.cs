@@ -1,7 +1,7 @@
-using Skein.Core.Video;
+using Skein.Preprocessing.Video;
 using SkiaSharp;
 
-namespace Skein.Data.Images;
+namespace Skein.Data.Images.Clips;
 
 /// <summary>Draws boxes and captions, in a color for each class. Not thread-safe.</summary>
 internal sealed class FramePainter : IDisposable

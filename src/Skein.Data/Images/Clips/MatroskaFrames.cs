@@ -1,7 +1,7 @@
 using System.Buffers.Binary;
-using Skein.Core.Video;
+using Skein.Preprocessing.Video;
 
-namespace Skein.Data.Images;
+namespace Skein.Data.Images.Clips;
 
 /// <summary>Wraps RGBA frames as a Matroska stream (RFC 9559), so that ffmpeg learns the time of each.</summary>
 internal static class MatroskaFrames

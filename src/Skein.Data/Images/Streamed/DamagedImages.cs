@@ -1,6 +1,6 @@
 using Skein.Core;
 
-namespace Skein.Data.Images;
+namespace Skein.Data.Images.Streamed;
 
 /// <summary>The damaged training images that a rank meets while it streams a set. Thread-safe.</summary>
 /// <remarks>

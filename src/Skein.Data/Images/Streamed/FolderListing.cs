@@ -1,7 +1,9 @@
 using System.Runtime.InteropServices;
-using Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Splitting;
+using Skein.Data.Tables;
+using Skein.Data.Tables.Shares;
 
-namespace Skein.Data.Images;
+namespace Skein.Data.Images.Streamed;
 
 /// <summary>
 /// Deals the image files of a folder to the ranks by a hash of their relative names. Every rank enumerates all names, but keeps and opens

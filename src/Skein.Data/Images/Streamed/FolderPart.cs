@@ -1,6 +1,6 @@
-using Skein.Collectives.Files;
+using Skein.Core.Files;
 
-namespace Skein.Data.Images;
+namespace Skein.Data.Images.Streamed;
 
 /// <summary>Some image files of a folder that one rank owns.</summary>
 /// <param name="folder">Their folder.</param>

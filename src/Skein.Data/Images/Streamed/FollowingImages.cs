@@ -1,4 +1,4 @@
-namespace Skein.Data.Images;
+namespace Skein.Data.Images.Streamed;
 
 /// <summary>Finds the images that are stored right after some others: next in their shard, or next by name in a folder.</summary>
 internal static class FollowingImages

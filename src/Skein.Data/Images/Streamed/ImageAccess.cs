@@ -1,7 +1,9 @@
 using System.Runtime.CompilerServices;
 using System.Runtime.ExceptionServices;
+using Skein.Data.Migrations;
+using Skein.Data.Tables;
 
-namespace Skein.Data.Images;
+namespace Skein.Data.Images.Streamed;
 
 /// <summary>
 /// How a rank reaches its images. Remote ones go through the cache if they fit into it. Otherwise the cache would evict each piece before

@@ -1,4 +1,6 @@
-namespace Skein.Data.Images;
+using Skein.Data.Images.Cases;
+
+namespace Skein.Data.Images.Streamed;
 
 /// <summary>The images of a streamed set, of which each rank indexes its share. Every method is collective.</summary>
 /// <param name="Training">The images of the training files.</param>

@@ -1,6 +1,10 @@
-using Skein.Data.Preprocessing;
+using Skein.Data.Images.Cases;
+using Skein.Data.Images.Volumes;
+using Skein.Data.Migrations;
+using Skein.Data.Preprocessing.Splitting;
+using Skein.Data.Tables;
 
-namespace Skein.Data.Images;
+namespace Skein.Data.Images.Streamed;
 
 /// <summary>The files of a set of shards or of a folder of images, which the ranks divide without opening any.</summary>
 internal abstract class ImageListing(string path)

@@ -1,7 +1,8 @@
 using System.Security.Cryptography;
-using Skein.Training;
+using Skein.Core.Numerics;
+using Skein.Data.Images.Volumes;
 
-namespace Skein.Data.Images;
+namespace Skein.Data.Images.Streamed;
 
 /// <summary>The unit that a rank owns and indexes: a shard, or some files of a folder. Thread-safe once it is indexed.</summary>
 internal abstract class ImagePart

@@ -1,6 +1,7 @@
 using Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Splitting;
 
-namespace Skein.Data.Images;
+namespace Skein.Data.Images.Streamed;
 
 /// <summary>A rank's range of a split's images. Every method is collective, and its result does not depend on the ranks.</summary>
 /// <param name="Local">This rank's images, in order.</param>

@@ -1,6 +1,7 @@
 using Microsoft.Win32.SafeHandles;
+using Skein.Data.Tables.Shares;
 
-namespace Skein.Data.Images;
+namespace Skein.Data.Images.Streamed;
 
 /// <summary>
 /// Keeps some downloaded images in an unnamed file, while their shards bypass the cache. It never evicts: every epoch reads all images, so

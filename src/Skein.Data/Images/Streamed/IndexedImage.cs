@@ -1,4 +1,4 @@
-namespace Skein.Data.Images;
+namespace Skein.Data.Images.Streamed;
 
 /// <summary>An entry of a rank's index.</summary>
 /// <param name="part">The part that holds the image.</param>

@@ -1,6 +1,6 @@
-using Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Splitting;
 
-namespace Skein.Data.Images;
+namespace Skein.Data.Images.Streamed;
 
 /// <summary>The files of a streamed set by split.</summary>
 /// <param name="Training">The files to train on.</param>

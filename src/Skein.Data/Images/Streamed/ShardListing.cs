@@ -1,6 +1,8 @@
-using Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Splitting;
+using Skein.Data.Tables;
+using Skein.Data.Tables.Shares;
 
-namespace Skein.Data.Images;
+namespace Skein.Data.Images.Streamed;
 
 /// <summary>Deals whole shards to the ranks, so that each gets about the same number of bytes.</summary>
 internal sealed class ShardListing : ImageListing

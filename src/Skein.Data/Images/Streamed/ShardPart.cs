@@ -1,8 +1,9 @@
 using System.Buffers;
 using System.Formats.Tar;
 using System.Text;
+using Skein.Data.Tables;
 
-namespace Skein.Data.Images;
+namespace Skein.Data.Images.Streamed;
 
 /// <summary>
 /// A shard that one rank owns. A tar file has no table of contents, so indexing walks its headers. Past the cache, one small request

@@ -1,4 +1,4 @@
-namespace Skein.Data.Images;
+namespace Skein.Data.Images.Streamed;
 
 /// <summary>
 /// Holds the encoded images of the blocks that an epoch is about to shuffle. A block is read in one go, when its first image is needed or,

@@ -1,4 +1,4 @@
-namespace Skein.Data.Images;
+namespace Skein.Data.Images.Streamed;
 
 /// <summary>The properties of a streamed set's training images that decide their order, on any number of ranks.</summary>
 /// <param name="BlockImages">The number of consecutive images that are read together.</param>

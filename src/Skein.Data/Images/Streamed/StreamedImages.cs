@@ -1,8 +1,10 @@
 using System.Numerics;
+using Skein.Data.Migrations;
 using Skein.Data.Prediction;
 using Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Splitting;
 
-namespace Skein.Data.Images;
+namespace Skein.Data.Images.Streamed;
 
 /// <summary>
 /// A large set of labeled images, split for training. Unlike <see cref="PreparedImages"/>, each rank indexes only its own shards or files,

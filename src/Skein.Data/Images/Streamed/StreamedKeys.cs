@@ -1,7 +1,7 @@
 using System.Security.Cryptography;
-using Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Splitting;
 
-namespace Skein.Data.Images;
+namespace Skein.Data.Images.Streamed;
 
 /// <summary>
 /// Presents a streamed set to the splitter and the audit without decoding it. Different photos can share a fingerprint, such as those on a

@@ -1,4 +1,4 @@
-namespace Skein.Data.Images;
+namespace Skein.Data.Images.Streamed;
 
 /// <summary>The properties of a streamed set that decide the memory of the ranks that divide it.</summary>
 /// <param name="AreShards">Whether the images lie in shards; otherwise they are files.</param>

@@ -1,4 +1,4 @@
-namespace Skein.Data.Images;
+namespace Skein.Data.Images.Streamed;
 
 /// <summary>The few training images of a streamed set that are decoded before training starts. Every method is collective.</summary>
 /// <param name="Shape">The size that they were decoded to, in color.</param>

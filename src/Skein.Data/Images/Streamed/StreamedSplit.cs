@@ -1,6 +1,8 @@
 using System.Buffers;
+using Skein.Data.Images.Cases;
+using Skein.Data.Migrations;
 
-namespace Skein.Data.Images;
+namespace Skein.Data.Images.Streamed;
 
 /// <summary>Decodes this rank's images of one split of a streamed set, when they are needed. Thread-safe.</summary>
 /// <param name="images">The images, all labeled.</param>

@@ -1,6 +1,8 @@
 using System.IO.Compression;
+using Skein.Data.Images.Cases;
+using Skein.Data.Images.Volumes.Codecs;
 
-namespace Skein.Data.Images;
+namespace Skein.Data.Images.Volumes;
 
 /// <summary>Reads a DICOM file by its transfer syntax. A <see cref="DicomCodec"/> decodes compressed frames.</summary>
 internal sealed class DicomFile : IDisposable

@@ -2,9 +2,9 @@ using System.Buffers.Binary;
 using System.Globalization;
 using System.Numerics;
 using System.Text;
-using Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Splitting;
 
-namespace Skein.Data.Images;
+namespace Skein.Data.Images.Volumes;
 
 /// <summary>
 /// The elements of a DICOM file, or of one of its frames. Identifiers leave it only as hashes, and its errors quote no text of the file.

@@ -1,6 +1,6 @@
 using System.Buffers.Binary;
 
-namespace Skein.Data.Images;
+namespace Skein.Data.Images.Volumes;
 
 /// <summary>Walks the elements of a DICOM data set (PS3.5, section 7), and keeps those that <see cref="DicomTag"/> lists.</summary>
 internal sealed class DicomParser(ScanBytes content, bool isBigEndian)

@@ -1,7 +1,8 @@
 using System.Buffers.Binary;
 using System.Runtime.CompilerServices;
+using Skein.Data.Images.Volumes.Codecs;
 
-namespace Skein.Data.Images;
+namespace Skein.Data.Images.Volumes;
 
 /// <summary>The layout of a DICOM frame's uncompressed, little-endian samples (PS3.3, C.7.6.3).</summary>
 /// <param name="Photometric">The meaning of the samples.</param>

@@ -1,6 +1,6 @@
 using System.Numerics;
 
-namespace Skein.Data.Images;
+namespace Skein.Data.Images.Volumes;
 
 /// <summary>Assembles volumes from DICOM files that each hold one slice.</summary>
 /// <remarks>A series lies in one folder, and its slices are ordered by position. Several slices at one position are refused.</remarks>

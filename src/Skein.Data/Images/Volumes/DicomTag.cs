@@ -1,4 +1,4 @@
-namespace Skein.Data.Images;
+namespace Skein.Data.Images.Volumes;
 
 /// <summary>The only elements that are read of a DICOM file. All others, among them every name and date, are skipped.</summary>
 internal enum DicomTag : uint

@@ -1,6 +1,7 @@
 using System.Numerics;
+using Skein.Preprocessing.Images;
 
-namespace Skein.Data.Images;
+namespace Skein.Data.Images.Volumes;
 
 /// <summary>The frames of a DICOM file or series, which have one size, with rows and columns as they are stored.</summary>
 internal sealed class DicomVolume(DicomFrame[] frames)

@@ -2,8 +2,9 @@ using System.Buffers;
 using System.Numerics;
 using System.Runtime.CompilerServices;
 using System.Runtime.InteropServices;
+using Skein.Preprocessing.Images;
 
-namespace Skein.Data.Images;
+namespace Skein.Data.Images.Volumes;
 
 /// <summary>The slices of a scan in memory; a photo is one slice. Thread-safe.</summary>
 internal abstract class ImageVolume((int Slices, int Height, int Width) size)

@@ -1,7 +1,8 @@
 using System.Buffers.Binary;
 using System.IO.Compression;
+using Skein.Preprocessing.Images;
 
-namespace Skein.Data.Images;
+namespace Skein.Data.Images.Volumes;
 
 /// <summary>The label of a mask's pixel is its gray value, or else <see cref="Color"/> with its red, green and blue bytes.</summary>
 internal static class MaskLabels

@@ -1,8 +1,9 @@
 using System.Numerics;
 using System.Runtime.CompilerServices;
 using System.Runtime.InteropServices;
+using Skein.Preprocessing.Images;
 
-namespace Skein.Data.Images;
+namespace Skein.Data.Images.Volumes;
 
 /// <summary>The numbers of a NIfTI-1 or NIfTI-2 header. Its texts and extensions, which may name a patient, are never kept.</summary>
 internal sealed class NiftiHeader

@@ -2,8 +2,9 @@ using System.IO.Compression;
 using System.Numerics;
 using System.Runtime.CompilerServices;
 using System.Runtime.InteropServices;
+using Skein.Preprocessing.Images;
 
-namespace Skein.Data.Images;
+namespace Skein.Data.Images.Volumes;
 
 /// <summary>A NIfTI file, whose slices look like those of a DICOM series in whatever order it stores its voxels.</summary>
 /// <remarks>

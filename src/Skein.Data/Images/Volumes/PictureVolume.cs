@@ -1,4 +1,6 @@
-namespace Skein.Data.Images;
+using Skein.Preprocessing.Images;
+
+namespace Skein.Data.Images.Volumes;
 
 /// <summary>A PNG, a JPEG or a similar image as a volume of one slice, which is decoded whenever it is read.</summary>
 internal sealed class PictureVolume(byte[] encoded) : ImageVolume(Measure(encoded))

@@ -1,4 +1,4 @@
-namespace Skein.Data.Images;
+namespace Skein.Data.Images.Volumes;
 
 /// <summary>Reads a scan's file forwards, also through decompression. No length from a header allocates before it is checked.</summary>
 /// <param name="stream">The content.</param>

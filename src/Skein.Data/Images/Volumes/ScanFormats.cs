@@ -1,6 +1,6 @@
 using System.Buffers.Binary;
 
-namespace Skein.Data.Images;
+namespace Skein.Data.Images.Volumes;
 
 /// <summary>Recognizes DICOM and NIfTI by their content, and opens them. Every stream must be seekable, and at its start.</summary>
 internal static class ScanFormats

@@ -1,4 +1,7 @@
-namespace Skein.Data.Images;
+using Skein.Data.Tables;
+using Skein.Data.Tables.Formats;
+
+namespace Skein.Data.Images.Volumes;
 
 /// <summary>Recognizes scans in a listing. Scanners and archives name DICOM files like <c>IM0001</c>, or by a dotted number.</summary>
 internal static class ScanNames

@@ -1,4 +1,4 @@
-namespace Skein.Data.Images;
+namespace Skein.Data.Images.Volumes;
 
 /// <summary>Reasons why a model may not see an image, or its mask, as it should.</summary>
 [Flags]

@@ -1,6 +1,7 @@
 using System.Numerics;
+using Skein.Preprocessing.Images;
 
-namespace Skein.Data.Images;
+namespace Skein.Data.Images.Volumes;
 
 /// <summary>A view of DICOM frames along other axes than the stored ones.</summary>
 internal sealed class TurnedVolume(DicomVolume stored, VoxelOrder order) : ImageVolume(order.Size)

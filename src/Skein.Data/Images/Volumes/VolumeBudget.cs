@@ -1,7 +1,7 @@
-using Skein.Core;
+using Skein.Core.Memory;
 using Skein.Core.Units;
 
-namespace Skein.Data.Images;
+namespace Skein.Data.Images.Volumes;
 
 /// <summary>Limits the volumes that a process has open by its memory, however many cores it has. Thread-safe.</summary>
 /// <remarks>The open scans of a worker take a sixteenth of the memory, and at most 4 GiB. Further scans wait.</remarks>

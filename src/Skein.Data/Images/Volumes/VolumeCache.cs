@@ -1,7 +1,8 @@
 using System.Runtime.InteropServices;
 using System.Security.Cryptography;
+using Skein.Data.Tables;
 
-namespace Skein.Data.Images;
+namespace Skein.Data.Images.Volumes;
 
 /// <summary>
 /// Keeps results about one large scan in the <see cref="DataCache"/>, so that other ranks, resumes and exports need not decode it. An

@@ -1,4 +1,4 @@
-namespace Skein.Data.Images;
+namespace Skein.Data.Images.Volumes;
 
 /// <summary>The size of an open scan, from its header. Photos and small DICOM files count as empty, and are not read for it.</summary>
 internal readonly record struct VolumeSize(long Voxels, int VoxelBytes)

@@ -1,6 +1,7 @@
 using System.Runtime.CompilerServices;
+using Skein.Preprocessing.Images;
 
-namespace Skein.Data.Images;
+namespace Skein.Data.Images.Volumes;
 
 /// <summary>The histogram of a volume of 16-bit numbers, as most scans are. It gives their percentiles in a single pass.</summary>
 internal sealed class WholeNumberCounts

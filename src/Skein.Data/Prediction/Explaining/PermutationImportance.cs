@@ -1,6 +1,6 @@
 using Skein.Data.Preprocessing;
 
-namespace Skein.Data.Prediction;
+namespace Skein.Data.Prediction.Explaining;
 
 /// <summary>
 /// Permutation importance (Breiman 2001, "Random forests"). The rows are in random order, so rotating a column shuffles it. Unlike

@@ -1,7 +1,7 @@
 using Skein.Data.Anomalies;
 using Skein.Data.Preprocessing;
 
-namespace Skein.Data.Prediction;
+namespace Skein.Data.Prediction.Explaining;
 
 /// <summary>
 /// Divides the difference between a row's score and the mean score of the <see cref="ReferenceRows"/> among the columns, by their

@@ -1,7 +1,7 @@
 using System.Numerics;
-using Skein.Training;
+using Skein.Core.Numerics;
 
-namespace Skein.Data.Prediction;
+namespace Skein.Data.Prediction.Explaining;
 
 /// <summary>
 /// Divides the value of a game among its players (Shapley 1953). Up to eight players get their exact values. For more, each gets its mean

@@ -1,8 +1,7 @@
-using Skein.Data.Csv;
+using Skein.Core.Numerics;
 using Skein.Data.Preprocessing;
-using Skein.Training;
 
-namespace Skein.Data.Prediction;
+namespace Skein.Data.Prediction.Explaining;
 
 /// <summary>Measures the <see cref="PermutationImportance"/> on a random sample of a table, in bounded time and memory.</summary>
 internal static class TableImportance

@@ -1,6 +1,7 @@
 using Skein.Data.Prediction;
+using Skein.Data.Preprocessing.Stages;
 
-namespace Skein.Data.Preprocessing;
+namespace Skein.Data.Preprocessing.Checks;
 
 /// <summary>The sampled rows whose whole groups the <see cref="SplitCheck"/> examines. It turns targets into short vectors.</summary>
 internal sealed class AnchorRows

@@ -1,4 +1,8 @@
-namespace Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Driver;
+using Skein.Data.Preprocessing.Stages;
+using Skein.Data.Tables.Inference;
+
+namespace Skein.Data.Preprocessing.Checks;
 
 /// <summary>
 /// Sets the <see cref="SplitSuspect"/>s, and the <see cref="AnchorRows"/> of a table that is too large to take whole. It also looks at the

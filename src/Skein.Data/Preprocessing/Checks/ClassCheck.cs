@@ -1,7 +1,7 @@
-using Skein.Data.Csv;
 using Skein.Data.Prediction;
+using Skein.Data.Preprocessing.Driver;
 
-namespace Skein.Data.Preprocessing;
+namespace Skein.Data.Preprocessing.Checks;
 
 /// <summary>Warns of classes that may be two spellings of one, or that have a single row.</summary>
 internal sealed class ClassCheck : DecisionStage

@@ -1,4 +1,4 @@
-namespace Skein.Data.Preprocessing;
+namespace Skein.Data.Preprocessing.Checks;
 
 /// <summary>Estimates the share of a target's variance that lies between sets of rows (one-way analysis of variance).</summary>
 /// <param name="targets">The rows' classes or numbers.</param>

@@ -1,8 +1,8 @@
 using System.Globalization;
-using Skein.Data.Csv;
 using Skein.Data.Prediction;
+using Skein.Data.Preprocessing.Splitting;
 
-namespace Skein.Data.Preprocessing;
+namespace Skein.Data.Preprocessing.Checks;
 
 /// <summary>
 /// Recognizes a column that is filled in only for some outcomes, such as the lifeboat of a survivor. A regression has two outcomes: its

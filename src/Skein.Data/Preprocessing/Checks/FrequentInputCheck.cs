@@ -1,4 +1,7 @@
-namespace Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Driver;
+using Skein.Data.Preprocessing.Splitting;
+
+namespace Skein.Data.Preprocessing.Checks;
 
 /// <summary>Notes when a split holds out all copies of some <see cref="FrequentInputs"/>.</summary>
 /// <remarks>

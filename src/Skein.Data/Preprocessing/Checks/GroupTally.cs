@@ -1,7 +1,9 @@
 using System.Runtime.CompilerServices;
 using System.Runtime.InteropServices;
+using Skein.Data.Preprocessing.Driver;
+using Skein.Data.Preprocessing.Splitting;
 
-namespace Skein.Data.Preprocessing;
+namespace Skein.Data.Preprocessing.Checks;
 
 /// <summary>
 /// Sums the targets of all rows that share a group with one of the <see cref="AnchorRows"/>. Its memory depends only on their number.

@@ -1,6 +1,4 @@
-using Skein.Data.Csv;
-
-namespace Skein.Data.Preprocessing;
+namespace Skein.Data.Preprocessing.Checks;
 
 /// <summary>Recognizes a target that holds several labels per row, which would otherwise train with each combination as a class.</summary>
 internal static class LabelCheck

@@ -1,6 +1,8 @@
-using Skein.Data.Csv;
+using Skein.Data.Preprocessing.Driver;
+using Skein.Data.Preprocessing.Encoders;
+using Skein.Data.Preprocessing.Stages;
 
-namespace Skein.Data.Preprocessing;
+namespace Skein.Data.Preprocessing.Checks;
 
 /// <summary>
 /// Finds columns that give away the target, in the sample of the training rows: those that predict it alone, those with a

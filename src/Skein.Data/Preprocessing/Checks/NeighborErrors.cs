@@ -1,4 +1,6 @@
-namespace Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Splitting;
+
+namespace Skein.Data.Preprocessing.Checks;
 
 /// <summary>How much the targets of neighbouring rows differ, once the rows are sorted by a column.</summary>
 /// <param name="Found">The number of neighbours with different classes, or the sum of their squared differences.</param>

@@ -1,4 +1,8 @@
-namespace Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Driver;
+using Skein.Data.Preprocessing.Encoders;
+using Skein.Data.Preprocessing.Stages;
+
+namespace Skein.Data.Preprocessing.Checks;
 
 /// <summary>
 /// The rates at which a check samples rows, which are higher for a rare outcome. An outcome is a class. A regression has two: its median,

@@ -1,4 +1,8 @@
-namespace Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Driver;
+using Skein.Data.Preprocessing.Splitting;
+using Skein.Data.Preprocessing.Stages;
+
+namespace Skein.Data.Preprocessing.Checks;
 
 /// <summary>
 /// Warns when a random split flatters a model: when rows with the same identifier, or close in time, have similar targets. It compares each

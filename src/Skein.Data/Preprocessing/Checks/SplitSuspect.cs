@@ -1,4 +1,7 @@
-namespace Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Splitting;
+using Skein.Data.Preprocessing.Stages;
+
+namespace Skein.Data.Preprocessing.Checks;
 
 /// <summary>A column that may be a time or a repeated identifier.</summary>
 /// <remarks>

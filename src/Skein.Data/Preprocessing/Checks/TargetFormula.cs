@@ -1,6 +1,6 @@
 using System.Runtime.CompilerServices;
 
-namespace Skein.Data.Preprocessing;
+namespace Skein.Data.Preprocessing.Checks;
 
 /// <summary>
 /// Finds the columns from which a numeric target was computed: as a sum, difference or weighted sum, or as a product or ratio, which is a

@@ -1,4 +1,6 @@
-namespace Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Splitting;
+
+namespace Skein.Data.Preprocessing.Checks;
 
 /// <summary>Estimates how many rows of a table precede a time, by interpolating between sampled times.</summary>
 internal sealed class TimeRanks

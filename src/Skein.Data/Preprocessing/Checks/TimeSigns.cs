@@ -1,4 +1,4 @@
-namespace Skein.Data.Preprocessing;
+namespace Skein.Data.Preprocessing.Checks;
 
 /// <summary>Judges from a column's values whether it holds the times of the rows.</summary>
 /// <remarks>

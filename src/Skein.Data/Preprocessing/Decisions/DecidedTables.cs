@@ -1,6 +1,9 @@
-using Skein.Data.Csv;
+using Skein.Data.Preprocessing.Driver;
+using Skein.Data.Preprocessing.Plan;
+using Skein.Data.Preprocessing.Splitting;
+using Skein.Data.Preprocessing.Stages;
 
-namespace Skein.Data.Preprocessing;
+namespace Skein.Data.Preprocessing.Decisions;
 
 /// <summary>
 /// Prepares the table of a run. The first preparation runs all stages, and records their <see cref="TableDecisions"/>. A later one restores

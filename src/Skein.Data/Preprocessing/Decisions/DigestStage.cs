@@ -1,4 +1,7 @@
-namespace Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Driver;
+using Skein.Data.Preprocessing.Splitting;
+
+namespace Skein.Data.Preprocessing.Decisions;
 
 /// <summary>Hashes the cells on which a table's decisions rest, as they are read, in a pass that other stages need anyway.</summary>
 /// <param name="pass"><see cref="TablePass.Labels"/> for the training data, or <see cref="TablePass.Test"/>.</param>

@@ -1,6 +1,6 @@
 using System.Globalization;
 
-namespace Skein.Data.Preprocessing;
+namespace Skein.Data.Preprocessing.Decisions;
 
 /// <summary>
 /// A hash of rows in their order, which does not depend on how ranks divide them. Runs store it, so its value must never change: a stored

@@ -1,4 +1,6 @@
-namespace Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Splitting;
+
+namespace Skein.Data.Preprocessing.Decisions;
 
 /// <summary>The roles of all ranks' rows. A rank packs and unpacks only those of its own rows. Immutable.</summary>
 /// <param name="Count">The number of rows.</param>

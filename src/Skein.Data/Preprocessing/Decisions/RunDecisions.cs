@@ -1,9 +1,10 @@
 using System.Collections.Immutable;
 using System.Text.Json;
 using System.Text.Json.Serialization;
-using Skein.Collectives.Files;
+using Skein.Core.Files;
+using Skein.Data.Preprocessing.Splitting;
 
-namespace Skein.Data.Preprocessing;
+namespace Skein.Data.Preprocessing.Decisions;
 
 /// <summary>An entry of <see cref="RunDecisions"/>. Its properties are a stored format, so renaming one needs a migration.</summary>
 internal abstract record Decision

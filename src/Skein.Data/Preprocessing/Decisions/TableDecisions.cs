@@ -1,10 +1,12 @@
 using System.Security.Cryptography;
 using System.Text.Json;
 using System.Text.Json.Nodes;
-using Skein.Data.Csv;
 using Skein.Data.Prediction;
+using Skein.Data.Preprocessing.Driver;
+using Skein.Data.Preprocessing.Plan;
+using Skein.Data.Preprocessing.Stages;
 
-namespace Skein.Data.Preprocessing;
+namespace Skein.Data.Preprocessing.Decisions;
 
 /// <summary>All that the stages have decided about a table. <see cref="DecidedTables"/> records and follows it. Immutable.</summary>
 internal sealed record TableDecisions : Decision

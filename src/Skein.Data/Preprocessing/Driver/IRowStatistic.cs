@@ -1,4 +1,4 @@
-namespace Skein.Data.Preprocessing;
+namespace Skein.Data.Preprocessing.Driver;
 
 /// <summary>A summary of rows in bounded memory, which the driver merges over all ranks.</summary>
 internal interface IRowStatistic : IRowCollector, IMergeable;

@@ -1,4 +1,7 @@
-namespace Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Splitting;
+using Skein.Data.Tables.Shares;
+
+namespace Skein.Data.Preprocessing.Driver;
 
 /// <summary>Reads the rows of one pass for the driver. It converts each column once, and hands every collector its own.</summary>
 internal static class PassReader

@@ -1,4 +1,6 @@
-namespace Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Splitting;
+
+namespace Skein.Data.Preprocessing.Driver;
 
 /// <summary>Consecutive rows of a pass, as one <see cref="IRowCollector"/> sees them.</summary>
 /// <param name="cells">The columns of all collectors.</param>

@@ -1,6 +1,9 @@
 using Skein.Data.Prediction;
+using Skein.Data.Preprocessing.Plan;
+using Skein.Data.Preprocessing.Splitting;
+using Skein.Data.Tables.Inference;
 
-namespace Skein.Data.Preprocessing;
+namespace Skein.Data.Preprocessing.Driver;
 
 /// <summary>A table that is being prepared: its plan, and the results of the stages that have run. Each rank has its own.</summary>
 /// <param name="plan">The plan.</param>

@@ -1,4 +1,7 @@
-namespace Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Plan;
+using Skein.Data.Tables.Shares;
+
+namespace Skein.Data.Preprocessing.Driver;
 
 /// <summary>
 /// The driver, which runs the stages of a plan in order. When it reaches the first stage of a pass, it reads the rows once for all stages

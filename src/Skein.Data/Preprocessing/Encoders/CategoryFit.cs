@@ -1,6 +1,6 @@
-using Skein.Data.Csv;
+using Skein.Data.Migrations;
 
-namespace Skein.Data.Preprocessing;
+namespace Skein.Data.Preprocessing.Encoders;
 
 /// <summary>Chooses the values of a category column. Rare ones share the id of unseen ones, so that training sees that id.</summary>
 internal sealed class CategoryFit(ColumnProfile input, DataRuleSet rules) : EncoderFit(input)

@@ -1,6 +1,8 @@
 using System.Runtime.InteropServices;
+using Skein.Data.Preprocessing.Driver;
+using Skein.Data.Tables.Shares;
 
-namespace Skein.Data.Preprocessing;
+namespace Skein.Data.Preprocessing.Encoders;
 
 /// <summary>
 /// Counts every value of a category column exactly, in one pass and in bounded memory. A rank moves its counts to a temporary file whenever

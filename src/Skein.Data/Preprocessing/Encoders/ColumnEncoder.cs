@@ -1,6 +1,8 @@
 using System.Text.Json.Serialization;
+using Skein.Data.Tables.Inference;
+using Skein.Preprocessing.Inputs;
 
-namespace Skein.Data.Preprocessing;
+namespace Skein.Data.Preprocessing.Encoders;
 
 /// <summary>
 /// Turns one column into float32 features. An encoder is plain data: its properties are stored in <c>model.json</c>, and they define the
@@ -17,7 +19,7 @@ namespace Skein.Data.Preprocessing;
 [JsonDerivedType(typeof(LeadingTextEncoder), NgramVocabulary.LeadingType)]
 [JsonDerivedType(typeof(EmbeddedTextEncoder), NgramVocabulary.EmbeddedType)]
 [JsonDerivedType(typeof(SequenceEncoder), "sequence")]
-public abstract class ColumnEncoder
+internal abstract class ColumnEncoder
 {
     private protected ColumnEncoder() { }
 
@@ -65,7 +67,7 @@ public abstract class ColumnEncoder
 }
 
 /// <summary>Encodes true as 1, false as -1 and a missing value as 0.</summary>
-public sealed class BooleanEncoder : ColumnEncoder
+internal sealed class BooleanEncoder : ColumnEncoder
 {
     internal override void Encode(Column column, Span<float> features, int stride)
     {
@@ -75,7 +77,7 @@ public sealed class BooleanEncoder : ColumnEncoder
 }
 
 /// <summary>Encodes a value as its index in <see cref="Values"/> plus 1, and every other value, rare or unseen, as 0.</summary>
-public sealed class CategoryEncoder : ColumnEncoder
+internal sealed class CategoryEncoder : ColumnEncoder
 {
     private const string Unseen = "\0";
 
@@ -111,7 +113,7 @@ public sealed class CategoryEncoder : ColumnEncoder
 
         return texts is null ? column : Column.FromTexts(column.Name, texts);
 
-        static bool IsPadded(string text) => Csv.CellText.Unpad(text.AsSpan()).Length < text.Length;
+        static bool IsPadded(string text) => CellText.Unpad(text.AsSpan()).Length < text.Length;
     }
 
     internal override void Encode(Column column, Span<float> features, int stride)

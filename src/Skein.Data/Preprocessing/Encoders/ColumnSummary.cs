@@ -1,4 +1,4 @@
-namespace Skein.Data.Preprocessing;
+namespace Skein.Data.Preprocessing.Encoders;
 
 /// <summary>What is known of a column's training values, from local rows or from statistics pooled over a federation.</summary>
 internal sealed record ColumnSummary(string Name, ColumnType Type)

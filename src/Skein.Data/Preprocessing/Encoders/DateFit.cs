@@ -1,6 +1,7 @@
 using System.Globalization;
+using Skein.Data.Migrations;
 
-namespace Skein.Data.Preprocessing;
+namespace Skein.Data.Preprocessing.Encoders;
 
 /// <summary>
 /// The statistics of a date column. A placeholder such as 9999-12-31 would compress all other dates into one point of the trend, so a

@@ -1,4 +1,9 @@
-namespace Skein.Data.Preprocessing;
+using Skein.Data.Migrations;
+using Skein.Data.Preprocessing.Driver;
+using Skein.Data.Tables.Inference;
+using Skein.Preprocessing.Inputs;
+
+namespace Skein.Data.Preprocessing.Encoders;
 
 /// <summary>The statistics from which one column's encoder is fitted. Bounded in memory, and independent of the order of rows.</summary>
 internal abstract class EncoderFit(ColumnProfile profile) : IRowStatistic

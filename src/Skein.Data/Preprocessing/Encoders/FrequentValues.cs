@@ -1,4 +1,4 @@
-namespace Skein.Data.Preprocessing;
+namespace Skein.Data.Preprocessing.Encoders;
 
 /// <summary>A value and its number of rows. More frequent values sort first, and equally frequent ones in ordinal order.</summary>
 internal readonly record struct CountedValue(string Value, long Count) : IComparable<CountedValue>

@@ -1,7 +1,8 @@
 using System.Diagnostics.CodeAnalysis;
 using System.Text.Json.Serialization;
+using Skein.Preprocessing.Inputs;
 
-namespace Skein.Data.Preprocessing;
+namespace Skein.Data.Preprocessing.Encoders;
 
 /// <summary>Encodes a text as its token ids, followed by the <see cref="NgramLength"/> ids of its <see cref="NgramVocabulary"/>.</summary>
 /// <remarks>

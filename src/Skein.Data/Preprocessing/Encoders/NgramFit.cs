@@ -1,4 +1,6 @@
-namespace Skein.Data.Preprocessing;
+using Skein.Preprocessing.Inputs;
+
+namespace Skein.Data.Preprocessing.Encoders;
 
 /// <summary>Counts the texts in which each n-gram occurs, beside the statistics of the column's tokens.</summary>
 internal sealed class NgramFit : EncoderFit

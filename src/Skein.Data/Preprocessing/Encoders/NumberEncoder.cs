@@ -1,13 +1,13 @@
 using System.Runtime.CompilerServices;
 using System.Text.Json.Serialization;
 
-namespace Skein.Data.Preprocessing;
+namespace Skein.Data.Preprocessing.Encoders;
 
 /// <summary>
 /// Encodes a number by <see cref="Squash"/>: robust scaling and smooth clipping (Holzmüller, Grinsztajn and Steinwart 2024, "Better by
 /// default"). A missing value becomes 0, and with <see cref="FlagsMissing"/> a second feature is 1 for it and 0 otherwise.
 /// </summary>
-public sealed class NumberEncoder : ColumnEncoder
+internal sealed class NumberEncoder : ColumnEncoder
 {
     /// <summary>The limit to which a scaled value is clamped before <see cref="Squash"/> squares it.</summary>
     public const float Limit = 1e4f;
@@ -99,7 +99,7 @@ public sealed class NumberEncoder : ColumnEncoder
 /// Encodes each element of a list of numbers by <see cref="NumberEncoder.Squash"/>. A missing list or element becomes zeros; a list of
 /// another length is an error.
 /// </summary>
-public sealed class VectorEncoder : ColumnEncoder
+internal sealed class VectorEncoder : ColumnEncoder
 {
     /// <summary>The center of each element.</summary>
     public required IReadOnlyList<float> Centers { get; init; }
@@ -136,7 +136,7 @@ public sealed class VectorEncoder : ColumnEncoder
 /// <c>clamp((t - Start) / (End - Start), 0, 1) * 2 - 1</c>. Then come the sine and the cosine of <c>2π * t / period</c> for each of
 /// <see cref="Periods"/>. A missing value becomes zeros, and with <see cref="FlagsMissing"/> a last feature is 1 for it.
 /// </summary>
-public sealed class DateTimeEncoder : ColumnEncoder
+internal sealed class DateTimeEncoder : ColumnEncoder
 {
     /// <summary>The earliest training value, leaving out placeholders such as 1900-01-01.</summary>
     public required double Start { get; init; }

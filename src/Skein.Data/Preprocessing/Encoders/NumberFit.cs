@@ -1,7 +1,8 @@
 using System.Buffers;
 using System.Runtime.CompilerServices;
+using Skein.Data.Migrations;
 
-namespace Skein.Data.Preprocessing;
+namespace Skein.Data.Preprocessing.Encoders;
 
 /// <summary>
 /// The statistics of a number column. A skewed amount gets a logarithmic scale, and large numbers in a narrow range are read a second time,

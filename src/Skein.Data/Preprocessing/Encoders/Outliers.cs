@@ -1,4 +1,4 @@
-namespace Skein.Data.Preprocessing;
+namespace Skein.Data.Preprocessing.Encoders;
 
 /// <summary>Finds the few values that hold most of a column's variance, and do not continue the tail of the others.</summary>
 /// <remarks>

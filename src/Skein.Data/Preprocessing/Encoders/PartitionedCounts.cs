@@ -1,6 +1,6 @@
 using System.Text;
 
-namespace Skein.Data.Preprocessing;
+namespace Skein.Data.Preprocessing.Encoders;
 
 /// <summary>Counts of values in a stream, grouped by a hash, so that one read finds all those of a range of partitions.</summary>
 internal sealed class PartitionedCounts

@@ -1,7 +1,7 @@
 using System.Runtime.CompilerServices;
 using System.Text.Json.Serialization;
 
-namespace Skein.Data.Preprocessing;
+namespace Skein.Data.Preprocessing.Encoders;
 
 /// <summary>The forms in which an encoded row holds its numbers, vectors and dates.</summary>
 [JsonConverter(typeof(JsonStringEnumConverter<NumberFeatures>))]

@@ -1,12 +1,13 @@
 using System.Text.Json.Serialization;
+using Skein.Preprocessing.Inputs;
 
-namespace Skein.Data.Preprocessing;
+namespace Skein.Data.Preprocessing.Encoders;
 
 /// <summary>
 /// Encodes a string as <see cref="Length"/> token ids: the index in <see cref="Vocabulary"/> plus <see cref="FirstId"/>, 1 for an unknown
 /// token, and 0 for padding at the end. Further tokens are cut off, and a missing value is all padding.
 /// </summary>
-public abstract class TokenEncoder : ColumnEncoder
+internal abstract class TokenEncoder : ColumnEncoder
 {
     /// <summary>The id of the first token of the vocabulary.</summary>
     public const int FirstId = TokenReader.FirstId;
@@ -69,7 +70,7 @@ public abstract class TokenEncoder : ColumnEncoder
 /// Encodes free text. A token is a run of letters, digits and marks in lower case, cut to 32 UTF-16 units, or any other single character
 /// except white space. In Chinese, Japanese, Thai and other scripts without spaces, every character is a token.
 /// </summary>
-public class TextEncoder : TokenEncoder
+internal class TextEncoder : TokenEncoder
 {
     /// <summary>The largest <see cref="TokenEncoder.Length"/> that training gives a text.</summary>
     internal const int LongestText = 256;
@@ -86,4 +87,4 @@ public class TextEncoder : TokenEncoder
 /// Encodes a DNA, RNA or protein sequence, or SMILES. Every character except white space is a token: as written if the vocabulary has it,
 /// and otherwise in upper case.
 /// </summary>
-public sealed class SequenceEncoder : TokenEncoder;
+internal sealed class SequenceEncoder : TokenEncoder;

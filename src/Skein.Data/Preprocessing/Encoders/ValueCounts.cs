@@ -1,6 +1,6 @@
 using System.Runtime.InteropServices;
 
-namespace Skein.Data.Preprocessing;
+namespace Skein.Data.Preprocessing.Encoders;
 
 /// <summary>
 /// Finds the frequent strings of a stream in bounded memory (Misra and Gries 1982, "Finding repeated elements"). Once there are more

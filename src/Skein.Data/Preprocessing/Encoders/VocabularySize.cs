@@ -1,7 +1,7 @@
 using System.Text.Json;
 using Skein.Core.Units;
 
-namespace Skein.Data.Preprocessing;
+namespace Skein.Data.Preprocessing.Encoders;
 
 /// <summary>Refuses categories and words that would make a <c>model.json</c> too large to load, before any model is trained.</summary>
 internal static class VocabularySize

@@ -1,4 +1,6 @@
-namespace Skein.Data.Preprocessing;
+using Skein.Data.Tables.Inference;
+
+namespace Skein.Data.Preprocessing.Plan;
 
 /// <summary>The purposes of a table's columns. Names need not be spelled as the table spells them. Immutable.</summary>
 /// <param name="Target">The column to predict.</param>
@@ -13,7 +15,7 @@ internal sealed record ColumnRoles(string Target)
     /// <inheritdoc cref="TableTask.TimeColumn"/>
     public string? Time { get; init; }
 
-    /// <inheritdoc cref="Prediction.Target.WeightColumn"/>
+    /// <inheritdoc cref="Skein.Data.Prediction.Target.WeightColumn"/>
     public string? Weight { get; init; }
 
     /// <inheritdoc cref="TableTask.Ignore"/>

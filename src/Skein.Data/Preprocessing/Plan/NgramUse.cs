@@ -1,4 +1,7 @@
-namespace Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Encoders;
+using Skein.Data.Preprocessing.Stages;
+
+namespace Skein.Data.Preprocessing.Plan;
 
 /// <summary>When the text columns of a table get n-grams, which a model reads as TF-IDF.</summary>
 /// <remarks>

@@ -1,4 +1,4 @@
-namespace Skein.Data.Preprocessing;
+namespace Skein.Data.Preprocessing.Plan;
 
 /// <summary>The tables of a job, before they are divided among ranks.</summary>
 /// <param name="Training">The training and validation rows.</param>

@@ -3,7 +3,7 @@ using System.Globalization;
 using System.Reflection;
 using System.Security.Cryptography;
 
-namespace Skein.Data.Preprocessing;
+namespace Skein.Data.Preprocessing.Plan;
 
 /// <summary>
 /// Hashes a plan for the key of its cached rows. It visits every field, including those of the stages, so that a new option cannot be

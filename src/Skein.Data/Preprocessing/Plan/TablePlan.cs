@@ -1,7 +1,9 @@
+using Skein.Data.Migrations;
 using Skein.Data.Prediction;
-using Skein.Data.Series;
+using Skein.Data.Preprocessing.Encoders;
+using Skein.Preprocessing.Series;
 
-namespace Skein.Data.Preprocessing;
+namespace Skein.Data.Preprocessing.Plan;
 
 /// <summary>
 /// Everything that decides how a table is prepared. A task builds it once, without reading any data. Stages see no other options, so the

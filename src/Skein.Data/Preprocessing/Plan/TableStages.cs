@@ -1,4 +1,8 @@
-namespace Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Checks;
+using Skein.Data.Preprocessing.Driver;
+using Skein.Data.Preprocessing.Stages;
+
+namespace Skein.Data.Preprocessing.Plan;
 
 /// <summary>The stages of a kind of task, in sections. Training runs all of them, and other users of a table only some.</summary>
 /// <param name="Splitting">Choose the columns and the target, and give each row its role. Export needs no others.</param>

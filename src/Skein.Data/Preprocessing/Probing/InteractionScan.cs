@@ -1,6 +1,6 @@
 using System.Runtime.CompilerServices;
 
-namespace Skein.Data.Preprocessing;
+namespace Skein.Data.Preprocessing.Probing;
 
 /// <summary>A feature whose values are divided into at most <see cref="Count"/> bins.</summary>
 /// <param name="Bins">Each row's bin.</param>

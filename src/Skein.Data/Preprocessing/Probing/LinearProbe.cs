@@ -2,7 +2,7 @@ using System.Numerics;
 using System.Runtime.CompilerServices;
 using Skein.Data.Prediction;
 
-namespace Skein.Data.Preprocessing;
+namespace Skein.Data.Preprocessing.Probing;
 
 /// <summary>
 /// Cross-validates linear models on a sample, with a few epochs of stochastic gradient descent. It needs no LibTorch, and its sums have a

@@ -1,4 +1,7 @@
-namespace Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Driver;
+using Skein.Data.Preprocessing.Stages;
+
+namespace Skein.Data.Preprocessing.Probing;
 
 /// <summary>
 /// A sample of the training rows with their targets and cells, of which texts are shortened. As in a <see cref="KeySample"/>, a row's

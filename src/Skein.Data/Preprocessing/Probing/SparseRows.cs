@@ -1,4 +1,6 @@
-namespace Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Encoders;
+
+namespace Skein.Data.Preprocessing.Probing;
 
 /// <summary>Features of a sample's rows, for a <see cref="LinearProbe"/>.</summary>
 /// <param name="Rows">The features of each row that are not 0.</param>

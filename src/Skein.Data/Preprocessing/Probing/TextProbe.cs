@@ -1,7 +1,10 @@
 using System.Numerics.Tensors;
 using Skein.Data.Prediction;
+using Skein.Data.Preprocessing.Encoders;
+using Skein.Data.Preprocessing.Plan;
+using Skein.Data.Preprocessing.Splitting;
 
-namespace Skein.Data.Preprocessing;
+namespace Skein.Data.Preprocessing.Probing;
 
 /// <summary>
 /// What the texts and the other columns of a sample contribute. Each gain is a decrease of the cross-validated squared error, as a share of

@@ -1,10 +1,10 @@
 using System.Globalization;
 using System.Numerics;
 using System.Runtime.CompilerServices;
-using Skein.Data.Series;
-using Skein.Training;
+using Skein.Core.Numerics;
+using Skein.Preprocessing.Series;
 
-namespace Skein.Data.Preprocessing;
+namespace Skein.Data.Preprocessing.Splitting;
 
 /// <summary>Turns cells into hashes and numbers by which rows can be compared, grouped and sorted.</summary>
 internal static class CellKeys

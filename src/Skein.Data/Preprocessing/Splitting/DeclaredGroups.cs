@@ -1,4 +1,6 @@
-namespace Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Plan;
+
+namespace Skein.Data.Preprocessing.Splitting;
 
 /// <summary>Checks and splits the groups of <c>--group-column</c>, for data of any kind. All methods are collective.</summary>
 /// <param name="column">The option's value.</param>

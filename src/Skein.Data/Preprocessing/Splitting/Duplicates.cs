@@ -1,4 +1,4 @@
-namespace Skein.Data.Preprocessing;
+namespace Skein.Data.Preprocessing.Splitting;
 
 /// <summary>The rows with equal features on all ranks. Rows are named by their global indices, and all methods are collective.</summary>
 /// <param name="Rows">The number of rows that were compared.</param>

@@ -1,4 +1,6 @@
-namespace Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Driver;
+
+namespace Skein.Data.Preprocessing.Splitting;
 
 /// <summary>The inputs that occur so often in a table that new data will have them again, such as a regular payee.</summary>
 internal static class FrequentInputs

@@ -1,6 +1,6 @@
-using Skein.Training;
+using Skein.Core.Numerics;
 
-namespace Skein.Data.Preprocessing;
+namespace Skein.Data.Preprocessing.Splitting;
 
 /// <summary>
 /// The draw: holds out a share of any data by one of four policies. A row's side follows from its own key or position and from counts

@@ -1,4 +1,6 @@
-namespace Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Driver;
+
+namespace Skein.Data.Preprocessing.Splitting;
 
 /// <summary>The columns that a <see cref="RowScan"/> reads.</summary>
 /// <param name="Specs">All of them.</param>

@@ -1,4 +1,9 @@
-namespace Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Plan;
+using Skein.Data.Preprocessing.Stages;
+using Skein.Data.Tables;
+using Skein.Data.Tables.Shares;
+
+namespace Skein.Data.Preprocessing.Splitting;
 
 /// <summary>
 /// Where a batch of rows is stored, and each row's role. With the fitted preprocessing, any process can encode these rows again without

@@ -1,7 +1,7 @@
 using System.Runtime.CompilerServices;
 using System.Runtime.InteropServices;
 
-namespace Skein.Data.Preprocessing;
+namespace Skein.Data.Preprocessing.Splitting;
 
 /// <summary>What a row is used for. The first three are also the indices of a table's splits.</summary>
 internal enum RowRole : byte { Training, Validation, Test, LeftOut }

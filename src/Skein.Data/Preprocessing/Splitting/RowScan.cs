@@ -1,6 +1,8 @@
 using System.Runtime.CompilerServices;
+using Skein.Data.Preprocessing.Driver;
+using Skein.Data.Preprocessing.Stages;
 
-namespace Skein.Data.Preprocessing;
+namespace Skein.Data.Preprocessing.Splitting;
 
 /// <summary>Keeps what a split needs of every row that has a target: its class, a hash of its features, its group and its time.</summary>
 /// <param name="columns">The columns to read.</param>

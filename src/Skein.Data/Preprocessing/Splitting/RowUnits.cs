@@ -1,4 +1,7 @@
-namespace Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Driver;
+using Skein.Data.Preprocessing.Stages;
+
+namespace Skein.Data.Preprocessing.Splitting;
 
 /// <summary>Finds the rows that must stay on one side of a split: the copies of a row, and groups. All methods are collective.</summary>
 internal sealed class RowUnits(TableDraft draft, ScannedTables scanned)

@@ -1,4 +1,4 @@
-namespace Skein.Data.Preprocessing;
+namespace Skein.Data.Preprocessing.Splitting;
 
 /// <summary>All that the <see cref="Splitter"/> and the <see cref="SplitAudit"/> know of this rank's consecutive samples.</summary>
 /// <param name="Name">Names the samples in messages.</param>

@@ -1,4 +1,6 @@
-namespace Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Plan;
+
+namespace Skein.Data.Preprocessing.Splitting;
 
 /// <summary>The samples that must stay on one side of a split, in the form that <see cref="HoldOut.Roles"/> takes.</summary>
 /// <remarks>

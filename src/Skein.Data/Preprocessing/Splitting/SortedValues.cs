@@ -1,4 +1,4 @@
-namespace Skein.Data.Preprocessing;
+namespace Skein.Data.Preprocessing.Splitting;
 
 /// <summary>Exact order statistics of the numbers of all ranks, which each keep and sort their own. Collective.</summary>
 internal sealed class SortedValues

@@ -1,4 +1,4 @@
-namespace Skein.Data.Preprocessing;
+namespace Skein.Data.Preprocessing.Splitting;
 
 /// <summary>
 /// The result of comparing the scored samples of a finished split with those that shape the model. It changes no role: an overlap gets a

@@ -1,6 +1,8 @@
-using Skein.Collectives.Files;
+using Skein.Core.Files;
+using Skein.Data.Preprocessing.Plan;
+using Skein.Data.Tables;
 
-namespace Skein.Data.Preprocessing;
+namespace Skein.Data.Preprocessing.Splitting;
 
 /// <summary>Presents the files of a table or a corpus to <see cref="SplitSources{T}"/>, and opens a table's splits.</summary>
 internal static class SplitFiles

@@ -1,6 +1,6 @@
 using System.Text.RegularExpressions;
 
-namespace Skein.Data.Preprocessing;
+namespace Skein.Data.Preprocessing.Splitting;
 
 /// <summary>The words by which the name of a file or folder stands for a split, for data of any kind.</summary>
 internal static partial class SplitNames

@@ -1,4 +1,7 @@
-namespace Skein.Data.Preprocessing;
+using Skein.Data.Migrations;
+using Skein.Data.Preprocessing.Decisions;
+
+namespace Skein.Data.Preprocessing.Splitting;
 
 /// <summary>The options of a split, for data of any kind.</summary>
 /// <param name="Unit">The noun for a sample, such as <c>image</c>.</param>

@@ -1,4 +1,4 @@
-namespace Skein.Data.Preprocessing;
+namespace Skein.Data.Preprocessing.Splitting;
 
 /// <summary>Files or samples by split. A held-out split is empty if there is none.</summary>
 internal sealed record SplitSides<T>(T[] Training, T[] Validation, T[] Test)

@@ -1,4 +1,4 @@
-namespace Skein.Data.Preprocessing;
+namespace Skein.Data.Preprocessing.Splitting;
 
 /// <summary>
 /// Gives each image, example or passage of text its role, so that no copy, view or declared group is on two sides. The roles depend only

@@ -1,4 +1,4 @@
-namespace Skein.Data.Preprocessing;
+namespace Skein.Data.Preprocessing.Splitting;
 
 /// <summary>
 /// The split of a table. It keeps 4 bytes for each of this rank's rows, and up to 12 more with duplicates, groups and times. Immutable.

@@ -1,6 +1,10 @@
 using System.Runtime.InteropServices;
+using Skein.Data.Preprocessing.Decisions;
+using Skein.Data.Preprocessing.Driver;
+using Skein.Data.Preprocessing.Plan;
+using Skein.Data.Preprocessing.Stages;
 
-namespace Skein.Data.Preprocessing;
+namespace Skein.Data.Preprocessing.Splitting;
 
 /// <summary>
 /// Decides the role of every row, so that no duplicate, group or later time is on both sides of the split. No rank can hold the keys of

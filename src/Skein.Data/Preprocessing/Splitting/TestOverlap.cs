@@ -1,4 +1,7 @@
-namespace Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Driver;
+using Skein.Data.Preprocessing.Stages;
+
+namespace Skein.Data.Preprocessing.Splitting;
 
 /// <summary>Finds the test rows whose inputs or groups also occur in the training data. Both keep all their rows.</summary>
 /// <remarks>An anomaly detector gets only the warning, and no second score.</remarks>

@@ -1,4 +1,4 @@
-namespace Skein.Data.Preprocessing;
+namespace Skein.Data.Preprocessing.Splitting;
 
 /// <summary>
 /// A sample of a plain text, by which another run recognizes it. Its windows would not do: they shift with the split, and with any text

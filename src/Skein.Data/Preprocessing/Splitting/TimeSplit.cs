@@ -1,6 +1,6 @@
-using static Skein.Data.Preprocessing.SortedValues;
+using static Skein.Data.Preprocessing.Splitting.SortedValues;
 
-namespace Skein.Data.Preprocessing;
+namespace Skein.Data.Preprocessing.Splitting;
 
 /// <summary>Splits rows by their times. Each rank sorts its own, and all search for the exact cuts together. Collective.</summary>
 internal sealed class TimeSplit

@@ -1,4 +1,4 @@
-namespace Skein.Data.Preprocessing;
+namespace Skein.Data.Preprocessing.Splitting;
 
 /// <summary>
 /// Splits rows into parts with whole units and similar shares of the classes. The units of a large table are first hashed into buckets,

@@ -1,4 +1,6 @@
 using System.Runtime.CompilerServices;
+using Skein.Core.Numerics;
+using Skein.Data.Preprocessing.Splitting;
 
 namespace Skein.Data.Preprocessing;
 
@@ -135,7 +137,7 @@ public sealed class ValidationSplit
 
     /// <summary>The finalizer of SplitMix64.</summary>
     [MethodImpl(MethodImplOptions.AggressiveInlining)]
-    internal static ulong Mix(ulong value) => Skein.Training.SplitMix64.Hash(value);
+    internal static ulong Mix(ulong value) => SplitMix64.Hash(value);
 
     internal static double Check(double fraction) => fraction is > 0 and < 1
         ? fraction

@@ -1,4 +1,9 @@
-namespace Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Driver;
+using Skein.Data.Preprocessing.Encoders;
+using Skein.Data.Preprocessing.Plan;
+using Skein.Data.Preprocessing.Splitting;
+
+namespace Skein.Data.Preprocessing.Stages;
 
 /// <summary>The encoders that the training rows give.</summary>
 /// <param name="Encoders">One for each of the <see cref="TableDraft.Inputs"/>, or null if it tells no rows apart.</param>

@@ -1,6 +1,8 @@
-using Skein.Data.Csv;
+using Skein.Data.Preprocessing.Driver;
+using Skein.Data.Tables;
+using Skein.Data.Tables.Shares;
 
-namespace Skein.Data.Preprocessing;
+namespace Skein.Data.Preprocessing.Stages;
 
 /// <summary>Chooses the <see cref="TableDraft.Inputs"/>, and opens the test data with the notation of the training data.</summary>
 internal sealed class InputStage : DecisionStage

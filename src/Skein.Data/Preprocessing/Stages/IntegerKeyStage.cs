@@ -1,7 +1,8 @@
-using Skein.Data.Csv;
 using Skein.Data.Prediction;
+using Skein.Data.Preprocessing.Checks;
+using Skein.Data.Preprocessing.Driver;
 
-namespace Skein.Data.Preprocessing;
+namespace Skein.Data.Preprocessing.Stages;
 
 /// <summary>
 /// Finds the columns of repeated integers that are keys, such as stores or users, in a sample of the training rows. Rows with the same key

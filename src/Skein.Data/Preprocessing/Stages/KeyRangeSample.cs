@@ -1,6 +1,8 @@
 using System.Runtime.CompilerServices;
+using Skein.Data.Preprocessing.Driver;
+using Skein.Data.Preprocessing.Splitting;
 
-namespace Skein.Data.Preprocessing;
+namespace Skein.Data.Preprocessing.Stages;
 
 /// <summary>
 /// The training rows whose integers lie in some short, random ranges, without duplicates. Unlike a sample of single rows, it has several

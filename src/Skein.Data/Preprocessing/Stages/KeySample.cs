@@ -1,7 +1,10 @@
 using System.Runtime.CompilerServices;
 using System.Runtime.InteropServices;
+using Skein.Data.Preprocessing.Checks;
+using Skein.Data.Preprocessing.Driver;
+using Skein.Data.Preprocessing.Splitting;
 
-namespace Skein.Data.Preprocessing;
+namespace Skein.Data.Preprocessing.Stages;
 
 /// <summary>
 /// A sample of rows with their targets, and one number for each cell. A row's position in the whole table decides whether it is taken, so

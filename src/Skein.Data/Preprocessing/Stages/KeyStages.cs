@@ -1,4 +1,8 @@
-namespace Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Driver;
+using Skein.Data.Preprocessing.Splitting;
+using Skein.Data.Tables.Shares;
+
+namespace Skein.Data.Preprocessing.Stages;
 
 /// <summary>The keys of this rank's rows, which the <see cref="SplitStage"/> consumes.</summary>
 internal sealed record ScannedTables(ScannedRows Training, ScannedRows? Test = null)

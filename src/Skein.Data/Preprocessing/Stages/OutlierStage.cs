@@ -1,6 +1,8 @@
 using System.Globalization;
+using Skein.Data.Preprocessing.Driver;
+using Skein.Data.Preprocessing.Encoders;
 
-namespace Skein.Data.Preprocessing;
+namespace Skein.Data.Preprocessing.Stages;
 
 /// <summary>Gives a regression's target limits from its training rows, and names the outliers among all rows.</summary>
 /// <remarks>

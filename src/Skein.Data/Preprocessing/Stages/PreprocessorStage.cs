@@ -1,4 +1,7 @@
-namespace Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Driver;
+using Skein.Data.Preprocessing.Encoders;
+
+namespace Skein.Data.Preprocessing.Stages;
 
 /// <summary>Joins the encoders and the target into the <see cref="TableDraft.Preprocessor"/>, and names the columns left over.</summary>
 internal sealed class PreprocessorStage : DecisionStage

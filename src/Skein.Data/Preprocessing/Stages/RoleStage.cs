@@ -1,4 +1,7 @@
-namespace Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Driver;
+using Skein.Data.Preprocessing.Plan;
+
+namespace Skein.Data.Preprocessing.Stages;
 
 /// <summary>Hides from the model the group column, the weight column, and any column that an initial model does not read.</summary>
 internal sealed class RoleStage : DecisionStage

@@ -1,6 +1,8 @@
-using Skein.Data.Csv;
+using Skein.Data.Preprocessing.Checks;
+using Skein.Data.Preprocessing.Driver;
+using Skein.Data.Preprocessing.Encoders;
 
-namespace Skein.Data.Preprocessing;
+namespace Skein.Data.Preprocessing.Stages;
 
 /// <summary>A sample of the training rows that has enough of each rare outcome.</summary>
 internal sealed record StratifiedSample(KeySample Rows)

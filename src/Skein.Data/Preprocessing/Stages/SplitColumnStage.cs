@@ -1,4 +1,6 @@
-namespace Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Driver;
+
+namespace Skein.Data.Preprocessing.Stages;
 
 /// <summary>Refuses a target, group or time column that is absent or has two purposes, before any row is read.</summary>
 internal sealed class SplitColumnStage : DecisionStage

@@ -1,4 +1,7 @@
-namespace Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Driver;
+using Skein.Data.Preprocessing.Encoders;
+
+namespace Skein.Data.Preprocessing.Stages;
 
 /// <summary>The distribution of a regression's target, and the places of its largest and smallest values.</summary>
 internal sealed class TargetExtremes : IRowStatistic

@@ -1,4 +1,7 @@
-namespace Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Driver;
+using Skein.Data.Tables.Inference;
+
+namespace Skein.Data.Preprocessing.Stages;
 
 /// <summary>Chooses between classification and regression, unless the user has, and sets the <see cref="TableDraft.Labeling"/>.</summary>
 internal sealed class TargetKindStage : DecisionStage

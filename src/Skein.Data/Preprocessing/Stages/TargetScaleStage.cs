@@ -1,7 +1,13 @@
 using System.Runtime.InteropServices;
 using Skein.Data.Prediction;
+using Skein.Data.Preprocessing.Driver;
+using Skein.Data.Preprocessing.Encoders;
+using Skein.Data.Preprocessing.Plan;
+using Skein.Data.Preprocessing.Splitting;
+using Skein.Data.Tables.Inference;
+using Skein.Data.Tables.Shares;
 
-namespace Skein.Data.Preprocessing;
+namespace Skein.Data.Preprocessing.Stages;
 
 /// <summary>
 /// Gives the target its shares of the classes, or its scale, in the training rows. The deviation is measured from the exact mean, which

@@ -1,7 +1,10 @@
 using System.Globalization;
 using Skein.Data.Prediction;
+using Skein.Data.Preprocessing.Checks;
+using Skein.Data.Preprocessing.Driver;
+using Skein.Data.Preprocessing.Plan;
 
-namespace Skein.Data.Preprocessing;
+namespace Skein.Data.Preprocessing.Stages;
 
 /// <summary>Finds the target's classes, or the limits of its numbers, and refuses a target that cannot be learned.</summary>
 internal sealed class TargetStage : StatisticStage<TargetCensus>

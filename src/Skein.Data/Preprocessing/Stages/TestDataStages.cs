@@ -1,6 +1,9 @@
-using Skein.Data.Prediction;
+using Skein.Data.Preprocessing.Driver;
+using Skein.Data.Preprocessing.Encoders;
+using Skein.Data.Preprocessing.Splitting;
+using Skein.Data.Tables.Shares;
 
-namespace Skein.Data.Preprocessing;
+namespace Skein.Data.Preprocessing.Stages;
 
 /// <summary>Counts this rank's usable test rows, and refuses those that the model cannot read.</summary>
 internal sealed class TestCountStage : StatisticStage<TestCountStage.OwnRows>

@@ -1,4 +1,9 @@
-namespace Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Driver;
+using Skein.Data.Preprocessing.Encoders;
+using Skein.Data.Preprocessing.Plan;
+using Skein.Data.Preprocessing.Probing;
+
+namespace Skein.Data.Preprocessing.Stages;
 
 /// <summary>
 /// Decides how a model reads text beside other columns, from a <see cref="TextProbe"/> of the training rows. The type of a text's encoder

@@ -1,4 +1,6 @@
-namespace Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Driver;
+
+namespace Skein.Data.Preprocessing.Stages;
 
 /// <summary>Infers the <see cref="TableDraft.Profile"/>.</summary>
 internal sealed class TypeStage : DecisionStage

@@ -1,6 +1,8 @@
 using Skein.Data.Prediction;
+using Skein.Data.Preprocessing.Driver;
+using Skein.Data.Preprocessing.Splitting;
 
-namespace Skein.Data.Preprocessing;
+namespace Skein.Data.Preprocessing.Stages;
 
 /// <summary>The mean weights by which encoding divides, because learning rates and penalties assume weights of about 1.</summary>
 /// <param name="Training">That of the training rows.</param>

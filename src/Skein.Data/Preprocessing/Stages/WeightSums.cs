@@ -1,6 +1,10 @@
 using Skein.Data.Prediction;
+using Skein.Data.Preprocessing.Driver;
+using Skein.Data.Preprocessing.Splitting;
+using Skein.Data.Tables.Inference;
+using Skein.Data.Tables.Shares;
 
-namespace Skein.Data.Preprocessing;
+namespace Skein.Data.Preprocessing.Stages;
 
 /// <summary>Sums the weights of each split exactly, so that no result depends on how ranks divide the rows.</summary>
 internal sealed class WeightSums(Target target, ColumnSpec weight) : IRowStatistic

@@ -1,6 +1,9 @@
-using Skein.Data.Series;
+using Skein.Data.Preprocessing.Driver;
+using Skein.Data.Preprocessing.Plan;
+using Skein.Data.Tables.Series;
+using Skein.Preprocessing.Series;
 
-namespace Skein.Data.Preprocessing;
+namespace Skein.Data.Preprocessing.Stages;
 
 /// <summary>The columns of a table before its window is added.</summary>
 /// <param name="Profiles">All inputs.</param>

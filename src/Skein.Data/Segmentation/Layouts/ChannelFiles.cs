@@ -1,6 +1,8 @@
 using Skein.Data.Images;
+using Skein.Data.Images.Volumes;
+using Skein.Preprocessing.Images;
 
-namespace Skein.Data.Segmentation;
+namespace Skein.Data.Segmentation.Layouts;
 
 /// <summary>Finds the cases that nnU-Net stores with a file for each channel: <c>a_0000.nii.gz</c>, <c>a_0001.nii.gz</c>.</summary>
 internal static class ChannelFiles

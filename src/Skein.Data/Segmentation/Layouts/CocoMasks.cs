@@ -1,10 +1,12 @@
 using System.Text.Json;
-using Skein.Core;
-using Skein.Data.Detection;
+using Skein.Core.Files;
+using Skein.Data.Detection.Annotations;
 using Skein.Data.Images;
-using Skein.Data.Preprocessing;
+using Skein.Data.Images.Cases;
+using Skein.Data.Images.Volumes;
+using Skein.Data.Preprocessing.Splitting;
 
-namespace Skein.Data.Segmentation;
+namespace Skein.Data.Segmentation.Layouts;
 
 /// <summary>Lists the images of a COCO dataset with masks, which are drawn from its polygons whenever they are read.</summary>
 /// <remarks>

@@ -1,7 +1,7 @@
 using System.Text.Json;
-using Skein.Data.Detection;
+using Skein.Data.Detection.Annotations;
 
-namespace Skein.Data.Segmentation;
+namespace Skein.Data.Segmentation.Layouts;
 
 /// <summary>Turns the <c>segmentation</c> of a COCO annotation into the pixels that pycocotools marks.</summary>
 /// <param name="height">The rows of the image.</param>

@@ -1,8 +1,8 @@
 using System.Globalization;
 using System.Text.Json;
-using Skein.Data.Images;
+using Skein.Data.Images.Volumes;
 
-namespace Skein.Data.Segmentation;
+namespace Skein.Data.Segmentation.Layouts;
 
 /// <summary>Parses the <c>dataset.json</c> of the Medical Segmentation Decathlon or of nnU-Net.</summary>
 internal static class DatasetJson

@@ -1,7 +1,10 @@
-using Skein.Core.Video;
 using Skein.Data.Images;
+using Skein.Data.Images.Cases;
+using Skein.Data.Images.Volumes;
+using Skein.Data.Tables;
+using Skein.Preprocessing.Video;
 
-namespace Skein.Data.Segmentation;
+namespace Skein.Data.Segmentation.Layouts;
 
 /// <summary>The images below one path, each with its mask if it has one. Only the headers of DICOM files are read.</summary>
 internal sealed class MaskFolder

@@ -1,8 +1,8 @@
 using System.Text.RegularExpressions;
 using Skein.Data.Images;
-using Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Splitting;
 
-namespace Skein.Data.Segmentation;
+namespace Skein.Data.Segmentation.Layouts;
 
 /// <summary>
 /// Tells from the names of a set's files which are masks, and whose. An image and its mask have the same path once the extensions and the

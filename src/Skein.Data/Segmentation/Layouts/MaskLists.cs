@@ -1,9 +1,9 @@
-using Skein.Data.Csv;
-using Skein.Data.Detection;
+using Skein.Data.Detection.Annotations;
 using Skein.Data.Images;
-using Skein.Data.Preprocessing;
+using Skein.Data.Images.Cases;
+using Skein.Data.Preprocessing.Splitting;
 
-namespace Skein.Data.Segmentation;
+namespace Skein.Data.Segmentation.Layouts;
 
 /// <summary>Applies the <see cref="SplitLists"/> of a folder of masks, such as <c>ImageSets/Segmentation/val.txt</c>.</summary>
 /// <remarks>If there is a training list, the images that no list names are left out.</remarks>

@@ -1,8 +1,9 @@
 using System.Globalization;
 using System.Text.RegularExpressions;
-using Skein.Data.Images;
+using Skein.Data.Images.Volumes;
+using Skein.Data.Migrations;
 
-namespace Skein.Data.Segmentation;
+namespace Skein.Data.Segmentation.Layouts;
 
 /// <summary>The names that one file gives to mask values.</summary>
 /// <param name="File">A <c>dataset.json</c>, CVAT's <c>labelmap.txt</c>, Roboflow's <c>_classes.csv</c> or a COCO file.</param>

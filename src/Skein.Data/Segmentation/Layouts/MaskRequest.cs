@@ -1,4 +1,7 @@
-namespace Skein.Data.Segmentation;
+using Skein.Data.Images;
+using Skein.Data.Migrations;
+
+namespace Skein.Data.Segmentation.Layouts;
 
 /// <summary>How images and their masks are listed.</summary>
 /// <param name="Notify">Takes the counts of the unused files.</param>
@@ -9,10 +12,10 @@ internal sealed record MaskRequest(Action<Notice> Notify)
     /// <summary>Whether to skip and count the images that are missing or lack a mask.</summary>
     public bool SkipBad { get; init; }
 
-    /// <inheritdoc cref="Images.ImageTask.IsolatesImages"/>
+    /// <inheritdoc cref="ImageTask.IsolatesImages"/>
     public bool IsolatesImages { get; init; }
 
-    /// <inheritdoc cref="Images.ImageTask.HoldsOutVaFolders"/>
+    /// <inheritdoc cref="ImageTask.HoldsOutVaFolders"/>
     public Func<bool> HoldsOutVaFolders { get; init; } = static () => true;
 
     /// <summary>The model or schema that the images must suit, or null.</summary>

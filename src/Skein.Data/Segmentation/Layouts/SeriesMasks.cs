@@ -1,7 +1,9 @@
 using Skein.Data.Images;
-using Skein.Data.Preprocessing;
+using Skein.Data.Images.Cases;
+using Skein.Data.Images.Volumes;
+using Skein.Data.Preprocessing.Splitting;
 
-namespace Skein.Data.Segmentation;
+namespace Skein.Data.Segmentation.Layouts;
 
 /// <summary>Chooses among the series of an archive's export, where a study has several and a mask was drawn on one.</summary>
 /// <remarks>

@@ -1,7 +1,8 @@
-using Skein.Data.Detection;
+using Skein.Data.Detection.Annotations;
 using Skein.Data.Images;
+using Skein.Data.Images.Cases;
 
-namespace Skein.Data.Segmentation;
+namespace Skein.Data.Segmentation.Layouts;
 
 /// <summary>The files of a folder that are not images, such as lists and class names. It remembers which have been used.</summary>
 /// <param name="remote">The folder's objects; null if it is local.</param>

@@ -1,7 +1,8 @@
 using System.Text.Json;
 using System.Text.RegularExpressions;
+using Skein.Data.Tables;
 
-namespace Skein.Data;
+namespace Skein.Data.Storage.Lake;
 
 /// <summary>
 /// Follows the markers that Databricks writes beside plain files. A job creates <c>_started_ID</c>, then parts with <c>-tid-ID-</c> in

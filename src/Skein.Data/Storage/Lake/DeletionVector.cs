@@ -1,7 +1,8 @@
 using System.Buffers.Binary;
 using System.Text.Json;
+using Skein.Data.Tables;
 
-namespace Skein.Data;
+namespace Skein.Data.Storage.Lake;
 
 /// <summary>Locates and reads the deleted rows of a Delta Lake data file. Immutable.</summary>
 /// <param name="Id">Tells the vectors of one data file apart.</param>

@@ -2,8 +2,10 @@ using System.Text.Json;
 using Apache.Arrow;
 using Apache.Arrow.Ipc;
 using ParquetSharp;
+using Skein.Data.Tables;
+using Skein.Data.Tables.Formats;
 
-namespace Skein.Data;
+namespace Skein.Data.Storage.Lake;
 
 /// <summary>Reads the actions in one file of a Delta Lake log: a commit, a part of a checkpoint, or a sidecar.</summary>
 internal static class DeltaActions

@@ -1,7 +1,7 @@
 using System.Text.Json;
 using Apache.Arrow;
 
-namespace Skein.Data;
+namespace Skein.Data.Storage.Lake;
 
 /// <summary>A column of a Delta Lake table, or a field inside one, and how to find it in a Parquet file. Immutable.</summary>
 /// <param name="Name">The name that users see.</param>

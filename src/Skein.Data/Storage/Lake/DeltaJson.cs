@@ -1,6 +1,6 @@
 using System.Text.Json;
 
-namespace Skein.Data;
+namespace Skein.Data.Storage.Lake;
 
 /// <summary>Reads the fields of a Delta Lake action, from a commit or from a checkpoint.</summary>
 internal static class DeltaJson

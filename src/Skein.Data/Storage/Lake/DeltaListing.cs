@@ -1,7 +1,8 @@
 using System.Globalization;
 using System.Text.RegularExpressions;
+using Skein.Data.Tables;
 
-namespace Skein.Data;
+namespace Skein.Data.Storage.Lake;
 
 /// <summary>The commits and checkpoints that have been listed in a table's <c>_delta_log</c>. Not thread-safe.</summary>
 /// <remarks>

@@ -1,6 +1,7 @@
 using System.Text.Json;
+using Skein.Data.Tables;
 
-namespace Skein.Data;
+namespace Skein.Data.Storage.Lake;
 
 /// <summary>Rebuilds a table's versions from checkpoints and commits, as Delta Lake's PROTOCOL.md describes. Not thread-safe.</summary>
 internal sealed class DeltaLog

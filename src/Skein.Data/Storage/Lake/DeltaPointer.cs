@@ -1,6 +1,6 @@
 using System.Text.Json;
 
-namespace Skein.Data;
+namespace Skein.Data.Storage.Lake;
 
 /// <summary>The content of a Delta Lake log's <c>_last_checkpoint</c>, which is only a hint.</summary>
 /// <param name="Version">The version of a recent checkpoint.</param>

@@ -1,7 +1,9 @@
 using System.Text.Json;
 using Apache.Arrow;
+using Skein.Data.Tables;
+using Skein.Data.Tables.Formats;
 
-namespace Skein.Data;
+namespace Skein.Data.Storage.Lake;
 
 /// <summary>The columns and live files of one version of a Delta Lake table. Thread-safe.</summary>
 /// <remarks>
@@ -123,7 +125,7 @@ internal sealed class DeltaSnapshot
         if (all.Any(static column => column.Type == "variant")) throw Unsupported($"the reader feature {Variants}");
         DeltaField[] kept = [.. all.Where(static column => !IsRowNumber(column))];
         if (kept.Length < all.Length) Notices.Add(NoticeCode.UnusedColumn, $"left out the pandas index of {table}");
-        string[] names = Csv.NameLookup.MakeUnique([.. kept.Select(static column => column.Name.Trim())], table, Notices);
+        string[] names = NameLookup.MakeUnique([.. kept.Select(static column => column.Name.Trim())], table, Notices);
         return [.. kept.Select((column, at) => column with { Name = names[at] })];
 
         static bool IsRowNumber(DeltaField column) => ArrowColumns.IsIndex(column.Name) && DeltaTypes.IsInteger(column.Type);

@@ -1,6 +1,6 @@
 using System.Text.Json;
 
-namespace Skein.Data;
+namespace Skein.Data.Storage.Lake;
 
 /// <summary>The result of applying the actions of a Delta Lake log in order. Not thread-safe.</summary>
 internal sealed class DeltaState(string table)

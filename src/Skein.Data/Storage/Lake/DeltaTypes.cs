@@ -2,7 +2,7 @@ using System.Globalization;
 using System.Text.RegularExpressions;
 using Apache.Arrow.Types;
 
-namespace Skein.Data;
+namespace Skein.Data.Storage.Lake;
 
 /// <summary>The primitive types of a Delta Lake schema, by their names.</summary>
 internal static partial class DeltaTypes

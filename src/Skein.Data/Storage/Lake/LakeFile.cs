@@ -1,6 +1,7 @@
 using Apache.Arrow;
+using Skein.Data.Tables.Formats;
 
-namespace Skein.Data;
+namespace Skein.Data.Storage.Lake;
 
 /// <summary>The log's description of a data file. A column that is neither stored nor a partition column is missing.</summary>
 /// <param name="Columns">The table's columns.</param>

@@ -1,6 +1,7 @@
 using System.Collections.Concurrent;
+using Skein.Data.Tables;
 
-namespace Skein.Data;
+namespace Skein.Data.Storage.Lake;
 
 /// <summary>Finds the sizes and versions of a remote table's files, each once and without listing its log. Thread-safe.</summary>
 internal sealed class LakeObjects(ObjectStore store, string table)

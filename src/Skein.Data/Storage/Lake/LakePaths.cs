@@ -1,7 +1,7 @@
 using System.Text.RegularExpressions;
-using Skein.Collectives.Files;
+using Skein.Core.Files;
 
-namespace Skein.Data;
+namespace Skein.Data.Storage.Lake;
 
 /// <summary>
 /// Recognizes a table's own files among the absolute paths in its log, whose writer may have used another scheme, endpoint or link. Such

@@ -1,7 +1,9 @@
 using System.Collections.Concurrent;
 using System.Text.RegularExpressions;
+using Skein.Data.Tables;
+using Skein.Data.Tables.Formats;
 
-namespace Skein.Data;
+namespace Skein.Data.Storage.Lake;
 
 /// <summary>
 /// Finds the Delta Lake, Iceberg or Hudi table that a path reaches into. Their folders keep the files of removed rows, so only a table's

@@ -1,8 +1,9 @@
 using System.Globalization;
 using Apache.Arrow.Types;
-using Skein.Data.Csv;
+using Skein.Data.Tables.Formats;
+using Skein.Preprocessing.Records;
 
-namespace Skein.Data;
+namespace Skein.Data.Storage.Lake;
 
 /// <summary>Converts the text of a Delta Lake partition value to the cells that a file of the declared type would give.</summary>
 internal static class PartitionValue
@@ -29,7 +30,7 @@ internal static class PartitionValue
     private static string? FindLongFraction(IArrowType type, string text)
     {
         if (type is not Decimal128Type { Scale: > 0 } || text.Contains('E', StringComparison.OrdinalIgnoreCase)) return null;
-        string digits = text.Contains('.') ? Records.RecordValues.TrimZeros(text).ToString() : text;
+        string digits = text.Contains('.') ? RecordValues.TrimZeros(text).ToString() : text;
         return DecimalText.FitsDouble(digits) ? null : digits;
     }
 

@@ -1,6 +1,6 @@
 using System.Runtime.InteropServices;
 
-namespace Skein.Data;
+namespace Skein.Data.Storage.Lake;
 
 /// <summary>
 /// A set of integers in the portable 64-bit format of github.com/RoaringBitmap/RoaringFormatSpec. It stays compressed in memory. Immutable.

@@ -7,8 +7,9 @@ using System.Text.Json;
 using Apache.Arrow;
 using Apache.Arrow.Arrays;
 using Apache.Arrow.Types;
+using Skein.Data.Storage.Lake;
 
-namespace Skein.Data;
+namespace Skein.Data.Tables.Formats;
 
 /// <summary>Copies Arrow arrays, which both Arrow and Parquet files yield, into columns.</summary>
 internal static class ArrowColumns
@@ -50,8 +51,8 @@ internal static class ArrowColumns
     {
         int[] fields = [.. Enumerable.Range(0, all.Count).Where(at => !IsIndex(all[at]) || all[at].DataType is not IntegerType)];
         List<Notice> notices = fields.Length < all.Count ? [new(NoticeCode.UnusedColumn, $"left out the pandas index of {file}")] : [];
-        string[] names = Csv.NameLookup.MakeUnique(
-            [.. fields.Select(at => IsIndex(all[at]) ? Csv.TableHeader.NameOf(0) : all[at].Name.Trim())], file, notices);
+        string[] names = NameLookup.MakeUnique(
+            [.. fields.Select(at => IsIndex(all[at]) ? TableHeader.NameOf(0) : all[at].Name.Trim())], file, notices);
         string? index = names.Where((_, at) => IsIndex(all[fields[at]])).FirstOrDefault();
         if (index is not null) notices.Add(NoticeCode.RenamedColumn, $"the pandas index of {file} is called {index}");
         return (fields, names, index, notices);
@@ -116,8 +117,8 @@ internal static class ArrowColumns
     };
 
     private static string? Text(ReadOnlySpan<byte> bytes) =>
-        bytes.Length > Csv.TextBlocks.MaxRowBytes
-            ? throw new NotSupportedException($"a cell is above the limit of {Csv.TextBlocks.MaxRowBytes} bytes")
+        bytes.Length > Skein.Preprocessing.Csv.TextBlocks.MaxRowBytes
+            ? throw new NotSupportedException($"a cell is above the limit of {Skein.Preprocessing.Csv.TextBlocks.MaxRowBytes} bytes")
         : bytes.IsEmpty ? null
         : System.Text.Unicode.Utf8.IsValid(bytes) ? Encoding.UTF8.GetString(bytes) : Convert.ToHexStringLower(bytes);
 

@@ -3,8 +3,9 @@ using Apache.Arrow.Compression;
 using Apache.Arrow.Ipc;
 using Apache.Arrow.Memory;
 using Apache.Arrow.Types;
+using Skein.Data.Tables.Shares;
 
-namespace Skein.Data;
+namespace Skein.Data.Tables.Formats;
 
 /// <summary>Arrow IPC files (Feather 2), in which each record batch is a part, and Arrow IPC streams.</summary>
 internal sealed class ArrowFile : FileReader

@@ -2,7 +2,7 @@ using System.Runtime.InteropServices;
 using Apache.Arrow;
 using Apache.Arrow.Types;
 
-namespace Skein.Data;
+namespace Skein.Data.Tables.Formats;
 
 /// <summary>The values of a batch's column in a Parquet or Arrow file. Valid until the next batch is read.</summary>
 /// <param name="Data">The decoded array.</param>

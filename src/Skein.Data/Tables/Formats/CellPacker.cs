@@ -2,10 +2,10 @@ using System.Buffers;
 using System.Numerics;
 using System.Runtime.CompilerServices;
 using System.Runtime.InteropServices;
-using Skein.Data.Csv;
-using static Skein.Data.PackedCells;
+using Skein.Core.Numerics;
+using static Skein.Data.Tables.Formats.PackedCells;
 
-namespace Skein.Data;
+namespace Skein.Data.Tables.Formats;
 
 /// <summary>Turns text cells into <see cref="PackedCells"/>, and reuses its buffers for each column. Not thread-safe.</summary>
 internal sealed class CellPacker
@@ -107,7 +107,7 @@ internal sealed class CellPacker
         uint hash = 0;
         foreach (ulong four in MemoryMarshal.Cast<char, ulong>(text)) hash = BitOperations.Crc32C(hash, four);
         foreach (char next in text[(text.Length & ~3)..]) hash = BitOperations.Crc32C(hash, next);
-        for (int at = (int)Training.SplitMix64.Hash(hash); ; at++)
+        for (int at = (int)SplitMix64.Hash(hash); ; at++)
         {
             ref int index = ref slots[at & (slots.Length - 1)];
             if (index == 0)

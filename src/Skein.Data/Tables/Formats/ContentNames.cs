@@ -1,4 +1,4 @@
-namespace Skein.Data;
+namespace Skein.Data.Tables.Formats;
 
 /// <summary>
 /// Names listed files by their content, so that the extension tells a table from a text: <c>a.jsonl.zst</c> becomes <c>a.jsonl</c>, and

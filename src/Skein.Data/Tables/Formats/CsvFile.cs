@@ -1,7 +1,9 @@
 using System.Runtime.InteropServices;
-using Skein.Data.Csv;
+using Skein.Data.Tables.Notation;
+using Skein.Data.Tables.Shares;
+using Skein.Preprocessing.Records;
 
-namespace Skein.Data;
+namespace Skein.Data.Tables.Formats;
 
 /// <summary>CSV and TSV files. Each block of an uncompressed file is a part.</summary>
 internal sealed class CsvFile : FileReader
@@ -14,7 +16,7 @@ internal sealed class CsvFile : FileReader
     public CsvFile(DataFile file, TableOptions options) : base(file.Name, options, file.Folder)
     {
         options.CheckQuoting();
-        holdsRecords = options.Content is not null || Records.RecordsFile.Is(file.Name);
+        holdsRecords = options.Content is not null || RecordsFile.Is(file.Name);
         TableReading? remembered = options is { Quote: null, Escape: null } ? options.Trained : null;
         var settings = new CsvSettings
         {

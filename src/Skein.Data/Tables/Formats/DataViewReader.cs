@@ -1,8 +1,9 @@
 using System.Globalization;
 using Microsoft.ML;
 using Microsoft.ML.Data;
+using Skein.Data.Tables.Shares;
 
-namespace Skein.Data;
+namespace Skein.Data.Tables.Formats;
 
 /// <summary>The visible columns of an ML.NET data view, read through a cursor.</summary>
 internal sealed class DataViewReader : FileReader

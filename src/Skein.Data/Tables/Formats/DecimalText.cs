@@ -1,7 +1,8 @@
 using System.Globalization;
 using System.Numerics;
+using Skein.Preprocessing.Records;
 
-namespace Skein.Data;
+namespace Skein.Data.Tables.Formats;
 
 /// <summary>Converts between the digits of a decimal of any length, and the integer and scale as which Arrow stores it.</summary>
 internal static class DecimalText
@@ -15,7 +16,7 @@ internal static class DecimalText
         if (scale <= 0) return (unscaled * BigInteger.Pow(10, -scale)).ToString(CultureInfo.InvariantCulture);
         string digits = BigInteger.Abs(unscaled).ToString(CultureInfo.InvariantCulture).PadLeft(scale + 1, '0');
         string text = $"{(unscaled.Sign < 0 ? "-" : "")}{digits.AsSpan(..^scale)}.{digits.AsSpan(^scale..)}";
-        return Records.RecordValues.TrimZeros(text).ToString();
+        return RecordValues.TrimZeros(text).ToString();
     }
 
     /// <summary>Returns a number times ten to the power of the scale.</summary>

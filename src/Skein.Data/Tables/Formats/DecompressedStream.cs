@@ -1,10 +1,9 @@
 using ICSharpCode.SharpZipLib;
 using ICSharpCode.SharpZipLib.BZip2;
-using Skein.Core;
-using Skein.Data.Csv;
+using Skein.Core.Files;
 using ZstdSharp;
 
-namespace Skein.Data;
+namespace Skein.Data.Tables.Formats;
 
 /// <summary>
 /// The content of a Zstandard or bzip2 file, through all of its frames or streams. <see cref="TextInput"/> handles gzip, which needs no

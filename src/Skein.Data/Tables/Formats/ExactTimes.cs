@@ -2,9 +2,8 @@ using System.Globalization;
 using System.Numerics;
 using Apache.Arrow;
 using Apache.Arrow.Types;
-using Skein.Data.Csv;
 
-namespace Skein.Data;
+namespace Skein.Data.Tables.Formats;
 
 /// <summary>
 /// Converts Arrow's timestamps, times of day and durations to text and back. A column's seconds in float64 would lose nanoseconds, and

@@ -2,9 +2,9 @@ using System.Globalization;
 using System.IO.Compression;
 using System.Text;
 using ExcelDataReader;
-using Skein.Data.Csv;
+using Skein.Data.Tables.Shares;
 
-namespace Skein.Data;
+namespace Skein.Data.Tables.Formats;
 
 /// <summary>One worksheet of a workbook. Formulas are read as their saved results.</summary>
 internal sealed class ExcelFile : FileReader

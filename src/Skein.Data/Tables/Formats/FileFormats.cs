@@ -1,6 +1,7 @@
-using Skein.Core;
+using Skein.Core.Files;
+using Skein.Data.Storage.Lake;
 
-namespace Skein.Data;
+namespace Skein.Data.Tables.Formats;
 
 /// <summary>Chooses a file's reader from its first bytes, and then from its extension.</summary>
 /// <remarks>
@@ -61,7 +62,7 @@ internal static class FileFormats
     public static string ReadStart(DataFile file)
     {
         using Stream stored = DecompressedStream.Wrap(file).Open();
-        using Stream content = Csv.TextInput.Expand(stored, file.Name);
+        using Stream content = TextInput.Expand(stored, file.Name);
         var start = new byte[512];
         return EncodedText.Preview(start.AsSpan(0, content.ReadAtLeast(start, start.Length, throwOnEndOfStream: false)));
     }

@@ -1,7 +1,9 @@
 using System.Collections.Concurrent;
-using Skein.Data.Csv;
+using Skein.Data.Storage.Lake;
+using Skein.Data.Tables.Notation;
+using Skein.Data.Tables.Shares;
 
-namespace Skein.Data;
+namespace Skein.Data.Tables.Formats;
 
 /// <summary>One file in one format. Holds its columns and layout, but no open stream.</summary>
 internal abstract class FileReader(string name, TableOptions options, string folder = "")
@@ -47,7 +49,7 @@ internal abstract class FileReader(string name, TableOptions options, string fol
     /// <summary>The number of fields in a row, if the file has no header.</summary>
     public int? UnnamedFields { get; protected init; }
 
-    /// <inheritdoc cref="Csv.CsvSource.IsUnquoted"/>
+    /// <inheritdoc cref="CsvSource.IsUnquoted"/>
     public bool IsUnquoted { get; protected init; }
 
     /// <summary>The field separator; null unless the file is CSV.</summary>

@@ -1,8 +1,7 @@
 using System.Buffers;
 using System.Text.Json;
-using Skein.Data.Csv;
 
-namespace Skein.Data;
+namespace Skein.Data.Tables.Formats;
 
 /// <summary>Passes a file that is one JSON array through a <see cref="Utf8JsonReader"/>, so that it need not fit in memory.</summary>
 /// <remarks>The serializer's own streaming can neither limit the size of an element nor accept Python's NaN.</remarks>

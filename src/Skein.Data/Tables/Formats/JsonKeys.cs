@@ -1,7 +1,6 @@
 using System.Text.Json;
-using Skein.Data.Csv;
 
-namespace Skein.Data;
+namespace Skein.Data.Tables.Formats;
 
 /// <summary>
 /// Collects the keys of a JSON Lines file as its columns. Spark leaves out null values, so a key that the first row lacks is placed before

@@ -1,9 +1,9 @@
 using System.Text;
 using System.Text.Json;
 using System.Text.RegularExpressions;
-using Skein.Data.Csv;
+using Skein.Data.Tables.Shares;
 
-namespace Skein.Data;
+namespace Skein.Data.Tables.Formats;
 
 /// <summary>
 /// One JSON object per line, or one array of objects. Rows may leave keys out, so opening reads the file once to find them all; in a

@@ -1,4 +1,6 @@
-namespace Skein.Data;
+using Skein.Data.Tables.Shares;
+
+namespace Skein.Data.Tables.Formats;
 
 /// <summary>Columns in memory.</summary>
 internal sealed class MemoryReader : FileReader

@@ -1,9 +1,8 @@
 using System.Globalization;
 using System.Runtime.CompilerServices;
 using System.Runtime.InteropServices;
-using Skein.Data.Csv;
 
-namespace Skein.Data;
+namespace Skein.Data.Tables.Formats;
 
 /// <summary>
 /// A batch's text cells in one column, parsed without losing their spelling. Each has a code of one to eight bytes. Its low five bits are

@@ -3,7 +3,7 @@ using Apache.Arrow;
 using Apache.Arrow.Ipc;
 using ParquetSharp;
 
-namespace Skein.Data;
+namespace Skein.Data.Tables.Formats;
 
 /// <summary>
 /// Measures how far the dictionaries of a Parquet file can expand. The file's metadata counts a dictionary entry once, however many rows

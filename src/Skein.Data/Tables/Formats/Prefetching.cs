@@ -1,4 +1,4 @@
-namespace Skein.Data;
+namespace Skein.Data.Tables.Formats;
 
 /// <summary>Overlaps the reading of a batch with the work on the one before.</summary>
 internal static class Prefetching

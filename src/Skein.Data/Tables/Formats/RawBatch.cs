@@ -1,6 +1,4 @@
-using Skein.Data.Csv;
-
-namespace Skein.Data;
+namespace Skein.Data.Tables.Formats;
 
 /// <summary>A batch's cells in one column, as stored: either typed values, or text (empty if missing) with its number parser.</summary>
 internal sealed record Cells(Column? Typed, Func<int, ReadOnlySpan<char>>? Text, NumberParser Numbers)

@@ -3,7 +3,7 @@ using System.Xml;
 using System.Xml.Linq;
 using ExcelDataReader;
 
-namespace Skein.Data;
+namespace Skein.Data.Tables.Formats;
 
 /// <summary>
 /// The part of a worksheet that holds values. The workbook reader also counts cells that are only formatted, and one of those in the last

@@ -1,6 +1,6 @@
 using Apache.Arrow.Types;
 
-namespace Skein.Data;
+namespace Skein.Data.Tables.Formats;
 
 /// <summary>The struct in which Spark ML stores a vector: dense (type 1), or as the indices and values of its nonzero elements.</summary>
 internal static class SparkVectors

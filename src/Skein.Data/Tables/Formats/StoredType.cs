@@ -1,6 +1,6 @@
 using Apache.Arrow.Types;
 
-namespace Skein.Data;
+namespace Skein.Data.Tables.Formats;
 
 /// <summary>
 /// The exact type of a column in a typed format. A copied column travels as text, which loses nothing, and gets this type again when it is

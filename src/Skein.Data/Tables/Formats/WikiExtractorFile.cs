@@ -1,9 +1,9 @@
 using System.Net;
 using System.Text;
 using System.Text.RegularExpressions;
-using Skein.Data.Csv;
+using Skein.Data.Tables.Shares;
 
-namespace Skein.Data;
+namespace Skein.Data.Tables.Formats;
 
 /// <summary>
 /// WikiExtractor's articles, each between a line <c>&lt;doc id="…"&gt;</c> and a line <c>&lt;/doc&gt;</c>, as the column <c>text</c>. A

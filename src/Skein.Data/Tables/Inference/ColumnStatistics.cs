@@ -2,9 +2,11 @@ using System.Buffers;
 using System.Runtime.CompilerServices;
 using System.Runtime.InteropServices;
 using System.Text.RegularExpressions;
-using Skein.Data.Csv;
+using Skein.Data.Tables.Formats;
+using Skein.Data.Tables.Notation;
+using Skein.Preprocessing.Inputs;
 
-namespace Skein.Data;
+namespace Skein.Data.Tables.Inference;
 
 /// <summary>Counts what a column's cells could be read as, in constant memory. The statistics of shares merge exactly.</summary>
 internal sealed partial class ColumnStatistics(string name, int columns, bool? dayFirst, bool isString = false) : IMergeable

@@ -1,6 +1,7 @@
-using Skein.Data.Csv;
+using Skein.Data.Storage.Lake;
+using Skein.Data.Tables.Formats;
 
-namespace Skein.Data;
+namespace Skein.Data.Tables.Inference;
 
 /// <summary>Reads the types that the schemas of a table's files declare. On a share, it is collective.</summary>
 internal static class DeclaredTypes

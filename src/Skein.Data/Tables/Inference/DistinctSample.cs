@@ -1,6 +1,7 @@
 using System.Runtime.CompilerServices;
+using Skein.Core.Numerics;
 
-namespace Skein.Data;
+namespace Skein.Data.Tables.Inference;
 
 /// <summary>
 /// Counts distinct values exactly up to a capacity, and beyond it from those whose hashes start with zeros. The result does not depend on
@@ -30,7 +31,7 @@ internal sealed class DistinctSample(int capacity)
     [MethodImpl(MethodImplOptions.AggressiveInlining)]
     public void Add(ulong value, bool isRepeated)
     {
-        ulong hash = Training.SplitMix64.Hash(value);
+        ulong hash = SplitMix64.Hash(value);
         if (IsSampled(hash) && repeats[(int)hash & (repeats.Length - 1)] != ~hash) Sample(hash, isRepeated);
     }
 

@@ -2,7 +2,7 @@ using System.Numerics;
 using System.Runtime.CompilerServices;
 using System.Runtime.InteropServices;
 
-namespace Skein.Data;
+namespace Skein.Data.Tables.Inference;
 
 /// <summary>A sum of finite doubles without rounding, so that it does not depend on their order or on their division among ranks.</summary>
 internal sealed class ExactSum : IMergeable

@@ -2,8 +2,10 @@ using System.Globalization;
 using System.Text.Json.Serialization;
 using System.Text.RegularExpressions;
 using Apache.Arrow.Types;
+using Skein.Data.Tables.Formats;
+using Skein.Preprocessing.Records;
 
-namespace Skein.Data;
+namespace Skein.Data.Tables.Inference;
 
 /// <summary>The forms in which a key's cell can be written.</summary>
 [Flags]
@@ -102,7 +104,7 @@ internal readonly partial record struct KeySpelling(KeyForms Forms, int WholeDig
         }
 
         int scale = digits.Length - point - 1;
-        ReadOnlySpan<char> plain = Records.RecordValues.TrimZeros(digits);
+        ReadOnlySpan<char> plain = RecordValues.TrimZeros(digits);
         bool isDouble = plain.TrimStart("0.").Length <= DecimalText.DoubleDigits
             || plain.SequenceEqual(double.Parse(plain, invariant).ToString(invariant));
         KeyForms forms = KeyForms.Fraction | (isDouble ? KeyForms.None : KeyForms.BeyondDouble);

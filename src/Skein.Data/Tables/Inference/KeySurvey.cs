@@ -1,4 +1,6 @@
-namespace Skein.Data;
+using Skein.Data.Tables.Formats;
+
+namespace Skein.Data.Tables.Inference;
 
 /// <summary>Finds the stored type that holds every cell of a column that is read as text.</summary>
 internal static class KeySurvey

@@ -1,6 +1,6 @@
 using System.Text.RegularExpressions;
 
-namespace Skein.Data;
+namespace Skein.Data.Tables.Inference;
 
 /// <summary>Recognizes digits that are no quantities by their values alone.</summary>
 internal static partial class KeyValues

@@ -1,6 +1,6 @@
-using Skein.Data.Csv;
+using Skein.Data.Tables.Formats;
 
-namespace Skein.Data;
+namespace Skein.Data.Tables.Inference;
 
 /// <summary>Records which words such as NA a column has, as values or as missing cells.</summary>
 /// <remarks>

@@ -1,6 +1,4 @@
-using Skein.Data.Csv;
-
-namespace Skein.Data;
+namespace Skein.Data.Tables.Inference;
 
 /// <summary>Records how a column's numbers and times are written, in constant memory.</summary>
 internal sealed class NotationStatistics

@@ -1,4 +1,7 @@
-namespace Skein.Data;
+using Skein.Core.Numerics;
+using Skein.Data.Tables.Formats;
+
+namespace Skein.Data.Tables.Inference;
 
 /// <summary>
 /// Finds different strings that are the same number, such as the versions 1.1 and 1.10. Beyond a capacity of distinct numbers, it checks
@@ -56,5 +59,5 @@ internal sealed class NumberSpellings(int capacity) : IMergeable
         foreach (double number in spellings.Keys.Where(number => !IsSampled(number))) spellings.Remove(number);
     }
 
-    private bool IsSampled(double number) => Training.SplitMix64.Hash(BitConverter.DoubleToUInt64Bits(number)) <= ulong.MaxValue >> level;
+    private bool IsSampled(double number) => SplitMix64.Hash(BitConverter.DoubleToUInt64Bits(number)) <= ulong.MaxValue >> level;
 }

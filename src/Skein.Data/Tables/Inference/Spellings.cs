@@ -1,7 +1,6 @@
 using System.Text.RegularExpressions;
-using Skein.Data.Csv;
 
-namespace Skein.Data;
+namespace Skein.Data.Tables.Inference;
 
 /// <summary>Keeps a column's first distinct words, to point out values that are kept as written but probably should not be.</summary>
 internal sealed partial class Spellings(int capacity)

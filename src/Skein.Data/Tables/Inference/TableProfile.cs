@@ -1,4 +1,7 @@
-using Skein.Data.Csv;
+using Skein.Data.Tables;
+using Skein.Data.Tables.Formats;
+using Skein.Data.Tables.Inference;
+using Skein.Data.Tables.Notation;
 
 namespace Skein.Data;
 

@@ -1,8 +1,7 @@
 using System.Globalization;
 using System.Text.RegularExpressions;
-using Skein.Data.Csv;
 
-namespace Skein.Data;
+namespace Skein.Data.Tables.Inference;
 
 /// <summary>Records a column's times of day, durations and <see cref="DateSpellings"/>, and their ambiguities.</summary>
 /// <remarks>

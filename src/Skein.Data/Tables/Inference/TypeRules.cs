@@ -1,6 +1,6 @@
 using System.Text.RegularExpressions;
 
-namespace Skein.Data;
+namespace Skein.Data.Tables.Inference;
 
 /// <summary>Chooses a column's type from its statistics and name. docs/reference/data-formats.md states the rules.</summary>
 /// <remarks>

@@ -1,4 +1,7 @@
-namespace Skein.Data;
+using Skein.Data.Tables.Formats;
+using Skein.Data.Tables.Shares;
+
+namespace Skein.Data.Tables.Inference;
 
 /// <summary>
 /// The statistics from which the types of a table's columns are inferred. It scans a column once, however often its type is asked for. On

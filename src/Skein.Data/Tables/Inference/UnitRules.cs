@@ -1,6 +1,4 @@
-using Skein.Data.Csv;
-
-namespace Skein.Data;
+namespace Skein.Data.Tables.Inference;
 
 /// <summary>Decides whether a column of cells such as <c>1248 CC</c> holds numbers, and how to read them.</summary>
 /// <remarks>

@@ -1,6 +1,4 @@
-using Skein.Data.Csv;
-
-namespace Skein.Data;
+namespace Skein.Data.Tables.Inference;
 
 /// <summary>Counts a column's cells by their currency or unit. A column with very many is text, and has none.</summary>
 internal sealed class UnitStatistics : IMergeable

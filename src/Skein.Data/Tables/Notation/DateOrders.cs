@@ -1,7 +1,7 @@
 using System.Collections.Concurrent;
-using Skein.Data.Csv;
+using Skein.Data.Tables.Formats;
 
-namespace Skein.Data;
+namespace Skein.Data.Tables.Notation;
 
 /// <summary>
 /// Decides per column whether 01/02/2024 starts with the day, from the first date in the table that allows only one order.

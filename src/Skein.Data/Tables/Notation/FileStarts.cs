@@ -1,9 +1,9 @@
 using System.Buffers;
 using System.Text;
-using Skein.Core;
-using Skein.Data.Csv;
+using Skein.Core.Files;
+using Skein.Data.Tables.Formats;
 
-namespace Skein.Data;
+namespace Skein.Data.Tables.Notation;
 
 /// <summary>Reads the first lines of a table's CSV files.</summary>
 internal static class FileStarts

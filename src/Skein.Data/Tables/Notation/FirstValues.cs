@@ -1,7 +1,8 @@
 using System.Collections.Concurrent;
-using Skein.Data.Csv;
+using Skein.Data.Tables.Formats;
+using Skein.Data.Tables.Inference;
 
-namespace Skein.Data;
+namespace Skein.Data.Tables.Notation;
 
 /// <summary>
 /// Finds a column's unit and placeholders in the table's first values, for a reader that has not surveyed all rows. Only a cell that

@@ -1,6 +1,4 @@
-using Skein.Data.Csv;
-
-namespace Skein.Data;
+namespace Skein.Data.Tables.Notation;
 
 /// <summary>The decimal marks in the first block of CSV files that proves any, for a table whose start proves none.</summary>
 /// <param name="ByColumn">The mark of each column that proves one.</param>

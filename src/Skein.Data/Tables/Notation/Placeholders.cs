@@ -1,6 +1,7 @@
-using Skein.Data.Csv;
+using Skein.Data.Tables.Formats;
+using Skein.Data.Tables.Inference;
 
-namespace Skein.Data;
+namespace Skein.Data.Tables.Notation;
 
 /// <summary>Recognizes a word that fills the gaps among numbers, such as <c>mq</c>. Only the user can declare it as missing.</summary>
 internal static class Placeholders

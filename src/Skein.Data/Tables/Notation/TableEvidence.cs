@@ -1,8 +1,8 @@
 using System.Collections.Concurrent;
-using Skein.Core;
-using Skein.Data.Csv;
+using Skein.Core.Files;
+using Skein.Data.Tables.Formats;
 
-namespace Skein.Data;
+namespace Skein.Data.Tables.Notation;
 
 /// <summary>
 /// Settles the notation that one of a table's files leaves open, from the table's first files. So all ranks and passes agree without

@@ -1,7 +1,7 @@
 using System.Collections.Concurrent;
-using Skein.Data.Csv;
+using Skein.Data.Tables.Formats;
 
-namespace Skein.Data;
+namespace Skein.Data.Tables.Notation;
 
 /// <summary>
 /// Decides per column whether 12:30 is a number of seconds or a bad cell, from the first values in the table. So all passes and ranks skip

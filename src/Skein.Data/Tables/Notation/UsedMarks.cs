@@ -1,6 +1,6 @@
 using System.Collections.Concurrent;
 
-namespace Skein.Data;
+namespace Skein.Data.Tables.Notation;
 
 /// <summary>A file whose column was read with a decimal mark.</summary>
 internal sealed record UsedMark(string Column, char Mark, string File);

@@ -1,9 +1,11 @@
 using Apache.Arrow;
 using Apache.Arrow.Ipc;
 using Apache.Arrow.Types;
-using Skein.Data.Csv;
+using Skein.Data.Tables.Formats;
+using Skein.Data.Tables.Inference;
+using Skein.Data.Tables.Writing;
 
-namespace Skein.Data.Records;
+namespace Skein.Data.Tables.Records;
 
 /// <summary>A kept column and its type, which is an Arrow IPC schema in Base64.</summary>
 internal sealed record KeptType(string Column, string Type);

@@ -1,7 +1,7 @@
 using Apache.Arrow.Types;
-using Skein.Data.Csv;
+using Skein.Data.Tables.Formats;
 
-namespace Skein.Data.Records;
+namespace Skein.Data.Tables.Records;
 
 /// <summary>
 /// Finds the kept columns that are stored as numbers or dates because their text, such as 1.250 or 01/02/2024, depends on the input's

@@ -1,6 +1,8 @@
 using Apache.Arrow.Types;
+using Skein.Data.Tables.Writing;
+using Skein.Preprocessing.Records;
 
-namespace Skein.Data.Records;
+namespace Skein.Data.Tables.Records;
 
 /// <summary>Stores a member that is an array or a list with the type of its elements.</summary>
 internal static class ListMembers

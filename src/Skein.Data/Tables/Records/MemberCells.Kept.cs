@@ -1,4 +1,7 @@
-namespace Skein.Data.Records;
+using Skein.Data.Tables.Formats;
+using Skein.Data.Tables.Writing;
+
+namespace Skein.Data.Tables.Records;
 
 // A kept column is copied to the output instead of being read into a member.
 internal sealed partial class MemberCells

@@ -1,8 +1,10 @@
 using System.Globalization;
 using System.Numerics;
 using Apache.Arrow.Types;
+using Skein.Data.Tables.Formats;
+using Skein.Preprocessing.Records;
 
-namespace Skein.Data.Records;
+namespace Skein.Data.Tables.Records;
 
 internal sealed partial class MemberCells
 {

@@ -1,7 +1,7 @@
 using Apache.Arrow.Types;
-using Skein.Data.Csv;
+using Skein.Data.Tables.Formats;
 
-namespace Skein.Data.Records;
+namespace Skein.Data.Tables.Records;
 
 // Seconds in a float64 lack the last digits of a time, so those come from the stored cell.
 internal sealed partial class MemberCells

@@ -2,9 +2,10 @@ using System.Globalization;
 using System.Numerics;
 using System.Runtime.CompilerServices;
 using Apache.Arrow.Types;
-using Skein.Data.Csv;
+using Skein.Data.Tables.Formats;
+using Skein.Preprocessing.Records;
 
-namespace Skein.Data.Records;
+namespace Skein.Data.Tables.Records;
 
 /// <summary>A cell is valid, but the type of its member cannot hold it.</summary>
 internal sealed class MisfitException(string message) : Exception(message);

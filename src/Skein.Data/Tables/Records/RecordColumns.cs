@@ -2,8 +2,11 @@ using System.Collections;
 using System.Linq.Expressions;
 using System.Reflection;
 using Apache.Arrow.Types;
+using Skein.Data.Tables.Formats;
+using Skein.Data.Tables.Writing;
+using Skein.Preprocessing.Records;
 
-namespace Skein.Data.Records;
+namespace Skein.Data.Tables.Records;
 
 /// <summary>Stores a program's records in columns, whose types follow from the members alone. Thread-safe.</summary>
 /// <remarks>

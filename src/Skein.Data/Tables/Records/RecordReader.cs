@@ -1,8 +1,8 @@
 using System.Collections;
 using System.Linq.Expressions;
-using Skein.Data.Csv;
+using Skein.Preprocessing.Records;
 
-namespace Skein.Data.Records;
+namespace Skein.Data.Tables.Records;
 
 /// <summary>Creates a program's records from a table's rows, with compiled code that boxes no common type. Thread-safe.</summary>
 /// <remarks>

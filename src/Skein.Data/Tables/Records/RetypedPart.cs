@@ -1,6 +1,9 @@
 using Apache.Arrow.Types;
+using Skein.Data.Tables.Formats;
+using Skein.Data.Tables.Shares;
+using Skein.Data.Tables.Writing;
 
-namespace Skein.Data.Records;
+namespace Skein.Data.Tables.Records;
 
 /// <summary>Rewrites a finished part after other rows have changed the type of a kept column, without calling the function.</summary>
 /// <remarks>

@@ -1,9 +1,9 @@
 using System.Collections;
 using System.Globalization;
 using System.Text;
-using Skein.Data.Csv;
+using Skein.Preprocessing.Records;
 
-namespace Skein.Data.Records;
+namespace Skein.Data.Tables.Records;
 
 /// <summary>A value would change between a member and its column. Its row is valid, so it is never skipped.</summary>
 internal sealed class UnstorableValueException(string message) : Exception(message);

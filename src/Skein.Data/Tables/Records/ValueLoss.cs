@@ -1,4 +1,4 @@
-namespace Skein.Data.Records;
+namespace Skein.Data.Tables.Records;
 
 /// <summary>The ways in which a value may change between a column and a member. A map accepts none unless the program asks.</summary>
 [Flags]

@@ -1,4 +1,7 @@
-namespace Skein.Data.Series;
+using Skein.Preprocessing.Series;
+using Skein.Preprocessing.Series.Forecasting;
+
+namespace Skein.Data.Tables.Series;
 
 /// <summary>Finds the <see cref="Frequency"/> that the series of all ranks share.</summary>
 internal static class FrequencyInference

@@ -1,6 +1,6 @@
-using Skein.Data.Series;
+using Skein.Preprocessing.Series;
 
-namespace Skein.Data;
+namespace Skein.Data.Tables.Series;
 
 /// <summary>
 /// Finds the calendar of times that do not name their unit, such as 202452, 20244 and 2024123123. They sort like numbers, but a forecast

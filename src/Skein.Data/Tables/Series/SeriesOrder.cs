@@ -1,6 +1,6 @@
-using Skein.Data.Series;
+using Skein.Preprocessing.Series;
 
-namespace Skein.Data;
+namespace Skein.Data.Tables.Series;
 
 /// <summary>
 /// Sorts the rows of all shares by series and time, and gives each rank a range of them, so that even one series is divided. A rank also

@@ -1,7 +1,7 @@
-using Skein.Data.Csv;
-using Skein.Data.Series;
+using Skein.Data.Tables.Formats;
+using Skein.Preprocessing.Series;
 
-namespace Skein.Data;
+namespace Skein.Data.Tables.Series;
 
 /// <summary>The rows of one or more tables in memory, each with its series and its time.</summary>
 internal sealed class SeriesRows

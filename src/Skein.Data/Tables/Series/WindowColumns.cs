@@ -1,7 +1,7 @@
-using Skein.Data.Csv;
-using Skein.Data.Series;
+using Skein.Data.Tables.Formats;
+using Skein.Preprocessing.Series;
 
-namespace Skein.Data;
+namespace Skein.Data.Tables.Series;
 
 /// <summary>
 /// The columns that a <see cref="SeriesWindow"/> adds after a table's own. They are computed when they are first read, and then stay in

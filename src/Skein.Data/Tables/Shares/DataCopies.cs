@@ -1,8 +1,8 @@
 using System.Security.Cryptography;
 using System.Text;
-using Skein.Training;
+using Skein.Core.Numerics;
 
-namespace Skein.Data;
+namespace Skein.Data.Tables.Shares;
 
 /// <summary>
 /// Compares the copies of some files that ranks see, by folder, size and content. Ranks whose files have the same versions see one copy,

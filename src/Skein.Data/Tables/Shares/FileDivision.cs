@@ -1,4 +1,6 @@
-namespace Skein.Data;
+using Skein.Data.Tables.Formats;
+
+namespace Skein.Data.Tables.Shares;
 
 /// <summary>
 /// Divides files into consecutive shares of equal bytes. A rank surveys its bytes of a divided file from a guessed start, and again if the

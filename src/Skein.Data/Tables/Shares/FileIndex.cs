@@ -1,4 +1,6 @@
-namespace Skein.Data;
+using Skein.Data.Tables.Formats;
+
+namespace Skein.Data.Tables.Shares;
 
 /// <summary>What a process must know to read a file from any row, without scanning it first.</summary>
 /// <param name="Lines">The number of the last line or row; at least 1.</param>

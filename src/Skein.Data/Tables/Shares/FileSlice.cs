@@ -1,6 +1,7 @@
-using Skein.Data.Csv;
+using Skein.Data.Storage.Lake;
+using Skein.Data.Tables.Formats;
 
-namespace Skein.Data;
+namespace Skein.Data.Tables.Shares;
 
 /// <summary>Some or all rows of a file, with its columns by name, including those of <c>key=value</c> folders.</summary>
 internal sealed class FileSlice

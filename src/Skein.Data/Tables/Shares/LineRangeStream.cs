@@ -1,6 +1,6 @@
-using Skein.Core;
+using Skein.Core.Files;
 
-namespace Skein.Data;
+namespace Skein.Data.Tables.Shares;
 
 /// <summary>A seekable view of the lines that start within a range of a file's bytes. Consecutive ranges have each line once.</summary>
 internal sealed class LineRangeStream : ReadOnlyStream

@@ -1,8 +1,8 @@
 using System.Collections.Concurrent;
-using Skein.Core;
-using Skein.Data.Csv;
+using Skein.Core.Memory;
+using Skein.Data.Tables.Formats;
 
-namespace Skein.Data;
+namespace Skein.Data.Tables.Shares;
 
 /// <summary>
 /// Keeps the columns that a share has parsed, so that further passes do not read its files: in memory within a budget, and then in a spill

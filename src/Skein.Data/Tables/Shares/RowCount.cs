@@ -1,4 +1,4 @@
-namespace Skein.Data;
+namespace Skein.Data.Tables.Shares;
 
 /// <summary>Counts the usable rows of a pass, and the bad ones that it skipped.</summary>
 internal sealed class RowCount : IMergeable

@@ -1,4 +1,4 @@
-namespace Skein.Data;
+namespace Skein.Data.Tables.Shares;
 
 /// <summary>Refuses more rows than 32-bit indices can number. The footers of Parquet files show that before any row is read.</summary>
 internal static class RowLimit

@@ -1,6 +1,7 @@
 using System.Text;
+using Skein.Data.Tables.Formats;
 
-namespace Skein.Data;
+namespace Skein.Data.Tables.Shares;
 
 /// <summary>The two halves of a pass over a divided table: each rank reads its rows, and then all merge their statistics.</summary>
 internal static class RowPass

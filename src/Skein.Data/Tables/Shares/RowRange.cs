@@ -1,6 +1,4 @@
-using Skein.Data.Csv;
-
-namespace Skein.Data;
+namespace Skein.Data.Tables.Shares;
 
 /// <summary>Consecutive rows of a file, by their numbers: lines in a text file, and otherwise rows from 1.</summary>
 /// <param name="Position">The <see cref="TablePart.Position"/> at which reading starts.</param>

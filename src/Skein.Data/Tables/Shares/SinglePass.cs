@@ -1,6 +1,6 @@
-using Skein.Data.Csv;
+using Skein.Data.Tables.Formats;
 
-namespace Skein.Data;
+namespace Skein.Data.Tables.Shares;
 
 /// <summary>This rank's share of a table that is read only once. For JSON Lines, it can do without the survey of the files.</summary>
 /// <remarks>

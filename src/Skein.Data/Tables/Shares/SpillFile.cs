@@ -1,8 +1,9 @@
 using System.Runtime.InteropServices;
 using Microsoft.Win32.SafeHandles;
 using Skein.Core.Platform;
+using Skein.Data.Tables.Formats;
 
-namespace Skein.Data;
+namespace Skein.Data.Tables.Shares;
 
 /// <summary>
 /// Holds parsed batches in a file of the cache's folder, which is deleted as soon as it is open, so that a kill leaves nothing. The ranks

@@ -5,7 +5,7 @@ using System.Text.Unicode;
 using Apache.Arrow;
 using Apache.Arrow.Types;
 
-namespace Skein.Data;
+namespace Skein.Data.Tables.Writing;
 
 /// <summary>Copies cells straight into Arrow's buffers, which is several times as fast as its builders. NaN becomes null.</summary>
 internal static class ArrowArrays

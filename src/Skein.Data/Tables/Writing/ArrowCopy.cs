@@ -1,8 +1,9 @@
 using System.Runtime.InteropServices;
 using Apache.Arrow;
 using Apache.Arrow.Types;
+using Skein.Data.Tables.Formats;
 
-namespace Skein.Data;
+namespace Skein.Data.Tables.Writing;
 
 /// <summary>Copies selected values of Arrow arrays into managed memory, bit for bit.</summary>
 internal static class ArrowCopy

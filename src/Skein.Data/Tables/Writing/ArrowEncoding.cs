@@ -1,7 +1,8 @@
 using Apache.Arrow;
 using Apache.Arrow.Types;
+using Skein.Data.Tables.Formats;
 
-namespace Skein.Data;
+namespace Skein.Data.Tables.Writing;
 
 /// <summary>How Parquet stores cells that the representation of their <see cref="ColumnKind"/> would change.</summary>
 /// <param name="Type">The stored type.</param>

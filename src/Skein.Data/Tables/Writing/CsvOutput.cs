@@ -1,6 +1,4 @@
-using Skein.Data.Csv;
-
-namespace Skein.Data;
+namespace Skein.Data.Tables.Writing;
 
 /// <summary>Writes UTF-8 CSV that Skein reads back unchanged, and in which no text runs as a spreadsheet formula.</summary>
 /// <remarks>

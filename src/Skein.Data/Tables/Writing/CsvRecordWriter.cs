@@ -5,10 +5,9 @@ using System.Globalization;
 using System.Text;
 using System.Text.Json;
 using System.Text.RegularExpressions;
-using Skein.Data.Csv;
-using Skein.Data.Records;
+using Skein.Preprocessing.Records;
 
-namespace Skein.Data;
+namespace Skein.Data.Tables.Writing;
 
 /// <summary>
 /// Writes a program's rows as CSV, so that they are read by the same code as a file. A row is a record, a dictionary, a

@@ -1,6 +1,4 @@
-using Skein.Data.Csv;
-
-namespace Skein.Data;
+namespace Skein.Data.Tables.Writing;
 
 /// <summary>Counts the cells that <see cref="CsvOutput"/> escapes. Other programs read the apostrophe as part of the value.</summary>
 internal sealed class EscapedCells

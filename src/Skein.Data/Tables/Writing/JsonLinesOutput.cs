@@ -1,7 +1,7 @@
 using System.Text.Encodings.Web;
 using System.Text.Json;
 
-namespace Skein.Data;
+namespace Skein.Data.Tables.Writing;
 
 /// <summary>Writes one JSON object per row. JSON has no infinities, so they are written as strings.</summary>
 internal static class JsonLinesOutput

@@ -1,7 +1,7 @@
 using System.Globalization;
 using System.Text.RegularExpressions;
 
-namespace Skein.Data;
+namespace Skein.Data.Tables.Writing;
 
 /// <summary>The file names in a folder that a map writes, by which readers tell whether it is finished.</summary>
 /// <remarks>

@@ -1,8 +1,9 @@
 using Apache.Arrow;
 using Apache.Arrow.Types;
 using ParquetSharp;
+using Skein.Data.Tables.Formats;
 
-namespace Skein.Data;
+namespace Skein.Data.Tables.Writing;
 
 /// <summary>Writes Snappy-compressed Parquet with page checksums, in row groups of limited cells and bytes.</summary>
 internal static class ParquetOutput

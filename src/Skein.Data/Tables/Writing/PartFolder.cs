@@ -1,8 +1,9 @@
 using System.Text.RegularExpressions;
-using Skein.Collectives.Files;
+using Skein.Core.Files;
 using Skein.Core.Platform;
+using Skein.Data.Tables.Formats;
 
-namespace Skein.Data;
+namespace Skein.Data.Tables.Writing;
 
 /// <summary>
 /// Writes a table as a folder with one file from each rank. The folder appears only when all parts are complete, and replaces an earlier

@@ -4,9 +4,9 @@ using System.Numerics;
 using System.Text.Json;
 using Apache.Arrow;
 using Apache.Arrow.Types;
-using Skein.Data.Csv;
+using Skein.Data.Tables.Formats;
 
-namespace Skein.Data;
+namespace Skein.Data.Tables.Writing;
 
 /// <summary>Writes text cells as the values of their <see cref="StoredType"/>.</summary>
 internal static class StoredCells

@@ -1,7 +1,10 @@
 using Apache.Arrow.Types;
-using Skein.Collectives.Files;
+using Skein.Core.Files;
+using Skein.Data.Tables.Formats;
+using Skein.Data.Tables.Inference;
+using Skein.Preprocessing.Series;
 
-namespace Skein.Data;
+namespace Skein.Data.Tables.Writing;
 
 /// <summary>
 /// Writes CSV, TSV, Parquet or JSON Lines by extension, with bounded memory. The file appears only when it is complete and on disk; after
@@ -12,7 +15,7 @@ namespace Skein.Data;
 /// type, unless all fit int64. Times are written as <c>14:35:07</c>. In Parquet, they get their declared type, or else times of day if all
 /// fit, or else durations.
 /// </remarks>
-public static class TableWriter
+internal static class TableWriter
 {
     private const string Extensions = ".csv, .tsv, .parquet or .jsonl";
 
@@ -102,7 +105,7 @@ public static class TableWriter
     private static StoredType ChooseTimeType(ColumnProfile column, StoredType? declared)
     {
         if (declared?.IsTime() == true) return declared;
-        bool fitsDay = column is { Min: >= 0, Max: < Series.SeriesTime.Day };
+        bool fitsDay = column is { Min: >= 0, Max: < SeriesTime.Day };
         return new(fitsDay ? ArrowTypeId.Time64 : ArrowTypeId.Duration);
     }
 

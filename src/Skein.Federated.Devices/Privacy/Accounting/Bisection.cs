@@ -1,4 +1,4 @@
-namespace Skein.Federated.Privacy.Accounting;
+namespace Skein.Federated.Devices.Privacy.Accounting;
 
 /// <summary>Finds how many steps or rounds a budget allows.</summary>
 internal static class Bisection

@@ -1,7 +1,7 @@
 using System.Numerics;
 using MathNet.Numerics;
 
-namespace Skein.Federated.Privacy.Accounting;
+namespace Skein.Federated.Devices.Privacy.Accounting;
 
 /// <summary>
 /// The privacy loss of one step, on equally spaced points. What lies between two of them is shared out to both so that δ stays right at the

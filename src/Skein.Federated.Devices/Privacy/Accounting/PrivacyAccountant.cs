@@ -1,6 +1,4 @@
-using System.ComponentModel;
-
-namespace Skein.Federated.Privacy.Accounting;
+namespace Skein.Federated.Devices.Privacy.Accounting;
 
 /// <summary>
 /// Accumulates the privacy cost of the steps of a run. A step with an empty sample counts like any other. Not thread-safe.
@@ -8,7 +6,7 @@ namespace Skein.Federated.Privacy.Accounting;
 /// <remarks>
 /// The cost holds only for Poisson sampling. Shuffled batches of a fixed size cost more: count them with a sampling rate of 1.
 /// </remarks>
-public abstract class PrivacyAccountant
+internal abstract class PrivacyAccountant
 {
     private readonly Dictionary<SampledGaussian, long> spent = [];
 
@@ -48,7 +46,6 @@ public abstract class PrivacyAccountant
     }
 
     /// <summary>Returns what all steps and some more would have cost.</summary>
-    [EditorBrowsable(EditorBrowsableState.Never)]
     public PrivacyCost CostWith(SampledGaussian next, long steps, double delta)
     {
         Spend(next, steps);

@@ -1,6 +1,6 @@
-namespace Skein.Federated.Privacy.Accounting;
+namespace Skein.Federated.Devices.Privacy.Accounting;
 
 /// <summary>The differential-privacy cost ε per record or client, as computed by an accountant.</summary>
 /// <param name="Epsilon">The ε of (ε, δ)-differential privacy: 0 or more.</param>
 /// <param name="Order">The Rényi order that gave this ε; null for other accountants.</param>
-public readonly record struct PrivacyCost(double Epsilon, double? Order);
+internal readonly record struct PrivacyCost(double Epsilon, double? Order);

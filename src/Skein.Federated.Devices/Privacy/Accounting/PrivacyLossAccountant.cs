@@ -1,13 +1,13 @@
 using System.Numerics;
 using MathNet.Numerics.IntegralTransforms;
 
-namespace Skein.Federated.Privacy.Accounting;
+namespace Skein.Federated.Devices.Privacy.Accounting;
 
 /// <summary>
 /// The privacy loss distribution (PLD) accountant (Koskela, Jälkö and Honkela 2020, "Computing tight differential privacy guarantees using
 /// FFT"). Its ε exceeds the exact one by at most 0.1 %, and is never lower: rounding and truncation count as privacy loss.
 /// </summary>
-public sealed class PrivacyLossAccountant : PrivacyAccountant
+internal sealed class PrivacyLossAccountant : PrivacyAccountant
 {
     // Of δ, for what lies outside of the part of the distribution that is computed.
     private const double OutsideShare = 1e-4;

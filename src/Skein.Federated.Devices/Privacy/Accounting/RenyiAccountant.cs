@@ -1,7 +1,7 @@
-namespace Skein.Federated.Privacy.Accounting;
+namespace Skein.Federated.Devices.Privacy.Accounting;
 
 /// <summary>The methods of converting a Rényi divergence to an ε at a given δ.</summary>
-public enum RenyiConversion
+internal enum RenyiConversion
 {
     /// <summary>
     /// The tighter conversion of Canonne, Kamath and Steinke 2020, "The discrete Gaussian for differential privacy", proposition 12.
@@ -19,7 +19,7 @@ public enum RenyiConversion
 /// sampled Gaussian mechanism"). Fast, and always an upper bound; <see cref="PrivacyLossAccountant"/> is tighter.
 /// </summary>
 /// <param name="conversion">How ε follows from the divergence.</param>
-public sealed class RenyiAccountant(RenyiConversion conversion = RenyiConversion.Improved) : PrivacyAccountant
+internal sealed class RenyiAccountant(RenyiConversion conversion = RenyiConversion.Improved) : PrivacyAccountant
 {
     // Others' accountants have those up to 63; greater ones serve an ε far below 1.
     private static readonly double[] Orders =

@@ -1,10 +1,10 @@
-namespace Skein.Federated.Privacy.Accounting;
+namespace Skein.Federated.Devices.Privacy.Accounting;
 
 /// <summary>
 /// The Gaussian mechanism on a Poisson sample: each record, or client, is included independently with the same probability,
 /// and the sum of their clipped contributions gets Gaussian noise. Neighbouring data differ by adding or removing one record.
 /// </summary>
-public readonly record struct SampledGaussian
+internal readonly record struct SampledGaussian
 {
     // Beyond so many standard deviations a normal distribution has 10^-32 of its mass.
     internal const double Reach = 12;

@@ -1,10 +1,10 @@
-using System.ComponentModel;
 using System.Numerics.Tensors;
+using Skein.Federated.Devices.Updates;
 
-namespace Skein.Federated.Privacy.Noise;
+namespace Skein.Federated.Devices.Privacy.Noise;
 
 /// <summary>Clips updates to a maximum norm, which bounds the influence of one record or client for differential privacy.</summary>
-public static class Clipping
+internal static class Clipping
 {
     // Rounding to single precision, twice, lengthens by no more than that.
     private const double Shorter = 1 - (1.0 / (1 << 22));
@@ -32,7 +32,6 @@ public static class Clipping
     }
 
     /// <summary>Clips like <see cref="ToNorm"/>, but zeroes a contribution with NaN or infinite values: an error would reveal it.</summary>
-    [EditorBrowsable(EditorBrowsableState.Never)]
     public static bool ToNormOrZero(Span<float> update, double norm)
     {
         if (float.IsFinite(TensorPrimitives.MaxMagnitude(update))) return ToNorm(update, norm);
@@ -44,7 +43,6 @@ public static class Clipping
     /// Clamps noisy values to the range of a <see cref="FixedPointSum"/>, so that large noise is not rejected as divergence. This is
     /// post-processing, which costs no privacy.
     /// </summary>
-    [EditorBrowsable(EditorBrowsableState.Never)]
     public static void ToSumRange(Span<float> noisy)
     {
         float largest = float.BitDecrement(FixedPointSum.Limit);

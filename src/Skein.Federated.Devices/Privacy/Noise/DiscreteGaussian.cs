@@ -1,4 +1,4 @@
-namespace Skein.Federated.Privacy.Noise;
+namespace Skein.Federated.Devices.Privacy.Noise;
 
 /// <summary>
 /// The discrete Gaussian: integers k with probability proportional to exp(-k² / 2σ²), sampled exactly in integer arithmetic
@@ -8,7 +8,7 @@ namespace Skein.Federated.Privacy.Noise;
 /// For noise inside secure sums: n clients that each add a variance of σ²/n give a sum with almost exactly a variance of σ² (Kairouz, Liu
 /// and Steinke 2021, "The distributed discrete Gaussian mechanism"), and nobody sees a noiseless sum. A dropped client's share is lost.
 /// </remarks>
-public sealed class DiscreteGaussian
+internal sealed class DiscreteGaussian
 {
     private readonly RandomSource source;
     private readonly UInt128 variance;

@@ -1,7 +1,7 @@
 using System.Numerics.Tensors;
 using System.Runtime.InteropServices;
 
-namespace Skein.Federated.Privacy.Noise;
+namespace Skein.Federated.Devices.Privacy.Noise;
 
 /// <summary>
 /// Gaussian noise (Box and Muller 1958) for sums that one trusted party computes. Not thread-safe.
@@ -11,7 +11,7 @@ namespace Skein.Federated.Privacy.Noise;
 /// the least significant bits for differential privacy"). Where that matters, add <see cref="DiscreteGaussian"/> to whole numbers.
 /// </remarks>
 /// <param name="random">The source of randomness; null for the system's cryptographic generator.</param>
-public sealed class GaussianNoise(RandomBytes? random = null)
+internal sealed class GaussianNoise(RandomBytes? random = null)
 {
     private const double TwoTo53 = 1L << 53, TwoTo64 = 2048 * TwoTo53;
     private const int PairsInBlock = 256;

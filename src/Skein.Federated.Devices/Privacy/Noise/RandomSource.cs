@@ -1,20 +1,18 @@
 using System.Buffers.Binary;
-using System.ComponentModel;
 using System.Runtime.InteropServices;
 using System.Security.Cryptography;
 
-namespace Skein.Federated.Privacy.Noise;
+namespace Skein.Federated.Devices.Privacy.Noise;
 
 /// <summary>
 /// Fills memory with random bytes. Privacy requires a cryptographic generator, such as
 /// <see cref="RandomNumberGenerator.Fill"/>; seeded generators are for reproducible tests.
 /// </summary>
 /// <param name="destination">The memory to fill.</param>
-public delegate void RandomBytes(Span<byte> destination);
+internal delegate void RandomBytes(Span<byte> destination);
 
 /// <summary>Draws numbers from a buffered source of random bytes. Not thread-safe.</summary>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public sealed class RandomSource(RandomBytes? bytes)
+internal sealed class RandomSource(RandomBytes? bytes)
 {
     // Each call of the system's generator is slow. A seeded one may serve several sources, so its results depend on the size.
     private const int SystemBuffer = 32768, SeededBuffer = 4096;

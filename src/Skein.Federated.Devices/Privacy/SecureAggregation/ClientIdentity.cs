@@ -1,10 +1,10 @@
 using Org.BouncyCastle.Crypto.Parameters;
 using Org.BouncyCastle.Crypto.Signers;
 
-namespace Skein.Federated.Privacy.SecureAggregation;
+namespace Skein.Federated.Devices.Privacy.SecureAggregation;
 
 /// <summary>A client's Ed25519 signing key, which stops a server from impersonating it. Thread-safe.</summary>
-public sealed class ClientIdentity
+internal sealed class ClientIdentity
 {
     internal const int KeyLength = 32;
 

@@ -1,6 +1,4 @@
-using System.ComponentModel;
-
-namespace Skein.Federated.Privacy.SecureAggregation;
+namespace Skein.Federated.Devices.Privacy.SecureAggregation;
 
 /// <summary>
 /// Quantizes floats to fixed-point integers for secure aggregation, so that sums are exact and independent of order. Values are first
@@ -19,8 +17,7 @@ namespace Skein.Federated.Privacy.SecureAggregation;
 /// quantization step and overflow margin. The cost is that clients upload twice as many bytes.
 /// </para>
 /// </remarks>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public sealed class FixedPoint
+internal sealed class FixedPoint
 {
     private readonly double clip;
     private readonly double levelsPerUnit;

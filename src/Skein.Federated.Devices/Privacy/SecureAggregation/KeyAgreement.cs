@@ -1,7 +1,7 @@
 using System.Security.Cryptography;
 using Org.BouncyCastle.Crypto.Parameters;
 
-namespace Skein.Federated.Privacy.SecureAggregation;
+namespace Skein.Federated.Devices.Privacy.SecureAggregation;
 
 /// <summary>Keys that two clients have in common, of which a server that passes on their public ones learns nothing (X25519,
 /// HKDF).</summary>

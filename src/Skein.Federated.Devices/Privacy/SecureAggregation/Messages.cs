@@ -1,14 +1,11 @@
-using System.ComponentModel;
-
-namespace Skein.Federated.Privacy.SecureAggregation;
+namespace Skein.Federated.Devices.Privacy.SecureAggregation;
 
 /// <summary>A client's first message in secure aggregation: its signed, single-use public keys.</summary>
 /// <param name="Client">The sender's number in the round's identities.</param>
 /// <param name="MaskKey">The public X25519 key for agreeing on pairwise masks; 32 bytes.</param>
 /// <param name="ShareKey">The public X25519 key for encrypting the shares sent to it; 32 bytes.</param>
 /// <param name="Signature">By the sender's <see cref="ClientIdentity"/>; 64 bytes.</param>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public sealed record AdvertisedKeys(int Client, byte[] MaskKey, byte[] ShareKey, byte[] Signature)
+internal sealed record AdvertisedKeys(int Client, byte[] MaskKey, byte[] ShareKey, byte[] Signature)
 {
     /// <summary>The size of the payload in bytes, without serialization overhead.</summary>
     public long Bytes => sizeof(int) + MaskKey.Length + ShareKey.Length + Signature.Length;
@@ -20,8 +17,7 @@ public sealed record AdvertisedKeys(int Client, byte[] MaskKey, byte[] ShareKey,
 /// <param name="Client">The sender's number.</param>
 /// <param name="SeedHash">The SHA-256 of its self-mask seed, with which the server detects a false share.</param>
 /// <param name="Shares">By neighbour; 80 bytes each.</param>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public sealed record SealedShares(int Client, byte[] SeedHash, IReadOnlyDictionary<int, byte[]> Shares)
+internal sealed record SealedShares(int Client, byte[] SeedHash, IReadOnlyDictionary<int, byte[]> Shares)
 {
     /// <summary>The size of the payload in bytes, without serialization overhead.</summary>
     public long Bytes => sizeof(int) + SeedHash.Length + Shares.Values.Sum(static share => (long)sizeof(int) + share.Length);
@@ -30,8 +26,7 @@ public sealed record SealedShares(int Client, byte[] SeedHash, IReadOnlyDictiona
 /// <summary>A client's third message in secure aggregation: its vector, hidden by random masks.</summary>
 /// <param name="Client">The sender's number.</param>
 /// <param name="Values">The masked values; as many as the plan's length.</param>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public sealed record MaskedVector(int Client, int[] Values)
+internal sealed record MaskedVector(int Client, int[] Values)
 {
     /// <summary>The size of the payload in bytes, without serialization overhead.</summary>
     public long Bytes => sizeof(int) * (1L + Values.Length);
@@ -42,8 +37,7 @@ public sealed record MaskedVector(int Client, int[] Values)
 /// </summary>
 /// <param name="Client">The sender's number.</param>
 /// <param name="Signature">By the sender's <see cref="ClientIdentity"/>; 64 bytes.</param>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public sealed record Confirmation(int Client, byte[] Signature)
+internal sealed record Confirmation(int Client, byte[] Signature)
 {
     /// <summary>The size of the payload in bytes, without serialization overhead.</summary>
     public long Bytes => sizeof(int) + Signature.Length;
@@ -55,8 +49,7 @@ public sealed record Confirmation(int Client, byte[] Signature)
 /// </summary>
 /// <param name="Client">The sender's number.</param>
 /// <param name="Shares">By neighbour: of its seed if it survived, otherwise of its mask key; 32 bytes each.</param>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public sealed record RevealedShares(int Client, IReadOnlyDictionary<int, byte[]> Shares)
+internal sealed record RevealedShares(int Client, IReadOnlyDictionary<int, byte[]> Shares)
 {
     /// <summary>The size of the payload in bytes, without serialization overhead.</summary>
     public long Bytes => sizeof(int) + Shares.Values.Sum(static share => (long)sizeof(int) + share.Length);

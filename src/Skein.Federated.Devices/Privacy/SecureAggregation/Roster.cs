@@ -1,7 +1,8 @@
 using System.Buffers.Binary;
 using System.Security.Cryptography;
+using Skein.Federated.Privacy.SecureAggregation;
 
-namespace Skein.Federated.Privacy.SecureAggregation;
+namespace Skein.Federated.Devices.Privacy.SecureAggregation;
 
 /// <summary>
 /// The clients that advertised keys in a round, and the graph of those that mask with each other and hold each other's shares. The graph is

@@ -1,7 +1,7 @@
 using System.Runtime.InteropServices;
 using System.Security.Cryptography;
 
-namespace Skein.Federated.Privacy.SecureAggregation;
+namespace Skein.Federated.Devices.Privacy.SecureAggregation;
 
 /// <summary>
 /// Shamir's secret sharing (Shamir 1979, "How to share a secret") over GF(2^16). Bytes would limit a round to 255 clients, since every

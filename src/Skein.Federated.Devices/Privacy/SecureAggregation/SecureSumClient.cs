@@ -1,7 +1,9 @@
 using System.Buffers.Binary;
 using System.Security.Cryptography;
+using Skein.Federated.Devices.Privacy.Noise;
+using Skein.Federated.Privacy.SecureAggregation;
 
-namespace Skein.Federated.Privacy.SecureAggregation;
+namespace Skein.Federated.Devices.Privacy.SecureAggregation;
 
 /// <summary>
 /// The client side of one secure sum: the server learns the sum of the clients' vectors and nothing else about them (Bonawitz et al. 2017,
@@ -11,12 +13,12 @@ namespace Skein.Federated.Privacy.SecureAggregation;
 /// <remarks>
 /// <see cref="SecureSumPlan.ThreatModel"/> states the adversary. The guarantee requires authentic public keys: see
 /// <see cref="SecureSumPlan"/>. The sum itself may reveal something about a client, which noise limits
-/// (<see cref="Noise.DiscreteGaussian"/>). A client can send wrong values, and a client or the server can make the round fail.
+/// (<see cref="DiscreteGaussian"/>). A client can send wrong values, and a client or the server can make the round fail.
 /// </remarks>
 /// <param name="plan">The parameters of the round.</param>
 /// <param name="client">This client's number in <see cref="SecureSumPlan.Identities"/>.</param>
 /// <param name="identity">The signing key that matches this client's public key in the plan.</param>
-public sealed class SecureSumClient(SecureSumPlan plan, int client, ClientIdentity identity)
+internal sealed class SecureSumClient(SecureSumPlan plan, int client, ClientIdentity identity)
 {
     private const int Refused = -1, NonceLength = 12, TagLength = 16, SecretsLength = 2 * KeyAgreement.KeyLength;
 
@@ -98,11 +100,11 @@ public sealed class SecureSumClient(SecureSumPlan plan, int client, ClientIdenti
         }
 
         int[] masked = values.ToArray();
-        SecureAggregation.Mask.Add(plan, seed, masked);
+        Skein.Federated.Devices.Privacy.SecureAggregation.Mask.Add(plan, seed, masked);
         foreach (int neighbour in shares.Keys)
         {
             byte[] common = KeyAgreement.Agree(maskKey, roster.Keys[neighbour].MaskKey, roster.Hash);
-            SecureAggregation.Mask.AddCommon(plan, common, client, neighbour, masked);
+            Skein.Federated.Devices.Privacy.SecureAggregation.Mask.AddCommon(plan, common, client, neighbour, masked);
         }
 
         answered = 3;

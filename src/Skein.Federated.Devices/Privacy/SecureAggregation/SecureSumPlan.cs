@@ -1,7 +1,8 @@
 using System.Numerics.Tensors;
 using System.Runtime.InteropServices;
+using Skein.Federated.Privacy.SecureAggregation;
 
-namespace Skein.Federated.Privacy.SecureAggregation;
+namespace Skein.Federated.Devices.Privacy.SecureAggregation;
 
 /// <summary>The parameters of one round of secure aggregation, which the server and all clients know in advance. Immutable.</summary>
 /// <remarks>
@@ -10,7 +11,7 @@ namespace Skein.Federated.Privacy.SecureAggregation;
 /// if it holds a share from every survivor, and can decrypt shares only from clients that received the same model and settings.
 /// <c>ActiveServerTests</c> checks this guarantee, and <c>SecureSumTests</c> the one against an honest but curious server.
 /// </remarks>
-public sealed class SecureSumPlan
+internal sealed class SecureSumPlan
 {
     /// <summary>Creates the plan of a round that sums vectors.</summary>
     /// <param name="round">A unique identifier of the round.</param>

@@ -1,6 +1,6 @@
 using System.Security.Cryptography;
 
-namespace Skein.Federated.Privacy.SecureAggregation;
+namespace Skein.Federated.Devices.Privacy.SecureAggregation;
 
 /// <summary>
 /// The server side of one round of secure aggregation; see <see cref="SecureSumClient"/> for the privacy guarantee. In each protocol
@@ -12,7 +12,7 @@ namespace Skein.Federated.Privacy.SecureAggregation;
 /// altered message throws an <see cref="InvalidDataException"/>, and its client counts as dropped out.
 /// </remarks>
 /// <param name="plan">The parameters of the round.</param>
-public sealed class SecureSumServer(SecureSumPlan plan)
+internal sealed class SecureSumServer(SecureSumPlan plan)
 {
     private enum Step
     {

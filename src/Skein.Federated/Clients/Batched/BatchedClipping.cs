@@ -1,13 +1,13 @@
 using System.Runtime.InteropServices;
 using Skein.Core;
-using Skein.Training;
 using Skein.Training.Data;
 using Skein.Training.LibTorch;
+using Skein.Training.Models;
 using TorchSharp;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
-namespace Skein.Federated;
+namespace Skein.Federated.Clients.Batched;
 
 /// <summary>
 /// Sums the clipped gradients of many units, each a row or a group of rows, in one forward and one backward pass. The norms follow from

@@ -1,6 +1,6 @@
 using static TorchSharp.torch;
 
-namespace Skein.Federated;
+namespace Skein.Federated.Clients.Batched;
 
 /// <summary>The gradients of an embedding table. An id that occurs several times gets the sum of its positions' gradients.</summary>
 /// <param name="ofOutputs">[rows, positions, dimension]</param>

@@ -3,7 +3,7 @@ using System.Numerics.Tensors;
 using static TorchSharp.torch;
 using Tensor = TorchSharp.torch.Tensor;
 
-namespace Skein.Federated;
+namespace Skein.Federated.Clients.Batched;
 
 /// <summary>
 /// Gradients that are the outer product of a row's output gradient and its input, as those of a linear layer's weights. The inner product

@@ -1,7 +1,7 @@
 using System.Runtime.InteropServices;
 using static TorchSharp.torch;
 
-namespace Skein.Federated;
+namespace Skein.Federated.Clients.Batched;
 
 /// <summary>The gradients that the rows of a batch give one parameter, in a form that is much smaller than a copy for each row.</summary>
 internal abstract class RowGradients

@@ -3,7 +3,7 @@ using TorchSharp;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
-namespace Skein.Federated;
+namespace Skein.Federated.Clients.Batched;
 
 /// <summary>Records a layer's input and output in a pass, from which the <see cref="RowGradients"/> of its parameters follow.</summary>
 internal sealed class TappedLayer

@@ -1,10 +1,12 @@
+using Skein.Federated.Devices.Privacy.Noise;
+
 namespace Skein.Federated.Privacy.Noise;
 
 /// <summary>
 /// A clipping norm that tracks a quantile of the update norms, estimated from a noisy count (Andrew et al. 2021, "Differentially
 /// private learning with adaptive clipping"). Not thread-safe.
 /// </summary>
-public sealed class AdaptiveNorm
+internal sealed class AdaptiveNorm
 {
     private readonly double quantile;
     private readonly double learningRate;

@@ -1,7 +1,8 @@
 using System.Runtime.CompilerServices;
 using System.Text;
+using Skein.Hosting.Launching;
 
-namespace Skein.Hosting.Clusters;
+namespace Skein.Hosting.Clusters.Slurm;
 
 /// <summary>Reads a log that another machine is writing, as <c>tail -F</c> does.</summary>
 internal static class GrowingFile

@@ -2,9 +2,11 @@ using System.Collections.Concurrent;
 using System.Diagnostics;
 using System.Globalization;
 using System.Runtime.CompilerServices;
-using Skein.Collectives.Files;
 using Skein.Core;
+using Skein.Core.Files;
 using Skein.Core.Platform;
+using Skein.Hosting.Clusters.Slurm;
+using Skein.Hosting.Launching;
 
 namespace Skein.Hosting.Clusters;
 

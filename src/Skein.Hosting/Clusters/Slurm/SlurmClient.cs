@@ -1,6 +1,7 @@
 using System.Text.RegularExpressions;
+using Skein.Hosting.Launching;
 
-namespace Skein.Hosting.Clusters;
+namespace Skein.Hosting.Clusters.Slurm;
 
 /// <summary>Runs Slurm's commands.</summary>
 /// <param name="configuration">The value of <c>SLURM_CONF</c> at submission; null for the current one.</param>

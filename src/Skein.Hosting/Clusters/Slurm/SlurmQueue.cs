@@ -1,7 +1,7 @@
 using System.Globalization;
 using Skein.Core;
 
-namespace Skein.Hosting.Clusters;
+namespace Skein.Hosting.Clusters.Slurm;
 
 /// <summary>A job's line in the output of <c>squeue</c>.</summary>
 internal sealed record SlurmQueue(SubmittedJob Job, JobStatus Status, string Comment)

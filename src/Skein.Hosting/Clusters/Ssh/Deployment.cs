@@ -1,7 +1,8 @@
 using System.Formats.Tar;
+using Skein.Core.Notices;
 using Skein.Core.Platform;
 
-namespace Skein.Hosting.Clusters;
+namespace Skein.Hosting.Clusters.Ssh;
 
 /// <summary>The files that a job needs on every host, and the job with its paths pointing to their copies.</summary>
 internal sealed class Deployment

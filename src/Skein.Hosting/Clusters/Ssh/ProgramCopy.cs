@@ -1,7 +1,7 @@
 using System.Security.Cryptography;
 using System.Text;
 
-namespace Skein.Hosting.Clusters;
+namespace Skein.Hosting.Clusters.Ssh;
 
 /// <summary>A file of a <see cref="ProgramCopy"/>.</summary>
 /// <param name="Source">Its path on this machine.</param>

@@ -3,6 +3,7 @@ using System.Runtime.CompilerServices;
 using System.Security.Cryptography;
 using System.Text.Json;
 using System.Threading.Channels;
+using Skein.Hosting.Clusters.Ssh;
 
 namespace Skein.Hosting.Clusters;
 

@@ -1,7 +1,7 @@
 using System.Text.RegularExpressions;
 using Skein.Core;
 
-namespace Skein.Hosting.Clusters;
+namespace Skein.Hosting.Clusters.Ssh;
 
 /// <summary>Runs Bash scripts on one host through the <c>ssh</c> on the PATH, with the user's keys, aliases and jump hosts.</summary>
 /// <param name="host">The host.</param>

@@ -1,6 +1,6 @@
 using System.Globalization;
 using System.Text.RegularExpressions;
-using Skein.Collectives.Files;
+using Skein.Core.Files;
 
 namespace Skein.Hosting.Clusters;
 

@@ -2,7 +2,7 @@ using System.Globalization;
 using System.Threading.Channels;
 using Skein.Core;
 
-namespace Skein.Hosting.Clusters;
+namespace Skein.Hosting.Clusters.Ssh;
 
 /// <summary>How a node's launcher ended.</summary>
 /// <param name="Host">The node's host.</param>

@@ -1,6 +1,6 @@
 using System.Globalization;
 
-namespace Skein.Hosting.Clusters;
+namespace Skein.Hosting.Clusters.Ssh;
 
 /// <summary>
 /// The Bash scripts that run on hosts. Each node of a job has a folder with its launcher's <c>log</c>, a <c>lock</c> that its supervisor

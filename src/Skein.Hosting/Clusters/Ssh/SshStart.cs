@@ -2,7 +2,7 @@ using System.Net;
 using System.Text.Json;
 using Skein.Collectives.Rendezvous;
 
-namespace Skein.Hosting.Clusters;
+namespace Skein.Hosting.Clusters.Ssh;
 
 /// <summary>The steps of one submission: check every host, copy what is missing, and start the launchers.</summary>
 internal sealed class SshStart(Deployment deployment, IReadOnlyList<SshClient> clients, TimeSpan silence)

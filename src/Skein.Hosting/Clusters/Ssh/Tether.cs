@@ -1,4 +1,4 @@
-namespace Skein.Hosting.Clusters;
+namespace Skein.Hosting.Clusters.Ssh;
 
 /// <summary>The connection that started a node of an attached job. The node stops when its heartbeats do.</summary>
 internal sealed class Tether : IDisposable

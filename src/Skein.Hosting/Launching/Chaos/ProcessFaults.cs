@@ -1,7 +1,7 @@
-using Skein.Collectives.Chaos;
+using Skein.Core.Chaos;
 using Skein.Core.Platform;
 
-namespace Skein.Hosting;
+namespace Skein.Hosting.Launching.Chaos;
 
 /// <summary>Kills and stops ranks of this node at the times that the job's <see cref="FaultPlan"/> has for it.</summary>
 internal sealed class ProcessFaults : IAsyncDisposable

@@ -1,10 +1,10 @@
 using Microsoft.Extensions.Logging;
-using Skein.Collectives.Files;
 using Skein.Collectives.Recording;
+using Skein.Core.Files;
 using Skein.Core.Runs;
 using Skein.Hosting.Observability;
 
-namespace Skein.Hosting;
+namespace Skein.Hosting.Launching.Hangs;
 
 /// <summary>Notices that the ranks of a job make no progress, and finds out what each of them is doing.</summary>
 internal sealed class HangWatch : IAsyncDisposable
@@ -135,7 +135,7 @@ internal sealed class HangWatch : IAsyncDisposable
     }
 
     // The thread's name does not tell, because the main thread keeps that of the process.
-    private static bool IsTraining(string frame) => frame.StartsWith("Skein.Training.TrainingThread", StringComparison.Ordinal);
+    private static bool IsTraining(string frame) => frame.StartsWith("Skein.Training.LibTorch.TrainingThread", StringComparison.Ordinal);
 
     private static bool IsOwn(string frame) => !Array.Exists(Waiting, prefix => frame.StartsWith(prefix, StringComparison.Ordinal));
 }

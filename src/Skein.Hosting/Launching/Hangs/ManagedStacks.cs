@@ -2,7 +2,7 @@ using System.ComponentModel;
 using Microsoft.Diagnostics.Runtime;
 using Skein.Core.Platform;
 
-namespace Skein.Hosting;
+namespace Skein.Hosting.Launching.Hangs;
 
 /// <summary>One thread of a process, and what it is in.</summary>
 /// <param name="Name">As the system has it.</param>

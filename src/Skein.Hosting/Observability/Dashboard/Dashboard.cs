@@ -5,14 +5,15 @@ using System.Text.Json;
 using Microsoft.AspNetCore.Builder;
 using Microsoft.AspNetCore.Connections;
 using Microsoft.AspNetCore.Http;
+using Skein.Hosting.Observability.Traces;
 
-namespace Skein.Hosting.Observability;
+namespace Skein.Hosting.Observability.Dashboard;
 
 /// <summary>
 /// A web dashboard for live and finished runs. It only reads run directories and makes no external requests. Access requires the token in
 /// <see cref="Address"/>.
 /// </summary>
-public sealed class Dashboard : IAsyncDisposable
+internal sealed class Dashboard : IAsyncDisposable
 {
     private const int TokenBytes = 16;
     private static readonly TimeSpan LookInterval = TimeSpan.FromMilliseconds(250);

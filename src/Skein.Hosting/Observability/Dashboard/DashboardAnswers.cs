@@ -5,8 +5,9 @@ using System.Text.Json.Serialization;
 using Microsoft.AspNetCore.Http;
 using Microsoft.Extensions.Primitives;
 using Skein.Core.Runs;
+using Skein.Hosting.Observability.Traces;
 
-namespace Skein.Hosting.Observability;
+namespace Skein.Hosting.Observability.Dashboard;
 
 /// <summary>The answers to the dashboard's page. Thread-safe.</summary>
 internal sealed class DashboardAnswers(RunLibrary library)

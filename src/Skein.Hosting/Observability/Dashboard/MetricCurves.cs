@@ -1,4 +1,4 @@
-namespace Skein.Hosting.Observability;
+namespace Skein.Hosting.Observability.Dashboard;
 
 /// <summary>Numbers of a run, as they are drawn.</summary>
 /// <remarks>A long curve is drawn as a mean with a min–max band. The chart's axis range excludes outliers, and the chart says so.</remarks>

@@ -1,7 +1,7 @@
 using System.Runtime.CompilerServices;
 using Skein.Core.Runs;
 
-namespace Skein.Hosting.Observability;
+namespace Skein.Hosting.Observability.Dashboard;
 
 /// <summary>The series of a run's metrics, by name. Not thread-safe.</summary>
 /// <param name="create">Creates the series for a new name.</param>

@@ -1,4 +1,4 @@
-namespace Skein.Hosting.Observability;
+namespace Skein.Hosting.Observability.Dashboard;
 
 /// <summary>
 /// The places in a metrics file where the run resumed from an earlier step, which abandons the later steps before that place. One thread

@@ -1,7 +1,8 @@
 using Skein.Collectives.Recording;
 using Skein.Core.Runs;
+using Skein.Hosting.Observability.Traces;
 
-namespace Skein.Hosting.Observability;
+namespace Skein.Hosting.Observability.Dashboard;
 
 /// <summary>The last collectives of a run's ranks, as their flight recorders have them.</summary>
 /// <param name="Costs">What they have cost, the dearest kind first.</param>

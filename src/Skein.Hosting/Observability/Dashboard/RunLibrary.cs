@@ -1,7 +1,7 @@
 using System.Diagnostics;
 using Skein.Core.Runs;
 
-namespace Skein.Hosting.Observability;
+namespace Skein.Hosting.Observability.Dashboard;
 
 /// <summary>The runs in some folders, as they come and go. Thread-safe.</summary>
 /// <param name="folders">Runs, or folders of runs.</param>

@@ -1,6 +1,7 @@
 using System.Text.RegularExpressions;
+using Skein.Core.Notices;
 
-namespace Skein.Hosting.Observability;
+namespace Skein.Hosting.Observability.Dashboard;
 
 /// <summary>Lines that the processes of a run have written.</summary>
 /// <param name="Logs">The names of all logs, without their ending.</param>

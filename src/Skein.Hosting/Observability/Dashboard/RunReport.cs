@@ -5,13 +5,13 @@ using System.Text;
 using System.Text.Json;
 using Microsoft.AspNetCore.Http;
 using Microsoft.Extensions.Primitives;
-using Skein.Collectives.Files;
+using Skein.Core.Files;
 using Skein.Core.Runs;
 
-namespace Skein.Hosting.Observability;
+namespace Skein.Hosting.Observability.Dashboard;
 
 /// <summary>Exports a run's dashboard as one self-contained HTML file that works offline.</summary>
-public static class RunReport
+internal static class RunReport
 {
     private const int Points = 600;
     private const int RankPoints = 200;

@@ -1,7 +1,7 @@
 using System.Text.Json;
 using Skein.Core.Runs;
 
-namespace Skein.Hosting.Observability;
+namespace Skein.Hosting.Observability.Dashboard;
 
 /// <summary>Reads the journal of a hyperparameter study for the dashboard, which lists it among the runs.</summary>
 internal static class StudyAnswers

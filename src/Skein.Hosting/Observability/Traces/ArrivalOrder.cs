@@ -1,6 +1,6 @@
 using Skein.Collectives.Recording;
 
-namespace Skein.Hosting.Observability;
+namespace Skein.Hosting.Observability.Traces;
 
 /// <summary>That one rank has come to a collective before another, which the clocks prove.</summary>
 /// <param name="First">The process that has waited longest, by its place among the traces.</param>

@@ -1,18 +1,18 @@
 using System.Globalization;
 using System.Text.Json;
-using Skein.Collectives.Chaos;
-using Skein.Collectives.Files;
 using Skein.Collectives.Recording;
+using Skein.Core.Chaos;
+using Skein.Core.Files;
 using Skein.Core.Runs;
 
-namespace Skein.Hosting.Observability;
+namespace Skein.Hosting.Observability.Traces;
 
 /// <summary>Merges the traces of all ranks into one timeline in Chrome's trace format, which Perfetto also reads.</summary>
 /// <remarks>
 /// Clocks are aligned by collectives, and the trace's summary reports the remaining error. An arrow between ranks is drawn only where the
 /// order of events is certain.
 /// </remarks>
-public static class ChromeTrace
+internal static class ChromeTrace
 {
     /// <summary>The file's name in the run's folder.</summary>
     public const string FileName = RunFiles.Trace;

@@ -1,6 +1,6 @@
 using Skein.Collectives.Recording;
 
-namespace Skein.Hosting.Observability;
+namespace Skein.Hosting.Observability.Traces;
 
 /// <summary>
 /// The lag of a process's clock behind that of the first rank, as an interval that holds it for certain. It follows from the job's own

@@ -1,6 +1,6 @@
 using Skein.Collectives.Recording;
 
-namespace Skein.Hosting.Observability;
+namespace Skein.Hosting.Observability.Traces;
 
 /// <summary>
 /// The work that the thread that trains has spent a traced step on: each moment counts for the innermost of what was under way.

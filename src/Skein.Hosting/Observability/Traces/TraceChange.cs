@@ -1,11 +1,11 @@
-namespace Skein.Hosting.Observability;
+namespace Skein.Hosting.Observability.Traces;
 
 /// <summary>The change in the duration of a phase or module between two runs.</summary>
 /// <param name="What">A phase, or a module with its pass.</param>
 /// <param name="Rank">The rank, or null for the mean over all ranks, as for modules and whole steps.</param>
 /// <param name="Before">Seconds per step in the first run.</param>
 /// <param name="After">Seconds per step in the second run.</param>
-public sealed record TraceChange(string What, int? Rank, double Before, double After)
+internal sealed record TraceChange(string What, int? Rank, double Before, double After)
 {
     // Less is noise.
     private const double MinShare = 0.02;

@@ -1,6 +1,6 @@
 using Skein.Collectives.Recording;
 
-namespace Skein.Hosting.Observability;
+namespace Skein.Hosting.Observability.Traces;
 
 /// <summary>A breakdown of one rank's traced steps by phase, in seconds per step.</summary>
 /// <param name="Rank">The rank's launch-time process number.</param>
@@ -16,7 +16,7 @@ namespace Skein.Hosting.Observability;
 /// <param name="BytesReduced">The sizes of their buffers together.</param>
 /// <param name="ClockLeast">The lower bound of the first rank's clock minus this rank's, in seconds; null if unknown.</param>
 /// <param name="ClockMost">The upper bound of the same offset.</param>
-public sealed record RankSummary(
+internal sealed record RankSummary(
     int Rank, double Step, double Data, double Forward, double Backward, double Communication, double Optimizer, double Checkpoint,
     double Other, double Collectives, double BytesReduced, double? ClockLeast, double? ClockMost)
 {
@@ -28,13 +28,13 @@ public sealed record RankSummary(
 /// <param name="Rank">The rank that does the work; null for communication, which involves all ranks.</param>
 /// <param name="Phase">As in <see cref="Finding.Phase"/>.</param>
 /// <param name="Share">The fraction of the step time, from 0 to 1.</param>
-public sealed record PathPart(int? Rank, string Phase, double Share);
+internal sealed record PathPart(int? Rank, string Phase, double Share);
 
 /// <summary>A module's forward and backward time in seconds per step, averaged over the ranks.</summary>
 /// <param name="Name">Its name in the model.</param>
 /// <param name="Forward">The forward time, excluding submodules.</param>
 /// <param name="Backward">The backward time, including any computation before the next module.</param>
-public sealed record ModuleTime(string Name, double Forward, double Backward);
+internal sealed record ModuleTime(string Name, double Forward, double Backward);
 
 /// <summary>A breakdown of a run's traced steps by rank, phase and module.</summary>
 /// <param name="Steps">The number of steps traced on all ranks.</param>
@@ -44,7 +44,7 @@ public sealed record ModuleTime(string Name, double Forward, double Backward);
 /// The phases that determine the step time, largest first: in each step, the work of the rank that waited least.
 /// </param>
 /// <param name="Modules">The modules, slowest first; empty if modules were not traced.</param>
-public sealed record TraceSummary(
+internal sealed record TraceSummary(
     int Steps, double StepSeconds, IReadOnlyList<RankSummary> Ranks, IReadOnlyList<PathPart> CriticalPath,
     IReadOnlyList<ModuleTime> Modules)
 {

@@ -1,6 +1,6 @@
 using Skein.Federated.Privacy;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Federated.Data;
 
 /// <summary>Gives each declared group of a simulation to one client, as a patient belongs to one hospital.</summary>
 internal static class ClientGroups

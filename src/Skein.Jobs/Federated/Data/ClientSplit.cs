@@ -1,14 +1,11 @@
-using System.ComponentModel;
-using Skein.Federated;
+using Skein.Federated.Simulation;
 using Skein.Training.Data;
-using Skein.Workloads;
 using static TorchSharp.torch;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Federated.Data;
 
 /// <summary>How a simulation's data is split across clients. Immutable.</summary>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public sealed class ClientSplit
+internal sealed class ClientSplit
 {
     internal const string Natural = "natural";
 

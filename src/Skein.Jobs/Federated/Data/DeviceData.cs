@@ -2,12 +2,14 @@ using System.Text;
 using Skein.Data.Preprocessing;
 using Skein.Federated;
 using Skein.Federated.Devices;
-using Skein.Federated.Statistics;
+using Skein.Federated.Devices.Statistics;
+using Skein.Jobs.Federated.Scoring;
+using Skein.Jobs.Federated.Sites;
+using Skein.Jobs.Federated.Tasks;
 using Skein.Training.Data;
-using Skein.Workloads;
 using static TorchSharp.torch;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Federated.Data;
 
 /// <summary>A device's samples and the model that takes them. Owns the samples; the client takes over the model.</summary>
 /// <param name="Model">The model, with any parameters.</param>

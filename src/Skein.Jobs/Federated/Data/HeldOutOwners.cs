@@ -1,6 +1,6 @@
-using Skein.Training;
+using Skein.Core.Numerics;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Federated.Data;
 
 /// <summary>The held-out rows on which a simulation calibrates and scores each client's personal model.</summary>
 /// <param name="Validation">Each client's validation rows; null for none.</param>

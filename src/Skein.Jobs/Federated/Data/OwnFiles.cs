@@ -1,14 +1,13 @@
-using System.ComponentModel;
-using Skein.Data;
-using Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Splitting;
+using Skein.Data.Tables;
+using Skein.Data.Tables.Formats;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Federated.Data;
 
 /// <summary>The paths of a party's own data.</summary>
 /// <param name="Train">The training data.</param>
 /// <param name="Test">The held-out data; null for none.</param>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public sealed record OwnFiles(string Train, string? Test)
+internal sealed record OwnFiles(string Train, string? Test)
 {
     /// <summary>The data and the test data as the user has named them, if <see cref="Train"/> is only an entry of the former.</summary>
     internal (string Data, string? Test)? Named { get; private init; }

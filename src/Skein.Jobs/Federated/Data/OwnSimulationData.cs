@@ -1,10 +1,12 @@
 using Skein.Data.Prediction;
+using Skein.Federated.Devices.Statistics;
 using Skein.Federated.Privacy;
-using Skein.Federated.Statistics;
-using Skein.Workloads.Tasks;
+using Skein.Federated.Simulation;
+using Skein.Jobs.Federated.Scoring;
+using Skein.Jobs.Federated.Tasks;
 using static TorchSharp.torch;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Federated.Data;
 
 /// <summary>
 /// A user's table or images, split across simulated clients. The preprocessing comes from the clients' column statistics.

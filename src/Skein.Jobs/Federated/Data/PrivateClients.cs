@@ -1,13 +1,13 @@
 using System.Runtime.InteropServices;
 using System.Security.Cryptography;
-using Skein.Data.Csv;
 using Skein.Data.Schemas;
 using Skein.Federated.Privacy;
-using Skein.Workloads;
-using Skein.Workloads.Tasks;
+using Skein.Jobs.Federated.Sites;
+using Skein.Jobs.Federated.Tasks;
+using Skein.Preprocessing.Csv;
 using static TorchSharp.torch;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Federated.Data;
 
 /// <summary>Gives the samples of a private simulation to its clients, so that no sample moves another. A client may get none.</summary>
 /// <remarks>

@@ -1,9 +1,8 @@
-using Skein.Data.Csv;
 using Skein.Data.Images;
-using Skein.Data.Preprocessing;
-using Skein.Workloads.Tasks;
+using Skein.Data.Preprocessing.Splitting;
+using Skein.Preprocessing.Csv;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Federated.Data;
 
 /// <summary>Refuses the private images among which one more file could change the use or the group of others.</summary>
 internal static class PrivateImages

@@ -1,8 +1,8 @@
-using Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Splitting;
 using Skein.Federated.Privacy;
-using Skein.Workloads.Tasks;
+using Skein.Jobs.Federated.Tasks;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Federated.Data;
 
 /// <summary>The number of each row's or image's declared group, such as its patient, for every side of a party's split.</summary>
 /// <remarks>A side is null if it has no rows or no groups, so that each row counts by itself.</remarks>

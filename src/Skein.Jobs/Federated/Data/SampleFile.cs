@@ -1,12 +1,11 @@
 using System.Runtime.InteropServices;
 using Skein.Data;
-using Skein.Data.Csv;
-using Skein.Training;
+using Skein.Preprocessing.Csv;
 using Skein.Training.Data;
-using Skein.Workloads;
+using Skein.Training.Models;
 using static TorchSharp.torch;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Federated.Data;
 
 /// <summary>Reads a device's table as the numeric input of a workload's model, and checks every row against that model.</summary>
 internal sealed class SampleFile(Workload workload, nn.Module<Tensor, Tensor> model, TableOptions options)

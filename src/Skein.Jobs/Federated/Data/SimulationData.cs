@@ -1,9 +1,11 @@
 using Skein.Federated.Privacy;
+using Skein.Jobs.Federated.Results;
+using Skein.Jobs.Federated.Scoring;
+using Skein.Jobs.Federated.Tasks;
 using Skein.Training.Data;
-using Skein.Workloads;
 using static TorchSharp.torch;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Federated.Data;
 
 /// <summary>The samples of a simulation, their split across clients, and the model that takes them. Owns the samples.</summary>
 internal class SimulationData(FederatedTask task) : IDisposable

@@ -1,8 +1,9 @@
-using Skein.Data;
-using Skein.Data.Preprocessing;
-using Skein.Workloads.Tasks;
+using Skein.Data.Preprocessing.Decisions;
+using Skein.Data.Preprocessing.Splitting;
+using Skein.Data.Storage;
+using Skein.Jobs.Federated.Sites;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Federated.Data;
 
 /// <summary>The split with which a site has joined a training. A restart keeps it, even if the splitter has changed since.</summary>
 /// <param name="Split">The role of each sample of the training files.</param>

@@ -1,10 +1,15 @@
 using Skein.Data;
-using Skein.Data.Csv;
 using Skein.Data.Images;
-using Skein.Data.Preprocessing;
-using Skein.Workloads.Tasks;
+using Skein.Data.Images.Cases;
+using Skein.Data.Migrations;
+using Skein.Data.Preprocessing.Plan;
+using Skein.Data.Preprocessing.Splitting;
+using Skein.Data.Tables;
+using Skein.Jobs.Federated.Tasks;
+using Skein.Jobs.Migrations;
+using Skein.Preprocessing.Csv;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Federated.Data;
 
 /// <summary>Reads the files of a site or a simulation. They are sorted into splits by the code of <c>skein train</c>.</summary>
 /// <param name="Task">The federation.</param>

@@ -1,14 +1,21 @@
 using Skein.Data;
 using Skein.Data.Images;
+using Skein.Data.Migrations;
 using Skein.Data.Prediction;
 using Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Driver;
+using Skein.Data.Preprocessing.Plan;
+using Skein.Data.Preprocessing.Splitting;
 using Skein.Data.Schemas;
+using Skein.Data.Storage;
 using Skein.Federated.Privacy;
+using Skein.Jobs.Federated.Scoring;
+using Skein.Jobs.Federated.Sites;
+using Skein.Jobs.Federated.Tasks;
+using Skein.Jobs.Migrations;
 using Skein.Training.Data;
-using Skein.Workloads;
-using Skein.Workloads.Tasks;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Federated.Data;
 
 /// <summary>The samples of a site, or of a whole simulation, divided by the splitter of <c>skein train</c>.</summary>
 /// <param name="Train">The training samples.</param>

@@ -1,8 +1,9 @@
 using Skein.Federated;
-using Skein.Workloads;
-using Skein.Workloads.Tasks;
+using Skein.Jobs.Federated.Tasks;
+using Skein.Jobs.Resolving;
+using Skein.Jobs.Resolving.Plan;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Federated.Plan;
 
 /// <summary>How a federation's clients train unless options say otherwise. The job's resolved values repeat it.</summary>
 /// <remarks>

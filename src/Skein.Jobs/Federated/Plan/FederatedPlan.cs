@@ -1,7 +1,8 @@
 using Skein.Federated;
-using Skein.Workloads.Tasks;
+using Skein.Jobs.Federated.Tasks;
+using Skein.Jobs.Resolving.Plan;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Federated.Plan;
 
 /// <summary>Derives a federation's <see cref="TrainingPlan"/>: that of one client in one round, and the rounds.</summary>
 internal static class FederatedPlan

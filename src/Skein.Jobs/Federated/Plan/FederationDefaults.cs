@@ -1,6 +1,6 @@
-using Skein.Workloads.Tasks;
+using Skein.Jobs.Federated.Tasks;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Federated.Plan;
 
 /// <summary>The defaults of a federation's rounds. A simulation's <c>job.json</c> and a coordinator's state repeat them.</summary>
 /// <param name="Rounds">The number of rounds.</param>

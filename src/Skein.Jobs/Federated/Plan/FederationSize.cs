@@ -1,4 +1,4 @@
-namespace Skein.Jobs;
+namespace Skein.Jobs.Federated.Plan;
 
 /// <summary>The sizes from which a federation's recipe follows. Under differential privacy, both are public.</summary>
 /// <param name="Clients">The number of clients; null if it is unknown.</param>

@@ -1,7 +1,7 @@
+using Skein.Federated.Devices.Statistics;
 using Skein.Federated.Privacy;
-using Skein.Federated.Statistics;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Federated.Plan;
 
 /// <summary>
 /// Decides from public sizes whether the noise of differential privacy drowns a result. Its measure is the signal: the protected units

@@ -1,7 +1,8 @@
 using Skein.Federated;
 using Skein.Federated.Privacy;
+using Skein.Jobs.Federated.Tasks;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Federated.Plan;
 
 /// <summary>Warns that the noise will drown a job's model, with the options that would pass the <see cref="NoiseRule"/>.</summary>
 /// <param name="job">The job.</param>

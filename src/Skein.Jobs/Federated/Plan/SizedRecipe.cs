@@ -1,8 +1,7 @@
 using Skein.Federated.Privacy;
-using Skein.Workloads;
-using Skein.Workloads.Tasks;
+using Skein.Jobs.Federated.Tasks;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Federated.Plan;
 
 /// <summary>A recipe that replaces a table's classic one for small devices or for noise. <see cref="TableRecipes"/> has them.</summary>
 /// <remarks>

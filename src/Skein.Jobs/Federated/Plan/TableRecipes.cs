@@ -1,8 +1,9 @@
 using Skein.Federated;
 using Skein.Federated.Privacy;
-using Skein.Workloads;
+using Skein.Jobs.Federated.Tasks;
+using Skein.Jobs.Resolving.Plan;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Federated.Plan;
 
 /// <summary>The <see cref="SizedRecipe"/>s, as pure functions of a job's options and sizes. Every device can run their plain SGD.</summary>
 /// <remarks>

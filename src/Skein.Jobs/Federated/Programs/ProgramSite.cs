@@ -1,9 +1,12 @@
 using Skein.Federated;
-using Skein.Hosting;
-using Skein.Training;
-using Skein.Workloads;
+using Skein.Federated.Devices;
+using Skein.Federated.Programs;
+using Skein.Hosting.Launching;
+using Skein.Jobs.Federated.Sites;
+using Skein.Training.CustomLoops;
+using Skein.Workloads.Trained;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Federated.Programs;
 
 /// <summary>
 /// Runs a user's program as a site, for <c>skein federated client -- PROGRAM</c>. The program's <see cref="DistributedLoop"/> talks to the

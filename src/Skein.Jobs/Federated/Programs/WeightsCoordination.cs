@@ -2,11 +2,15 @@ using Skein.Collectives.Rendezvous;
 using Skein.Federated;
 using Skein.Federated.Devices;
 using Skein.Federated.Privacy;
+using Skein.Federated.Programs;
 using Skein.Federated.Server;
-using Skein.Training;
-using Skein.Workloads;
+using Skein.Jobs.Federated.Plan;
+using Skein.Jobs.Federated.Results;
+using Skein.Jobs.Federated.Scoring;
+using Skein.Jobs.Results;
+using Skein.Workloads.Trained;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Federated.Programs;
 
 /// <summary>Runs a coordinator with <c>--weights</c>, whose sites train with their own <see cref="DistributedLoop"/>.</summary>
 internal sealed class WeightsCoordination(CoordinatorJob job, WeightsFile file, FederatedServerOptions options)

@@ -1,13 +1,15 @@
 using System.Text.Json;
-using Skein.Collectives.Files;
-using Skein.Core.Runs;
 using Skein.Federated;
-using Skein.Federated.Devices;
+using Skein.Federated.Devices.Client;
 using Skein.Federated.Devices.Protocol;
+using Skein.Federated.Devices.Publishing;
+using Skein.Federated.Devices.Scoring;
+using Skein.Jobs.Federated.Results;
+using Skein.Jobs.Federated.ScoreOnly;
+using Skein.Jobs.Federated.Sites;
 using Skein.Training.Checkpointing;
-using Skein.Workloads;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Federated.Publishing;
 
 /// <summary>Keeps the latest published model in <c>model/</c> of a coordinator's or a site's run directory.</summary>
 /// <remarks>

@@ -1,8 +1,11 @@
 using System.Text.Json.Serialization;
 using Skein.Data.Prediction;
 using Skein.Federated;
-using Skein.Federated.Devices;
+using Skein.Federated.Devices.Client;
 using Skein.Federated.Privacy;
+using Skein.Jobs.Federated.Scoring;
+using Skein.Jobs.Federated.Sites;
+using Skein.Jobs.Results;
 
 namespace Skein.Jobs;
 
@@ -96,7 +99,7 @@ public sealed record DeviceResult(
 
     /// <inheritdoc cref="TrainSummary.Verdict"/>
     [JsonInclude]
-    internal BaselineVerdict? Verdict => Score is null ? null : Jobs.Verdict.Decide(Score, Score.Loss ?? double.NaN);
+    internal BaselineVerdict? Verdict => Score is null ? null : Skein.Jobs.Results.Verdict.Decide(Score, Score.Loss ?? double.NaN);
 
     /// <inheritdoc cref="TrainSummary.UnseenTestMetrics"/>
     [JsonInclude]

@@ -1,8 +1,7 @@
 using Skein.Federated;
 using Skein.Federated.Server;
-using Skein.Training;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Federated.Results;
 
 /// <summary>Puts the devices' own measurements into a coordinator's result.</summary>
 internal static class DeviceResults

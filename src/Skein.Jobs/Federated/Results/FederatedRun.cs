@@ -1,13 +1,18 @@
 using System.Text.Json.Nodes;
-using Skein.Core.Runs;
+using Skein.Federated;
 using Skein.Federated.Privacy;
+using Skein.Jobs.Federated.Plan;
+using Skein.Jobs.Federated.Publishing;
+using Skein.Jobs.Federated.Tasks;
+using Skein.Jobs.Resolving;
+using Skein.Jobs.Resolving.Plan;
+using Skein.Jobs.Results;
 using Skein.Training.Data;
 using Skein.Training.Recording;
-using Skein.Workloads;
-using Skein.Workloads.Tasks;
+using Skein.Workloads.Trained;
 using static TorchSharp.torch;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Federated.Results;
 
 /// <summary>Begins and concludes every federated run: a simulation or a coordinator, of a network or of trees.</summary>
 internal sealed class FederatedRun : IDisposable
@@ -150,7 +155,7 @@ internal sealed record FederatedOutcome(TrainSummary Summary, ModelDescription D
     /// <summary>Whether the clients keep models of their own.</summary>
     public bool HasPersonalModels { get; init; }
 
-    /// <inheritdoc cref="Federated.FederatedStrategy.HasPersonalHead"/>
+    /// <inheritdoc cref="FederatedStrategy.HasPersonalHead"/>
     public bool HasPersonalHead { get; init; }
 
     /// <summary>The names of the sites of a coordinator with a schema; otherwise null, and under differential privacy.</summary>

@@ -1,9 +1,10 @@
 using System.Diagnostics;
 using Skein.Federated;
-using Skein.Training;
+using Skein.Jobs.Settings;
+using Skein.Training.Checkpointing;
 using static TorchSharp.torch;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Federated.Results;
 
 /// <summary>Builds the summary and the metrics of a federated run.</summary>
 /// <remarks>

@@ -1,6 +1,8 @@
-using static Skein.Jobs.OutcomeEvidence;
+using Skein.Jobs.Federated.Plan;
+using Skein.Jobs.Results.Outcome;
+using static Skein.Jobs.Results.Outcome.OutcomeEvidence;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Federated.Results;
 
 /// <summary>Warns of a federation that has diverged or learned nothing. It uses only published figures and public test data.</summary>
 internal static class FederatedWarning

@@ -1,15 +1,12 @@
 using System.Text.Json;
 using System.Text.Json.Nodes;
-using Skein.Collectives.Files;
-using Skein.Core.Runs;
 using Skein.Federated;
 using Skein.Federated.Privacy;
-using Skein.Training;
+using Skein.Jobs.Results;
 using Skein.Training.Recording;
-using Skein.Workloads;
 using static TorchSharp.torch;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Federated.Results;
 
 /// <summary>
 /// Writes a federated run's metrics, models and result. Under differential privacy, only fields known to be covered by epsilon keep

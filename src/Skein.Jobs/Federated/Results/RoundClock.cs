@@ -1,7 +1,6 @@
 using System.Diagnostics;
-using Skein.Core.Runs;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Federated.Results;
 
 /// <summary>Times a federation over all its attempts, without the pauses between them. It starts when it is created.</summary>
 /// <param name="earlier">The seconds at which earlier attempts ended each round. A resumed coordinator reports those rounds again.</param>

@@ -1,4 +1,4 @@
-namespace Skein.Jobs;
+namespace Skein.Jobs.Federated.Results;
 
 /// <summary>Reports how far the local training of a long round is. A short round prints nothing. Thread-safe.</summary>
 internal sealed class RoundProgress(TimeProvider time, Action<string> print)

@@ -1,9 +1,8 @@
-using Skein.Collectives.Files;
-using Skein.Core.Runs;
-using Skein.Hosting;
-using Skein.Workloads;
+using Skein.Jobs.Launching;
+using Skein.Jobs.Results;
+using Skein.Jobs.Status;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Federated.Results;
 
 /// <summary>
 /// Locks a run directory while a federated job may still be refused. An earlier run's results stay until <see cref="Begin"/>; without

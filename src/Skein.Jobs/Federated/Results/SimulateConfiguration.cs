@@ -1,7 +1,8 @@
 using Skein.Federated;
-using Skein.Training;
+using Skein.Jobs.Federated.Data;
+using Skein.Jobs.Federated.Tasks;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Federated.Results;
 
 /// <summary>The options of a simulation as they are kept in <c>config.json</c>, in this order.</summary>
 internal sealed record SimulateConfiguration(

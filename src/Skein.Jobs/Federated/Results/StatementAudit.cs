@@ -1,10 +1,11 @@
 using System.Text.Json;
 using System.Text.Json.Nodes;
-using Skein.Core.Runs;
-using Skein.Federated;
+using Skein.Federated.Devices.Privacy;
+using Skein.Federated.Ledger;
 using Skein.Federated.Privacy;
+using Skein.Jobs.Federated.Publishing;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Federated.Results;
 
 /// <summary>Compares the privacy statements in a run directory with its ledger.</summary>
 internal static class StatementAudit

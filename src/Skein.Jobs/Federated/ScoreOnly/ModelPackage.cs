@@ -1,11 +1,9 @@
 using System.IO.Compression;
-using Skein.Collectives.Files;
 using Skein.Core.Units;
-using Skein.Federated.Devices;
-using Skein.Workloads;
-using Skein.Workloads.Tasks;
+using Skein.Federated.Devices.Scoring;
+using Skein.Workloads.Trained;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Federated.ScoreOnly;
 
 /// <summary>A model folder as a ZIP archive, in which a coordinator sends it to its sites. It holds only the model's own files.</summary>
 internal static class ModelPackage

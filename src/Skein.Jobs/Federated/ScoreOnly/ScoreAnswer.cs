@@ -1,4 +1,4 @@
-namespace Skein.Jobs;
+namespace Skein.Jobs.Federated.ScoreOnly;
 
 /// <summary>A site's answer in a run that only scores, or the total of all sites' answers.</summary>
 /// <param name="Sums">The result of <see cref="ScoringModel.Sum"/>.</param>

@@ -1,11 +1,13 @@
 using System.Diagnostics;
 using Skein.Collectives.Rendezvous;
-using Skein.Data.Csv;
 using Skein.Federated;
-using Skein.Federated.Devices;
+using Skein.Federated.Devices.Client;
 using Skein.Federated.Server;
+using Skein.Jobs.Federated.Results;
+using Skein.Jobs.Federated.Tasks;
+using Skein.Preprocessing.Csv;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Federated.ScoreOnly;
 
 /// <summary>Sends a model to a coordinator's sites, and reports its pooled score. It writes no model.</summary>
 /// <remarks>

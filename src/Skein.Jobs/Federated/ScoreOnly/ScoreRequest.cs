@@ -1,13 +1,12 @@
 using Skein.Data;
-using Skein.Data.Csv;
 using Skein.Data.Images;
 using Skein.Data.Prediction;
-using Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Encoders;
 using Skein.Data.Schemas;
-using Skein.Workloads;
-using Skein.Workloads.Tasks;
+using Skein.Jobs.Federated.Tasks;
+using Skein.Preprocessing.Csv;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Federated.ScoreOnly;
 
 /// <summary>The checked settings of <c>--rounds 0</c>, which simulations and coordinators share.</summary>
 /// <param name="Model">The model to score.</param>

@@ -1,9 +1,11 @@
 using System.Diagnostics;
 using Skein.Data.Prediction;
+using Skein.Jobs.Federated.Data;
+using Skein.Jobs.Federated.Results;
+using Skein.Jobs.Federated.Tasks;
 using Skein.Training.Data;
-using Skein.Workloads.Tasks;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Federated.ScoreOnly;
 
 /// <summary>Scores a model on the rows of a simulation, and on those of each client. It writes no model.</summary>
 /// <remarks>

@@ -1,10 +1,15 @@
-using Skein.Core;
 using Skein.Data.Prediction;
 using Skein.Federated.Devices;
+using Skein.Jobs.Federated.Data;
+using Skein.Jobs.Federated.Results;
+using Skein.Jobs.Federated.Scoring;
+using Skein.Jobs.Federated.Sites;
+using Skein.Jobs.Federated.Tasks;
+using Skein.Jobs.Results;
 using Skein.Training.Data;
 using Skein.Training.Recording;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Federated.ScoreOnly;
 
 /// <summary>
 /// Scores a coordinator's model at one site: on its test data, or else on all rows that no training has used. It changes neither the

@@ -1,12 +1,15 @@
-using Skein.Data.Csv;
 using Skein.Data.Images;
 using Skein.Data.Prediction;
+using Skein.Data.Preprocessing;
 using Skein.Federated;
-using Skein.Training;
-using Skein.Workloads;
-using Skein.Workloads.Tasks;
+using Skein.Jobs.Federated.Results;
+using Skein.Jobs.Federated.Scoring;
+using Skein.Jobs.Federated.Tasks;
+using Skein.Preprocessing.Csv;
+using Skein.Training.Checkpointing;
+using Skein.Workloads.Trained;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Federated.ScoreOnly;
 
 /// <summary>The model of <c>--rounds 0</c>, with its own preprocessing and threshold, and the sums that pool its score.</summary>
 internal sealed class ScoringModel : IDisposable

@@ -1,6 +1,6 @@
 using static TorchSharp.torch;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Federated.Scoring;
 
 /// <summary>
 /// The squared error of a classifier's probabilities, which chooses the round of an image model. On a hundred validation images, a few

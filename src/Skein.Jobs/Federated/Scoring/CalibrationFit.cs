@@ -1,7 +1,7 @@
 using System.Numerics.Tensors;
-using Skein.Data.Prediction;
+using Skein.Data.Preprocessing;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Federated.Scoring;
 
 /// <summary>Fits a <see cref="LogOddsCalibration"/> to noisy histograms of the scores by label, which costs no further privacy.</summary>
 /// <remarks>

@@ -1,8 +1,7 @@
 using Skein.Data.Prediction;
 using Skein.Training.Data;
-using Skein.Workloads.Tasks;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Federated.Scoring;
 
 /// <summary>
 /// A block is the confusion matrix, followed by each scored class's histogram of log-odds, for its own rows and for the others. The

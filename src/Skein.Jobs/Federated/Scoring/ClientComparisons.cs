@@ -1,11 +1,11 @@
-using Skein.Core.Runs;
 using Skein.Data.Prediction;
+using Skein.Jobs.Federated.Data;
+using Skein.Jobs.Federated.Tasks;
 using Skein.Training.Data;
-using Skein.Workloads;
-using Skein.Workloads.Tasks;
+using Skein.Workloads.Trained;
 using static TorchSharp.torch;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Federated.Scoring;
 
 /// <summary>The <see cref="SiteComparison"/> of each client that a simulation makes of a user's own data.</summary>
 internal static class ClientComparisons

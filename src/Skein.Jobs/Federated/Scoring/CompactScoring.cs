@@ -1,14 +1,15 @@
 using System.Numerics.Tensors;
 using Skein.Data.Prediction;
+using Skein.Data.Preprocessing;
 using Skein.Federated;
-using Skein.Federated.Devices;
+using Skein.Federated.Devices.Scoring;
 using Skein.Federated.Privacy;
+using Skein.Jobs.Federated.Tasks;
 using Skein.Training.Data;
-using Skein.Workloads;
 using static TorchSharp.torch;
 using Tensor = TorchSharp.torch.Tensor;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Federated.Scoring;
 
 /// <summary>Calibrates and scores the model of a private run or an edge fleet, from the sums of a <see cref="CompactQuery"/>.</summary>
 /// <remarks>

@@ -1,10 +1,10 @@
 using Skein.Data.Prediction;
-using Skein.Federated.Devices;
+using Skein.Data.Preprocessing;
+using Skein.Federated.Devices.Privacy.Noise;
+using Skein.Federated.Devices.Scoring;
 using Skein.Federated.Privacy;
-using Skein.Federated.Privacy.Noise;
-using Skein.Workloads.Tasks;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Federated.Scoring;
 
 /// <summary>The sum of all answers to a <see cref="CompactQuery"/>, and the metrics that follow from it.</summary>
 /// <param name="Query">The query.</param>

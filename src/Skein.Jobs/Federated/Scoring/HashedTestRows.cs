@@ -1,9 +1,11 @@
 using Skein.Data;
 using Skein.Data.Preprocessing;
-using Skein.Federated.Devices;
-using Skein.Workloads.Tasks;
+using Skein.Federated.Devices.Scoring;
+using Skein.Jobs.Federated.Data;
+using Skein.Jobs.Federated.Sites;
+using Skein.Jobs.Federated.Tasks;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Federated.Scoring;
 
 /// <summary>Holds out a fifth of a private site's samples, each by a hash of its group or its inputs, and never by other rows.</summary>
 internal static class HashedTestRows

@@ -1,4 +1,4 @@
-namespace Skein.Jobs;
+namespace Skein.Jobs.Federated.Scoring;
 
 /// <summary>Estimates a histogram from counts with Gaussian noise. Exact counts pass unchanged.</summary>
 internal static class NoisyCounts

@@ -1,9 +1,8 @@
+using Skein.Core.Numerics;
 using Skein.Data.Prediction;
-using Skein.Training;
 using Skein.Training.Data;
-using Skein.Workloads.Tasks;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Federated.Scoring;
 
 /// <summary>
 /// A block holds the sums of a regression's errors and of its baseline's. After the blocks comes a histogram of predictions against

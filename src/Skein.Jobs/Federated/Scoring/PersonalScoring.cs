@@ -1,11 +1,12 @@
 using System.Numerics.Tensors;
 using Skein.Federated;
+using Skein.Jobs.Federated.Data;
+using Skein.Jobs.Federated.Tasks;
 using Skein.Training.Data;
-using Skein.Workloads;
 using static TorchSharp.torch;
 using Tensor = TorchSharp.torch.Tensor;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Federated.Scoring;
 
 /// <summary>Calibrates and scores a simulation's personal models as real sites do: each on its client's rows. It owns nothing.</summary>
 /// <remarks>

@@ -1,15 +1,17 @@
 using System.Numerics.Tensors;
-using Skein.Data;
+using Skein.Core.Numerics;
 using Skein.Data.Prediction;
+using Skein.Data.Prediction.Explaining;
 using Skein.Data.Preprocessing;
-using Skein.Training;
+using Skein.Data.Storage;
+using Skein.Jobs.Federated.Data;
+using Skein.Jobs.Federated.Sites;
+using Skein.Jobs.Federated.Tasks;
 using Skein.Training.Data;
-using Skein.Workloads;
-using Skein.Workloads.Tasks;
 using static TorchSharp.torch;
 using Tensor = TorchSharp.torch.Tensor;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Federated.Scoring;
 
 /// <summary>One site's encoded rows. It does not own them.</summary>
 /// <param name="Train">The rows that fit the model.</param>

@@ -1,9 +1,9 @@
 using Skein.Data.Prediction;
 using Skein.Federated;
-using Skein.Federated.Devices;
-using Skein.Training;
+using Skein.Federated.Devices.Scoring;
+using Skein.Jobs.Federated.Tasks;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Federated.Scoring;
 
 /// <summary>Tells the user which round of a federation on their own data was saved.</summary>
 internal static class RoundNotices

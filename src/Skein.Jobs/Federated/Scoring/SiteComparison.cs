@@ -1,12 +1,12 @@
+using Skein.Collectives;
 using Skein.Data.Prediction;
 using Skein.Data.Preprocessing;
-using Skein.Training;
+using Skein.Jobs.Federated.Tasks;
+using Skein.Jobs.Resolving;
 using Skein.Training.Data;
-using Skein.Workloads;
-using Skein.Workloads.Tasks;
 using static TorchSharp.torch;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Federated.Scoring;
 
 /// <summary>Says whether joining paid: the scores of a site's own model and of the shared one, on the site's test rows.</summary>
 internal sealed record SiteComparison(TaskScore Own, TaskScore Shared)
@@ -118,7 +118,7 @@ internal sealed record SiteComparison(TaskScore Own, TaskScore Shared)
 
     private static async Task FitLearnerAsync(nn.Module<Tensor, Tensor> model, TaskData data, CancellationToken cancellationToken)
     {
-        await using Collectives.ProcessGroup alone = (await Collectives.ProcessGroup.CreateInProcessAsync(1))[0];
+        await using ProcessGroup alone = (await ProcessGroup.CreateInProcessAsync(1))[0];
         using ILearner learner = data.Task.Fit(new(data, model, alone, null, cancellationToken));
         while (!learner.IsFinished)
         {

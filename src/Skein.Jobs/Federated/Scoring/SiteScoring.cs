@@ -1,9 +1,9 @@
-using Skein.Data.Csv;
 using Skein.Data.Prediction;
-using Skein.Workloads;
+using Skein.Jobs.Federated.Tasks;
+using Skein.Preprocessing.Csv;
 using static TorchSharp.torch;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Federated.Scoring;
 
 /// <summary>
 /// Calibrates and scores any federated model from two vectors of integers that are summed over the sites. The first, over training and

@@ -1,7 +1,8 @@
 using Skein.Data.Prediction;
+using Skein.Jobs.Federated.Tasks;
 using Skein.Training.Data;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Federated.Scoring;
 
 /// <summary>Takes a row's index, its prediction and its true target.</summary>
 internal delegate void RowAction(long row, ReadOnlySpan<float> prediction, double truth);

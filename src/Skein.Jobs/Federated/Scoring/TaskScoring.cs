@@ -1,10 +1,10 @@
 using Skein.Data.Prediction;
+using Skein.Jobs.Federated.Tasks;
 using Skein.Training.Data;
-using Skein.Workloads;
-using Skein.Workloads.Tasks;
+using Skein.Workloads.Trained;
 using static TorchSharp.torch;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Federated.Scoring;
 
 /// <summary>
 /// Pools the sums that a task supplies. The first vector has the training groups of each class, which a site counts only up to

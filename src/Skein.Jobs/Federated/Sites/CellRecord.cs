@@ -1,9 +1,8 @@
 using System.Runtime.InteropServices;
 using System.Text;
-using Skein.Collectives.Files;
 using Skein.Federated.Devices;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Federated.Sites;
 
 /// <summary>The latest known cells of the rows in a <see cref="SiteHistory"/>. It never leaves the state folder.</summary>
 /// <param name="Tables">The rows, by the columns that they had.</param>

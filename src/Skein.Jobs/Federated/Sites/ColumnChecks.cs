@@ -1,10 +1,11 @@
 using Skein.Data;
-using Skein.Data.Csv;
 using Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Encoders;
 using Skein.Data.Schemas;
-using Skein.Federated.Statistics;
+using Skein.Federated.Devices.Statistics;
+using Skein.Preprocessing.Csv;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Federated.Sites;
 
 /// <summary>Compares a site's columns with the preprocessing that follows from all sites' statistics. It sends nothing.</summary>
 /// <remarks>

@@ -1,11 +1,19 @@
 using Skein.Federated;
-using Skein.Federated.Devices;
-using Skein.Training;
+using Skein.Federated.Devices.Client;
+using Skein.Federated.Devices.Scoring;
+using Skein.Jobs.Federated.Data;
+using Skein.Jobs.Federated.Publishing;
+using Skein.Jobs.Federated.Results;
+using Skein.Jobs.Federated.Scoring;
+using Skein.Jobs.Federated.Tasks;
+using Skein.Jobs.Federated.Trees;
+using Skein.Jobs.Results;
+using Skein.Training.Checkpointing;
 using Skein.Training.Recording;
-using Skein.Workloads;
+using Skein.Workloads.Trained;
 using static TorchSharp.torch;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Federated.Sites;
 
 /// <summary>Trains as one site, judges the shared model, and writes the run directory. It takes over the data's model.</summary>
 internal sealed class DeviceRun(DeviceJob job, FederatedTask task, DeviceData data, RunClaim claim)

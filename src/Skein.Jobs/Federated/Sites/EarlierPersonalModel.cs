@@ -1,8 +1,7 @@
 using System.Security.Cryptography;
-using Skein.Collectives.Files;
-using Skein.Workloads;
+using Skein.Jobs.Federated.Results;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Federated.Sites;
 
 /// <summary>Keeps the personal model of a site's run directory when a run replaces it, because no other party has a copy.</summary>
 internal static class EarlierPersonalModel

@@ -1,10 +1,9 @@
 using Skein.Data.Prediction;
+using Skein.Jobs.Federated.Scoring;
 using Skein.Training.Data;
-using Skein.Workloads;
-using Skein.Workloads.Tasks;
 using static TorchSharp.torch;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Federated.Sites;
 
 /// <summary>Looks for signs that the shared model contradicts a site's labels. It sends nothing.</summary>
 /// <remarks>

@@ -1,9 +1,11 @@
 using Skein.Data.Prediction;
 using Skein.Federated;
-using Skein.Training;
-using Skein.Workloads;
+using Skein.Jobs.Federated.Data;
+using Skein.Jobs.Federated.Results;
+using Skein.Jobs.Federated.Tasks;
+using Skein.Training.Checkpointing;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Federated.Sites;
 
 /// <summary>Saves and scores a site's personal model beside the shared one. It sends nothing, and owns none of its arguments.</summary>
 /// <param name="task">What the federation trains.</param>

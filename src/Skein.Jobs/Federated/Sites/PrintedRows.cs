@@ -1,8 +1,8 @@
 using Skein.Data;
-using Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Splitting;
 using Skein.Data.Schemas;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Federated.Sites;
 
 /// <summary>Distinct rows with a short hash of every input, by which a row is recognized after some cells have changed.</summary>
 /// <param name="Columns">The names of the inputs.</param>

@@ -1,6 +1,4 @@
-using Skein.Workloads.Tasks;
-
-namespace Skein.Jobs;
+namespace Skein.Jobs.Federated.Sites;
 
 /// <summary>Finds the rows of a <see cref="SiteHistory"/> in today's data.</summary>
 internal sealed class RecordedRows

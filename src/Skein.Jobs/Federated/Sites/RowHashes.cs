@@ -2,10 +2,10 @@ using System.Buffers.Binary;
 using System.Security.Cryptography;
 using System.Text;
 using Skein.Data;
-using Skein.Data.Preprocessing;
-using Skein.Workloads.Tasks;
+using Skein.Data.Preprocessing.Splitting;
+using Skein.Jobs.Federated.Data;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Federated.Sites;
 
 /// <summary>The hashes by which a <see cref="SiteHistory"/> recognizes rows. Stored histories depend on their values.</summary>
 internal static class RowHashes

@@ -1,8 +1,8 @@
 using System.Text;
 using System.Text.Json;
-using Skein.Federated.Devices;
+using Skein.Federated.Devices.Client;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Federated.Sites;
 
 /// <summary>The totals of a site's <c>sent.jsonl</c>, for its report.</summary>
 /// <param name="Since">The time of the first message.</param>

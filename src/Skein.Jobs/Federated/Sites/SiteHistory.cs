@@ -1,11 +1,11 @@
 using System.Text.Json;
-using Skein.Collectives.Files;
-using Skein.Data;
-using Skein.Data.Csv;
+using Skein.Data.Migrations;
 using Skein.Federated.Devices;
-using Skein.Workloads.Tasks;
+using Skein.Federated.Devices.Client;
+using Skein.Jobs.Federated.Data;
+using Skein.Preprocessing.Csv;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Federated.Sites;
 
 /// <summary>What a site remembers of its rows, so that none is scored after it was fitted. It never leaves the state folder.</summary>
 /// <remarks>

@@ -1,7 +1,7 @@
 using System.Numerics.Tensors;
 using Skein.Data.Preprocessing;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Federated.Sites;
 
 /// <summary>Finds the recorded rows that have vanished from a table among its unknown rows, with changed cells.</summary>
 /// <remarks>

@@ -1,11 +1,11 @@
 using Skein.Data;
 using Skein.Data.Prediction;
 using Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Encoders;
 using Skein.Data.Schemas;
-using Skein.Federated.Statistics;
-using Skein.Workloads;
+using Skein.Federated.Devices.Statistics;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Federated.Tasks;
 
 /// <summary>Fits a table's preprocessing across a federation: what the coordinator asks, what a party answers, and the result.</summary>
 /// <remarks>

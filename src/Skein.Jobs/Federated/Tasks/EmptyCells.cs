@@ -1,11 +1,12 @@
 using System.Text.Json.Nodes;
 using Skein.Data;
-using Skein.Data.Csv;
 using Skein.Data.Schemas;
-using Skein.Federated.Statistics;
-using Skein.Workloads;
+using Skein.Federated.Devices.Statistics;
+using Skein.Preprocessing.Csv;
+using Skein.Preprocessing.Inputs;
+using Skein.Preprocessing.Schemas;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Federated.Tasks;
 
 /// <summary>Applies <see cref="SchemaColumn.MayBeEmpty"/>.</summary>
 /// <remarks>

@@ -1,10 +1,9 @@
 using Skein.Data;
 using Skein.Data.Prediction;
 using Skein.Data.Schemas;
-using Skein.Federated.Statistics;
-using Skein.Workloads;
+using Skein.Federated.Devices.Statistics;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Federated.Tasks;
 
 /// <summary>Decides a federation's <see cref="Target.IsNeverNegative"/> from values that may be shared, never from a single row.</summary>
 internal static class FederatedFloor

@@ -1,16 +1,20 @@
 using System.Text;
 using System.Text.Json;
 using System.Text.Json.Serialization;
-using Skein.Collectives;
+using Skein.Collectives.Primitives;
 using Skein.Federated;
+using Skein.Federated.Devices.Statistics;
 using Skein.Federated.Privacy;
-using Skein.Federated.Statistics;
-using Skein.Training;
-using Skein.Workloads;
-using Skein.Workloads.Tasks;
+using Skein.Jobs.Federated.Data;
+using Skein.Jobs.Federated.Results;
+using Skein.Jobs.Federated.Scoring;
+using Skein.Jobs.Federated.Sites;
+using Skein.Jobs.Resolving;
+using Skein.Jobs.Settings;
+using Skein.Jobs.Workers;
 using static TorchSharp.torch;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Federated.Tasks;
 
 /// <summary>
 /// What a federation trains: a workload, or a model of the partners' own data. A coordinator publishes it to its devices.

@@ -1,9 +1,9 @@
-using Skein.Data;
 using Skein.Data.Preprocessing;
 using Skein.Data.Schemas;
-using Skein.Federated.Statistics;
+using Skein.Data.Tables.Inference;
+using Skein.Federated.Devices.Statistics;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Federated.Tasks;
 
 /// <summary>The columns with which a party answers the statistics if it has groups. Each group is one row of them.</summary>
 /// <remarks>

@@ -1,13 +1,13 @@
-using Skein.Data;
-using Skein.Data.Csv;
 using Skein.Data.Images;
 using Skein.Data.Prediction;
 using Skein.Data.Preprocessing;
 using Skein.Data.Schemas;
-using Skein.Workloads;
-using Skein.Workloads.Tasks;
+using Skein.Data.Tables.Inference;
+using Skein.Preprocessing.Csv;
+using Skein.Preprocessing.Images;
+using Skein.Workloads.Trained;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Federated.Tasks;
 
 /// <summary>Matches the model of a coordinator's <c>--init-from</c> with its schema.</summary>
 internal static class InitialSchema

@@ -1,8 +1,7 @@
 using System.Text.Json.Nodes;
 using Skein.Data.Images;
-using Skein.Workloads;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Federated.Tasks;
 
 /// <summary>The standardization of an image model's pixels.</summary>
 /// <param name="Mean">Each channel's mean.</param>

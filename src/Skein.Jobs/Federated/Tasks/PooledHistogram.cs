@@ -1,7 +1,7 @@
-using Skein.Data.Preprocessing;
-using Skein.Federated.Statistics;
+using Skein.Data.Preprocessing.Encoders;
+using Skein.Federated.Devices.Statistics;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Federated.Tasks;
 
 /// <summary>The histogram of a number column over all sites, and the part of it that a shared model may hold.</summary>
 internal sealed class PooledHistogram

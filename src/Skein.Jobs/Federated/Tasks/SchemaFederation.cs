@@ -1,19 +1,29 @@
 using System.Text;
 using Skein.Data;
 using Skein.Data.Images;
+using Skein.Data.Migrations;
 using Skein.Data.Prediction;
 using Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Plan;
 using Skein.Data.Schemas;
+using Skein.Data.Storage;
 using Skein.Federated;
-using Skein.Federated.Devices;
+using Skein.Federated.Devices.Scoring;
+using Skein.Federated.Devices.Statistics;
 using Skein.Federated.Privacy;
-using Skein.Federated.Statistics;
-using Skein.Training;
-using Skein.Workloads;
-using Skein.Workloads.Tasks;
+using Skein.Federated.Simulation;
+using Skein.Jobs.Federated.Data;
+using Skein.Jobs.Federated.Results;
+using Skein.Jobs.Federated.ScoreOnly;
+using Skein.Jobs.Federated.Scoring;
+using Skein.Jobs.Federated.Sites;
+using Skein.Jobs.Resolving;
+using Skein.Jobs.Settings;
+using Skein.Training.Checkpointing;
+using Skein.Workloads.Trained;
 using static TorchSharp.torch;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Federated.Tasks;
 
 /// <summary>A model of the partners' own data, which an agreed schema describes. A registered task supplies its recipe.</summary>
 internal sealed class SchemaFederation : FederatedTask

@@ -1,9 +1,7 @@
 using Skein.Data.Images;
 using Skein.Data.Schemas;
-using Skein.Workloads;
-using Skein.Workloads.Tasks;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Federated.Tasks;
 
 /// <summary>
 /// Gives all parties of a federation one pixel range: the initial model's, else the schema's, else each scan's own percentiles. It travels

@@ -1,8 +1,8 @@
 using System.Text.Json.Nodes;
 using Skein.Data.Preprocessing;
-using Skein.Workloads;
+using Skein.Data.Preprocessing.Encoders;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Federated.Tasks;
 
 /// <summary>Records the threshold behind a federation's table preprocessing, and cleans that of an initial model without one.</summary>
 /// <remarks>

@@ -1,9 +1,7 @@
-using Skein.Data.Images;
 using Skein.Data.Schemas;
-using Skein.Workloads;
-using Skein.Workloads.Tasks;
+using Skein.Preprocessing.Images;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Federated.Tasks;
 
 /// <summary>
 /// Tells all parties of a federation whether its detector pads or stretches images. An initial model keeps its way. The choice travels

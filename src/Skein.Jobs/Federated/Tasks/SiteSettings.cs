@@ -1,9 +1,9 @@
 using System.Text.Json.Serialization;
 using Skein.Federated.Privacy;
-using Skein.Workloads;
-using Skein.Workloads.Tasks;
+using Skein.Jobs.Federated.ScoreOnly;
+using Skein.Jobs.Federated.Scoring;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Federated.Tasks;
 
 /// <summary>The options that a coordinator publishes beside its schema. <see cref="FederatedJob"/> documents them.</summary>
 internal sealed record SiteSettings(

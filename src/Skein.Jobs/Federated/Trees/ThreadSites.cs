@@ -1,6 +1,6 @@
 using System.Numerics.Tensors;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Federated.Trees;
 
 /// <summary>Runs the sites of a simulation as threads, and adds up their vectors.</summary>
 /// <param name="count">The number of sites.</param>

@@ -1,9 +1,11 @@
 using Skein.Federated;
 using Skein.Federated.Server;
 using Skein.Federated.Server.Sites;
-using Skein.Workloads;
+using Skein.Jobs.Federated.Results;
+using Skein.Jobs.Federated.Scoring;
+using Skein.Jobs.Federated.Tasks;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Federated.Trees;
 
 /// <summary>Follows the trees that a coordinator's sites grow. It owns none of its arguments.</summary>
 internal sealed class TreeCoordination(CoordinatorJob job, FederatedTask task, ModelDescription agreed, FederatedServer server)

@@ -1,11 +1,15 @@
 using Microsoft.Extensions.Logging;
-using Skein.Collectives;
+using Skein.Collectives.Primitives;
 using Skein.Federated;
 using Skein.Federated.Devices;
-using Skein.Workloads.Tasks;
+using Skein.Federated.Devices.Sites;
+using Skein.Jobs.Federated.Data;
+using Skein.Jobs.Federated.Scoring;
+using Skein.Jobs.Federated.Sites;
+using Skein.Jobs.Federated.Tasks;
 using static TorchSharp.torch;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Federated.Trees;
 
 /// <summary>Grows and scores trees as one site of a federation. It owns none of its arguments.</summary>
 internal sealed class TreeDevice(FederatedClientOptions options, FederatedTask task, DeviceData data)

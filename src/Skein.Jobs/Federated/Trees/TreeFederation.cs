@@ -1,8 +1,8 @@
 using System.Text.Json;
 using Skein.Federated;
-using Skein.Workloads.Tasks;
+using Skein.Jobs.Federated.Scoring;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Federated.Trees;
 
 /// <summary>The rules of <c>--model trees</c> that simulations, coordinators and devices share.</summary>
 /// <remarks>

@@ -1,6 +1,6 @@
-using Skein.Workloads.Tasks;
+using Skein.Jobs.Federated.Scoring;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Federated.Trees;
 
 /// <summary>
 /// The records of a federation of trees, by phase: the rounds, and then the score. With <c>--refit</c>, the rounds on all rows follow, and

@@ -1,10 +1,12 @@
-using Skein.Core.Runs;
 using Skein.Federated;
-using Skein.Training;
-using Skein.Workloads.Tasks;
+using Skein.Federated.Ledger;
+using Skein.Jobs.Federated.Results;
+using Skein.Jobs.Federated.Scoring;
+using Skein.Jobs.Federated.Tasks;
+using Skein.Training.Checkpointing;
 using static TorchSharp.torch;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Federated.Trees;
 
 /// <summary>Follows the rounds of federated trees: keeps the best in a model, and writes the metrics and the ledger.</summary>
 internal sealed class TreeResults(

@@ -1,8 +1,10 @@
+using Skein.Jobs.Federated.Data;
+using Skein.Jobs.Federated.Results;
+using Skein.Jobs.Federated.Tasks;
 using Skein.Training.Data;
-using Skein.Workloads.Tasks;
 using static TorchSharp.torch;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Federated.Trees;
 
 /// <summary>Grows the trees of a validated simulation. It owns none of its arguments.</summary>
 /// <remarks>The simulation counts the traffic of real sites, but does not mask the histograms, because masks change no sum.</remarks>

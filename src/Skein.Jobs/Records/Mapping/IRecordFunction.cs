@@ -1,7 +1,7 @@
 using Skein.Data;
-using Skein.Data.Records;
+using Skein.Data.Tables.Records;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Records.Mapping;
 
 /// <summary>A program's function from rows to records, as one from batches to batches.</summary>
 internal interface IRecordFunction

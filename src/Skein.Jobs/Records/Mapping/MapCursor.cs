@@ -1,6 +1,9 @@
 using Skein.Data;
+using Skein.Data.Tables;
+using Skein.Data.Tables.Formats;
+using Skein.Data.Tables.Shares;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Records.Mapping;
 
 /// <summary>
 /// Reads the parts of one thread. Its file stays open between them, so a later part of a compressed file or of a Parquet row group

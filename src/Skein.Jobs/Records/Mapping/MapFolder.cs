@@ -1,10 +1,12 @@
 using System.Text.Json;
 using Skein.Collectives;
-using Skein.Core;
-using Skein.Data;
+using Skein.Data.Storage;
+using Skein.Data.Tables.Writing;
+using Skein.Jobs.Launching;
+using Skein.Jobs.Settings;
 using Skein.Training.Checkpointing;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Records.Mapping;
 
 /// <summary>
 /// A map's output, on a disk or in a bucket. The <see cref="MappedParts.Unfinished"/> marker is written first and deleted last. The

@@ -1,7 +1,11 @@
 using Skein.Data;
-using Skein.Data.Csv;
+using Skein.Data.Storage;
+using Skein.Data.Tables;
+using Skein.Data.Tables.Formats;
+using Skein.Data.Tables.Shares;
+using Skein.Preprocessing.Csv;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Records.Mapping;
 
 /// <summary>Consecutive rows. Only <paramref name="Rows"/> stays valid after the next batch is read.</summary>
 /// <param name="Rows">The converted rows.</param>

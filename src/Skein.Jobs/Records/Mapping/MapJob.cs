@@ -1,10 +1,12 @@
 using Skein.Collectives;
-using Skein.Collectives.Files;
 using Skein.Data;
-using Skein.Data.Records;
-using Skein.Workloads.Tasks;
+using Skein.Data.Migrations;
+using Skein.Data.Storage;
+using Skein.Data.Storage.Lake;
+using Skein.Data.Tables.Records;
+using Skein.Data.Tables.Writing;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Records.Mapping;
 
 /// <summary>One call of a map: plans the parts, has the ranks map the missing ones, and finishes the output.</summary>
 internal sealed class MapJob(string input, string output, IRecordFunction function, MapOptions options, CancellationToken cancellationToken)

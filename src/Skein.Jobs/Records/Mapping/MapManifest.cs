@@ -1,10 +1,13 @@
 using System.Text.Json;
-using Skein.Collectives.Files;
+using Skein.Core.Numerics;
 using Skein.Data;
-using Skein.Data.Records;
-using Skein.Training.Checkpointing;
+using Skein.Data.Tables;
+using Skein.Data.Tables.Records;
+using Skein.Data.Tables.Shares;
+using Skein.Data.Tables.Writing;
+using Skein.Jobs.Migrations;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Records.Mapping;
 
 /// <summary>A map's input, and the parts that cover it.</summary>
 /// <remarks>

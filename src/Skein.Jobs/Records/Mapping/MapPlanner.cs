@@ -1,8 +1,10 @@
-using Skein.Collectives.Files;
 using Skein.Data;
-using Skein.Data.Records;
+using Skein.Data.Storage;
+using Skein.Data.Tables.Records;
+using Skein.Data.Tables.Shares;
+using Skein.Jobs.Migrations;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Records.Mapping;
 
 /// <summary>The work of one generation of a map.</summary>
 /// <param name="Input">The opened input.</param>

@@ -1,6 +1,6 @@
-using Skein.Data;
+using Skein.Data.Storage;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Records.Mapping;
 
 /// <summary>The collective calls with which ranks prepare a map.</summary>
 internal static class MapRanks

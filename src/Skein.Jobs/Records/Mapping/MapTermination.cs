@@ -1,9 +1,8 @@
 using Skein.Collectives;
 using Skein.Core;
 using Skein.Core.Platform;
-using Skein.Training;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Records.Mapping;
 
 /// <summary>
 /// Ends a map's rank after SIGTERM with the exit code on which a scheduler requeues the job. The finished parts are all of a map's state,

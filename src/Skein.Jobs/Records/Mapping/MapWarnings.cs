@@ -1,7 +1,7 @@
-using Skein.Data;
-using Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Splitting;
+using Skein.Data.Tables;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Records.Mapping;
 
 /// <summary>The warnings of a map, which a program sees even without a logger.</summary>
 /// <remarks>Without a logger, they go to standard error, as do the notes on cells that may be misread.</remarks>

@@ -1,9 +1,9 @@
 using System.Collections.Concurrent;
 using System.Runtime.ExceptionServices;
 using Skein.Collectives;
-using Skein.Data;
+using Skein.Data.Storage;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Records.Mapping;
 
 /// <summary>
 /// Maps parts on a rank's threads. The ranks ask for parts in their heartbeats, so a slow function causes no timeout, a slow rank gets

@@ -1,6 +1,6 @@
-using Skein.Data;
+using Skein.Data.Tables.Writing;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Records.Mapping;
 
 /// <summary>Cuts the lines that no finished part covers into new parts, regardless of the files' borders.</summary>
 /// <remarks>

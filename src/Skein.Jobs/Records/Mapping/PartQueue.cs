@@ -1,4 +1,4 @@
-namespace Skein.Jobs;
+namespace Skein.Jobs.Records.Mapping;
 
 /// <summary>
 /// Hands out the numbers of parts. A taker gets consecutive ones, which are cheapest to read, and then the second half of the longest

@@ -1,6 +1,7 @@
 using Skein.Data;
+using Skein.Data.Storage;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Records.Mapping;
 
 /// <summary>
 /// Finds the rows of finished parts in an input whose files or reading options have changed. It reads the unchanged files too, since

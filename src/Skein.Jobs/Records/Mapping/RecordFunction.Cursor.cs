@@ -1,4 +1,4 @@
-namespace Skein.Jobs;
+namespace Skein.Jobs.Records.Mapping;
 
 internal sealed partial class RecordFunction<TRow, TResult>
 {

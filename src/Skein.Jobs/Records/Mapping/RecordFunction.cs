@@ -1,7 +1,11 @@
 using Skein.Data;
-using Skein.Data.Records;
+using Skein.Data.Tables;
+using Skein.Data.Tables.Records;
+using Skein.Data.Tables.Writing;
+using Skein.Jobs.Migrations;
+using Skein.Preprocessing.Records;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Records.Mapping;
 
 /// <summary>Consecutive rows, with one entry of <paramref name="Cells"/> for each member, and then for each kept column.</summary>
 internal sealed record MapBatch(TableBatch Rows, MemberCells[] Cells);

@@ -1,8 +1,8 @@
 using System.Runtime.ExceptionServices;
-using Skein.Collectives;
-using Skein.Data.Records;
+using Skein.Collectives.Primitives;
+using Skein.Data.Tables.Records;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Records.Mapping;
 
 /// <summary>An asynchronous call has failed, possibly before its turn. The message is the place of its row.</summary>
 internal sealed class EarlyFailureException(string place, Exception cause) : Exception(place, cause);

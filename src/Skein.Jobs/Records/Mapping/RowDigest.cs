@@ -1,10 +1,11 @@
 using System.Runtime.CompilerServices;
 using System.Runtime.InteropServices;
 using Apache.Arrow.Types;
+using Skein.Core.Numerics;
 using Skein.Data;
-using Skein.Training;
+using Skein.Data.Tables.Formats;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Records.Mapping;
 
 /// <summary>
 /// A hash of everything that a function can see of a part's rows. It does not depend on their files, line numbers or batches. Receipts

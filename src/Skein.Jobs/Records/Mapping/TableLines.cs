@@ -1,6 +1,6 @@
-using Skein.Data;
+using Skein.Data.Tables.Shares;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Records.Mapping;
 
 /// <summary>Consecutive lines of a table, and the name of the file that holds their records.</summary>
 /// <param name="Name">The file in the output.</param>

@@ -2,6 +2,9 @@ using System.Runtime.CompilerServices;
 using Skein.Collectives;
 using Skein.Collectives.Rendezvous;
 using Skein.Data;
+using Skein.Data.Storage.Lake;
+using Skein.Hosting.Launching;
+using Skein.Jobs.Records.Mapping;
 
 namespace Skein.Jobs;
 

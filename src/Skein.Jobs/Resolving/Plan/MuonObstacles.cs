@@ -1,7 +1,6 @@
 using Skein.Training.Compression;
-using Skein.Workloads.Tasks;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Resolving.Plan;
 
 /// <summary>The features that Muon cannot run, or with which it gives a worse model. A job with one takes the classic recipe.</summary>
 /// <remarks>

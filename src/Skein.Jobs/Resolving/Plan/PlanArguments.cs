@@ -1,4 +1,4 @@
-namespace Skein.Jobs;
+namespace Skein.Jobs.Resolving.Plan;
 
 /// <summary>
 /// Writes a plan's defaults as options. Some defaults follow an option, as the rate follows the batch size. Together the options leave

@@ -1,8 +1,6 @@
-using Skein.Training;
-using Skein.Workloads;
-using Skein.Workloads.Tasks;
+using Skein.Training.Strategies.LocalUpdates;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Resolving.Plan;
 
 /// <summary>Derives a <see cref="TrainingPlan"/>. <see cref="Build"/> is a pure function, and refuses nothing.</summary>
 /// <remarks>

@@ -1,7 +1,4 @@
-using Skein.Workloads;
-using Skein.Workloads.Tasks;
-
-namespace Skein.Jobs;
+namespace Skein.Jobs.Resolving.Plan;
 
 /// <summary>Refuses the user's own values that no <see cref="TrainingPlan"/> can follow. A default is adjusted instead.</summary>
 internal static class PlanChecks

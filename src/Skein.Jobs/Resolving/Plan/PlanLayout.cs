@@ -1,4 +1,4 @@
-namespace Skein.Jobs;
+namespace Skein.Jobs.Resolving.Plan;
 
 /// <summary>What a <see cref="TrainingPlan"/> must know about a job's workers and their strategy.</summary>
 /// <param name="DataWorkers">The number of workers, or of groups that partition a model, that share each batch.</param>

@@ -1,7 +1,7 @@
 using System.Globalization;
-using Skein.Training;
+using Skein.Jobs.Strategies;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Resolving.Plan;
 
 /// <summary>Finds what a user should know about a job's <see cref="TrainingPlan"/>, beyond its values.</summary>
 internal static class PlanNotices

@@ -1,4 +1,4 @@
-namespace Skein.Jobs;
+namespace Skein.Jobs.Resolving.Plan;
 
 /// <summary>Describes a <see cref="TrainingPlan"/> for people.</summary>
 internal static class PlanText

@@ -1,7 +1,6 @@
-using Skein.Training;
-using Skein.Workloads;
+using Skein.Training.Loop;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Resolving.Plan;
 
 /// <summary>
 /// The learning rate of each step of a <see cref="TrainingPlan"/>. The warm-up and <c>--decay-steps</c> count optimizer steps. Any other

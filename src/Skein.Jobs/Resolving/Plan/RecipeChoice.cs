@@ -1,7 +1,6 @@
-using Skein.Workloads;
-using Skein.Workloads.Tasks;
+using Skein.Workloads.Migrations;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Resolving.Plan;
 
 /// <summary>The recipe of a fit, before any option overrides it. It does not depend on the number of workers.</summary>
 /// <param name="Offered">The model's recipes for the data.</param>

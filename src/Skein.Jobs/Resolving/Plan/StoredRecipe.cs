@@ -1,8 +1,7 @@
 using System.Globalization;
-using Skein.Workloads;
-using Skein.Workloads.Tasks;
+using Skein.Jobs.Migrations;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Resolving.Plan;
 
 /// <summary>Keeps a recipe in a job's <see cref="ResolvedValues"/>, so that its run resumes and repeats after a default changes.</summary>
 internal sealed class StoredRecipe

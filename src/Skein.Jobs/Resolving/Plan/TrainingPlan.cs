@@ -1,5 +1,6 @@
 using System.Collections.Frozen;
 using System.Text.Json.Serialization;
+using Skein.Jobs.Resolving.Plan;
 
 namespace Skein.Jobs;
 

@@ -1,7 +1,6 @@
-using Skein.Workloads;
-using Skein.Workloads.Tasks;
+using Skein.Jobs.Resolving;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Results.Outcome;
 
 /// <summary>Judges the test samples that repeat training samples, if they were too few for a warning before training.</summary>
 internal static class CopiedRows

@@ -1,9 +1,8 @@
 using Skein.Data.Prediction;
 using Skein.Training.Data;
-using Skein.Workloads.Tasks;
 using static TorchSharp.torch;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Results.Outcome;
 
 /// <summary>The test scores of a model that knows only how frequent each class or token is.</summary>
 /// <param name="Loss">Its cross-entropy.</param>

@@ -1,4 +1,4 @@
-namespace Skein.Jobs;
+namespace Skein.Jobs.Results.Outcome;
 
 /// <summary>The shape of a fit's training loss. It compares quantiles of many steps, because batches differ by any factor.</summary>
 internal sealed class LossCurve

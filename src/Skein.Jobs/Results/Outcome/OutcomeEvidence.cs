@@ -1,9 +1,8 @@
 using Skein.Data.Detection;
 using Skein.Data.Segmentation;
-using Skein.Workloads;
-using Skein.Workloads.Tasks;
+using Skein.Workloads.Trained;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Results.Outcome;
 
 /// <summary>The figures that show that a training has failed, for any kind of model.</summary>
 /// <remarks>

@@ -1,11 +1,12 @@
 using System.Text.Json;
 using Skein.Data.Prediction;
 using Skein.Hosting.Observability;
+using Skein.Jobs.Resolving;
+using Skein.Jobs.Resolving.Plan;
 using Skein.Training.Data;
-using Skein.Workloads;
-using static Skein.Jobs.OutcomeEvidence;
+using static Skein.Jobs.Results.Outcome.OutcomeEvidence;
 
-namespace Skein.Jobs;
+namespace Skein.Jobs.Results.Outcome;
 
 /// <summary>Warns of a model whose training has diverged or has taught it nothing, and advises what to try next.</summary>
 /// <remarks>

@@ -1,6 +1,7 @@
+using Skein.Jobs.Resolving;
 using Skein.Training.Checkpointing;
 
-namespace Skein.Jobs.Functions;
+namespace Skein.Jobs.Strategies.Functions;
 
 /// <summary>The files of the driver's <see cref="BaseModel"/>, which it has put into the job's storage for its functions.</summary>
 /// <param name="DriverPath">The model's folder or file on the driver.</param>

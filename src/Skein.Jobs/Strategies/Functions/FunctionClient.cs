@@ -10,7 +10,7 @@ using Amazon.Runtime.Signing;
 using Skein.Collectives.Rendezvous;
 using Skein.Core.Platform;
 
-namespace Skein.Jobs.Functions;
+namespace Skein.Jobs.Strategies.Functions;
 
 /// <summary>Posts invocations to a function, with the job's secret and, for a Lambda function URL, a signature. Thread-safe.</summary>
 internal sealed partial class FunctionClient : IDisposable

@@ -1,9 +1,12 @@
 using System.Diagnostics;
-using Skein.Collectives;
-using Skein.Training;
+using Skein.Collectives.Primitives;
+using Skein.Jobs.Resolving;
+using Skein.Jobs.Status;
 using Skein.Training.Checkpointing;
+using Skein.Training.Loop;
+using Skein.Training.Strategies.LocalUpdates;
 
-namespace Skein.Jobs.Functions;
+namespace Skein.Jobs.Strategies.Functions;
 
 /// <summary>
 /// The driver's side of a job on functions. Before the trainer needs a step, this has all workers train the round that contains it. After

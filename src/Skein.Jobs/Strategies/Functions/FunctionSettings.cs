@@ -1,7 +1,8 @@
 using Skein.Collectives.Rendezvous;
+using Skein.Jobs.Settings;
 using Skein.Training.Checkpointing;
 
-namespace Skein.Jobs.Functions;
+namespace Skein.Jobs.Strategies.Functions;
 
 /// <summary>The validated options of a job on functions.</summary>
 /// <param name="Url">Where invocations are posted.</param>

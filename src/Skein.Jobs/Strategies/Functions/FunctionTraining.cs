@@ -1,6 +1,9 @@
-using Skein.Training;
+using Skein.Jobs.Resolving;
+using Skein.Jobs.Resolving.Plan;
+using Skein.Jobs.Results;
+using Skein.Training.Strategies;
 
-namespace Skein.Jobs.Functions;
+namespace Skein.Jobs.Strategies.Functions;
 
 /// <summary><c>--strategy local-sgd --functions URL</c>: this process drives the job, and its workers are invocations.</summary>
 /// <remarks>

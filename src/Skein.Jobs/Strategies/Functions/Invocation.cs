@@ -1,8 +1,8 @@
 using System.Text.Json;
 using System.Text.Json.Serialization;
-using Skein.Collectives.Files;
+using Skein.Jobs.Resolving;
 
-namespace Skein.Jobs.Functions;
+namespace Skein.Jobs.Strategies.Functions;
 
 /// <summary>A request to train one worker's share of a round. Repeating it writes the same files with the same content.</summary>
 internal sealed record Invocation

@@ -1,7 +1,7 @@
 using System.Diagnostics;
 using Skein.Core;
 
-namespace Skein.Jobs.Functions;
+namespace Skein.Jobs.Strategies.Functions;
 
 /// <summary>
 /// Gets a result for each invocation. A failed attempt is repeated with exponential backoff; a slow one gets a duplicate, and the first

@@ -1,11 +1,10 @@
 using System.Globalization;
 using System.Text.Json;
-using Skein.Collectives.Files;
-using Skein.Core;
+using Skein.Jobs.Resolving;
 using Skein.Training.Checkpointing;
 using static TorchSharp.torch;
 
-namespace Skein.Jobs.Functions;
+namespace Skein.Jobs.Strategies.Functions;
 
 /// <summary>
 /// A job's safetensors files in the shared storage. Each is written atomically, and its name determines its content, so a repeated or late

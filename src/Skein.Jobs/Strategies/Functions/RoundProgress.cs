@@ -1,7 +1,6 @@
 using System.Runtime.InteropServices;
-using Skein.Training;
 
-namespace Skein.Jobs.Functions;
+namespace Skein.Jobs.Strategies.Functions;
 
 /// <summary>
 /// How far each worker has come in a round. A driver that is stopped stores it, and a resumed one continues from the workers' files.

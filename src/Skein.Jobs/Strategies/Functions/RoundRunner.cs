@@ -1,6 +1,6 @@
-using Skein.Training;
+using Skein.Training.Loop;
 
-namespace Skein.Jobs.Functions;
+namespace Skein.Jobs.Strategies.Functions;
 
 /// <summary>Takes all workers through a round. After SIGTERM, it has them save where they are, and a resumed job continues there.</summary>
 /// <param name="invoker">Calls the functions.</param>

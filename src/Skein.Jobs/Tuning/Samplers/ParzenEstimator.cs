@@ -1,6 +1,7 @@
-using Skein.Training;
+using Skein.Core.Numerics;
+using Skein.Jobs.Tuning.Space;
 
-namespace Skein.Jobs.Tuning;
+namespace Skein.Jobs.Tuning.Samplers;
 
 /// <summary>
 /// A density on the unit cube: a mixture of the uniform prior and one product kernel per point. Ranges have Gaussian kernels that are

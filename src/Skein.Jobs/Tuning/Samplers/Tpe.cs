@@ -1,6 +1,6 @@
-using Skein.Training;
+using Skein.Core.Numerics;
 
-namespace Skein.Jobs.Tuning;
+namespace Skein.Jobs.Tuning.Samplers;
 
 /// <summary>
 /// The tree-structured Parzen estimator (Bergstra et al. 2011, "Algorithms for hyper-parameter optimization"), with the joint kernels of

@@ -1,8 +1,11 @@
 using Skein.Data;
+using Skein.Data.Migrations;
+using Skein.Jobs.Migrations;
+using Skein.Jobs.Resolving;
+using Skein.Jobs.Settings;
 using Skein.Training.Checkpointing;
-using Skein.Workloads.Tasks;
 
-namespace Skein.Jobs.Tuning;
+namespace Skein.Jobs.Tuning.Space;
 
 /// <summary>Finds options that change what a study's metric measures, so that the trial with the easiest test would win.</summary>
 internal static class Comparability

@@ -1,6 +1,6 @@
 using System.Globalization;
 
-namespace Skein.Jobs.Tuning;
+namespace Skein.Jobs.Tuning.Space;
 
 /// <summary>
 /// One parameter of a search space. Samplers see every dimension as the interval from 0 to 1, on which the prior is uniform. A value is a

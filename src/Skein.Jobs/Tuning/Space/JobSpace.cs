@@ -1,7 +1,9 @@
-using Skein.Training;
-using Skein.Workloads.Tasks;
+using Skein.Core.Numerics;
+using Skein.Jobs.Resolving;
+using Skein.Jobs.Strategies;
+using Skein.Workloads.Trained;
 
-namespace Skein.Jobs.Tuning;
+namespace Skein.Jobs.Tuning.Space;
 
 /// <summary>Checks a search space against the options of a job, before any trial runs.</summary>
 internal static class JobSpace

@@ -1,3 +1,5 @@
+using Skein.Jobs.Tuning.Space;
+
 namespace Skein.Jobs.Tuning;
 
 /// <summary>The parameters that a <see cref="Study"/> searches, each with its range. Immutable.</summary>

@@ -1,6 +1,6 @@
 using System.Text.RegularExpressions;
 
-namespace Skein.Jobs.Tuning;
+namespace Skein.Jobs.Tuning.Space;
 
 /// <summary>Reads the syntax of <see cref="SearchSpace.Parse"/>.</summary>
 internal static partial class SpaceParser

@@ -3,8 +3,9 @@ using System.Security.Cryptography;
 using System.Text;
 using Skein.Core;
 using Skein.Hosting.Clusters;
+using Skein.Jobs.Resolving;
 
-namespace Skein.Jobs.Tuning;
+namespace Skein.Jobs.Tuning.Trials;
 
 /// <summary>Submits trials to a cluster. A job outlives a killed tuner, so a resumed study follows it rather than repeat it.</summary>
 /// <remarks>

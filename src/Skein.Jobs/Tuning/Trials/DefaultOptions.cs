@@ -1,6 +1,8 @@
-using Skein.Core.Runs;
+using Skein.Jobs.Resolving;
+using Skein.Jobs.Settings;
+using Skein.Jobs.Tuning.Space;
 
-namespace Skein.Jobs.Tuning;
+namespace Skein.Jobs.Tuning.Trials;
 
 /// <summary>A study's job without the searched options, which shows whether the search has gained anything.</summary>
 /// <param name="Job">The job; null if it cannot be compared with the trials.</param>

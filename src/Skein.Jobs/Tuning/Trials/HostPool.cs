@@ -1,6 +1,6 @@
 using System.Diagnostics;
 
-namespace Skein.Jobs.Tuning;
+namespace Skein.Jobs.Tuning.Trials;
 
 /// <summary>Spreads trials over SSH hosts, which have no scheduler of their own. Thread-safe.</summary>
 /// <param name="groups">The number of disjoint groups of hosts, each of which can run one job.</param>

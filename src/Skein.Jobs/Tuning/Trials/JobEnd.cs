@@ -1,6 +1,6 @@
 using Skein.Core;
 
-namespace Skein.Jobs.Tuning;
+namespace Skein.Jobs.Tuning.Trials;
 
 /// <summary>The outcome of one job of a trial.</summary>
 /// <param name="Summary">Its result; null if it did not finish.</param>

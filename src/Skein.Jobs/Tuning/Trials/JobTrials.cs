@@ -1,11 +1,11 @@
 using System.Text.Json.Nodes;
-using Skein.Collectives.Files;
 using Skein.Core;
-using Skein.Core.Runs;
-using Skein.Data;
-using Skein.Workloads.Tasks;
+using Skein.Data.Migrations;
+using Skein.Jobs.Migrations;
+using Skein.Jobs.Settings;
+using Skein.Workloads.Migrations;
 
-namespace Skein.Jobs.Tuning;
+namespace Skein.Jobs.Tuning.Trials;
 
 /// <summary>Evaluates trials as <c>skein train</c> jobs, one job per rung. Subclasses decide where a job runs.</summary>
 /// <remarks>

@@ -1,9 +1,9 @@
 using System.Diagnostics;
 using System.Globalization;
 using Skein.Core.Platform;
-using Skein.Hosting;
+using Skein.Jobs.Resolving;
 
-namespace Skein.Jobs.Tuning;
+namespace Skein.Jobs.Tuning.Trials;
 
 /// <summary>Runs trials as child processes that share this machine's cores.</summary>
 /// <remarks>

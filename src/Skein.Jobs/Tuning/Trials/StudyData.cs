@@ -1,12 +1,14 @@
 using System.Security.Cryptography;
 using System.Text;
 using System.Text.Json.Nodes;
-using Skein.Collectives.Files;
-using Skein.Data;
 using Skein.Data.Images;
-using Skein.Workloads.Language;
+using Skein.Data.Migrations;
+using Skein.Data.Storage;
+using Skein.Data.Tables;
+using Skein.Jobs.Settings;
+using Skein.Workloads.Language.Corpus;
 
-namespace Skein.Jobs.Tuning;
+namespace Skein.Jobs.Tuning.Trials;
 
 /// <summary>Detects changes to the files that a study's trials read, which would make their values incomparable. Thread-safe.</summary>
 /// <remarks>

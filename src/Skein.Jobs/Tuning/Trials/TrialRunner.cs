@@ -1,6 +1,6 @@
 using System.Text.Json.Nodes;
 
-namespace Skein.Jobs.Tuning;
+namespace Skein.Jobs.Tuning.Trials;
 
 /// <summary>Evaluates the trials of a study. Thread-safe.</summary>
 /// <param name="metric">The name of what it measures.</param>

@@ -1,8 +1,7 @@
-using Skein.Core.Runs;
-using Skein.Workloads;
-using Skein.Workloads.Tasks;
+using Skein.Jobs.Resolving;
+using Skein.Workloads.Trained;
 
-namespace Skein.Jobs.Tuning;
+namespace Skein.Jobs.Tuning.Trials;
 
 /// <summary>The entry of <see cref="TrainSummary.ValidationMetrics"/> by which a study compares its trials.</summary>
 /// <remarks>

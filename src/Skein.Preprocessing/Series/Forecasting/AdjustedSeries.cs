@@ -1,4 +1,4 @@
-namespace Skein.Data.Series;
+namespace Skein.Preprocessing.Series.Forecasting;
 
 /// <summary>How the <see cref="ClassicalForecast"/> differs from the smoothed one.</summary>
 /// <param name="Theta">Theta's distance above it, in units of the usual error.</param>

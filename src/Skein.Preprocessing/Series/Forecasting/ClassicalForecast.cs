@@ -1,6 +1,6 @@
 using System.Runtime.CompilerServices;
 
-namespace Skein.Data.Series;
+namespace Skein.Preprocessing.Series.Forecasting;
 
 /// <summary>
 /// Two classical forecasts that are fitted to one series alone: Theta, which is simple smoothing with half of the series' slope (Hyndman

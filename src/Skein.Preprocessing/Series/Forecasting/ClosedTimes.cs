@@ -1,6 +1,6 @@
-using static Skein.Data.Series.OpeningHours;
+using static Skein.Preprocessing.Series.Forecasting.OpeningHours;
 
-namespace Skein.Data.Series;
+namespace Skein.Preprocessing.Series.Forecasting;
 
 /// <summary>Tells the times at which a series is closed from its random gaps.</summary>
 /// <remarks>

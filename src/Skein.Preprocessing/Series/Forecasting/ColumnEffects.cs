@@ -1,6 +1,6 @@
 using System.Runtime.CompilerServices;
 
-namespace Skein.Data.Series;
+namespace Skein.Preprocessing.Series.Forecasting;
 
 /// <summary>A number, or one value of a category, with a linear effect on the transformed target.</summary>
 /// <param name="Column">The position among the plan's columns.</param>

@@ -1,4 +1,4 @@
-namespace Skein.Data.Series;
+namespace Skein.Preprocessing.Series.Forecasting;
 
 /// <summary>
 /// Adapts intervals to one series by feedback. It replays the forecasts of the history: each miss widens the later intervals, and each hit

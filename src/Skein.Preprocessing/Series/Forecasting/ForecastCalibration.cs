@@ -1,7 +1,7 @@
 using System.Text.Json;
 using System.Text.Json.Nodes;
 
-namespace Skein.Data.Series;
+namespace Skein.Preprocessing.Series.Forecasting;
 
 /// <summary>What backtests have set after training, stored as <c>architecture.options</c> in <c>model.json</c>. Immutable.</summary>
 /// <param name="HeldOutFrom">The first instant that had no part in fitting the model.</param>

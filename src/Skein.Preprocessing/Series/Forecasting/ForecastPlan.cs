@@ -2,8 +2,9 @@ using System.Text.Json;
 using System.Text.Json.Nodes;
 using System.Text.Json.Serialization;
 using System.Text.Json.Serialization.Metadata;
+using Skein.Preprocessing.Inputs;
 
-namespace Skein.Data.Series;
+namespace Skein.Preprocessing.Series.Forecasting;
 
 /// <summary>When a forecast can read a column.</summary>
 [JsonConverter(typeof(JsonStringEnumConverter<ColumnUse>))]

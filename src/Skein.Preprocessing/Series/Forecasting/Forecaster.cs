@@ -1,7 +1,8 @@
 using System.Text.Json.Nodes;
-using Skein.Data.Csv;
+using Skein.Core.Notices;
+using Skein.Preprocessing.Csv;
 
-namespace Skein.Data.Series;
+namespace Skein.Preprocessing.Series.Forecasting;
 
 /// <summary>A forecast with its 80 % interval, in the unit of the target.</summary>
 internal readonly record struct ForecastValue(double Prediction, double Lower, double Upper);

@@ -1,7 +1,7 @@
 using System.Globalization;
 using System.Text.Json.Serialization;
 
-namespace Skein.Data.Series;
+namespace Skein.Preprocessing.Series.Forecasting;
 
 /// <summary>What the step of a <see cref="Frequency"/> counts.</summary>
 [JsonConverter(typeof(JsonStringEnumConverter<StepUnit>))]

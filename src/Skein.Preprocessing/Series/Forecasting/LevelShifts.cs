@@ -1,4 +1,4 @@
-namespace Skein.Data.Series;
+namespace Skein.Preprocessing.Series.Forecasting;
 
 /// <summary>A lasting change of a series' level.</summary>
 /// <param name="Start">The first step at the new level.</param>

@@ -1,4 +1,4 @@
-namespace Skein.Data.Series;
+namespace Skein.Preprocessing.Series.Forecasting;
 
 /// <summary>The day of the month on which a series of months, quarters or years has its rows.</summary>
 /// <param name="Day">From 1 to 31; a shorter month has its last day instead.</param>

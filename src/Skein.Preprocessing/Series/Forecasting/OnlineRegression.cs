@@ -1,6 +1,6 @@
 using System.Runtime.CompilerServices;
 
-namespace Skein.Data.Series;
+namespace Skein.Preprocessing.Series.Forecasting;
 
 /// <summary>A small regression that grows row by row, and keeps each slope at its prior unless the rows clearly contradict it.</summary>
 internal sealed class OnlineRegression(int terms)

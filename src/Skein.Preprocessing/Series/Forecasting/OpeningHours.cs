@@ -1,7 +1,7 @@
 using System.Globalization;
 using System.Text.Json.Serialization;
 
-namespace Skein.Data.Series;
+namespace Skein.Preprocessing.Series.Forecasting;
 
 /// <summary>
 /// The steps of a week at which a series is open, on its local clock. A slot is the number of a step, open or closed, since Monday, 29

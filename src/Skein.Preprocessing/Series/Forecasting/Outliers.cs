@@ -1,4 +1,4 @@
-namespace Skein.Data.Series;
+namespace Skein.Preprocessing.Series.Forecasting;
 
 /// <summary>
 /// Finds dropouts and spikes while a series is smoothed, from earlier values alone. Values that last, or that return after a season, are

@@ -1,4 +1,4 @@
-namespace Skein.Data.Series;
+namespace Skein.Preprocessing.Series.Forecasting;
 
 /// <summary>Implements <c>--frequency</c>: turns transactions into one row for each series and period. Immutable.</summary>
 /// <remarks>

@@ -1,6 +1,6 @@
 using System.Runtime.CompilerServices;
 
-namespace Skein.Data.Series;
+namespace Skein.Preprocessing.Series.Forecasting;
 
 /// <summary>The season of a classical decomposition, shrunk by the share of it that noise would explain. Immutable.</summary>
 internal sealed class SeasonalIndices

@@ -1,6 +1,6 @@
 using System.Runtime.CompilerServices;
 
-namespace Skein.Data.Series;
+namespace Skein.Preprocessing.Series.Forecasting;
 
 /// <summary>The parameters of exponential smoothing with a damped trend and a season (Winters 1960; Gardner and McKenzie 1985).</summary>
 /// <param name="Season">The number of steps in a season; 1 for none.</param>

@@ -1,6 +1,7 @@
-using Skein.Data.Csv;
+using Skein.Core.Notices;
+using Skein.Preprocessing.Csv;
 
-namespace Skein.Data.Series;
+namespace Skein.Preprocessing.Series.Forecasting;
 
 /// <summary>The rows of any number of series, in any order.</summary>
 /// <param name="Series">The name of each row's series; empty if there is one series.</param>

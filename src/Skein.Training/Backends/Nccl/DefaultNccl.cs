@@ -1,9 +1,9 @@
 using System.Net;
-using Skein.Collectives;
+using Skein.Core.Notices;
 using Skein.Core.Platform;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Backends.Nccl;
 
 /// <summary>Gives NCCL to a job on several GPUs that has not chosen a backend, wherever it is suitable and passes its check.</summary>
 internal static class DefaultNccl

@@ -1,7 +1,8 @@
 using System.Runtime.CompilerServices;
 using System.Runtime.InteropServices;
+using Skein.Training.LibTorch.Cuda;
 
-namespace Skein.Training;
+namespace Skein.Training.Backends.Nccl;
 
 /// <summary>NCCL's C API, as declared in <c>nccl.h</c>. Functions return an <c>ncclResult_t</c>.</summary>
 /// <remarks>A test compares every constant, structure and function pointer type in this file with the header.</remarks>

@@ -1,6 +1,6 @@
 using Skein.Core.Platform;
 
-namespace Skein.Training;
+namespace Skein.Training.Backends.Nccl;
 
 /// <summary>The remedies for NCCL's hangs and errors.</summary>
 internal static class NcclAdvice

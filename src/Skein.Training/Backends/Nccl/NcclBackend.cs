@@ -1,10 +1,10 @@
 using System.Runtime.CompilerServices;
-using Skein.Collectives;
 using Skein.Core.Platform;
+using Skein.Training.LibTorch.Cuda;
 using TorchSharp;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Backends.Nccl;
 
 /// <summary>Sends tensors from GPU to GPU, through the NCCL communicator of one process group.</summary>
 /// <remarks>

@@ -1,9 +1,10 @@
 using System.Diagnostics;
 using System.Runtime.CompilerServices;
-using Skein.Collectives;
-using Skein.Collectives.Rendezvous;
+using Skein.Collectives.Membership;
+using Skein.Core.Notices;
+using Skein.Training.LibTorch.Cuda;
 
-namespace Skein.Training;
+namespace Skein.Training.Backends.Nccl;
 
 /// <summary>
 /// The NCCL calls of one rank, and the watchdog that aborts them. All communicators of the rank share one stream, because NCCL can deadlock

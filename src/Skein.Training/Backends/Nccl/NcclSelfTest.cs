@@ -1,9 +1,8 @@
-using Skein.Collectives;
 using Skein.Core;
 using TorchSharp;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Backends.Nccl;
 
 /// <summary>Compares a call through NCCL with the same call through host memory.</summary>
 internal static class NcclSelfTest

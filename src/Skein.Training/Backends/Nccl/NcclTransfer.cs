@@ -1,7 +1,7 @@
-using Skein.Collectives;
+using Skein.Training.LibTorch.Cuda;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Backends.Nccl;
 
 /// <summary>One call in an <see cref="NcclQueue"/>.</summary>
 /// <param name="group">The ranks of the communicator.</param>

@@ -1,8 +1,7 @@
 using System.Diagnostics;
-using Skein.Collectives;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Backends.Nccl;
 
 /// <summary>Tries NCCL for a job that can do without it. Neither an error nor a hang of NCCL fails that job.</summary>
 /// <remarks>

@@ -1,4 +1,4 @@
-namespace Skein.Training;
+namespace Skein.Training.Backends.Nccl;
 
 /// <summary>
 /// Collectives of unequal parts, which NCCL lacks. Each is a group of calls that NCCL launches together. Counts are in bytes, and all ranks

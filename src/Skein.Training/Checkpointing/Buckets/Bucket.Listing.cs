@@ -1,7 +1,7 @@
 using System.Net;
-using Skein.Collectives;
+using Skein.Collectives.Primitives;
 
-namespace Skein.Training.Checkpointing;
+namespace Skein.Training.Checkpointing.Buckets;
 
 /// <content>
 /// Lists the objects in an object store, page by page. A store has only flat keys; a "folder" is a key prefix that is empty or ends with a

@@ -1,8 +1,8 @@
 using System.Net;
 using System.Text;
-using Skein.Collectives;
+using Skein.Collectives.Primitives;
 
-namespace Skein.Training.Checkpointing;
+namespace Skein.Training.Checkpointing.Buckets;
 
 /// <content>
 /// Reads and writes small objects, such as lock files, directly under the key prefix that holds a run's checkpoints. Each call takes its

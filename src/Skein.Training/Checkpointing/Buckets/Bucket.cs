@@ -1,9 +1,9 @@
 using System.Collections.Concurrent;
 using System.Net;
 using Microsoft.Extensions.Logging;
-using Skein.Collectives;
+using Skein.Collectives.Primitives;
 
-namespace Skein.Training.Checkpointing;
+namespace Skein.Training.Checkpointing.Buckets;
 
 /// <summary>
 /// Checkpoint storage under a key prefix in an object store, such as S3 or Azure Blob Storage. A subclass sends the requests of one

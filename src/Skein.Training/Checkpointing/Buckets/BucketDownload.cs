@@ -1,9 +1,9 @@
 using System.Buffers;
 using System.Net.Http.Headers;
-using Skein.Collectives;
-using Skein.Core;
+using Skein.Collectives.Primitives;
+using Skein.Core.Files;
 
-namespace Skein.Training.Checkpointing;
+namespace Skein.Training.Checkpointing.Buckets;
 
 /// <summary>
 /// Reads a byte range of an object. A download that is cut or stalls resumes at the first missing byte, provided that the object has not

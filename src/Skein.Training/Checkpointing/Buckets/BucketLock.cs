@@ -2,7 +2,7 @@ using System.Diagnostics;
 using System.Globalization;
 using System.Text;
 
-namespace Skein.Training.Checkpointing;
+namespace Skein.Training.Checkpointing.Buckets;
 
 /// <summary>
 /// A lease on a prefix in an object store, which keeps other jobs from writing there. Each holder has one lock object, and rewrites it as

@@ -3,7 +3,7 @@ using System.Net;
 using Microsoft.Extensions.Logging;
 using Skein.Core;
 
-namespace Skein.Training.Checkpointing;
+namespace Skein.Training.Checkpointing.Buckets;
 
 /// <summary>
 /// Runs the requests of one operation on an object store, such as all reads of one download, under one time limit. It retries transient

@@ -1,8 +1,8 @@
 using System.Reflection;
 using System.Text.RegularExpressions;
-using Skein.Collectives.Files;
+using Skein.Core.Files;
 
-namespace Skein.Training.Checkpointing;
+namespace Skein.Training.Checkpointing.Buckets;
 
 /// <summary>
 /// A kind of object store, such as S3, and the URL schemes that select it. Its package is optional and depends on this one, so it is loaded
@@ -46,7 +46,7 @@ internal sealed partial record BucketService(
     /// <exception cref="InvalidOperationException">The program lacks the package.</exception>
     public CheckpointStorage Open(string url, Uri? endpoint, TimeSpan timeout)
     {
-        string name = $"{typeof(Bucket).Namespace}.{TypeName}";
+        string name = $"{typeof(CheckpointStorage).Namespace}.{TypeName}";
         string? assemblyPath = Environment.GetEnvironmentVariable(AssemblyVariable);
         Type storage = Type.GetType($"{name}, {Package}")
             ?? (File.Exists(assemblyPath) ? Assembly.LoadFrom(assemblyPath).GetType(name) : null)

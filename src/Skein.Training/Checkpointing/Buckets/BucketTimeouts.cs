@@ -1,4 +1,4 @@
-namespace Skein.Training.Checkpointing;
+namespace Skein.Training.Checkpointing.Buckets;
 
 /// <summary>The time limits of one operation on a bucket.</summary>
 /// <param name="Total">The operation fails once failed attempts and the pauses between them have taken this long.</param>

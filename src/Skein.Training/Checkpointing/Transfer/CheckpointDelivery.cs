@@ -1,8 +1,7 @@
-using Skein.Collectives;
 using TorchSharp;
 using static TorchSharp.torch;
 
-namespace Skein.Training.Checkpointing;
+namespace Skein.Training.Checkpointing.Transfer;
 
 /// <summary>Sends a checkpoint from the one rank that can read it to all others, for hosts that share no storage.</summary>
 /// <remarks>

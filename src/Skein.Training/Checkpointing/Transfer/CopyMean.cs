@@ -1,8 +1,7 @@
-using Skein.Collectives;
 using TorchSharp;
 using static TorchSharp.torch;
 
-namespace Skein.Training.Checkpointing;
+namespace Skein.Training.Checkpointing.Transfer;
 
 /// <summary>
 /// Averages the per-rank copies of a state tensor, such as compression residuals, without gathering them on one rank. An instance describes

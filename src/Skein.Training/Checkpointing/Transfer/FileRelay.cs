@@ -1,7 +1,6 @@
 using System.Runtime.InteropServices;
-using Skein.Collectives;
 
-namespace Skein.Training.Checkpointing;
+namespace Skein.Training.Checkpointing.Transfer;
 
 /// <summary>Sends the ranks' checkpoint files to the first rank, for hosts that share no storage. Collective.</summary>
 /// <param name="groups">The process groups of the ranks that train together.</param>

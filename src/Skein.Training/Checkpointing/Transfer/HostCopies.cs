@@ -1,7 +1,6 @@
 using System.Globalization;
-using Skein.Collectives;
 
-namespace Skein.Training.Checkpointing;
+namespace Skein.Training.Checkpointing.Transfer;
 
 /// <summary>
 /// Stores per-rank state on each host's disk, for jobs of more than eight ranks without shared storage. <em>Per-rank state</em> is a tensor

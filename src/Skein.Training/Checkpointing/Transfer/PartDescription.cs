@@ -1,7 +1,7 @@
 using System.Text.Json.Serialization;
 using static TorchSharp.torch;
 
-namespace Skein.Training.Checkpointing;
+namespace Skein.Training.Checkpointing.Transfer;
 
 /// <summary>
 /// Describes a <see cref="StateTensor"/> (one rank's shard or copy of a state tensor) without its values. Ranks exchange these as JSON, so

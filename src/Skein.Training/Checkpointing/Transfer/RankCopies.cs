@@ -1,7 +1,6 @@
-using Skein.Collectives;
 using static TorchSharp.torch;
 
-namespace Skein.Training.Checkpointing;
+namespace Skein.Training.Checkpointing.Transfer;
 
 /// <summary>
 /// Moves per-rank state to a new set of ranks, after an elastic job's membership change or on a resume. <em>Per-rank state</em> is a tensor

@@ -1,8 +1,7 @@
 using System.IO.Compression;
 using System.Text.Json;
-using Skein.Collectives;
 
-namespace Skein.Training.Checkpointing;
+namespace Skein.Training.Checkpointing.Transfer;
 
 /// <summary>
 /// An <c>all_gather_object</c> for long lists that are equal on many ranks, such as the descriptions of their tensors. The ranks first

@@ -1,7 +1,6 @@
-using Skein.Collectives;
-using static Skein.Training.Checkpointing.StateMessages;
+using static Skein.Training.Checkpointing.Transfer.StateMessages;
 
-namespace Skein.Training.Checkpointing;
+namespace Skein.Training.Checkpointing.Transfer;
 
 /// <summary>
 /// Routes messages between any two ranks of a device mesh, which has one process group for each axis but none for all ranks. A message

@@ -1,6 +1,4 @@
-using Skein.Collectives;
-
-namespace Skein.Training.Checkpointing;
+namespace Skein.Training.Checkpointing.Transfer;
 
 /// <summary>
 /// Gathers one message from every rank on rank 0, and returns a one-byte answer. It uses the job's key-value store, so that a background

@@ -1,7 +1,6 @@
-using Skein.Collectives;
 using static TorchSharp.torch;
 
-namespace Skein.Training.Checkpointing;
+namespace Skein.Training.Checkpointing.Transfer;
 
 /// <summary>
 /// Sends and receives contiguous CPU tensors of training state between ranks. A tensor travels in pieces, so that a rank can forward one

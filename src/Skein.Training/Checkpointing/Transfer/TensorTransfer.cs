@@ -1,7 +1,6 @@
-using Skein.Collectives;
 using static TorchSharp.torch;
 
-namespace Skein.Training.Checkpointing;
+namespace Skein.Training.Checkpointing.Transfer;
 
 /// <summary>A list of state tensors that one rank sends to another, while the rest of the group may only wait.</summary>
 /// <param name="Sender">The rank that has the tensors.</param>

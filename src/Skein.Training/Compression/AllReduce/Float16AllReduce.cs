@@ -1,4 +1,4 @@
-using Skein.Collectives;
+using Skein.Core.Compression;
 
 namespace Skein.Training.Compression.AllReduce;
 

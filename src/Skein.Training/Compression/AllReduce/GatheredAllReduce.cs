@@ -1,4 +1,3 @@
-using Skein.Collectives;
 using Skein.Training.Checkpointing;
 
 namespace Skein.Training.Compression.AllReduce;

@@ -1,5 +1,3 @@
-using Skein.Collectives;
-
 namespace Skein.Training.Compression.AllReduce;
 
 /// <summary>The method <c>none</c>: an ordinary all-reduce in float32, which leaves no residual.</summary>

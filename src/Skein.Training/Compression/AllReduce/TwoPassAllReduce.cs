@@ -1,5 +1,4 @@
 using System.Numerics.Tensors;
-using Skein.Collectives;
 using Skein.Training.Checkpointing;
 
 namespace Skein.Training.Compression.AllReduce;

@@ -3,7 +3,7 @@ using System.Text.Json;
 using System.Text.Json.Serialization;
 using Skein.Core.Platform;
 
-namespace Skein.Training;
+namespace Skein.Training.CustomLoops.Check;
 
 /// <summary>
 /// The instructions for one run of a program under <c>skein launch --check</c>, which reach its ranks as JSON in an environment variable.

@@ -1,7 +1,8 @@
 using System.Text.Json;
 using System.Text.Json.Serialization;
+using Skein.Core.Files;
 
-namespace Skein.Training;
+namespace Skein.Training.CustomLoops.Check;
 
 /// <summary>The record of a run under <c>skein launch --check</c>: that of one rank, or the sum over all ranks.</summary>
 internal sealed class CheckTrace
@@ -45,7 +46,7 @@ internal sealed class CheckTrace
     }
 
     public void Write(string folder, int rank) =>
-        Collectives.Files.DurableFile.Write(PathOf(folder, rank), file => JsonSerializer.Serialize(file, this, Json), ownerOnly: true);
+        DurableFile.Write(PathOf(folder, rank), file => JsonSerializer.Serialize(file, this, Json), ownerOnly: true);
 
     private static string PathOf(string folder, int rank) => Path.Combine(folder, $"updates-{rank}.json");
 }

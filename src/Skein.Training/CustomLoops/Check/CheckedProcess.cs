@@ -1,7 +1,8 @@
 using System.Runtime.InteropServices;
+using Skein.Training.Strategies;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.CustomLoops.Check;
 
 /// <summary>
 /// Prepares a process that <c>skein launch --check</c> has started, before the program's first line: makes its runs comparable, and keeps

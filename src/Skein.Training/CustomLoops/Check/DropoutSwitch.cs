@@ -3,7 +3,7 @@ using TorchSharp;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.CustomLoops.Check;
 
 /// <summary>
 /// Turns dropout off for <c>skein launch --check</c>, while batch norm keeps training. A dropout module gets the rate 0. LibTorch's own

@@ -1,4 +1,4 @@
-namespace Skein.Training;
+namespace Skein.Training.CustomLoops.Check;
 
 /// <summary>The result of <c>skein launch --check</c>.</summary>
 /// <param name="Verdict">Whether the runs agree: <c>agree</c>, <c>differ</c>, or <c>unknown</c> if the check could not judge.</param>

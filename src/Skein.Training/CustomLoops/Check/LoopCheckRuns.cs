@@ -1,4 +1,6 @@
-namespace Skein.Training;
+using Skein.Core.Notices;
+
+namespace Skein.Training.CustomLoops.Check;
 
 /// <summary>
 /// Implements <c>skein launch --check</c>. It starts a program up to four times, each under a <see cref="LoopProbe"/>:

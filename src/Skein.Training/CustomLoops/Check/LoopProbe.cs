@@ -1,11 +1,11 @@
 using System.Diagnostics;
-using Skein.Collectives;
 using Skein.Core;
 using Skein.Training.Checkpointing;
-using Skein.Training.LibTorch;
+using Skein.Training.Data;
+using Skein.Training.Strategies;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.CustomLoops.Check;
 
 /// <summary>
 /// Steers and records one rank's <see cref="DistributedLoop"/> under <c>skein launch --check</c>; an ordinary run has no probe. It splits
@@ -71,7 +71,7 @@ internal sealed class LoopProbe(LoopJob job, CheckPlan plan)
     {
         int ranks = job.Group.WorldSize;
         int rank = job.Group.Rank;
-        (int start, int count) = Data.DistributedSampler.Split(samples, ranks, rank);
+        (int start, int count) = DistributedSampler.Split(samples, ranks, rank);
         // A program may squeeze a batch of one sample, so that size is avoided if the parts are unequal anyway.
         bool movesSamples = ranks > 1 && (samples % ranks == 0 || samples / ranks > 2);
         int moved = movesSamples ? samples / ranks / 2 : 0;

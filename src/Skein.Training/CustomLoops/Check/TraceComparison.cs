@@ -1,6 +1,6 @@
 using System.Globalization;
 
-namespace Skein.Training;
+namespace Skein.Training.CustomLoops.Check;
 
 /// <summary>
 /// The differences between the updates of two runs. They form one series over the steps for each optimizer and quantity: the learning rate,

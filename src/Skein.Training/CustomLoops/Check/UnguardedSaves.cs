@@ -5,7 +5,7 @@ using System.Reflection.Emit;
 using System.Runtime.CompilerServices;
 using Skein.Training.Optimizers;
 
-namespace Skein.Training;
+namespace Skein.Training.CustomLoops.Check;
 
 /// <summary>
 /// Reads the compiled body of the program's running <c>foreach</c>, and the methods that it calls, to find a save of TorchSharp outside

@@ -3,7 +3,7 @@ using TorchSharp;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.CustomLoops.Check;
 
 /// <summary>
 /// Measures one update of an optimizer, from its reduced gradients to the changed weights, and then replaces the change by a fixed one.

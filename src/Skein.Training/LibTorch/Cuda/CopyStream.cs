@@ -1,9 +1,8 @@
 using System.Collections.Concurrent;
-using Skein.Training.LibTorch;
 using TorchSharp;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.LibTorch.Cuda;
 
 /// <summary>The stream on which a GPU receives prefetched batches while its compute stream runs earlier steps. Thread-safe.</summary>
 internal sealed unsafe class CopyStream(CudaStream stream)

@@ -1,6 +1,6 @@
-using static Skein.Training.CudaRuntime;
+using static Skein.Training.LibTorch.Cuda.CudaRuntime;
 
-namespace Skein.Training;
+namespace Skein.Training.LibTorch.Cuda;
 
 /// <summary>A CUDA event: a point in a stream that the host or another stream can wait for.</summary>
 internal sealed unsafe class CudaEvent : IDisposable

@@ -1,6 +1,6 @@
 using System.Runtime.InteropServices;
 
-namespace Skein.Training;
+namespace Skein.Training.LibTorch.Cuda;
 
 /// <summary>The CUDA runtime, for the streams and events that TorchSharp does not expose.</summary>
 internal static unsafe class CudaRuntime

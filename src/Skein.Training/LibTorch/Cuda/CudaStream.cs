@@ -1,9 +1,8 @@
 using System.Collections.Concurrent;
 using System.Runtime.InteropServices;
-using Skein.Training.LibTorch;
-using static Skein.Training.CudaRuntime;
+using static Skein.Training.LibTorch.Cuda.CudaRuntime;
 
-namespace Skein.Training;
+namespace Skein.Training.LibTorch.Cuda;
 
 /// <summary>A CUDA stream. Its work runs in order, and is ordered with other streams only by events.</summary>
 internal readonly unsafe record struct CudaStream(int Device, nint Handle)

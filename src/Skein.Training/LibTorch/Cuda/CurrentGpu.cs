@@ -1,9 +1,7 @@
-using Skein.Collectives;
-using Skein.Training.LibTorch;
 using TorchSharp;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.LibTorch.Cuda;
 
 /// <summary>Sets the GPU that <c>torch.CUDA</c> stands for, like <c>torch.cuda.set_device</c>. Thread-safe.</summary>
 /// <remarks>

@@ -1,4 +1,4 @@
-namespace Skein.Training;
+namespace Skein.Training.LibTorch.Cuda;
 
 /// <summary>The model of a GPU.</summary>
 /// <param name="Name">The product's name, such as <c>Tesla T4</c>.</param>

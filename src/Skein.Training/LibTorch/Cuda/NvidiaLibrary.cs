@@ -1,8 +1,7 @@
 using System.Collections.Concurrent;
 using System.Runtime.InteropServices;
-using Skein.Training.LibTorch;
 
-namespace Skein.Training;
+namespace Skein.Training.LibTorch.Cuda;
 
 /// <summary>One of NVIDIA's libraries. It is located, and each function is bound, on first use. Thread-safe.</summary>
 /// <param name="probe">A function that every version exports.</param>

@@ -1,4 +1,4 @@
-namespace Skein.Training.LibTorch;
+namespace Skein.Training.LibTorch.Platforms;
 
 /// <summary>The calling convention and standard library of the compiler that built LibTorch, for functions without a C interface.</summary>
 /// <remarks>Every ABI here passes the address for a free function's class result as a hidden first argument.</remarks>

@@ -1,7 +1,7 @@
 using System.Runtime.InteropServices;
 using System.Text;
 
-namespace Skein.Training.LibTorch;
+namespace Skein.Training.LibTorch.Platforms;
 
 /// <summary>GCC with libstdc++ on x64 Linux. A string is a pointer, a length, and 16 bytes that hold the capacity or short text.</summary>
 internal sealed unsafe class GccAbi : CppAbi

@@ -2,11 +2,10 @@ using System.Globalization;
 using System.Runtime.InteropServices;
 using System.Security.Cryptography;
 using Microsoft.Win32.SafeHandles;
-using Skein.Collectives.Files;
+using Skein.Core.Files;
 using Skein.Core.Platform;
-using Skein.Training.Planning;
 
-namespace Skein.Training.LibTorch;
+namespace Skein.Training.LibTorch.Platforms;
 
 /// <summary>LibTorch on Linux.</summary>
 internal sealed unsafe class LinuxPlatform : NativePlatform

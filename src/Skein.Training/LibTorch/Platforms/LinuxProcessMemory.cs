@@ -1,8 +1,8 @@
 using System.Globalization;
 using System.Runtime.InteropServices;
-using Skein.Collectives.Memory;
+using Skein.Core.Memory;
 
-namespace Skein.Training.Planning;
+namespace Skein.Training.LibTorch.Platforms;
 
 /// <summary>Reads this process's use of memory, as Linux and the GNU C library count it.</summary>
 internal sealed class LinuxProcessMemory : ProcessMemory

@@ -1,7 +1,6 @@
 using System.Runtime.InteropServices;
-using Skein.Training.Planning;
 
-namespace Skein.Training.LibTorch;
+namespace Skein.Training.LibTorch.Platforms;
 
 /// <summary>LibTorch on macOS. Except for the allocator's statistics, it uses POSIX calls, which are tested on Linux.</summary>
 internal sealed unsafe class MacPlatform : NativePlatform

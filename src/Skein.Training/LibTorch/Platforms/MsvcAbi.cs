@@ -1,7 +1,7 @@
 using System.Runtime.InteropServices;
 using System.Text;
 
-namespace Skein.Training.LibTorch;
+namespace Skein.Training.LibTorch.Platforms;
 
 /// <summary>Microsoft's compiler on x64. A string is 16 bytes that hold a pointer or short text, a length, and a capacity.</summary>
 internal sealed unsafe class MsvcAbi : CppAbi

@@ -1,7 +1,6 @@
 using System.Runtime.InteropServices;
-using Skein.Training.Planning;
 
-namespace Skein.Training.LibTorch;
+namespace Skein.Training.LibTorch.Platforms;
 
 /// <summary>The name under which LibTorch exports a function, for each family of compilers.</summary>
 /// <param name="Itanium">The name from GCC and Clang.</param>

@@ -1,4 +1,4 @@
-namespace Skein.Training.Planning;
+namespace Skein.Training.LibTorch.Platforms;
 
 /// <summary>
 /// Measures memory on macOS, which has no public call that resets a process's peak. A thread polls the allocator instead, so peaks shorter

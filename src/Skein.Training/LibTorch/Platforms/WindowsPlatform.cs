@@ -1,7 +1,6 @@
 using System.Runtime.InteropServices;
-using Skein.Training.Planning;
 
-namespace Skein.Training.LibTorch;
+namespace Skein.Training.LibTorch.Platforms;
 
 /// <summary>LibTorch on Windows.</summary>
 internal sealed unsafe class WindowsPlatform : NativePlatform

@@ -1,8 +1,7 @@
 using System.Diagnostics;
 using System.Runtime.InteropServices;
-using Skein.Training.LibTorch;
 
-namespace Skein.Training.Planning;
+namespace Skein.Training.LibTorch.Platforms;
 
 /// <summary>
 /// Measures memory on x64 Windows. LibTorch has a private heap there, and the system cannot reset a process's peak, so this class counts

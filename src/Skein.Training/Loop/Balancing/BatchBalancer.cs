@@ -1,7 +1,8 @@
+using Skein.Core.Notices;
 using Skein.Training.Data;
 using TorchSharp.Modules;
 
-namespace Skein.Training;
+namespace Skein.Training.Loop.Balancing;
 
 /// <summary>Whether a trainer adapts each rank's local batch size to the rank's speed.</summary>
 internal enum BalanceMode

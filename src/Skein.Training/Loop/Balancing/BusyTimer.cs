@@ -1,6 +1,7 @@
 using Skein.Core.Platform;
+using Skein.Training.Reports;
 
-namespace Skein.Training;
+namespace Skein.Training.Loop.Balancing;
 
 /// <summary>One rank's times for a step, in seconds.</summary>
 /// <param name="Busy">The time that the rank would need even if it never waited for another rank.</param>

@@ -1,6 +1,6 @@
 using Skein.Training.Data;
 
-namespace Skein.Training;
+namespace Skein.Training.Loop.Balancing;
 
 /// <summary>
 /// Proposes a partition of the global batch into local batches from the ranks' measured speeds, and predicts the time that it would save.

@@ -1,4 +1,4 @@
-namespace Skein.Training;
+namespace Skein.Training.Loop.Balancing;
 
 /// <summary>
 /// One rank's recent step times, from which <see cref="BatchBalancer"/> chooses the local batch sizes. The window has consecutive parts,

@@ -1,11 +1,11 @@
 using System.Diagnostics;
-using Skein.Collectives;
 using Skein.Core;
 using Skein.ParameterServer;
 using Skein.Training.Checkpointing;
+using Skein.Training.Strategies;
 using Skein.Training.Telemetry;
 
-namespace Skein.Training;
+namespace Skein.Training.Loop.BuiltIn;
 
 /// <summary>
 /// Decides when a trainer saves a checkpoint, and finds the checkpoint to resume from. <see cref="TrainingCheckpoints"/> does the reading

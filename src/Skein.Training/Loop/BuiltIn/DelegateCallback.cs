@@ -1,4 +1,4 @@
-namespace Skein.Training;
+namespace Skein.Training.Loop.BuiltIn;
 
 /// <summary>Calls <see cref="Trainer{TBatch}.StepCompleted"/> and the trainer's other delegates.</summary>
 internal sealed class DelegateCallback(Action<StepInfo>? stepped, Action<EvaluationInfo>? evaluated, Action<EpochInfo>? epochEnded)

@@ -1,6 +1,7 @@
-using Skein.Collectives.Chaos;
+using Skein.Core.Chaos;
+using Skein.Training.Strategies;
 
-namespace Skein.Training;
+namespace Skein.Training.Loop.BuiltIn;
 
 /// <summary>
 /// Before each step, injects the faults that <c>--chaos</c> plans for this process, such as a flipped bit in a weight. It also sets the

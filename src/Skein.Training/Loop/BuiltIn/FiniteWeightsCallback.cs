@@ -1,4 +1,4 @@
-namespace Skein.Training;
+namespace Skein.Training.Loop.BuiltIn;
 
 /// <summary>Ends a fit with an error as soon as a step reveals that the weights are NaN or infinite.</summary>
 /// <remarks>

@@ -1,6 +1,6 @@
-using Skein.Training.Elastic;
+using Skein.Training.Reports;
 
-namespace Skein.Training;
+namespace Skein.Training.Loop.BuiltIn;
 
 /// <summary>
 /// Connects a fit to an elastic job, whose ranks may fail and join. A <em>generation</em> is a period with one fixed set of ranks. This

@@ -1,8 +1,9 @@
+using Skein.Training.Strategies;
 using TorchSharp;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Loop.BuiltIn;
 
 /// <summary>
 /// Protects batch norm from an epoch's incomplete last batch. A rank may get a single sample of that batch, whose variance is NaN. The

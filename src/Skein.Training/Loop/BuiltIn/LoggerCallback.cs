@@ -1,6 +1,6 @@
 using Microsoft.Extensions.Logging;
 
-namespace Skein.Training;
+namespace Skein.Training.Loop.BuiltIn;
 
 /// <summary>Writes epochs, evaluations and the end of a fit to <see cref="Trainer{TBatch}.Logger"/>.</summary>
 internal sealed class LoggerCallback(ILogger logger) : ITrainerCallback

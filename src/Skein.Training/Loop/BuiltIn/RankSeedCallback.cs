@@ -1,4 +1,6 @@
-namespace Skein.Training;
+using Skein.Core.Numerics;
+
+namespace Skein.Training.Loop.BuiltIn;
 
 /// <summary>
 /// Gives each rank different random numbers, as for dropout. It reseeds before every step, so that the ranks differ even if they have no

@@ -1,7 +1,7 @@
 using Skein.Training.Checkpointing;
 using Skein.Training.Optimizers;
 
-namespace Skein.Training;
+namespace Skein.Training.Loop.BuiltIn;
 
 /// <summary>
 /// Checks that all ranks have identical parameters and optimizer state, at the interval of <see cref="Trainer{TBatch}.VerifyReplicas"/>.

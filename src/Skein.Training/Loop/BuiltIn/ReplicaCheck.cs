@@ -1,9 +1,8 @@
 using System.Runtime.InteropServices;
 using System.Text;
-using Skein.Collectives;
 using Skein.Training.Checkpointing;
 
-namespace Skein.Training;
+namespace Skein.Training.Loop.BuiltIn;
 
 /// <summary>
 /// Detects silent data corruption, such as a flipped bit in memory, by comparing the hashes of tensors that several ranks replicate.

@@ -1,7 +1,7 @@
 using System.Diagnostics;
 using Skein.Training.Telemetry;
 
-namespace Skein.Training;
+namespace Skein.Training.Loop.BuiltIn;
 
 /// <summary>Reports steps to the OpenTelemetry instruments and the trace.</summary>
 internal sealed class TelemetryCallback(ModuleSpans? modules) : ITrainerCallback

@@ -1,4 +1,4 @@
-namespace Skein.Training;
+namespace Skein.Training.Loop.BuiltIn;
 
 /// <summary>
 /// Runs a fit's validations, stops the fit early when the monitored metric no longer improves, and captures the best model.

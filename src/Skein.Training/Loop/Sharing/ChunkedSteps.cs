@@ -1,7 +1,7 @@
 using Skein.Training.Data;
-using Skein.Training.Telemetry;
+using Skein.Training.Strategies;
 
-namespace Skein.Training;
+namespace Skein.Training.Loop.Sharing;
 
 /// <summary>
 /// Runs one global step on an asynchronous worker. Each global batch is split into <em>chunks</em>, which the workers acquire from a queue.

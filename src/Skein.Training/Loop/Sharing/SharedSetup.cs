@@ -1,6 +1,8 @@
+using Skein.Core.Notices;
 using Skein.Training.Data;
+using Skein.Training.Strategies;
 
-namespace Skein.Training;
+namespace Skein.Training.Loop.Sharing;
 
 /// <summary>
 /// Checks that asynchronous workers can take their batches from one shared queue. They need the same data, or the fastest worker's data

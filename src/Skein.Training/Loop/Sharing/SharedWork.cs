@@ -1,8 +1,9 @@
-using Skein.Collectives;
-using Skein.Core;
+using Skein.Core.Work;
 using Skein.Training.Data;
+using Skein.Training.Loop.Sources;
+using Skein.Training.Strategies;
 
-namespace Skein.Training;
+namespace Skein.Training.Loop.Sharing;
 
 /// <summary>
 /// Tracks one rank's work in an asynchronous fit, where faster workers train more samples. Each global batch is split into as many

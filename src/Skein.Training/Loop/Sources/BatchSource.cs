@@ -1,6 +1,6 @@
 using Skein.Training.Data;
 
-namespace Skein.Training;
+namespace Skein.Training.Loop.Sources;
 
 /// <summary>
 /// Supplies the training loop with the batches of one fit, like a <c>DataLoader</c> that can resume from a checkpoint's position.

@@ -1,6 +1,6 @@
 using Skein.Training.Data;
 
-namespace Skein.Training;
+namespace Skein.Training.Loop.Sources;
 
 /// <summary>Chooses the training samples on which <see cref="BatchNormCalibration{TBatch}"/> recomputes batch norm statistics.</summary>
 internal static class CalibrationSample

@@ -1,9 +1,12 @@
-using Skein.Collectives;
+using Skein.Core.Migrations;
 using Skein.Training.Checkpointing;
 using Skein.Training.Data;
+using Skein.Training.Loop.Balancing;
+using Skein.Training.Loop.Sharing;
 using Skein.Training.Migrations;
+using Skein.Training.Strategies;
 
-namespace Skein.Training;
+namespace Skein.Training.Loop.Sources;
 
 /// <summary>
 /// Supplies the steps of a fit over a map-style dataset, like a <c>DataLoader</c> with a <c>DistributedSampler</c>. The sampler defines the
@@ -89,7 +92,7 @@ internal sealed class IndexedSource<TBatch>(Trainer<TBatch> trainer, Dataset<TBa
         OpenBalancer();
 
         // Lets the search for a checkpoint notice that the data has changed since the checkpoint was saved.
-        bool comparesData = data.PreprocessingDigest is not null || Core.ResumedData.IsUsed
+        bool comparesData = data.PreprocessingDigest is not null || ResumedData.IsUsed
             || State.Checkpoints.Options is { Job: not null, Resume: true };
         State.Checkpoints.ExpectedOrder = comparesData ? () => SampleOrder.Of(data, data.Count, trainer.Seed, trainer.Shuffle) : null;
         if (!State.IsNew) return;

@@ -1,6 +1,7 @@
 using Skein.Training.Data;
+using Skein.Training.Loop.Balancing;
 
-namespace Skein.Training;
+namespace Skein.Training.Loop.Sources;
 
 /// <summary>
 /// Moves the samples (rows) of a sharded dataset between the ranks during a fit. At first, each rank holds one contiguous range of them. A

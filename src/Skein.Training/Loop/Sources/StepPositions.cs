@@ -1,4 +1,4 @@
-namespace Skein.Training;
+namespace Skein.Training.Loop.Sources;
 
 /// <summary>
 /// Converts between the step numbers of a fit over a map-style dataset, counted from 0, and training positions (epoch, step and samples).

@@ -1,7 +1,8 @@
+using Skein.Core.Notices;
 using Skein.Training.Data;
 using TorchSharp.Modules;
 
-namespace Skein.Training;
+namespace Skein.Training.Loop.Sources;
 
 /// <summary>
 /// Supplies the steps of a fit over an iterable dataset, of which each rank reads its own stream. Before each step, the ranks all-reduce

@@ -1,7 +1,6 @@
-using Skein.Training.LibTorch;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Models.Fused;
 
 /// <summary>The rows along the last dimension of a contiguous float32 tensor on the CPU. The caller keeps the tensor alive.</summary>
 internal readonly unsafe struct FloatRows(Tensor tensor)

@@ -2,7 +2,7 @@ using System.Numerics;
 using TorchSharp;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Models.Fused;
 
 /// <summary>
 /// Causal attention in blocks of queries. A block meets only the keys up to its end, so most masked weights are neither computed nor

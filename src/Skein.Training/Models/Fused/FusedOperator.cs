@@ -2,7 +2,7 @@ using System.Runtime.InteropServices;
 using TorchSharp;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Models.Fused;
 
 /// <summary>
 /// A differentiable operator for CPUs, which does less work than the LibTorch operators that it replaces in a built-in network. It

@@ -2,7 +2,7 @@ using System.Runtime.CompilerServices;
 using System.Runtime.Intrinsics;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Models.Fused;
 
 /// <summary>Applies rotary embeddings in one pass. Pair i of a head of width d is its elements i and i + d/2.</summary>
 /// <param name="table">The cosines and the signed sines of each position, [t, 2, d] or [n, t, 2, d].</param>

@@ -2,7 +2,7 @@ using System.Numerics;
 using System.Runtime.CompilerServices;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Models.Fused;
 
 /// <summary>Computes silu(gate) · up (Shazeer 2020) in one pass in each direction, without storing the activation.</summary>
 internal sealed class FusedSwiGlu : FusedOperator

@@ -1,7 +1,7 @@
 using System.Numerics;
 using System.Runtime.CompilerServices;
 
-namespace Skein.Training;
+namespace Skein.Training.Models.Fused;
 
 /// <summary>The exponential of softmax and sigmoid in float32. <c>Vector.Exp</c> computes in float64, which is much slower.</summary>
 internal static class VectorExponential

@@ -3,7 +3,7 @@ using System.Runtime.CompilerServices;
 using System.Runtime.Intrinsics;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Models.Fused;
 
 /// <summary>
 /// A contiguous float32 or bfloat16 tensor on the CPU, whose rows are read and written as whole vectors of float32. The caller keeps the

@@ -2,7 +2,7 @@ using System.Numerics;
 using TorchSharp;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Models.Fused;
 
 /// <summary>
 /// A 3×3 convolution with a stride and a padding of 1, in a quarter of the multiplications (Lavin and Gray 2016). cuDNN has this algorithm

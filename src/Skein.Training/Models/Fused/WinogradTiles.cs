@@ -1,9 +1,9 @@
 using System.Numerics;
 using System.Runtime.CompilerServices;
-using static Skein.Training.WinogradTransforms;
+using static Skein.Training.Models.Fused.WinogradTransforms;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Models.Fused;
 
 /// <summary>Converts between the 4×4 tiles of a batch of images and their coefficients [36, tiles, channels].</summary>
 /// <param name="pixels">Contiguous, [n, height, width, channels]. The channels fill whole vectors. The caller keeps it alive.</param>

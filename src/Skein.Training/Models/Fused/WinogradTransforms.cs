@@ -2,7 +2,7 @@ using System.Numerics;
 using System.Runtime.CompilerServices;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Models.Fused;
 
 /// <summary>
 /// The one-dimensional transforms of F(4, 3) in Lavin and Gray 2016, "Fast algorithms for convolutional neural networks". Each takes one

@@ -1,8 +1,11 @@
 using System.Diagnostics;
 using Microsoft.Extensions.Logging;
-using Skein.Collectives;
 using Skein.Training.Checkpointing;
 using Skein.Training.Compression;
+using Skein.Training.Strategies;
+using Skein.Training.Strategies.Auto;
+using Skein.Training.Strategies.DataParallelism;
+using Skein.Training.Strategies.LocalUpdates;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 

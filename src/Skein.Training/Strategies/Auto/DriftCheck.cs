@@ -1,6 +1,4 @@
-using Skein.Collectives;
-
-namespace Skein.Training;
+namespace Skein.Training.Strategies.Auto;
 
 /// <summary>
 /// Detects that local SGD synchronizes too rarely. Averaging models that have stayed close lowers their loss. If it raises the loss

@@ -1,7 +1,6 @@
 using System.Diagnostics;
-using Skein.Collectives;
 
-namespace Skein.Training;
+namespace Skein.Training.Strategies.Auto;
 
 /// <summary>The measured latency and bandwidth of the network between the ranks of a group.</summary>
 /// <param name="Latency">The seconds that an all-to-all of one byte per peer takes.</param>

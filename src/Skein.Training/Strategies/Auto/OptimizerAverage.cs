@@ -1,10 +1,9 @@
-using Skein.Collectives;
 using Skein.Training.Checkpointing;
 using TorchSharp;
 using static TorchSharp.torch;
 using OptimizerState = Skein.Training.Optimizers.OptimizerState;
 
-namespace Skein.Training;
+namespace Skein.Training.Strategies.Auto;
 
 /// <summary>
 /// Averages the optimizer state over the ranks when training switches from local SGD back to data parallelism. Otherwise equal gradients

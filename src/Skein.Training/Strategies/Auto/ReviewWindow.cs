@@ -1,6 +1,4 @@
-using Skein.Collectives;
-
-namespace Skein.Training;
+namespace Skein.Training.Strategies.Auto;
 
 /// <summary>
 /// Accumulates this rank's compute and wait times over the steps since <see cref="SyncChooser"/> last reconsidered how the ranks

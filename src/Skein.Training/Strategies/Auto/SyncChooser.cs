@@ -1,6 +1,4 @@
-using Skein.Collectives;
-
-namespace Skein.Training;
+namespace Skein.Training.Strategies.Auto;
 
 /// <summary>The properties of a training run that decide whether local SGD preserves its quality.</summary>
 /// <param name="Obstacle">The reason why the run must not use local SGD; null if it may.</param>

@@ -1,6 +1,8 @@
+using Skein.Training.Backends;
 using Skein.Training.Compression;
+using Skein.Training.Strategies.DataParallelism;
 
-namespace Skein.Training;
+namespace Skein.Training.Strategies.Auto;
 
 /// <summary>
 /// The cost model of <see cref="AutoStrategy"/>. From the network's latency and bandwidth, it predicts each <see cref="SyncMethod"/>'s
@@ -162,7 +164,7 @@ internal sealed record SyncCosts(int Ranks, long GradientBytes, LinkSpeed Link, 
         else
         {
             bool isLarge = bytes / buckets > SmallBucketBytes;
-            hops = isLarge ? Planning.CollectiveVolume.Steps(Planning.CollectiveKind.AllReduce, Ranks) : CountTreeHops();
+            hops = isLarge ? CollectiveVolume.Steps(CollectiveKind.AllReduce, Ranks) : CountTreeHops();
         }
 
         // Several buckets are in flight at once, so the latency counts only once for each turn of them.

@@ -1,7 +1,7 @@
 using System.Globalization;
 using Skein.Training.Compression;
 
-namespace Skein.Training;
+namespace Skein.Training.Strategies.Auto;
 
 /// <summary>
 /// One way for the ranks of an <see cref="AutoStrategy"/> to synchronize: exact data parallelism, compressed gradients, or local SGD.

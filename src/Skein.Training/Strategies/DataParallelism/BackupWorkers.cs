@@ -1,12 +1,11 @@
 using System.Collections.Concurrent;
-using Skein.Collectives;
 using Skein.Training.Compression;
 using Skein.Training.Optimizers;
 using TorchSharp;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Strategies.DataParallelism;
 
 /// <summary>
 /// Data parallelism that does not wait for stragglers: each step averages the gradients of the ranks that finish first (Chen et al. 2016,
@@ -26,7 +25,7 @@ namespace Skein.Training;
 /// </para>
 /// <para>With partitioned data, the job also waits for every rank's samples.</para>
 /// </remarks>
-public sealed class BackupWorkers : GroupStrategy, IDeclaresTraits
+internal sealed class BackupWorkers : GroupStrategy, IDeclaresTraits
 {
     // A late rank queues one summed gradient for each step that it has missed. When its queue is full, the others wait.
     private const int MaxMissed = 8;

@@ -1,6 +1,6 @@
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Strategies.DataParallelism;
 
 /// <summary>
 /// Finds out during a backward pass which gradient buckets are complete. PyTorch's DDP uses a hook on each parameter for that, but

@@ -1,6 +1,6 @@
-using Skein.Collectives;
+using Skein.Collectives.Primitives;
 
-namespace Skein.Training;
+namespace Skein.Training.Strategies.DataParallelism;
 
 /// <summary>
 /// Several process groups (lanes) over the same ranks, which carry the gradient buckets in turn, so that several all-reduces can be in

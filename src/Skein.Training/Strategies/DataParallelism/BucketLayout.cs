@@ -1,6 +1,4 @@
-using Skein.Collectives;
-
-namespace Skein.Training;
+namespace Skein.Training.Strategies.DataParallelism;
 
 /// <summary>The ways to partition a model into the buckets whose gradients are all-reduced together. Run logs store these names.</summary>
 internal enum BucketLayout

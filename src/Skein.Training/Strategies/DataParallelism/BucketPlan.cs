@@ -1,7 +1,7 @@
 using Skein.Training.Compression;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Strategies.DataParallelism;
 
 /// <summary>Assigns a model's parameters to gradient buckets, as PyTorch's DDP does with <c>bucket_cap_mb</c>.</summary>
 internal static class BucketPlan

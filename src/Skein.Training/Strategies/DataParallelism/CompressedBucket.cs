@@ -1,10 +1,10 @@
-using Skein.Collectives;
+using Skein.Collectives.Primitives;
 using Skein.Training.Checkpointing;
 using Skein.Training.Compression;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Strategies.DataParallelism;
 
 /// <summary>
 /// A gradient bucket whose all-reduce is compressed. Besides the gradients, a bucket has a <em>tail</em>: a flag for each parameter that

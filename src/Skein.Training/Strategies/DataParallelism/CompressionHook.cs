@@ -1,9 +1,8 @@
-using Skein.Collectives;
 using Skein.Training.Checkpointing;
 using Skein.Training.Compression;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Strategies.DataParallelism;
 
 /// <summary>
 /// The gradient compression of <see cref="DataParallel"/>, like a communication hook of PyTorch's DDP. It creates buckets whose all-reduce

@@ -1,9 +1,11 @@
 using System.Diagnostics;
 using System.Runtime.ExceptionServices;
-using Skein.Collectives;
 using Skein.Collectives.Recording;
 using Skein.Training.Checkpointing;
 using Skein.Training.Compression;
+using Skein.Training.Strategies;
+using Skein.Training.Strategies.DataParallelism;
+using Skein.Training.Strategies.Optimizers;
 using static TorchSharp.torch;
 
 namespace Skein.Training;
@@ -96,7 +98,7 @@ public sealed partial class DataParallel : GroupStrategy, IDeclaresTraits
     /// Cumulative gradient compression statistics of this rank: bytes sent, compute time and error. With the Muon optimizer, the bytes
     /// include the orthogonalized updates that the ranks have exchanged over a network.
     /// </summary>
-    public CompressionStatistics CompressionStatistics
+    internal CompressionStatistics CompressionStatistics
     {
         get
         {

@@ -1,7 +1,7 @@
-using Skein.Collectives;
+using Skein.Training.Backends;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Strategies.DataParallelism;
 
 /// <summary>
 /// A gradient bucket on a GPU, or one that is too large for a shared-memory buffer. Every bucket has a "tail": a flag for each parameter

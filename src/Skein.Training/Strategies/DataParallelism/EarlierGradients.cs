@@ -1,7 +1,7 @@
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Strategies.DataParallelism;
 
 /// <summary>
 /// Holds the gradients of a step's earlier micro-batches during its last backward pass, so that a parameter has a gradient only once that

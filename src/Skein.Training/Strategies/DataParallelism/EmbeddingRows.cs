@@ -1,11 +1,10 @@
 using System.Runtime.InteropServices;
-using Skein.Collectives;
 using TorchSharp;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 using TensorPrimitives = System.Numerics.Tensors.TensorPrimitives;
 
-namespace Skein.Training;
+namespace Skein.Training.Strategies.DataParallelism;
 
 /// <summary>
 /// Averages the dense gradients of a model's large embedding tables, which are in no bucket. A batch uses few of a table's rows, and all

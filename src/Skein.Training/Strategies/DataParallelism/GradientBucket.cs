@@ -1,9 +1,8 @@
-using Skein.Collectives;
 using Skein.Training.Compression;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Strategies.DataParallelism;
 
 /// <summary>
 /// A flat buffer with the gradients of several parameters of one dtype and device, which a single all-reduce averages, like a bucket of
@@ -68,8 +67,8 @@ internal abstract class GradientBucket : IDisposable
             ScalarType.Float32 => new HostBucket<float>(group, parameters, first, static value => value, static value => value),
             ScalarType.Float64 => new HostBucket<double>(group, parameters, first, static value => (float)value, static value => value),
             ScalarType.Float16 => new HostBucket<Half>(group, parameters, first, static value => (float)value, static value => (Half)value),
-            ScalarType.BFloat16 => new HostBucket<Collectives.BFloat16>(
-                group, parameters, first, static value => (float)value, static value => (Collectives.BFloat16)value),
+            ScalarType.BFloat16 => new HostBucket<BFloat16>(
+                group, parameters, first, static value => (float)value, static value => (BFloat16)value),
             _ => throw new NotSupportedException(
                 $"parameter '{parameters[0].Name}' is {first.dtype}, but gradient averaging supports only Float32, Float64, Float16 and "
                 + "BFloat16"),

@@ -1,6 +1,6 @@
 using System.Collections.Concurrent;
 
-namespace Skein.Training;
+namespace Skein.Training.Strategies.DataParallelism;
 
 /// <summary>Runs tasks in order on a thread of its own, which starts with the first. Only one thread may queue them.</summary>
 /// <remarks>

@@ -1,9 +1,8 @@
-using Skein.Collectives;
 using TorchSharp;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Strategies.DataParallelism;
 
 /// <summary>
 /// Averages the sparse gradients of a model's embedding tables, which are in no bucket. The ranks all-gather their used rows, so memory and

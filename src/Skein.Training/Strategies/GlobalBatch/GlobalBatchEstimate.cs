@@ -2,7 +2,7 @@ using System.Numerics.Tensors;
 using Skein.Training.Checkpointing;
 using TorchSharp.Modules;
 
-namespace Skein.Training;
+namespace Skein.Training.Strategies.GlobalBatch;
 
 /// <summary>
 /// Estimates the loss weight and gradient norm of the global batch from one rank's recent local batches. Under local SGD, a rank can then

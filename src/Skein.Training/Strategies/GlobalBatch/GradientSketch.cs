@@ -1,9 +1,10 @@
 using System.Runtime.InteropServices;
+using Skein.Core.Numerics;
 using TorchSharp;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Strategies.GlobalBatch;
 
 /// <summary>
 /// Projects a model's gradient to a few numbers that nearly keep the angles between gradients: a count sketch (Charikar et al. 2002). The

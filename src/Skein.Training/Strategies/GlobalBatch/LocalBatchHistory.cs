@@ -1,7 +1,7 @@
 using System.Numerics.Tensors;
 using Skein.Training.Checkpointing;
 
-namespace Skein.Training;
+namespace Skein.Training.Strategies.GlobalBatch;
 
 /// <summary>
 /// The values that one quantity, such as the loss weight, had in a rank's latest local batches. Under local SGD, a rank needs the

@@ -1,3 +1,5 @@
+using Skein.Training.Strategies.GlobalBatch;
+
 namespace Skein.Training;
 
 /// <content>The support for local SGD and similar strategies, in which a rank steps without seeing the global batch.</content>

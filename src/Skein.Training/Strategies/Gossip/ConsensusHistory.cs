@@ -1,6 +1,4 @@
-using System.ComponentModel;
-
-namespace Skein.Training;
+namespace Skein.Training.Strategies.Gossip;
 
 /// <summary>
 /// Records the consensus distance of gossip training, and decides when to measure it. The interval grows, so that the number of entries
@@ -35,5 +33,4 @@ internal sealed class ConsensusHistory(int initialInterval)
 /// </summary>
 /// <param name="Step">The number of completed steps.</param>
 /// <param name="Distance">The consensus distance.</param>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public readonly record struct ConsensusDistance(long Step, double Distance);
+internal readonly record struct ConsensusDistance(long Step, double Distance);

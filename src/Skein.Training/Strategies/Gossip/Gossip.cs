@@ -1,7 +1,8 @@
 using System.Runtime.InteropServices;
-using Skein.Collectives;
 using Skein.Training.Checkpointing;
 using Skein.Training.Compression;
+using Skein.Training.Strategies;
+using Skein.Training.Strategies.Gossip;
 using static TorchSharp.torch;
 using TensorPrimitives = System.Numerics.Tensors.TensorPrimitives;
 
@@ -59,7 +60,7 @@ public sealed class Gossip : GroupStrategy, IDeclaresTraits
         AddGroupState(DeclaredTraits.Gossip) with { UnsynchronizedSteps = replicasDiffer ? 1 + (WorldSize / 2) : 0 };
 
     /// <summary>The mixing weights used to average with neighbours.</summary>
-    public MixingMatrix Mixing { get; }
+    internal MixingMatrix Mixing { get; }
 
     /// <summary>
     /// The bytes this rank has sent to its neighbours. They are not included in the process group's own count of bytes sent.
@@ -67,7 +68,7 @@ public sealed class Gossip : GroupStrategy, IDeclaresTraits
     public long BytesSent => exchange?.BytesSent ?? 0;
 
     /// <summary>Cumulative compression statistics of this rank, relative to uncompressed float32 messages.</summary>
-    public CompressionStatistics CompressionStatistics => new(
+    internal CompressionStatistics CompressionStatistics => new(
         BytesSent, steps * neighbours.Count * local.Length * sizeof(float), copies?.ComputeTime ?? default, copies?.RelativeError ?? 0);
 
     /// <summary>
@@ -80,7 +81,7 @@ public sealed class Gossip : GroupStrategy, IDeclaresTraits
     /// The consensus distances (the RMS distance of the ranks' parameters from their mean) measured during training, at the interval
     /// <see cref="GossipOptions.MeasureEvery"/>.
     /// </summary>
-    public IReadOnlyList<ConsensusDistance> ConsensusHistory => history.Values;
+    internal IReadOnlyList<ConsensusDistance> ConsensusHistory => history.Values;
 
     // Before the first step, the ranks may differ if the program has attached the model itself.
     /// <inheritdoc/>

@@ -1,3 +1,4 @@
+using Skein.Core.Compression;
 using Skein.Training.Compression;
 
 namespace Skein.Training;

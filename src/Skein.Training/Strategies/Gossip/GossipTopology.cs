@@ -1,33 +1,8 @@
-using System.ComponentModel;
 using System.Globalization;
 using System.Numerics;
+using Skein.Training.Strategies.Gossip;
 
 namespace Skein.Training;
-
-/// <summary>The shape of the gossip communication graph.</summary>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public enum GossipTopologyKind
-{
-    /// <summary>A ring in which each peer has two neighbours.</summary>
-    Ring,
-
-    /// <summary>
-    /// A two-dimensional torus, as close to square as the number of peers allows. With a prime number of peers, it is a ring.
-    /// </summary>
-    Grid,
-
-    /// <summary>
-    /// An exponential graph: each peer is connected to the peers 1, 2, 4, 8, … ranks away in both directions (Ying et al. 2021,
-    /// "Exponential graph is provably efficient for decentralized deep training").
-    /// </summary>
-    Exponential,
-
-    /// <summary>A connected random graph in which every peer has equally many neighbours.</summary>
-    Random,
-
-    /// <summary>Every peer is connected to every other peer.</summary>
-    Complete,
-}
 
 /// <summary>The communication graph for gossip training. Immutable; must be the same on every peer.</summary>
 /// <remarks>
@@ -45,7 +20,7 @@ public sealed record GossipTopology
     public static GossipTopology Ring { get; } = new(GossipTopologyKind.Ring);
 
     /// <summary>The shape of the graph.</summary>
-    public GossipTopologyKind Kind { get; }
+    internal GossipTopologyKind Kind { get; }
 
     /// <summary>The number of neighbours per peer in a random graph; 0 for the other shapes.</summary>
     public int Degree { get; }

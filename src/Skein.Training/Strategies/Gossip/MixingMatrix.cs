@@ -1,6 +1,4 @@
-using System.ComponentModel;
-
-namespace Skein.Training;
+namespace Skein.Training.Strategies.Gossip;
 
 /// <summary>
 /// The weight matrix W of gossip averaging: peer i replaces its parameters x_i with the weighted average Σ_j W_ij x_j. The matrix is
@@ -11,8 +9,7 @@ namespace Skein.Training;
 /// of its two peers. The spectral gap is 1 - max(|λ₂|, |λₙ|), for the second-largest and the smallest eigenvalue. Ignoring gradient
 /// updates, each exchange shrinks the peers' distance from their mean by at least that fraction.
 /// </remarks>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public sealed class MixingMatrix
+internal sealed class MixingMatrix
 {
     private const double Tolerance = 1e-12;
     private readonly double[,] weights;

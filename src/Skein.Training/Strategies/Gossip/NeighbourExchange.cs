@@ -1,7 +1,6 @@
 using System.Runtime.InteropServices;
-using Skein.Collectives;
 
-namespace Skein.Training;
+namespace Skein.Training.Strategies.Gossip;
 
 /// <summary>
 /// One step's communication in gossip training: it sends one message to each neighbour, and receives one from each. Not thread-safe.

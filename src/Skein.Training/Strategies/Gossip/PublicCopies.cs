@@ -3,7 +3,7 @@ using Skein.Training.Checkpointing;
 using Skein.Training.Compression;
 using TensorPrimitives = System.Numerics.Tensors.TensorPrimitives;
 
-namespace Skein.Training;
+namespace Skein.Training.Strategies.Gossip;
 
 /// <summary>
 /// The state of CHOCO-SGD, which is gossip with compression (Koloskova, Stich and Jaggi 2019, algorithm 2). Not thread-safe.

@@ -1,4 +1,6 @@
-namespace Skein.Training;
+using Skein.Core.Numerics;
+
+namespace Skein.Training.Strategies.Gossip;
 
 /// <summary>Draws random connected graphs in which all vertices have the same degree, for the random gossip topology.</summary>
 internal static class RegularGraph

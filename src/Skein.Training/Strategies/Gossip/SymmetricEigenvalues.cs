@@ -1,4 +1,4 @@
-namespace Skein.Training;
+namespace Skein.Training.Strategies.Gossip;
 
 /// <summary>The eigenvalues of a small symmetric matrix, by Jacobi's rotations (Golub and Van Loan, section 8.5).</summary>
 internal static class SymmetricEigenvalues

@@ -1,7 +1,9 @@
+using Skein.Core;
+using Skein.Training.Optimizers;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Strategies.LocalUpdates;
 
 /// <summary>
 /// Raises Adam's learning rate under local SGD, so that N ranks with small local batches learn as fast as one process with the global
@@ -24,10 +26,10 @@ internal static class LocalAdamRate
     /// </summary>
     public static IDisposable? Raise(optim.Optimizer optimizer, int ranks)
     {
-        if (optimizer is not (Adam or AdamW or Optimizers.Muon)) return null;
+        if (optimizer is not (Adam or AdamW or Muon)) return null;
         (optim.ILearningRateController Group, double Rate)[] originalRates =
             [.. optimizer.ParamGroups.Select(static group => (group, group.LearningRate))];
         foreach ((optim.ILearningRateController group, double rate) in originalRates) group.LearningRate = rate * ComputeFactor(ranks);
-        return new Core.OnDispose(() => Array.ForEach(originalRates, static entry => entry.Group.LearningRate = entry.Rate));
+        return new OnDispose(() => Array.ForEach(originalRates, static entry => entry.Group.LearningRate = entry.Rate));
     }
 }

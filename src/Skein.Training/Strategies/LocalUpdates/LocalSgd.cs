@@ -1,6 +1,7 @@
-using Skein.Collectives;
 using Skein.Training.Checkpointing;
 using Skein.Training.Compression;
+using Skein.Training.Strategies;
+using Skein.Training.Strategies.LocalUpdates;
 using static TorchSharp.torch;
 
 namespace Skein.Training;
@@ -70,7 +71,7 @@ public sealed class LocalSgd : GroupStrategy, IDeclaresTraits
     internal TimeProvider Time { get; init; } = TimeProvider.System;
 
     /// <summary>Cumulative compression statistics of this rank: bytes sent, compute time and error.</summary>
-    public CompressionStatistics CompressionStatistics =>
+    internal CompressionStatistics CompressionStatistics =>
         CompressedAverage.Sum([.. outer.Fragments.Select(static fragment => fragment.Compressed).OfType<CompressedAverage>()]);
 
     StrategyTraits IDeclaresTraits.Traits => AddGroupState(DeclaredTraits.LocalSgd) with

@@ -1,11 +1,10 @@
-using System.ComponentModel;
-using Skein.Collectives;
 using Skein.Training.Checkpointing;
 using Skein.Training.Data;
+using Skein.Training.Reports;
 using TorchSharp;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Strategies.LocalUpdates;
 
 /// <summary>
 /// <see cref="LocalSgd"/> for workers that run elsewhere, such as serverless functions. The trainer replays the steps that they have taken,
@@ -17,8 +16,7 @@ namespace Skein.Training;
 /// works on <em>fragments</em>, groups of parameters that are synchronized together. A parameter's <em>anchor</em> is its value at its last
 /// synchronization.
 /// </remarks>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public sealed class LocalSgdDriver : GroupStrategy, IDeclaresTraits
+internal sealed class LocalSgdDriver : GroupStrategy, IDeclaresTraits
 {
     private readonly OuterOptimizer outer;
     private readonly int workers;
@@ -84,7 +82,7 @@ public sealed class LocalSgdDriver : GroupStrategy, IDeclaresTraits
     }
 
     /// <summary>Assigns no samples to this process, so that none are read.</summary>
-    protected internal override IEnumerable<SampleRange> AssignSamples(DistributedSampler sampler) =>
+    internal override IEnumerable<SampleRange> AssignSamples(DistributedSampler sampler) =>
         base.AssignSamples(sampler).Select(static range => new SampleRange(range.Start, 0, range.GlobalBatchSize));
 
     /// <inheritdoc/>

@@ -1,10 +1,9 @@
-using Skein.Collectives;
 using Skein.Training.Checkpointing;
 using Skein.Training.Compression;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Strategies.LocalUpdates;
 
 /// <summary>
 /// The outer loop of local SGD and DiLoCo. It splits the model into fragments, counts the local steps, and decides when each fragment

@@ -1,11 +1,10 @@
-using Skein.Collectives;
 using Skein.Training.Checkpointing;
 using Skein.Training.Compression;
 using TorchSharp;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Strategies.LocalUpdates;
 
 /// <summary>
 /// A group of parameters that local SGD synchronizes together. Its anchor is their value at the last synchronization, and is the same on

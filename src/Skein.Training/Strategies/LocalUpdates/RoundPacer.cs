@@ -1,6 +1,4 @@
-using Skein.Collectives;
-
-namespace Skein.Training;
+namespace Skein.Training.Strategies.LocalUpdates;
 
 /// <summary>
 /// Keeps the ranks of local SGD within about a second of the slowest rank during a round, which is the run of steps between two

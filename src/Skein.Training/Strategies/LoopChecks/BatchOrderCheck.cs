@@ -1,7 +1,7 @@
 using System.Runtime.InteropServices;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Strategies.LoopChecks;
 
 /// <summary>
 /// Detects a custom loop whose ranks shuffle the same dataset differently. <c>Strategy.PartOf</c> returns a rank's slice of a global batch,

@@ -1,9 +1,8 @@
 using System.Globalization;
 using System.Runtime.CompilerServices;
-using Skein.Collectives;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Strategies.LoopChecks;
 
 /// <summary>
 /// Warns about mistakes in a custom training loop that silently give a wrong model. <c>Strategy.Step</c> calls <see cref="BeforeStep"/> and

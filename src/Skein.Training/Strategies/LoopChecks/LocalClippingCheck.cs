@@ -1,13 +1,12 @@
 using System.Diagnostics;
 using System.Globalization;
 using System.Reflection;
-using Skein.Training.LibTorch;
 using Skein.Training.Optimizers;
 using TorchSharp;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Strategies.LoopChecks;
 
 /// <summary>Finds a custom loop that clips gradients before <c>Step</c> has synchronized them. It needs no other rank.</summary>
 /// <remarks>

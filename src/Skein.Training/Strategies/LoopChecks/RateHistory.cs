@@ -1,7 +1,7 @@
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Strategies.LoopChecks;
 
 /// <summary>The learning rates of an optimizer's groups, as recorded in a checkpoint if its schedule has changed them.</summary>
 /// <param name="First">The rates of the process's first step.</param>

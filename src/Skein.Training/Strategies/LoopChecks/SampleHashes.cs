@@ -4,7 +4,7 @@ using System.Runtime.InteropServices;
 using TorchSharp;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Strategies.LoopChecks;
 
 /// <summary>
 /// Hashes the first samples of a batch, so that <see cref="BatchOrderCheck"/> can compare the ranks' batches. Equal samples get equal

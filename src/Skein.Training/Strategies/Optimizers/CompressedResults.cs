@@ -1,11 +1,11 @@
-using Skein.Collectives;
-using Skein.Training.Compression.Codecs;
+using Skein.Core.Compression.Codecs;
+using Skein.Training.Backends;
 using Skein.Training.Optimizers;
 using TorchSharp;
 using static TorchSharp.torch;
 using TensorPrimitives = System.Numerics.Tensors.TensorPrimitives;
 
-namespace Skein.Training;
+namespace Skein.Training.Strategies.Optimizers;
 
 /// <summary>
 /// All-gathers the results of Muon's orthogonalization as <c>int8</c>. Replicas that compress their gradients have a slow network, so each

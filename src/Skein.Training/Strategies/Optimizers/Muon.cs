@@ -30,7 +30,7 @@ public sealed class Muon : OptimizerHelper, optim.IBetas
     /// <param name="learningRate">The learning rate, at least 0. With the default scaling, try one to three times AdamW's.</param>
     /// <param name="options">The other settings, or null for the defaults.</param>
     /// <exception cref="ArgumentException">A setting is out of range.</exception>
-    public Muon(nn.Module model, double learningRate, MuonOptions? options = null)
+    internal Muon(nn.Module model, double learningRate, MuonOptions? options = null)
         : this(Classify(model), learningRate, options)
     {
     }
@@ -40,7 +40,7 @@ public sealed class Muon : OptimizerHelper, optim.IBetas
     /// <param name="learningRate">The learning rate, at least 0. With the default scaling, try one to three times AdamW's.</param>
     /// <param name="options">The other settings, or null for the defaults.</param>
     /// <exception cref="ArgumentException">A setting is out of range.</exception>
-    public Muon(OptimizedParameters parameters, double learningRate, MuonOptions? options = null)
+    internal Muon(OptimizedParameters parameters, double learningRate, MuonOptions? options = null)
         : this(Classify(parameters), learningRate, options)
     {
     }
@@ -51,7 +51,7 @@ public sealed class Muon : OptimizerHelper, optim.IBetas
     /// <param name="learningRate">The learning rate, at least 0. With the default scaling, try one to three times AdamW's.</param>
     /// <param name="options">The other settings, or null for the defaults.</param>
     /// <exception cref="ArgumentException">A setting is out of range, or a parameter is in both lists.</exception>
-    public Muon(IEnumerable<Parameter> matrices, IEnumerable<Parameter> others, double learningRate, MuonOptions? options = null)
+    internal Muon(IEnumerable<Parameter> matrices, IEnumerable<Parameter> others, double learningRate, MuonOptions? options = null)
     {
         ArgumentNullException.ThrowIfNull(matrices);
         ArgumentNullException.ThrowIfNull(others);

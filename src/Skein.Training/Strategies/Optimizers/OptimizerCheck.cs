@@ -4,7 +4,7 @@ using Skein.Training.Optimizers;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Strategies.Optimizers;
 
 /// <summary>The tensors that a strategy gives to the optimizer's step.</summary>
 internal enum OptimizerInput

@@ -1,6 +1,6 @@
 using Skein.Training.Optimizers;
 
-namespace Skein.Training;
+namespace Skein.Training.Strategies.Optimizers;
 
 /// <summary>
 /// A stack of equally shaped matrices that the Muon optimizer orthogonalizes in one batch, and the rank (its "owner") that does so. Instead

@@ -2,7 +2,7 @@ using System.Runtime.CompilerServices;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Strategies.Optimizers;
 
 /// <summary>
 /// Warns about parameters in several groups of an optimizer, which PyTorch refuses and TorchSharp updates once for each group. It must run

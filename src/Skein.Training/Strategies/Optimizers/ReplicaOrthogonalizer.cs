@@ -1,11 +1,12 @@
 using System.Diagnostics;
-using Skein.Collectives;
-using Skein.Training.LibTorch;
+using Skein.Training.Backends;
+using Skein.Training.Backends.Nccl;
 using Skein.Training.Optimizers;
+using Skein.Training.Strategies.Auto;
 using TorchSharp;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Strategies.Optimizers;
 
 /// <summary>
 /// Distributes the costly part of the Muon optimizer, the orthogonalization of each weight matrix's update, over data-parallel replicas.

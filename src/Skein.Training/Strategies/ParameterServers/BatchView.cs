@@ -1,6 +1,6 @@
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Strategies.ParameterServers;
 
 /// <summary>
 /// Records where a view, such as one column of indices, lies in a batch tensor. <see cref="RemoteEmbedding"/> uses it to find the same view

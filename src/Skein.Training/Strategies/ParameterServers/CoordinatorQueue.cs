@@ -1,10 +1,11 @@
 using System.Diagnostics;
-using Skein.Collectives;
-using Skein.Core;
+using Skein.Collectives.Primitives;
+using Skein.Core.Work;
 using Skein.ParameterServer;
 using Skein.ParameterServer.Control;
+using Skein.ParameterServer.Staleness;
 
-namespace Skein.Training;
+namespace Skein.Training.Strategies.ParameterServers;
 
 /// <summary>
 /// Asks the coordinator of a parameter-server job which samples this worker trains next. A <em>chunk</em> is one worker's part of a global

@@ -1,8 +1,9 @@
-using Skein.ParameterServer;
+using Skein.ParameterServer.Client;
+using Skein.Training.Strategies.DataParallelism;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Strategies.ParameterServers;
 
 /// <summary>
 /// Overlaps the push of gradients with the backward pass, like the buckets of PyTorch's DDP. A complete bucket is sent to the parameter

@@ -1,7 +1,7 @@
-using Skein.Collectives;
+using Skein.Collectives.Primitives;
 using Skein.ParameterServer.Control;
 
-namespace Skein.Training;
+namespace Skein.Training.Strategies.ParameterServers;
 
 /// <summary>
 /// Lets workers join and leave an elastic parameter-server job, while each <em>chunk</em> (one worker's part of a global batch) is still

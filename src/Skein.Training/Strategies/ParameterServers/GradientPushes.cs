@@ -1,7 +1,7 @@
-using Skein.ParameterServer;
+using Skein.ParameterServer.Client;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Strategies.ParameterServers;
 
 /// <summary>Pushes a worker's gradients to the parameter servers, during the backward pass and after it. Not thread-safe.</summary>
 /// <param name="model">The worker's model.</param>

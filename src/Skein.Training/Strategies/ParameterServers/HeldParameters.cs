@@ -3,7 +3,7 @@ using Skein.Training.Optimizers;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Strategies.ParameterServers;
 
 /// <summary>
 /// The list of a model's parameters that the parameter servers hold: float32 parameters, and the float32 master weights of half-precision

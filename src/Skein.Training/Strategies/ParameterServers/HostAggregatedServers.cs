@@ -1,6 +1,7 @@
 using System.Text;
-using Skein.Collectives;
 using Skein.ParameterServer;
+using Skein.ParameterServer.Client;
+using Skein.ParameterServer.Staleness;
 using Skein.Training.Checkpointing;
 using Skein.Training.Compression;
 using Skein.Training.Data;
@@ -8,7 +9,7 @@ using Skein.Training.Optimizers;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Strategies.ParameterServers;
 
 /// <summary>
 /// Parameter-server training with per-host gradient aggregation: the ranks of a host sum their gradients in shared memory, and its first
@@ -19,7 +20,7 @@ namespace Skein.Training;
 /// Supports neither elastic jobs nor <see cref="RemoteEmbedding"/>. Disposing leaves the job, as with
 /// <see cref="ParameterServerStrategy"/>. Not thread-safe.
 /// </remarks>
-public sealed class HostAggregatedServers : Strategy, IServedModel
+internal sealed class HostAggregatedServers : Strategy, IServedModel
 {
     // The shared buffer has the gradients, then the number of ranks that have each gradient, and then these scalars.
     private const int LossSlot = 0, WeightSlot = 1, FractionSlot = 2, StopSlot = 3, ScalarCount = 4;
@@ -126,7 +127,7 @@ public sealed class HostAggregatedServers : Strategy, IServedModel
     }
 
     /// <inheritdoc/>
-    protected internal override FitStart StartFit(TrainingPosition at, DistributedSampler sampler)
+    internal override FitStart StartFit(TrainingPosition at, DistributedSampler sampler)
     {
         if (leader is not null) leader.IsFitting = true;
         return new FitStart(at, at);

@@ -1,9 +1,9 @@
 using System.Runtime.InteropServices;
 using System.Security.Cryptography;
-using Skein.ParameterServer;
+using Skein.ParameterServer.Client;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Strategies.ParameterServers;
 
 /// <summary>
 /// The parameters that the servers hold, in CPU memory, where the parameter-server client reads and writes them. A CPU parameter uses its

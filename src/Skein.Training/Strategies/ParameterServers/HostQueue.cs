@@ -1,7 +1,6 @@
-using Skein.Collectives;
-using Skein.Core;
+using Skein.Core.Work;
 
-namespace Skein.Training;
+namespace Skein.Training.Strategies.ParameterServers;
 
 /// <summary>
 /// Lets the ranks of a host act as one worker of the job's work queue. The host's first rank takes each chunk, which is a part of a global

@@ -1,9 +1,11 @@
 using System.Text;
-using Skein.Collectives;
+using Skein.Collectives.Primitives;
+using Skein.Core.Notices;
 using Skein.ParameterServer;
 using Skein.ParameterServer.Control;
+using Skein.ParameterServer.Staleness;
 
-namespace Skein.Training;
+namespace Skein.Training.Strategies.ParameterServers;
 
 /// <summary>
 /// A worker's membership in a parameter-server job: its rank, its small collectives, and whether it leaves cleanly or as a failure. The

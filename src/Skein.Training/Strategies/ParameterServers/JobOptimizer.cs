@@ -1,17 +1,19 @@
 using System.Globalization;
 using Skein.ParameterServer;
+using Skein.ParameterServer.Client;
+using Skein.ParameterServer.Optimizers;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 using Adagrad = TorchSharp.Modules.Adagrad;
 
-namespace Skein.Training;
+namespace Skein.Training.Strategies.ParameterServers;
 
 /// <summary>
 /// Creates a local TorchSharp optimizer that matches the optimizer running on the parameter servers. A <see cref="Trainer"/> must use a
 /// matching optimizer, so that the program behaves the same in a single process. The servers take the learning rate and per-group settings
 /// from the trainer's optimizer.
 /// </summary>
-public static class JobOptimizer
+internal static class JobOptimizer
 {
     /// <summary>Creates a TorchSharp optimizer with the same kind and settings as the server optimizer.</summary>
     /// <param name="job">The servers' optimizer (<see cref="JobSettings.Optimizer"/>).</param>

@@ -1,5 +1,5 @@
-using Skein.Collectives;
 using Skein.Collectives.Rendezvous;
+using Skein.Core.Wire;
 using Skein.ParameterServer.Control;
 
 namespace Skein.Training;

@@ -1,5 +1,6 @@
 using System.Net;
 using Skein.ParameterServer;
+using Skein.Training.Strategies.ParameterServers;
 using static TorchSharp.torch;
 
 namespace Skein.Training;

@@ -1,5 +1,6 @@
 using Skein.Core;
 using Skein.Training.Checkpointing;
+using Skein.Training.Strategies;
 using static TorchSharp.torch;
 
 namespace Skein.Training;

@@ -1,7 +1,11 @@
-using Skein.Collectives;
 using Skein.ParameterServer;
+using Skein.ParameterServer.Client;
 using Skein.ParameterServer.Control;
+using Skein.ParameterServer.Placement;
+using Skein.ParameterServer.Staleness;
 using Skein.Training.Data;
+using Skein.Training.Strategies;
+using Skein.Training.Strategies.ParameterServers;
 using static TorchSharp.torch;
 
 namespace Skein.Training;
@@ -110,7 +114,7 @@ public sealed partial class ParameterServerStrategy : Strategy, IServedModel, ID
     public override int WorldSize => member.WorldSize;
 
     /// <summary>The settings shared by all workers and servers of the job.</summary>
-    public JobSettings Settings { get; }
+    internal JobSettings Settings { get; }
 
     /// <summary>Whether the servers sum all workers' gradients before they update.</summary>
     internal bool Synchronous { get; }
@@ -120,7 +124,7 @@ public sealed partial class ParameterServerStrategy : Strategy, IServedModel, ID
     internal JobMember Member => member;
 
     /// <summary>The assignment of parameters to servers; null until a model is attached.</summary>
-    public ServerPlacement? ServerPlacement => served.Client?.Placement;
+    internal ServerPlacement? ServerPlacement => served.Client?.Placement;
 
     /// <summary>Bytes sent to the servers so far.</summary>
     public long BytesSent => served.Client?.BytesSent ?? 0;
@@ -157,7 +161,7 @@ public sealed partial class ParameterServerStrategy : Strategy, IServedModel, ID
         await AttachWhenJoinedAsync(JoinAsync(options, cancellationToken), model, optimizer).ConfigureAwait(false);
 
     /// <summary>Returns the cumulative statistics of each server shard.</summary>
-    public async Task<IReadOnlyList<ShardStatistics>> GetStatisticsAsync(CancellationToken cancellationToken = default)
+    internal async Task<IReadOnlyList<ShardStatistics>> GetStatisticsAsync(CancellationToken cancellationToken = default)
     {
         var statistics = new List<ShardStatistics>();
         foreach (ShardView shard in coordinator.View.Shards)
@@ -170,7 +174,7 @@ public sealed partial class ParameterServerStrategy : Strategy, IServedModel, ID
     }
 
     /// <inheritdoc/>
-    protected internal override FitStart StartFit(TrainingPosition at, DistributedSampler sampler)
+    internal override FitStart StartFit(TrainingPosition at, DistributedSampler sampler)
     {
         IsFitting = true;
         // Step also calls BeginFit, but a worker that joined late may get no samples, and so take no step.

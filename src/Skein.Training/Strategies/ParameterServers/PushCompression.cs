@@ -2,7 +2,7 @@ using System.Numerics.Tensors;
 using Skein.Training.Checkpointing;
 using Skein.Training.Compression;
 
-namespace Skein.Training;
+namespace Skein.Training.Strategies.ParameterServers;
 
 /// <summary>
 /// Compresses the gradients that a worker pushes to the parameter servers. With error feedback (Karimireddy et al. 2019), the residual that

@@ -1,5 +1,6 @@
 using System.Runtime.InteropServices;
-using Skein.ParameterServer;
+using Skein.ParameterServer.Client;
+using Skein.Training.Strategies.ParameterServers;
 using TorchSharp;
 using static TorchSharp.torch;
 

@@ -1,11 +1,13 @@
-using Skein.Collectives;
 using Skein.ParameterServer;
+using Skein.ParameterServer.Client;
 using Skein.ParameterServer.Control;
+using Skein.ParameterServer.Placement;
+using Skein.ParameterServer.Tables;
 using Skein.Training.Checkpointing;
 using Skein.Training.Compression;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Strategies.ParameterServers;
 
 /// <summary>
 /// A worker's copy of the parameters that the servers hold. It pushes gradients, pulls the parameters into the model, and transfers the

@@ -1,8 +1,8 @@
-using Skein.ParameterServer;
+using Skein.ParameterServer.Optimizers;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Strategies.ParameterServers;
 
 /// <summary>
 /// Sends the learning rates and weight decays of a worker's parameter groups to the servers, which run the optimizer. Each push carries the

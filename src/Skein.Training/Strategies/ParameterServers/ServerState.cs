@@ -1,9 +1,11 @@
-using Skein.ParameterServer;
+using Skein.ParameterServer.Client;
+using Skein.ParameterServer.Optimizers;
+using Skein.ParameterServer.Tables;
 using Skein.Training.Checkpointing;
 using TorchSharp;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Strategies.ParameterServers;
 
 /// <summary>
 /// Transfers the servers' state between them and a checkpoint: the optimizer's state, and the rows of embedding tables. The optimizer's

@@ -1,8 +1,8 @@
-using Skein.ParameterServer;
+using Skein.ParameterServer.Client;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Strategies.ParameterServers;
 
 /// <summary>
 /// One step's gradients, ready for a push to the parameter servers: the dense gradients in CPU memory, and the gradients of embedding rows.

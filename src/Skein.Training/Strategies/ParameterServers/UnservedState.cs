@@ -2,14 +2,13 @@ using System.Buffers.Binary;
 using System.Runtime.InteropServices;
 using System.Security.Cryptography;
 using System.Text;
-using Skein.Collectives;
+using Skein.Collectives.Primitives;
 using Skein.ParameterServer;
 using Skein.ParameterServer.Control;
-using Skein.Training.Checkpointing;
 using TorchSharp;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Strategies.ParameterServers;
 
 /// <summary>
 /// The part of a model that the parameter servers do not hold: its buffers, and frozen parameters of unsupported dtypes. This class gives

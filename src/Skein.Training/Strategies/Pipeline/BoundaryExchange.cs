@@ -1,8 +1,8 @@
 using System.Diagnostics;
-using Skein.Collectives;
+using Skein.Training.Backends;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Strategies.Pipeline;
 
 /// <summary>What crosses the boundary between two chunks of a pipeline: an activation going forward, or its gradient going back.</summary>
 internal enum Crossing

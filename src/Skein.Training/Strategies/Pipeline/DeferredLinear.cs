@@ -2,7 +2,7 @@ using TorchSharp;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Strategies.Pipeline;
 
 /// <summary>
 /// Replaces a linear layer under the zero-bubble schedule, and shares that layer's parameters. Its backward pass computes only the input's

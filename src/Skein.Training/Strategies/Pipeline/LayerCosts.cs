@@ -1,10 +1,9 @@
 using System.Diagnostics;
-using Skein.Training.LibTorch;
 using TorchSharp;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Strategies.Pipeline;
 
 /// <summary>Estimates or measures the compute and memory cost of each layer, for balancing the stages of a pipeline.</summary>
 internal static class LayerCosts

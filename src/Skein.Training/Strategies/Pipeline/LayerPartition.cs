@@ -1,4 +1,4 @@
-namespace Skein.Training;
+namespace Skein.Training.Strategies.Pipeline;
 
 /// <summary>
 /// Partitions a model's layers into chunks of consecutive layers with balanced costs. Chunk c runs on pipeline stage c modulo the number of

@@ -1,4 +1,4 @@
-namespace Skein.Training;
+namespace Skein.Training.Strategies.Pipeline;
 
 /// <summary>Identifies one activation or gradient of a pipeline step. Boundary b lies between the model's chunks b and b + 1.</summary>
 internal readonly record struct BoundaryMessage(Crossing Crossing, int Boundary, int MicroBatch)

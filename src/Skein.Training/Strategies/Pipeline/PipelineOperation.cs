@@ -1,10 +1,7 @@
-using System.ComponentModel;
-
-namespace Skein.Training;
+namespace Skein.Training.Strategies.Pipeline;
 
 /// <summary>The operations that a pipeline stage performs on one micro-batch and one model chunk.</summary>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public enum PipelineOperationKind
+internal enum PipelineOperationKind
 {
     /// <summary>The forward pass through the chunk's layers.</summary>
     Forward,
@@ -23,5 +20,4 @@ public enum PipelineOperationKind
 /// <param name="Kind">The operation to run.</param>
 /// <param name="Chunk">The zero-based index of the chunk within the stage.</param>
 /// <param name="MicroBatch">The zero-based micro-batch index.</param>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public readonly record struct PipelineOperation(PipelineOperationKind Kind, int Chunk, int MicroBatch);
+internal readonly record struct PipelineOperation(PipelineOperationKind Kind, int Chunk, int MicroBatch);

@@ -1,5 +1,7 @@
-using Skein.Collectives;
+using Skein.Training.Backends;
 using Skein.Training.Checkpointing;
+using Skein.Training.Strategies;
+using Skein.Training.Strategies.Pipeline;
 using TorchSharp;
 using TorchSharp.Modules;
 using static TorchSharp.torch;

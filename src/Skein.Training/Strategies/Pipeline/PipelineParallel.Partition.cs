@@ -1,3 +1,5 @@
+using Skein.Training.Backends;
+using Skein.Training.Strategies.Pipeline;
 using static TorchSharp.torch;
 
 namespace Skein.Training;

@@ -1,5 +1,7 @@
 using System.Diagnostics;
-using Skein.Collectives;
+using Skein.Training.Backends;
+using Skein.Training.Strategies;
+using Skein.Training.Strategies.Pipeline;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 

@@ -1,4 +1,5 @@
 using System.Globalization;
+using Skein.Training.Strategies.Pipeline;
 
 namespace Skein.Training;
 
@@ -120,7 +121,7 @@ public sealed record PipelineSchedule
     /// <param name="stages">The number of stages, at least 1.</param>
     /// <param name="stage">The zero-based stage.</param>
     /// <param name="microBatches">The number of micro-batches, at least 0.</param>
-    public IReadOnlyList<PipelineOperation> Operations(int stages, int stage, int microBatches)
+    internal IReadOnlyList<PipelineOperation> Operations(int stages, int stage, int microBatches)
     {
         ArgumentOutOfRangeException.ThrowIfLessThan(stages, 1);
         ArgumentOutOfRangeException.ThrowIfNegative(stage);

@@ -1,6 +1,4 @@
-using System.ComponentModel;
-
-namespace Skein.Training;
+namespace Skein.Training.Strategies.Pipeline;
 
 /// <summary>
 /// The forward, backward and communication times of one micro-batch in one model chunk, for simulating a pipeline. Any time unit works if
@@ -10,8 +8,7 @@ namespace Skein.Training;
 /// <param name="BackwardInput">The time for the input's gradient, or for the entire backward pass if that is not split.</param>
 /// <param name="BackwardWeight">The time for the weights' gradients; 0 if the backward pass is not split.</param>
 /// <param name="Communication">The time from the end of a pass until its result arrives at the neighbouring chunk.</param>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public readonly record struct PipelineCosts(double Forward, double BackwardInput, double BackwardWeight = 0, double Communication = 0);
+internal readonly record struct PipelineCosts(double Forward, double BackwardInput, double BackwardWeight = 0, double Communication = 0);
 
 /// <summary>
 /// The simulated timing of one pipeline step: its total duration and each stage's busy time. It is computed from a schedule and given
@@ -19,8 +16,7 @@ public readonly record struct PipelineCosts(double Forward, double BackwardInput
 /// </summary>
 /// <param name="Duration">The time from the start of the step until the last stage finishes.</param>
 /// <param name="Busy">The time that each stage spends computing.</param>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public sealed record PipelineSimulation(double Duration, IReadOnlyList<double> Busy)
+internal sealed record PipelineSimulation(double Duration, IReadOnlyList<double> Busy)
 {
     /// <summary>
     /// The pipeline bubble: the fraction of the step that a stage is idle, averaged over the stages. NaN if the step has no work.

@@ -2,7 +2,7 @@ using TorchSharp;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Strategies.Pipeline;
 
 /// <summary>
 /// This rank's part of a pipelined model, like PyTorch's <c>PipelineStage</c>. The model is split into chunks of consecutive layers. The

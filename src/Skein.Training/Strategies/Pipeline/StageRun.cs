@@ -1,9 +1,8 @@
 using System.Diagnostics;
-using Skein.Training.Telemetry;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Strategies.Pipeline;
 
 /// <summary>
 /// Executes one pipeline stage's part of a schedule: the forward and backward passes of the micro-batches, and the messages between them.

@@ -1,4 +1,4 @@
-namespace Skein.Training;
+namespace Skein.Training.Strategies.Pipeline;
 
 /// <summary>
 /// Timing statistics of a pipeline: the mean time of each kind of pass in each chunk of layers, and the bubble, which is the fraction of a

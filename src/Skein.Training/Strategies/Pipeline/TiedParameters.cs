@@ -1,9 +1,9 @@
-using Skein.Collectives;
+using Skein.Training.Backends;
 using TorchSharp;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Strategies.Pipeline;
 
 /// <summary>
 /// Synchronizes parameters that layers on several pipeline stages share, such as the embedding and the output projection of a language

@@ -1,7 +1,7 @@
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Strategies.Sharded;
 
 /// <summary>
 /// Predicts from a model's structure in which order its modules are called, so that ZeRO can prefetch the next sharding unit.

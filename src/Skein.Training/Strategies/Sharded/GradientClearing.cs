@@ -1,10 +1,7 @@
-using Skein.Collectives;
-using Skein.Training.Checkpointing;
-using Skein.Training.Optimizers;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Strategies.Sharded;
 
 /// <summary>Makes a custom loop's <c>zero_grad</c> calls work under ZeRO. Not thread-safe.</summary>
 /// <remarks>

@@ -1,7 +1,7 @@
-using Skein.Collectives;
+using Skein.Training.Backends;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Strategies.Sharded;
 
 /// <summary>
 /// Reduce-scatters the gradients of sharding units to the ranks' shards. To need little memory, it works in chunks: a chunk is the same

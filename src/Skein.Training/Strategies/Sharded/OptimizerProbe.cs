@@ -1,7 +1,7 @@
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Strategies.Sharded;
 
 /// <summary>
 /// Detects a custom loop's <c>optimizer.zero_grad()</c> under ZeRO. The accumulated gradients are in the strategy's buffers, which that

@@ -1,6 +1,4 @@
-using Skein.Collectives;
-
-namespace Skein.Training;
+namespace Skein.Training.Strategies.Sharded;
 
 /// <summary>
 /// Finds the parameters that a forward pass reads while ZeRO stage 3 has not gathered them, as <c>functional.linear(input,

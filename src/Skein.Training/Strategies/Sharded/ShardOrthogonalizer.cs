@@ -1,11 +1,11 @@
-using Skein.Collectives;
-using Skein.Training.Checkpointing;
-using Skein.Training.LibTorch;
+using Skein.Training.Backends;
+using Skein.Training.Backends.Nccl;
 using Skein.Training.Optimizers;
+using Skein.Training.Strategies.Optimizers;
 using TorchSharp;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Strategies.Sharded;
 
 /// <summary>
 /// Orthogonalizes Muon's matrices under ZeRO. A rank holds only a piece of each matrix's direction (its momentum), but the Newton-Schulz

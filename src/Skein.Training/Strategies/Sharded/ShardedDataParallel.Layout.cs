@@ -1,6 +1,7 @@
-using Skein.Collectives;
-using Skein.Training.Checkpointing;
+using Skein.Training.Backends;
 using Skein.Training.Optimizers;
+using Skein.Training.Strategies;
+using Skein.Training.Strategies.Sharded;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 

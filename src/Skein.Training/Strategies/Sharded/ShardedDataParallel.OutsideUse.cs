@@ -1,3 +1,5 @@
+using Skein.Training.Strategies;
+using Skein.Training.Strategies.Sharded;
 using static TorchSharp.torch;
 
 namespace Skein.Training;

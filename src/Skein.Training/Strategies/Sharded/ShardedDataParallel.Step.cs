@@ -1,4 +1,6 @@
-using Skein.Collectives.Memory;
+using Skein.Core.Memory;
+using Skein.Training.Strategies;
+using Skein.Training.Strategies.Sharded;
 using static TorchSharp.torch;
 
 namespace Skein.Training;

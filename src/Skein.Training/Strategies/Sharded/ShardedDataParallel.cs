@@ -1,5 +1,7 @@
-using Skein.Collectives;
-using Skein.Collectives.Memory;
+using Skein.Core.Memory;
+using Skein.Training.Backends;
+using Skein.Training.Strategies;
+using Skein.Training.Strategies.Sharded;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 

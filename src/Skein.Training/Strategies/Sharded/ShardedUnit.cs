@@ -1,9 +1,10 @@
+using Skein.Training.Backends;
 using Skein.Training.Optimizers;
 using TorchSharp;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Strategies.Sharded;
 
 /// <summary>
 /// A sharding unit: parameters that are all-gathered and freed together, and whose gradients are reduce-scattered together, like the

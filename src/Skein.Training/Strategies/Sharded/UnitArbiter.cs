@@ -1,6 +1,4 @@
-using Skein.Collectives;
-
-namespace Skein.Training;
+namespace Skein.Training.Strategies.Sharded;
 
 /// <summary>
 /// A point at which a rank needs no unit, but must wait while other ranks still need its shards. A higher value is served first.

@@ -1,6 +1,6 @@
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Strategies.Sharded;
 
 /// <summary>
 /// Finds the submodules (blocks) of a large model that can be sharding units, at any depth, like FSDP's size-based wrap policy. A block

@@ -1,7 +1,7 @@
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Strategies.Sharded;
 
 /// <summary>
 /// The local, unsharded gradients of a sharding unit, which is a group of parameters that ZeRO shards as one flat buffer. After the

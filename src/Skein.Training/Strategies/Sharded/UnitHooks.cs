@@ -1,6 +1,7 @@
+using Skein.Training.Strategies.DataParallelism;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Strategies.Sharded;
 
 /// <summary>Calls four hooks around a module's forward and backward pass, like PyTorch's forward and full backward hooks.</summary>
 /// <remarks>

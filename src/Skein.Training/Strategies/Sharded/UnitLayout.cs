@@ -1,6 +1,4 @@
-using Skein.Collectives;
-
-namespace Skein.Training;
+namespace Skein.Training.Strategies.Sharded;
 
 /// <summary>
 /// The layout of a sharding unit's flat buffer: its parameters are concatenated, padded to a multiple of the world size, and cut into equal

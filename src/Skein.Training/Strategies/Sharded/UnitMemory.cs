@@ -1,9 +1,9 @@
 using System.Runtime.InteropServices;
-using Skein.Collectives.Memory;
+using Skein.Core.Memory;
 using TorchSharp;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Strategies.Sharded;
 
 /// <summary>
 /// A flat buffer for ZeRO, whose storage can be freed and allocated again while views of it stay alive, as FSDP does by resizing a storage

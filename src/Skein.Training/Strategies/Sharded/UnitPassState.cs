@@ -1,6 +1,6 @@
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Strategies.Sharded;
 
 /// <summary>
 /// The progress of the current forward and backward pass through one sharding unit (parameters that ZeRO all-gathers and reduce-scatters

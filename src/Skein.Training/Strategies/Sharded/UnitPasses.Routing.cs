@@ -1,6 +1,6 @@
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Strategies.Sharded;
 
 /// <content>
 /// Handles ranks that may call different sharding units (groups of parameters that ZeRO all-gathers together), so that their collectives

@@ -1,8 +1,9 @@
-using Skein.Collectives;
+using Skein.Training.Backends;
+using Skein.Training.Strategies.DataParallelism;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Strategies.Sharded;
 
 /// <summary>The module hooks that run ZeRO during the forward and backward passes, like those of PyTorch's FSDP. Not thread-safe.</summary>
 /// <remarks>

@@ -1,6 +1,6 @@
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Strategies.Sharded;
 
 /// <summary>
 /// The tensors that a sharding unit's parameters hold while ZeRO stage 3 has freed their values. They have the parameters' shapes.

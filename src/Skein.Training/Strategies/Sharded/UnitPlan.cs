@@ -1,7 +1,7 @@
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Strategies.Sharded;
 
 /// <summary>
 /// Describes one <em>sharding unit</em> of ZeRO: parameters that are gathered and reduced together, and the modules whose calls need them.

@@ -2,7 +2,7 @@ using Skein.Training.Checkpointing;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Strategies.Sharded;
 
 /// <summary>
 /// This rank's shard of a sharding unit, with its reduce-scattered gradient. The optimizer sees it as one flat parameter, or after

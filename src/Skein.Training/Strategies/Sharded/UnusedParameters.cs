@@ -1,10 +1,9 @@
-using Skein.Collectives;
 using Skein.Training.Checkpointing;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 using OptimizerState = Skein.Training.Optimizers.OptimizerState;
 
-namespace Skein.Training;
+namespace Skein.Training.Strategies.Sharded;
 
 /// <summary>Keeps a ZeRO step from changing the parameters that no rank used, like DDP's <c>find_unused_parameters</c>.</summary>
 /// <remarks>

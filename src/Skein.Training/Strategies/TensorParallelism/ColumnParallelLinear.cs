@@ -1,7 +1,7 @@
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Strategies.TensorParallelism;
 
 /// <summary>
 /// Megatron-LM's column-parallel linear layer, whose output features are sharded over T ranks: Y_i = X A_i (Shoeybi et al. 2019, section

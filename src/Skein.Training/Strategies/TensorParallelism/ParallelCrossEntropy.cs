@@ -1,8 +1,7 @@
-using Skein.Collectives;
 using TorchSharp;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Strategies.TensorParallelism;
 
 /// <summary>
 /// Megatron-LM's vocabulary-parallel cross-entropy (Shoeybi et al. 2019, section 3). Each of T ranks has the logits of its shard of the V

@@ -1,7 +1,7 @@
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Strategies.TensorParallelism;
 
 /// <summary>
 /// Megatron-LM's vocabulary-parallel embedding, whose V rows are sharded over T ranks (Shoeybi et al. 2019, section 3). Each rank looks up

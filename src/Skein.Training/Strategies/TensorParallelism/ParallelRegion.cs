@@ -1,7 +1,7 @@
 using System.Runtime.InteropServices;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Strategies.TensorParallelism;
 
 /// <summary>
 /// The differentiable collectives at the edges of a tensor-parallel region, which is a run of layers whose weights are sharded. Each edge

@@ -2,7 +2,7 @@ using TorchSharp;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Strategies.TensorParallelism;
 
 /// <summary>
 /// Makes the gradients of replicated (unsharded) parameters bitwise equal on all tensor-parallel ranks, so that the replicas stay equal. A

@@ -1,8 +1,7 @@
-using Skein.Collectives;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Strategies.TensorParallelism;
 
 /// <summary>
 /// Megatron-LM's row-parallel linear layer, whose input features are sharded over T ranks: Y = Σ X_i A_i (Shoeybi et al. 2019, section 3).

@@ -1,6 +1,6 @@
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Strategies.TensorParallelism;
 
 /// <summary>
 /// Dropout under sequence parallelism, on this rank's slice [batch, sequence / ranks, width]. Every rank draws the mask of the full

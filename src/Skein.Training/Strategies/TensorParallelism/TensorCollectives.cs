@@ -1,10 +1,11 @@
 using System.Diagnostics;
 using System.Runtime.CompilerServices;
-using Skein.Collectives;
+using Skein.Collectives.Primitives;
+using Skein.Training.Backends;
 using TorchSharp;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Strategies.TensorParallelism;
 
 /// <summary>
 /// The collectives of tensor parallelism, for activations with any strides and on any device. On the CPU, they pass through one reusable

@@ -1,6 +1,8 @@
 using System.Security.Cryptography;
-using Skein.Collectives;
 using Skein.Training.Checkpointing;
+using Skein.Training.Strategies;
+using Skein.Training.Strategies.Optimizers;
+using Skein.Training.Strategies.TensorParallelism;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 

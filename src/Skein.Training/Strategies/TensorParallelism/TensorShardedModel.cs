@@ -1,9 +1,9 @@
-using Skein.Collectives;
+using Skein.Collectives.Primitives;
 using Skein.Training.Checkpointing;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Strategies.TensorParallelism;
 
 /// <summary>
 /// Applies a <see cref="TensorParallelPlan"/> to a model in place, like PyTorch's <c>parallelize_module</c>, and records how each parameter

@@ -1,8 +1,8 @@
-using Skein.Collectives;
+using Skein.Collectives.Primitives;
 using TorchSharp;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Strategies.TensorParallelism;
 
 /// <summary>
 /// The contiguous range of token ids that this tensor-parallel rank holds. If the ranks do not divide the vocabulary, the first ranks have

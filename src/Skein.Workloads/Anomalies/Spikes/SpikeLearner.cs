@@ -1,10 +1,8 @@
 using System.Runtime.InteropServices;
-using Skein.Data;
-using Skein.Data.Csv;
-using Skein.Data.Series;
-using Skein.Workloads.Tasks;
+using Skein.Preprocessing.Csv;
+using Skein.Preprocessing.Series;
 
-namespace Skein.Workloads.Anomalies;
+namespace Skein.Workloads.Anomalies.Spikes;
 
 /// <summary>
 /// Fits the <see cref="SpikeModel.Scales"/> in one pass over the training rows, so that no column raises many more alarms than its share.

@@ -1,10 +1,10 @@
-using Skein.Data.Preprocessing;
-using Skein.Data.Series;
+using Skein.Data.Preprocessing.Encoders;
+using Skein.Preprocessing.Series;
 using Skein.Workloads.Tables;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
-namespace Skein.Workloads.Anomalies;
+namespace Skein.Workloads.Anomalies.Spikes;
 
 /// <summary>
 /// Scores a row by the greatest scaled square of its columns' <see cref="SpikeStatistic"/>. The loss is that square without the scales,

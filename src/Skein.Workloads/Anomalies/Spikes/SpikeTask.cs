@@ -1,12 +1,10 @@
 using Skein.Data.Anomalies;
-using Skein.Data.Prediction;
-using Skein.Data.Preprocessing;
-using Skein.Data.Series;
-using Skein.Workloads.Tables;
-using Skein.Workloads.Tasks;
+using Skein.Data.Preprocessing.Plan;
+using Skein.Preprocessing.Series;
+using Skein.Workloads.Tables.Streaming;
 using static TorchSharp.torch;
 
-namespace Skein.Workloads.Anomalies;
+namespace Skein.Workloads.Anomalies.Spikes;
 
 /// <summary>Flags the numbers of a series that leave the trend of the rows before them.</summary>
 internal sealed class SpikeTask : DetectorTask

@@ -1,12 +1,11 @@
-using Skein.Data;
 using Skein.Data.Detection;
 using Skein.Data.Images;
 using Skein.Data.Schemas;
+using Skein.Data.Tables;
 using Skein.Workloads.Images;
-using Skein.Workloads.Tasks;
 using static TorchSharp.torch;
 
-namespace Skein.Workloads.Detection;
+namespace Skein.Workloads.Detection.Federated;
 
 /// <summary>Creates the schema and the recipe by which a federation trains a detector.</summary>
 /// <remarks>

@@ -1,13 +1,11 @@
-using Skein.Data;
 using Skein.Data.Detection;
+using Skein.Data.Detection.Annotations;
 using Skein.Data.Images;
-using Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Splitting;
 using Skein.Data.Schemas;
-using Skein.Training.Data;
 using Skein.Workloads.Images;
-using Skein.Workloads.Tasks;
 
-namespace Skein.Workloads.Detection;
+namespace Skein.Workloads.Detection.Federated;
 
 /// <summary>Reads and checks the annotated images of one party of a federation, which need not have any box.</summary>
 /// <param name="schema">The classes.</param>

@@ -1,10 +1,7 @@
 using Skein.Data.Detection;
-using Skein.Data.Prediction;
-using Skein.Training.Data;
-using Skein.Workloads.Tasks;
 using static TorchSharp.torch;
 
-namespace Skein.Workloads.Detection;
+namespace Skein.Workloads.Detection.Federated;
 
 /// <summary>Scores a detector on the images that <see cref="PartyBoxes"/> has encoded. No result names or shows an image.</summary>
 internal static class SitePrecision

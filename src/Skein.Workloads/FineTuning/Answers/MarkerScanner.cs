@@ -1,7 +1,7 @@
 using System.Text;
 using Skein.Workloads.Language;
 
-namespace Skein.Workloads.FineTuning;
+namespace Skein.Workloads.FineTuning.Answers;
 
 /// <summary>Divides a text that arrives in pieces at its first marker. The whitespace before a marker belongs to that marker.</summary>
 /// <param name="markers">The markers, none of which is empty.</param>

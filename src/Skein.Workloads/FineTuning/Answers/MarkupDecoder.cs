@@ -1,7 +1,7 @@
 using Skein.Workloads.Language;
 using Skein.Workloads.Pretrained;
 
-namespace Skein.Workloads.FineTuning;
+namespace Skein.Workloads.FineTuning.Answers;
 
 /// <summary>A tokenizer whose generated text keeps the special tokens that mark reasoning or tool calls, such as [TOOL_CALLS].</summary>
 internal sealed class MarkupDecoder(PretrainedTokenizer tokenizer, HashSet<int> hidden) : TextTokenizer

@@ -1,6 +1,6 @@
 using Skein.Workloads.Language;
 
-namespace Skein.Workloads.FineTuning;
+namespace Skein.Workloads.FineTuning.Answers;
 
 /// <summary>Separates a model's reasoning from its answer, however the text is cut into pieces. Not thread-safe.</summary>
 internal sealed class ReasoningReader

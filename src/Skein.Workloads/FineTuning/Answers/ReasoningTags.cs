@@ -1,7 +1,7 @@
 using System.Text.RegularExpressions;
 using Skein.Workloads.Pretrained;
 
-namespace Skein.Workloads.FineTuning;
+namespace Skein.Workloads.FineTuning.Answers;
 
 /// <summary>The texts around the reasoning with which a model starts an answer.</summary>
 /// <remarks>

@@ -1,6 +1,6 @@
 using System.Text;
 
-namespace Skein.Workloads.Language;
+namespace Skein.Workloads.Language.Constraints;
 
 /// <summary>
 /// A set of UTF-8 texts. Reading a byte gives the set of their remainders (Brzozowski 1964, "Derivatives of regular expressions"). Each

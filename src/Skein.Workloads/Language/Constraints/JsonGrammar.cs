@@ -1,10 +1,10 @@
 using System.Text.Encodings.Web;
 using System.Text.Json;
 using System.Text.Json.Nodes;
-using static Skein.Workloads.Language.Grammar;
-using static Skein.Workloads.Language.JsonScalars;
+using static Skein.Workloads.Language.Constraints.Grammar;
+using static Skein.Workloads.Language.Constraints.JsonScalars;
 
-namespace Skein.Workloads.Language;
+namespace Skein.Workloads.Language.Constraints;
 
 /// <summary>
 /// Converts a JSON Schema to a <see cref="Grammar"/>. Properties may come in any order, so a fine-tuned model keeps the one that it has

@@ -1,6 +1,6 @@
-using static Skein.Workloads.Language.Grammar;
+using static Skein.Workloads.Language.Constraints.Grammar;
 
-namespace Skein.Workloads.Language;
+namespace Skein.Workloads.Language.Constraints;
 
 /// <summary>The grammars of JSON's whitespace, numbers and strings. The first two are bounded, so no model gets stuck in them.</summary>
 internal static class JsonScalars

@@ -1,4 +1,4 @@
-namespace Skein.Workloads.Language;
+namespace Skein.Workloads.Language.Constraints;
 
 /// <summary>Keeps one generated text within a <see cref="Grammar"/>. Not thread-safe.</summary>
 /// <param name="grammar">The allowed texts.</param>

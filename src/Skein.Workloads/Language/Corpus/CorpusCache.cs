@@ -1,11 +1,11 @@
 using System.Security.Cryptography;
 using System.Text;
 using System.Text.Json;
+using Skein.Core.Numerics;
 using Skein.Core.Units;
 using Skein.Data;
-using Skein.Training.Checkpointing;
 
-namespace Skein.Workloads.Language;
+namespace Skein.Workloads.Language.Corpus;
 
 /// <summary>How some files become a <see cref="TokenCorpus"/>.</summary>
 /// <param name="Settings">A text that changes with everything that shapes the tokens; null if they cannot be cached.</param>

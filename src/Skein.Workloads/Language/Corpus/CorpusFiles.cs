@@ -1,6 +1,10 @@
 using Skein.Data;
+using Skein.Data.Migrations;
+using Skein.Data.Tables;
+using Skein.Data.Tables.Formats;
+using Skein.Data.Tables.Shares;
 
-namespace Skein.Workloads.Language;
+namespace Skein.Workloads.Language.Corpus;
 
 /// <summary>The files of a corpus, in any storage: plain texts, or the files of a table.</summary>
 internal sealed class CorpusFiles

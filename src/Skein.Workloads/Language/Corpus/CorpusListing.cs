@@ -1,6 +1,9 @@
-using Skein.Data;
+using Skein.Data.Migrations;
+using Skein.Data.Storage.Lake;
+using Skein.Data.Tables;
+using Skein.Data.Tables.Formats;
 
-namespace Skein.Workloads.Language;
+namespace Skein.Workloads.Language.Corpus;
 
 /// <summary>Tells the texts of a path from its tables and its other files.</summary>
 /// <remarks>

@@ -1,9 +1,6 @@
 using System.Runtime.ExceptionServices;
-using Skein.Data;
-using Skein.Training.Data;
-using Skein.Workloads.Tasks;
 
-namespace Skein.Workloads.Language;
+namespace Skein.Workloads.Language.Corpus;
 
 /// <summary>Says which processes tokenize a corpus, and where its tokens and samples are kept. Immutable.</summary>
 internal sealed record CorpusOptions

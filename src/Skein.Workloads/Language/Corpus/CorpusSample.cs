@@ -1,8 +1,10 @@
 using System.Text;
+using Skein.Core.Numerics;
 using Skein.Data;
-using Skein.Training;
+using Skein.Data.Tables.Inference;
+using Skein.Data.Tables.Shares;
 
-namespace Skein.Workloads.Language;
+namespace Skein.Workloads.Language.Corpus;
 
 /// <summary>
 /// A bounded sample of a corpus: its distinct excerpts with the lowest hashes. Every part of every file is equally likely to be in it, and

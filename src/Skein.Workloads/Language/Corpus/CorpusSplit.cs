@@ -1,12 +1,8 @@
 using System.Runtime.InteropServices;
-using Skein.Data;
-using Skein.Training.Checkpointing;
-using Skein.Training.Data;
-using Skein.Workloads.Tables;
-using Skein.Workloads.Tasks;
+using Skein.Core.Numerics;
 using static TorchSharp.torch;
 
-namespace Skein.Workloads.Language;
+namespace Skein.Workloads.Language.Corpus;
 
 /// <summary>The training or the held-out samples of a corpus. Nothing but the division depends on the ranks.</summary>
 /// <remarks>
@@ -118,7 +114,7 @@ internal abstract class TokenDataset : Dataset<(Tensor Features, Tensor Labels)>
     /// <summary>Returns the order of an epoch of a corpus that is not large; null for a uniform shuffle.</summary>
     protected abstract EpochOrder? ShuffleSmall(long seed, int epoch);
 
-    protected internal override EpochOrder? Shuffle(long seed, int epoch)
+    internal override EpochOrder? Shuffle(long seed, int epoch)
     {
         if (!Split.IsLarge) return ShuffleSmall(seed, epoch);
         int sampleBytes = (int)(Split.Tokens / Count) * sizeof(int);

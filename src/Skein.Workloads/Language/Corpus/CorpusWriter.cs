@@ -1,9 +1,10 @@
 using System.Buffers;
 using System.Numerics.Tensors;
 using System.Runtime.InteropServices;
-using Skein.Training.Checkpointing;
+using Skein.Core.Numerics;
+using Skein.Workloads.Language.Splitting;
 
-namespace Skein.Workloads.Language;
+namespace Skein.Workloads.Language.Corpus;
 
 /// <summary>Collects this rank's tokens, and stores them a segment at a time. It calls no other rank.</summary>
 /// <param name="store">Receives the segments.</param>

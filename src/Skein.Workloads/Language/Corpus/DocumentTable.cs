@@ -1,7 +1,8 @@
 using Skein.Data;
-using Skein.Data.Csv;
+using Skein.Data.Tables.Shares;
+using Skein.Preprocessing.Csv;
 
-namespace Skein.Workloads.Language;
+namespace Skein.Workloads.Language.Corpus;
 
 /// <summary>Reads the rows of a table as the documents of one plain text.</summary>
 internal static class DocumentTable

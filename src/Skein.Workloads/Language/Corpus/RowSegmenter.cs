@@ -1,6 +1,6 @@
 using System.Text.Json;
 
-namespace Skein.Workloads.Language;
+namespace Skein.Workloads.Language.Corpus;
 
 /// <summary>How rows become sequences.</summary>
 /// <param name="Identity">A text that changes with every setting that shapes the sequences or their summary.</param>

@@ -1,10 +1,9 @@
 using System.Runtime.CompilerServices;
 using System.Runtime.InteropServices;
 using Microsoft.Win32.SafeHandles;
-using Skein.Data;
-using Skein.Training.Checkpointing;
+using Skein.Core.Numerics;
 
-namespace Skein.Workloads.Language;
+namespace Skein.Workloads.Language.Corpus;
 
 /// <summary>
 /// A stretch of a corpus. Its cache entry has its values, its <see cref="TokenRecord"/>s, its summary, this description, and the CRC-32C of

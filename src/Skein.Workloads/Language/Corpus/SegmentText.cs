@@ -2,10 +2,9 @@ using System.Buffers;
 using System.Runtime.InteropServices;
 using System.Security.Cryptography;
 using System.Text;
-using Skein.Training;
-using Skein.Training.Checkpointing;
+using Skein.Core.Numerics;
 
-namespace Skein.Workloads.Language;
+namespace Skein.Workloads.Language.Corpus;
 
 /// <summary>
 /// The pieces of text from which the next segment is made. Their digest names the segment, so it outlasts an interruption and a change of

@@ -1,8 +1,6 @@
-using Skein.Data;
-using Skein.Training.Checkpointing;
-using Skein.Training.Data;
+using Skein.Core.Numerics;
 
-namespace Skein.Workloads.Language;
+namespace Skein.Workloads.Language.Corpus;
 
 /// <summary>The place of a sequence in its corpus, and its <see cref="TokenRecord.Checksum"/>.</summary>
 internal readonly record struct IndexedSequence(long Start, int Length, uint Checksum);

@@ -1,6 +1,7 @@
-using Skein.Data;
+using Skein.Data.Tables;
+using Skein.Data.Tables.Formats;
 
-namespace Skein.Workloads.Language;
+namespace Skein.Workloads.Language.Corpus;
 
 /// <summary>The sources of a corpus, such as its languages: the topmost folders in which its files differ.</summary>
 internal sealed class SourceFolders

@@ -1,10 +1,11 @@
 using System.Buffers;
 using System.Text;
-using Skein.Core;
-using Skein.Data;
-using Skein.Data.Csv;
+using Skein.Core.Files;
+using Skein.Data.Tables;
+using Skein.Data.Tables.Formats;
+using Skein.Preprocessing.Csv;
 
-namespace Skein.Workloads.Language;
+namespace Skein.Workloads.Language.Corpus;
 
 /// <summary>Where a text may be cut for its tokenizer.</summary>
 internal enum TextCuts

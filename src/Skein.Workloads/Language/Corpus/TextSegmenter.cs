@@ -1,4 +1,6 @@
-namespace Skein.Workloads.Language;
+using Skein.Workloads.Language.Splitting;
+
+namespace Skein.Workloads.Language.Corpus;
 
 /// <summary>The place of a piece in a plain text, which decides the special tokens around it.</summary>
 internal enum PiecePlace { WithinDocument, StartOfDocument, StartOfCorpus }

@@ -1,6 +1,7 @@
-using Skein.Data;
+using Skein.Data.Tables;
+using Skein.Data.Tables.Shares;
 
-namespace Skein.Workloads.Language;
+namespace Skein.Workloads.Language.Corpus;
 
 /// <summary>Divides plain texts among the ranks by their bytes, and tokenizes each share once.</summary>
 /// <param name="texts">The files, whose tokens follow each other.</param>

@@ -1,10 +1,9 @@
 using System.Numerics;
 using System.Runtime.CompilerServices;
 using System.Runtime.InteropServices;
-using Skein.Data;
-using Skein.Training.Checkpointing;
+using Skein.Core.Numerics;
 
-namespace Skein.Workloads.Language;
+namespace Skein.Workloads.Language.Corpus;
 
 /// <summary>
 /// The values of a tokenized corpus as one array, which does not depend on how it was cut into segments. A rank reads only the parts that

@@ -1,9 +1,7 @@
 using System.Runtime.InteropServices;
-using Skein.Data;
-using Skein.Training.Data;
 using static TorchSharp.torch;
 
-namespace Skein.Workloads.Language;
+namespace Skein.Workloads.Language.Corpus;
 
 /// <summary>
 /// Sends the samples of a divided corpus to the ranks that are about to train on them. A token costs 4 bytes an epoch, which is little

@@ -1,4 +1,4 @@
-namespace Skein.Workloads.Language;
+namespace Skein.Workloads.Language.Corpus;
 
 /// <summary>Consecutive values of a <see cref="TokenSource"/>.</summary>
 internal readonly record struct TokenRange(long Start, int Length)

@@ -1,6 +1,6 @@
-using Skein.Training.Data;
+using Skein.Workloads.Language.Splitting;
 
-namespace Skein.Workloads.Language;
+namespace Skein.Workloads.Language.Corpus;
 
 /// <summary>
 /// Plain text as windows of a context and one further token. Neighbors share that token, so every token but the first is

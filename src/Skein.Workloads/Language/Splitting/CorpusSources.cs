@@ -1,8 +1,9 @@
-using Skein.Data;
-using Skein.Data.Preprocessing;
-using Skein.Workloads.Tasks;
+using Skein.Data.Preprocessing.Splitting;
+using Skein.Data.Tables;
+using Skein.Workloads.Language.Corpus;
+using Skein.Workloads.Migrations;
 
-namespace Skein.Workloads.Language;
+namespace Skein.Workloads.Language.Splitting;
 
 /// <summary>The files of a language model's splits. A held-out split without files is null.</summary>
 internal sealed record CorpusSources(CorpusFiles Training, CorpusFiles? Validation, CorpusFiles? Test)

@@ -1,7 +1,7 @@
-using Skein.Data;
-using Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Splitting;
+using Skein.Workloads.Language.Corpus;
 
-namespace Skein.Workloads.Language;
+namespace Skein.Workloads.Language.Splitting;
 
 /// <summary>A document or a part of one, which is the sample by which plain text is split and audited.</summary>
 /// <param name="Range">Its tokens.</param>

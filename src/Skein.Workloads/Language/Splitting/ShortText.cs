@@ -1,4 +1,6 @@
-namespace Skein.Workloads.Language;
+using Skein.Workloads.Language.Corpus;
+
+namespace Skein.Workloads.Language.Splitting;
 
 /// <summary>
 /// Cuts a corpus that a rank holds whole into lines and passages. The cuts in a document depend on its own text, so its copies are cut

@@ -1,6 +1,7 @@
-using Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Splitting;
+using Skein.Workloads.Language.Corpus;
 
-namespace Skein.Workloads.Language;
+namespace Skein.Workloads.Language.Splitting;
 
 /// <summary>
 /// Presents plain text to the audit. Two corpora need not cut the same text alike, so in short ones a scored passage counts as trained on

@@ -1,7 +1,8 @@
 using System.Runtime.InteropServices;
-using Skein.Training.Checkpointing;
+using Skein.Core.Numerics;
+using Skein.Workloads.Language.Corpus;
 
-namespace Skein.Workloads.Language;
+namespace Skein.Workloads.Language.Splitting;
 
 /// <summary>Some stretches of a corpus as one text, in their order. It is one side of a split, and the same on every rank.</summary>
 internal sealed class TextSelection : TokenSource

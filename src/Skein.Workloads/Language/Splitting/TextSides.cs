@@ -1,7 +1,9 @@
-using Skein.Data;
-using Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Decisions;
+using Skein.Data.Preprocessing.Splitting;
+using Skein.Workloads.Language.Corpus;
+using Skein.Workloads.Migrations;
 
-namespace Skein.Workloads.Language;
+namespace Skein.Workloads.Language.Splitting;
 
 /// <summary>The split of plain text. A side that was not asked for is null.</summary>
 /// <remarks>

@@ -1,7 +1,7 @@
 using System.Runtime.CompilerServices;
-using Skein.Training;
+using Skein.Core.Numerics;
 
-namespace Skein.Workloads.Language;
+namespace Skein.Workloads.Language.Splitting;
 
 /// <summary>Describes the start of some tokens.</summary>
 /// <param name="Tokens">The number of tokens that were read.</param>

@@ -1,6 +1,6 @@
-using Skein.Workloads.Language;
+using Skein.Workloads.Transformers;
 
-namespace Skein.Workloads.Pretrained;
+namespace Skein.Workloads.Pretrained.Families;
 
 /// <summary>Reads the fields of <c>config.json</c> that several families share.</summary>
 internal static class ConfigFields

@@ -1,7 +1,7 @@
-using Skein.Workloads.Language;
-using static Skein.Workloads.Pretrained.ConfigFields;
+using Skein.Workloads.Transformers;
+using static Skein.Workloads.Pretrained.Families.ConfigFields;
 
-namespace Skein.Workloads.Pretrained;
+namespace Skein.Workloads.Pretrained.Families;
 
 /// <summary>DistilBERT as a text classifier: BERT without token types, under other names.</summary>
 internal static class DistilBert

@@ -1,7 +1,7 @@
-using Skein.Workloads.Language;
-using static Skein.Workloads.Pretrained.ConfigFields;
+using Skein.Workloads.Transformers;
+using static Skein.Workloads.Pretrained.Families.ConfigFields;
 
-namespace Skein.Workloads.Pretrained;
+namespace Skein.Workloads.Pretrained.Families;
 
 /// <summary>
 /// Gemma 3 without vision: norms before and after each sublayer, scaled embeddings, and sliding and full layers with different RoPE.

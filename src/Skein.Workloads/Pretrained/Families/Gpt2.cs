@@ -1,7 +1,7 @@
-using Skein.Workloads.Language;
-using static Skein.Workloads.Pretrained.ConfigFields;
+using Skein.Workloads.Transformers;
+using static Skein.Workloads.Pretrained.Families.ConfigFields;
 
-namespace Skein.Workloads.Pretrained;
+namespace Skein.Workloads.Pretrained.Families;
 
 /// <summary>GPT-2, whose files hold transposed matrices and one projection for queries, keys and values.</summary>
 internal static class Gpt2

@@ -1,7 +1,7 @@
-using Skein.Workloads.Language;
-using static Skein.Workloads.Pretrained.ConfigFields;
+using Skein.Workloads.Transformers;
+using static Skein.Workloads.Pretrained.Families.ConfigFields;
 
-namespace Skein.Workloads.Pretrained;
+namespace Skein.Workloads.Pretrained.Families;
 
 /// <summary>Phi-3, Phi-3.5 and Phi-4-mini: Llama with fused projections, LongRoPE, and heads that may be rotated only in part.</summary>
 internal static class Phi3

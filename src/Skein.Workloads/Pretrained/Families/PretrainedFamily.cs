@@ -1,8 +1,8 @@
 using System.Text.RegularExpressions;
 using Skein.Training;
-using Skein.Workloads.Language;
+using Skein.Workloads.Transformers;
 
-namespace Skein.Workloads.Pretrained;
+namespace Skein.Workloads.Pretrained.Families;
 
 /// <summary>One <c>model_type</c> of transformers, described as a <see cref="Gpt"/>. Immutable.</summary>
 /// <remarks>To add a family, write one record in this folder, and its fixture in <c>make_fixtures.py</c>.</remarks>

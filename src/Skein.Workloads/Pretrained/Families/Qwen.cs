@@ -1,7 +1,7 @@
-using Skein.Workloads.Language;
-using static Skein.Workloads.Pretrained.ConfigFields;
+using Skein.Workloads.Transformers;
+using static Skein.Workloads.Pretrained.Families.ConfigFields;
 
-namespace Skein.Workloads.Pretrained;
+namespace Skein.Workloads.Pretrained.Families;
 
 /// <summary>Qwen2, which has biases on queries, keys and values, and Qwen3, which normalizes queries and keys instead.</summary>
 internal static class Qwen

@@ -1,8 +1,8 @@
 using System.Text.Json.Nodes;
-using Skein.Workloads.Language;
-using static Skein.Workloads.Pretrained.ConfigFields;
+using Skein.Workloads.Transformers;
+using static Skein.Workloads.Pretrained.Families.ConfigFields;
 
-namespace Skein.Workloads.Pretrained;
+namespace Skein.Workloads.Pretrained.Families;
 
 /// <summary>SmolLM3: Llama in which every fourth layer has no position embeddings.</summary>
 internal static class SmolLM3

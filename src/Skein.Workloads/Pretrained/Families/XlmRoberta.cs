@@ -1,6 +1,6 @@
-using Skein.Workloads.Language;
+using Skein.Workloads.Transformers;
 
-namespace Skein.Workloads.Pretrained;
+namespace Skein.Workloads.Pretrained.Families;
 
 /// <summary>XLM-RoBERTa as a text classifier: BERT whose positions are numbered from the padding token on.</summary>
 internal static class XlmRoberta

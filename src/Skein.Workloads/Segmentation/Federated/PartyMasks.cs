@@ -1,13 +1,10 @@
-using Skein.Data;
-using Skein.Data.Csv;
 using Skein.Data.Images;
-using Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Splitting;
 using Skein.Data.Segmentation;
-using Skein.Training.Data;
+using Skein.Preprocessing.Csv;
 using Skein.Workloads.Images;
-using Skein.Workloads.Tasks;
 
-namespace Skein.Workloads.Segmentation;
+namespace Skein.Workloads.Segmentation.Federated;
 
 /// <summary>Reads and checks the images and masks of one party of a federation. A sample is a photo or a whole volume.</summary>
 /// <param name="spec">The schema's input and classes.</param>

@@ -1,10 +1,10 @@
 using Skein.Data.Images;
 using Skein.Data.Schemas;
 using Skein.Data.Segmentation;
+using Skein.Data.Segmentation.Layouts;
 using Skein.Workloads.Images;
-using Skein.Workloads.Tasks;
 
-namespace Skein.Workloads.Segmentation;
+namespace Skein.Workloads.Segmentation.Federated;
 
 /// <summary>Creates the schema and the recipe by which a federation segments images.</summary>
 /// <remarks>

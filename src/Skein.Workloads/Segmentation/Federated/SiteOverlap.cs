@@ -1,9 +1,6 @@
-using Skein.Data.Prediction;
 using Skein.Data.Segmentation;
-using Skein.Training.Data;
-using Skein.Workloads.Tasks;
 
-namespace Skein.Workloads.Segmentation;
+namespace Skein.Workloads.Segmentation.Federated;
 
 /// <summary>Scores a segmenter on the slices that <see cref="PartyMasks"/> has encoded. No result names or shows an image.</summary>
 internal static class SiteOverlap

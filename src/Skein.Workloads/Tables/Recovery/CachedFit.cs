@@ -1,9 +1,10 @@
 using System.Runtime.InteropServices;
 using System.Text.Json;
-using Skein.Data;
-using Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Plan;
+using Skein.Data.Preprocessing.Splitting;
+using Skein.Workloads.Tables.Streaming;
 
-namespace Skein.Workloads.Tables;
+namespace Skein.Workloads.Tables.Recovery;
 
 /// <summary>
 /// The cache entry that keeps a rank's fitted preprocessing and split until its <see cref="RowFile"/> is complete, so that an interruption

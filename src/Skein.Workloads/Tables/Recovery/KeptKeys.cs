@@ -1,7 +1,7 @@
-using Skein.Data;
-using Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Splitting;
+using Skein.Workloads.Recovery;
 
-namespace Skein.Workloads.Tables;
+namespace Skein.Workloads.Tables.Recovery;
 
 /// <summary>The keys of some ranges of a split. They cannot be read again without splitting the whole table, so each has a copy.</summary>
 /// <param name="Ranges">The index of each range's first row, and its keys.</param>

@@ -1,9 +1,11 @@
-using Skein.Data;
-using Skein.Data.Preprocessing;
-using Skein.Training.Data;
+using Skein.Data.Preprocessing.Plan;
+using Skein.Data.Preprocessing.Splitting;
+using Skein.Data.Tables.Shares;
+using Skein.Workloads.Recovery;
+using Skein.Workloads.Tables.Streaming;
 using static TorchSharp.torch;
 
-namespace Skein.Workloads.Tables;
+namespace Skein.Workloads.Tables.Recovery;
 
 /// <summary>
 /// What an elastic worker keeps of a table from one generation to the next: the fitted preprocessing, the split, and its encoded rows. The

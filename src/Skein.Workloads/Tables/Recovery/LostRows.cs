@@ -1,7 +1,9 @@
-using Skein.Data;
-using Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Plan;
+using Skein.Data.Preprocessing.Splitting;
+using Skein.Workloads.Recovery;
+using Skein.Workloads.Tables.Streaming;
 
-namespace Skein.Workloads.Tables;
+namespace Skein.Workloads.Tables.Recovery;
 
 /// <summary>Encodes the rows that only a lost rank held. The ranks divide the reading, and pass each row to its new owners.</summary>
 /// <param name="index">Where the rows are stored.</param>

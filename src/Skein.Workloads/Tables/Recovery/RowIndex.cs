@@ -1,10 +1,10 @@
 using System.Runtime.CompilerServices;
 using System.Runtime.InteropServices;
-using Skein.Data;
-using Skein.Data.Preprocessing;
-using Skein.Training.Checkpointing;
+using Skein.Core.Numerics;
+using Skein.Data.Preprocessing.Splitting;
+using Skein.Data.Preprocessing.Stages;
 
-namespace Skein.Workloads.Tables;
+namespace Skein.Workloads.Tables.Recovery;
 
 /// <summary>Says which bytes of the files every encoded row came from. It takes about two bits for each row of the whole table.</summary>
 /// <param name="Weights">The units of the rows' weights, or null.</param>

@@ -1,7 +1,7 @@
-using Skein.Data;
-using Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Plan;
+using Skein.Workloads.Tables.Streaming;
 
-namespace Skein.Workloads.Tables;
+namespace Skein.Workloads.Tables.Recovery;
 
 /// <summary>
 /// Rebuilds the cached rows that some ranks lack, as after a host was replaced. The surviving parts have the fitted preprocessing and the

@@ -1,15 +1,17 @@
 using System.Runtime.InteropServices;
 using System.Security.Cryptography;
 using System.Text;
-using Skein.Core;
+using Skein.Core.Memory;
 using Skein.Core.Units;
 using Skein.Data;
-using Skein.Data.Preprocessing;
-using Skein.Training.Data;
-using Skein.Workloads.Tasks;
+using Skein.Data.Migrations;
+using Skein.Data.Preprocessing.Decisions;
+using Skein.Data.Preprocessing.Plan;
+using Skein.Data.Preprocessing.Splitting;
+using Skein.Workloads.Tables.Recovery;
 using static TorchSharp.torch;
 
-namespace Skein.Workloads.Tables;
+namespace Skein.Workloads.Tables.Streaming;
 
 /// <summary>
 /// A table as a workload needs it: its preprocessing, and the source of this rank's encoded rows. They are encoded straight into memory, or

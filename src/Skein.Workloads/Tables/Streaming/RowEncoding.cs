@@ -1,9 +1,9 @@
 using System.Runtime.InteropServices;
-using Skein.Data;
-using Skein.Data.Preprocessing;
-using Skein.Training.Checkpointing;
+using Skein.Core.Numerics;
+using Skein.Data.Preprocessing.Splitting;
+using Skein.Workloads.Tables.Recovery;
 
-namespace Skein.Workloads.Tables;
+namespace Skein.Workloads.Tables.Streaming;
 
 /// <summary>Receives consecutive encoded rows in their <see cref="RowFormat"/>.</summary>
 /// <param name="split">0 for training, 1 for validation and 2 for test rows.</param>

@@ -1,9 +1,9 @@
 using System.Runtime.InteropServices;
 using System.Text.Json;
-using Skein.Data;
-using Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Splitting;
+using Skein.Workloads.Tables.Recovery;
 
-namespace Skein.Workloads.Tables;
+namespace Skein.Workloads.Tables.Streaming;
 
 /// <summary>
 /// A rank's encoded rows in the <see cref="DataCache"/>: the training, validation and test rows in their

@@ -1,7 +1,6 @@
-using Skein.Data.Preprocessing;
-using Skein.Workloads.Tasks;
+using Skein.Data.Preprocessing.Encoders;
 
-namespace Skein.Workloads.Tables;
+namespace Skein.Workloads.Tables.Streaming;
 
 /// <summary>Estimates the memory in which a worker prepares and holds its rows of a table.</summary>
 /// <param name="source">The rows.</param>

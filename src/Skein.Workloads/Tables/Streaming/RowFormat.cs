@@ -1,9 +1,8 @@
 using System.Runtime.CompilerServices;
 using System.Runtime.InteropServices;
-using Skein.Data.Preprocessing;
 using static TorchSharp.torch;
 
-namespace Skein.Workloads.Tables;
+namespace Skein.Workloads.Tables.Streaming;
 
 /// <summary>The layout of an encoded row in float32: its class or standardized number, its features, and any weight.</summary>
 internal sealed class RowFormat(TablePreprocessor preprocessor)
@@ -16,7 +15,7 @@ internal sealed class RowFormat(TablePreprocessor preprocessor)
 
     public int Bytes => Stride * sizeof(float);
 
-    /// <summary>Returns the memory of a batch, with the labels that <see cref="Tasks.RowLabels"/> describes.</summary>
+    /// <summary>Returns the memory of a batch, with the labels that <see cref="RowLabels"/> describes.</summary>
     public (Tensor Features, Tensor Labels) Allocate(int rows) =>
         (empty([rows, width], float32), hasWeights ? empty([rows, 2], float32) : empty([rows], hasClasses ? int64 : float32));
 

@@ -1,7 +1,6 @@
-using Skein.Data;
-using Skein.Training.Data;
+using Skein.Data.Migrations;
 
-namespace Skein.Workloads.Tables;
+namespace Skein.Workloads.Tables.Streaming;
 
 /// <summary>Chooses how one split of a table is shuffled. The order is the same in memory and streamed, divided or not.</summary>
 /// <param name="Count">The number of rows on all ranks.</param>

@@ -1,8 +1,6 @@
 using System.Runtime.CompilerServices;
-using Skein.Data.Prediction;
-using Skein.Data.Preprocessing;
 
-namespace Skein.Workloads.Tables;
+namespace Skein.Workloads.Tables.Streaming;
 
 /// <summary>Sorts encoded rows into their splits, in the <see cref="RowFormat"/>. Not thread-safe.</summary>
 internal sealed class RowPacker(TablePreprocessor preprocessor)

@@ -1,8 +1,7 @@
-using Skein.Data;
-using Skein.Data.Preprocessing;
-using Skein.Training.Data;
+using Skein.Data.Preprocessing.Plan;
+using Skein.Data.Preprocessing.Splitting;
 
-namespace Skein.Workloads.Tables;
+namespace Skein.Workloads.Tables.Streaming;
 
 /// <summary>
 /// Says which encoded rows of one split each rank holds: all, or an equal range. The ranges do not depend on which rank read which rows, so

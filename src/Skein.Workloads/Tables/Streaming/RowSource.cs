@@ -1,7 +1,9 @@
-using Skein.Data;
-using Skein.Data.Preprocessing;
+using Skein.Data.Migrations;
+using Skein.Data.Preprocessing.Decisions;
+using Skein.Data.Preprocessing.Splitting;
+using Skein.Workloads.Tables.Recovery;
 
-namespace Skein.Workloads.Tables;
+namespace Skein.Workloads.Tables.Streaming;
 
 /// <summary>The encoded rows that this rank holds, from a prepared table or from the cache.</summary>
 /// <param name="Preprocessor">Encodes them.</param>

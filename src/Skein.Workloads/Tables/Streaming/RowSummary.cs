@@ -1,8 +1,10 @@
 using System.Text.Json;
 using System.Text.Json.Nodes;
-using Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Decisions;
+using Skein.Data.Preprocessing.Splitting;
+using Skein.Workloads.Tables.Recovery;
 
-namespace Skein.Workloads.Tables;
+namespace Skein.Workloads.Tables.Streaming;
 
 /// <summary>A <see cref="RowSource"/> without its rows and their keys. Serializable.</summary>
 internal sealed record RowSummary(

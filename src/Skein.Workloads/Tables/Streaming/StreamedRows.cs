@@ -1,11 +1,10 @@
 using System.Buffers;
 using System.Runtime.InteropServices;
 using Microsoft.Win32.SafeHandles;
-using Skein.Training;
-using Skein.Training.Data;
+using Skein.Training.LibTorch;
 using static TorchSharp.torch;
 
-namespace Skein.Workloads.Tables;
+namespace Skein.Workloads.Tables.Streaming;
 
 /// <summary>
 /// One split of a <see cref="RowFile"/>. Rows are read through the operating system's page cache, which the ranks of a host share and which
@@ -79,7 +78,7 @@ internal sealed class StreamedRows(FileStream file, long offset, int count, RowF
         },
         CancellationToken.None, TaskCreationOptions.LongRunning, TaskScheduler.Default);
 
-    protected internal override EpochOrder? Shuffle(long seed, int epoch) => Order?.Invoke(seed, epoch);
+    internal override EpochOrder? Shuffle(long seed, int epoch) => Order?.Invoke(seed, epoch);
 
     private void Read(long row, Span<byte> bytes)
     {

@@ -1,8 +1,6 @@
-using System.ComponentModel;
-using Skein.Data;
-using Skein.Workloads.Tasks;
+using Skein.Workloads.Tables.Recovery;
 
-namespace Skein.Workloads.Tables;
+namespace Skein.Workloads.Tables.Streaming;
 
 /// <summary>Decides where a table's encoded rows are kept: in memory, or in a cache on disk. No result depends on it. Immutable.</summary>
 /// <remarks>
@@ -16,7 +14,7 @@ namespace Skein.Workloads.Tables;
 /// rows.
 /// </para>
 /// </remarks>
-public sealed record TableStreaming
+internal sealed record TableStreaming
 {
     /// <summary>
     /// The most bytes of encoded rows (4 per feature) that a process keeps in memory; a larger table is streamed. Default:
@@ -36,12 +34,10 @@ public sealed record TableStreaming
     /// <summary>Whether to cache a table that fits into memory too, for other processes. Needs <see cref="Identify"/>.</summary>
     public bool IsShared { get; init; }
 
-    /// <summary>The processes that prepare the table together: the <see cref="Data.Preprocessing.TableTask.Group"/>.</summary>
-    [EditorBrowsable(EditorBrowsableState.Never)]
+    /// <summary>The processes that prepare the table together: the <see cref="TableTask.Group"/>.</summary>
     public ReadingGroup Group { get; init; } = ReadingGroup.Alone;
 
     /// <summary>The cache; null for the user's.</summary>
-    [EditorBrowsable(EditorBrowsableState.Never)]
     public DataCache? Cache { get; init; }
 
     /// <summary>Whether each rank may hold only its range of a large table.</summary>

@@ -4,7 +4,7 @@ using Skein.Workloads.FineTuning.Jinja;
 using ToolCall = Skein.Workloads.FineTuning.ToolCall;
 using Turn = Skein.Workloads.FineTuning.Turn;
 
-namespace Skein.Workloads.Language;
+namespace Skein.Workloads.Trained.Chat;
 
 /// <summary>Converts the messages of Microsoft.Extensions.AI to the turns that training reads from a table.</summary>
 internal static class ChatHistory

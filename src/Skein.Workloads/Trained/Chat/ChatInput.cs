@@ -1,7 +1,9 @@
 using Microsoft.Extensions.AI;
 using Skein.Workloads.FineTuning;
+using Skein.Workloads.FineTuning.Answers;
+using Skein.Workloads.Language;
 
-namespace Skein.Workloads.Language;
+namespace Skein.Workloads.Trained.Chat;
 
 /// <summary>Converts the options of Microsoft.Extensions.AI, and refuses by name whatever would have no effect.</summary>
 /// <remarks>

@@ -1,7 +1,8 @@
 using Microsoft.Extensions.AI;
-using Skein.Workloads.FineTuning;
+using Skein.Workloads.FineTuning.Answers;
+using Skein.Workloads.Language;
 
-namespace Skein.Workloads.Language;
+namespace Skein.Workloads.Trained.Chat;
 
 /// <summary>Divides a generated text into reasoning, the answer and tool calls. Stop sequences apply to the answer alone.</summary>
 /// <param name="reasoning">Separates the reasoning.</param>

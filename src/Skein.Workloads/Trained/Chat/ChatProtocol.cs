@@ -1,9 +1,13 @@
 using System.Text.Json.Nodes;
 using Microsoft.Extensions.AI;
 using Skein.Workloads.FineTuning;
+using Skein.Workloads.FineTuning.Answers;
+using Skein.Workloads.Language;
+using Skein.Workloads.Language.Constraints;
+using Skein.Workloads.Trained.Language;
 using ChatMessage = Microsoft.Extensions.AI.ChatMessage;
 
-namespace Skein.Workloads.Language;
+namespace Skein.Workloads.Trained.Chat;
 
 /// <summary>Turns messages and options into one model's prompt, and chooses how its answer is restricted and read. Thread-safe.</summary>
 internal sealed class ChatProtocol

@@ -1,7 +1,8 @@
 using System.Threading.Channels;
 using Microsoft.Extensions.AI;
+using Skein.Workloads.Language;
 
-namespace Skein.Workloads.Language;
+namespace Skein.Workloads.Trained.Chat;
 
 /// <summary>An answer that a <see cref="ChatScheduler"/> writes on its thread, while the caller reads it on another.</summary>
 /// <param name="text">The answer's tokens.</param>

@@ -1,8 +1,9 @@
 using System.Threading.Channels;
-using Skein.Collectives;
+using Skein.Collectives.Primitives;
+using Skein.Workloads.Language;
 using static TorchSharp.torch;
 
-namespace Skein.Workloads.Language;
+namespace Skein.Workloads.Trained.Chat;
 
 /// <summary>
 /// Generates the answers to concurrent requests as one <see cref="GenerationBatch"/>, which they join in their order of arrival.

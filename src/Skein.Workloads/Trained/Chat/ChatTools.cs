@@ -3,10 +3,12 @@ using System.Text.Json;
 using System.Text.Json.Nodes;
 using Microsoft.Extensions.AI;
 using Skein.Workloads.FineTuning;
+using Skein.Workloads.FineTuning.Answers;
 using Skein.Workloads.FineTuning.Jinja;
+using Skein.Workloads.Language.Constraints;
 using Mapping = System.Collections.Generic.Dictionary<string, object?>;
 
-namespace Skein.Workloads.Language;
+namespace Skein.Workloads.Trained.Chat;
 
 /// <summary>The functions that one request offers to the model.</summary>
 /// <remarks>

@@ -2,6 +2,8 @@ using System.Runtime.CompilerServices;
 using Microsoft.Extensions.AI;
 using Microsoft.Extensions.Logging;
 using Skein.Workloads.Language;
+using Skein.Workloads.Trained.Chat;
+using Skein.Workloads.Trained.Language;
 using static TorchSharp.torch;
 
 namespace Skein.Workloads;

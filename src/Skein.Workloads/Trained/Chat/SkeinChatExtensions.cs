@@ -1,7 +1,7 @@
 using Microsoft.Extensions.AI;
 using Microsoft.Extensions.Logging;
 using Skein.Workloads;
-using Skein.Workloads.Language;
+using Skein.Workloads.Trained.Language;
 using static TorchSharp.torch;
 
 namespace Microsoft.Extensions.DependencyInjection;

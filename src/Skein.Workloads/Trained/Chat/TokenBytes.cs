@@ -1,7 +1,9 @@
 using System.Text;
+using Skein.Workloads.Language;
 using Skein.Workloads.Pretrained;
+using Skein.Workloads.Trained.Gguf;
 
-namespace Skein.Workloads.Language;
+namespace Skein.Workloads.Trained.Chat;
 
 /// <summary>Finds the UTF-8 bytes that each token adds to a generated text.</summary>
 internal static class TokenBytes

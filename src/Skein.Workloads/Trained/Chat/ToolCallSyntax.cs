@@ -1,9 +1,10 @@
 using System.Text.RegularExpressions;
 using Skein.Workloads.FineTuning;
 using Skein.Workloads.FineTuning.Jinja;
+using Skein.Workloads.Language.Constraints;
 using Mapping = System.Collections.Generic.Dictionary<string, object?>;
 
-namespace Skein.Workloads.Language;
+namespace Skein.Workloads.Trained.Chat;
 
 /// <summary>
 /// Parses a model's tool calls. Training takes their syntax from the chat template, so this class does too: it has the template write calls

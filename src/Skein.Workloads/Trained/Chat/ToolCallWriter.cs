@@ -1,8 +1,10 @@
 using Skein.Workloads.FineTuning;
+using Skein.Workloads.FineTuning.Answers;
 using Skein.Workloads.FineTuning.Jinja;
+using Skein.Workloads.Language;
 using Skein.Workloads.Pretrained;
 
-namespace Skein.Workloads.Language;
+namespace Skein.Workloads.Trained.Chat;
 
 /// <summary>Writes tool calls as a model learns to generate them.</summary>
 /// <param name="template">The model's template for conversations with tools.</param>

@@ -1,10 +1,9 @@
 using System.Security.Cryptography;
 using System.Text;
-using Skein.Collectives.Files;
+using Skein.Core.Files;
 using Skein.Core.Platform;
-using Skein.Data;
 
-namespace Skein.Workloads;
+namespace Skein.Workloads.Trained.Checkpoints;
 
 /// <summary>
 /// The models of checkpoints in the user's cache. Each entry is laid out like a run directory, and its path depends only on its checkpoint,

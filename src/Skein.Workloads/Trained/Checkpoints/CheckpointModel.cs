@@ -1,14 +1,13 @@
 using System.Text;
-using Skein.Collectives.Files;
+using Skein.Core.Files;
 using Skein.Core.Runs;
 using Skein.Training;
 using Skein.Training.Checkpointing;
 using Skein.Training.LibTorch;
 using Skein.Workloads.Pretrained;
-using Skein.Workloads.Tasks;
 using static TorchSharp.torch;
 
-namespace Skein.Workloads;
+namespace Skein.Workloads.Trained.Checkpoints;
 
 /// <summary>
 /// Assembles a network's checkpoint into an ordinary model folder, so that nothing else needs to know about checkpoints. It only reads the

@@ -6,7 +6,7 @@ using Skein.Training.Checkpointing;
 using Skein.Workloads.Pretrained;
 using static TorchSharp.torch;
 
-namespace Skein.Workloads;
+namespace Skein.Workloads.Trained.Checkpoints;
 
 /// <summary>Everything but the weights that turns a checkpoint into a model folder. A job's checkpoints have it in their index.</summary>
 internal sealed record ModelOutline

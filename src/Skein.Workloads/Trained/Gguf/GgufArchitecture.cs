@@ -1,6 +1,8 @@
-using Skein.Workloads.Language;
+using Skein.Workloads.Pretrained;
+using Skein.Workloads.Pretrained.Families;
+using Skein.Workloads.Transformers;
 
-namespace Skein.Workloads.Pretrained;
+namespace Skein.Workloads.Trained.Gguf;
 
 /// <summary>Describes a model's shape to llama.cpp, and refuses the settings that its architectures lack.</summary>
 internal static class GgufArchitecture

@@ -2,9 +2,10 @@ using System.Buffers.Binary;
 using System.Numerics.Tensors;
 using System.Runtime.InteropServices;
 using Skein.Collectives;
-using Skein.Collectives.Reduction;
+using Skein.Core.Numerics;
+using Skein.Workloads.Pretrained;
 
-namespace Skein.Workloads.Pretrained;
+namespace Skein.Workloads.Trained.Gguf;
 
 /// <summary>The form in which a GGUF file stores values of one <see cref="GgufDtype"/>.</summary>
 /// <param name="Name">The name on the command line.</param>

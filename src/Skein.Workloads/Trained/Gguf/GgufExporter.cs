@@ -1,5 +1,7 @@
-using Skein.Collectives.Files;
+using Skein.Core.Files;
 using Skein.Workloads.Language;
+using Skein.Workloads.Trained.Gguf;
+using Skein.Workloads.Trained.Language;
 
 namespace Skein.Workloads.Pretrained;
 

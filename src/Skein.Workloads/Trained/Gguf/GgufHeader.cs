@@ -1,6 +1,6 @@
 using System.Text;
 
-namespace Skein.Workloads.Pretrained;
+namespace Skein.Workloads.Trained.Gguf;
 
 /// <summary>The start of a GGUF file of version 3: typed metadata, then the name, shape, type and offset of each tensor.</summary>
 internal sealed class GgufHeader

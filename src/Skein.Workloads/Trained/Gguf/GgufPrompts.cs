@@ -1,7 +1,8 @@
 using Skein.Workloads.FineTuning;
 using Skein.Workloads.FineTuning.Jinja;
+using Skein.Workloads.Pretrained;
 
-namespace Skein.Workloads.Pretrained;
+namespace Skein.Workloads.Trained.Gguf;
 
 /// <summary>Describes how a prompt starts, and the chat template.</summary>
 /// <remarks>

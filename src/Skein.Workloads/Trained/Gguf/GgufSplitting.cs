@@ -1,7 +1,8 @@
 using System.Text.Json.Nodes;
 using Skein.Workloads.Language;
+using Skein.Workloads.Pretrained;
 
-namespace Skein.Workloads.Pretrained;
+namespace Skein.Workloads.Trained.Gguf;
 
 /// <summary>The places at which a SentencePiece-style tokenizer inserts a space.</summary>
 internal enum SpacePrefix

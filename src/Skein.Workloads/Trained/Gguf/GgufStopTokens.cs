@@ -1,6 +1,7 @@
-using Skein.Data.Csv;
+using Skein.Preprocessing.Csv;
+using Skein.Workloads.Pretrained;
 
-namespace Skein.Workloads.Pretrained;
+namespace Skein.Workloads.Trained.Gguf;
 
 /// <summary>Makes llama.cpp stop where Skein does. A file declares up to three stop tokens, and llama.cpp knows others by name.</summary>
 internal static class GgufStopTokens

@@ -1,6 +1,7 @@
-using Skein.Data.Csv;
+using Skein.Preprocessing.Csv;
+using Skein.Workloads.Pretrained;
 
-namespace Skein.Workloads.Pretrained;
+namespace Skein.Workloads.Trained.Gguf;
 
 /// <summary>Describes a BPE tokenizer as one of llama.cpp's two: byte-level with merges, or SentencePiece with scores.</summary>
 /// <remarks>The tokenizer must be Skein's own, or follow the rules of GPT-2, SmolLM, Qwen, Llama 2 or Llama 3.</remarks>

@@ -1,7 +1,8 @@
 using System.Text.Json.Nodes;
-using Skein.Data.Csv;
+using Skein.Preprocessing.Csv;
+using Skein.Workloads.Pretrained;
 
-namespace Skein.Workloads.Pretrained;
+namespace Skein.Workloads.Trained.Gguf;
 
 /// <summary>The tokens and merges of a BPE <c>tokenizer.json</c>. As llama.cpp requires, every embedding has exactly one token.</summary>
 internal sealed class GgufVocabulary

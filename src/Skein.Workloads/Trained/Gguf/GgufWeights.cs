@@ -1,10 +1,11 @@
 using System.Runtime.InteropServices;
-using Skein.Collectives.Memory;
-using Skein.Workloads.Language;
+using Skein.Core.Memory;
+using Skein.Workloads.Pretrained;
+using Skein.Workloads.Transformers;
 using static TorchSharp.torch;
 using TensorPrimitives = System.Numerics.Tensors.TensorPrimitives;
 
-namespace Skein.Workloads.Pretrained;
+namespace Skein.Workloads.Trained.Gguf;
 
 /// <summary>Writes a model's tensors under the names and in the layout of llama.cpp.</summary>
 internal sealed class GgufWeights(PretrainedModel model, GgufDtype dtype)

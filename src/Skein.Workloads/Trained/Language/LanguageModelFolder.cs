@@ -1,11 +1,13 @@
-using Skein.Collectives.Files;
+using Skein.Core.Files;
 using Skein.Training.Checkpointing;
 using Skein.Workloads.FineTuning;
+using Skein.Workloads.Language;
+using Skein.Workloads.Language.Constraints;
+using Skein.Workloads.Migrations;
 using Skein.Workloads.Pretrained;
-using Skein.Workloads.Tasks;
 using static TorchSharp.torch;
 
-namespace Skein.Workloads.Language;
+namespace Skein.Workloads.Trained.Language;
 
 /// <summary>
 /// A stored language model, whether built in, fine-tuned or from Hugging Face, with everything that generation needs. Only

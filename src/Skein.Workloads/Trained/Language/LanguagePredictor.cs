@@ -1,10 +1,10 @@
+using Skein.Core.Numerics;
 using Skein.Data;
-using Skein.Data.Prediction;
-using Skein.Training;
-using Skein.Workloads.FineTuning;
+using Skein.Workloads.FineTuning.Answers;
+using Skein.Workloads.Language;
 using static TorchSharp.torch;
 
-namespace Skein.Workloads.Language;
+namespace Skein.Workloads.Trained.Language;
 
 /// <summary>Writes a language model's answers to a table of prompts, or scores them against the table's own answers.</summary>
 /// <remarks>

@@ -1,8 +1,9 @@
 using Skein.Data;
 using Skein.Workloads.FineTuning;
+using Skein.Workloads.FineTuning.Answers;
 using Skein.Workloads.Pretrained;
 
-namespace Skein.Workloads.Language;
+namespace Skein.Workloads.Trained.Language;
 
 /// <summary>Wraps and tokenizes prompts as a stored model saw them in training. Thread-safe.</summary>
 internal sealed class PromptEncoder

@@ -1,9 +1,10 @@
 using Skein.Data;
-using Skein.Data.Csv;
-using Skein.Data.Prediction;
+using Skein.Data.Tables;
+using Skein.Preprocessing.Csv;
 using Skein.Workloads.FineTuning;
+using Skein.Workloads.FineTuning.Answers;
 
-namespace Skein.Workloads.Language;
+namespace Skein.Workloads.Trained.Language;
 
 /// <summary>A row of a <see cref="PromptTable"/>.</summary>
 /// <param name="Tokens">The prompt; null if it cannot be answered.</param>

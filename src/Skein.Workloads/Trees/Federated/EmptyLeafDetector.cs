@@ -1,6 +1,6 @@
 using System.Numerics.Tensors;
 
-namespace Skein.Workloads.Trees;
+namespace Skein.Workloads.Trees.Federated;
 
 /// <summary>Tells from a booster's local histograms of one tree whether a split may have left it without rows in a leaf.</summary>
 /// <remarks>

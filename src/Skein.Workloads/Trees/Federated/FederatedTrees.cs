@@ -1,9 +1,8 @@
 using System.Text.Json;
 using Skein.Core.Units;
-using Skein.Workloads.Tasks;
 using static TorchSharp.torch;
 
-namespace Skein.Workloads.Trees;
+namespace Skein.Workloads.Trees.Federated;
 
 /// <summary>Gradient-boosted trees as a federation's learner.</summary>
 /// <remarks>

@@ -1,4 +1,4 @@
-namespace Skein.Workloads.Trees;
+namespace Skein.Workloads.Trees.Federated;
 
 /// <summary>
 /// Grows a site's trees without ever letting LightGBM split a leaf of which this booster has no rows; <see cref="LocalBoosters"/> says why.

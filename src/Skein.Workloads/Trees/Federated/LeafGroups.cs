@@ -1,4 +1,4 @@
-namespace Skein.Workloads.Trees;
+namespace Skein.Workloads.Trees.Federated;
 
 /// <summary>Counts the groups of all sites in each node of a round's trees, and prunes the nodes that have too few.</summary>
 /// <remarks>LightGBM bounds only the rows of a leaf, so a leaf of one patient's visits would hold that patient's target.</remarks>

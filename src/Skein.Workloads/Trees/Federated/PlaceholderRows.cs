@@ -1,4 +1,4 @@
-namespace Skein.Workloads.Trees;
+namespace Skein.Workloads.Trees.Federated;
 
 /// <summary>Makes up a row of features for each leaf of a tree, from its splits alone.</summary>
 internal static class PlaceholderRows

@@ -1,7 +1,6 @@
 using System.Runtime.InteropServices;
-using Skein.Workloads.Tasks;
 
-namespace Skein.Workloads.Trees;
+namespace Skein.Workloads.Trees.Federated;
 
 /// <summary>
 /// The distribution of each feature over all sites, from eight sums of counts. Each sum counts the values by four more of their leading

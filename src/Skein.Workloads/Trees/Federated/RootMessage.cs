@@ -1,6 +1,6 @@
 using System.Runtime.InteropServices;
 
-namespace Skein.Workloads.Trees;
+namespace Skein.Workloads.Trees.Federated;
 
 /// <summary>
 /// The offsets in LightGBM's private message with the totals of a tree's root. It is a <c>std::tuple</c>, which libstdc++ and MSVC store

@@ -1,4 +1,4 @@
-namespace Skein.Workloads.Trees;
+namespace Skein.Workloads.Trees.Federated;
 
 /// <summary>One round of boosting in a federation. It is the same at all sites, and resuming needs only the rounds so far.</summary>
 /// <param name="Trees">The round's trees in LightGBM's format; none if it found no split.</param>

@@ -1,6 +1,6 @@
 using System.Runtime.InteropServices;
 
-namespace Skein.Workloads.Trees;
+namespace Skein.Workloads.Trees.Federated;
 
 /// <summary>
 /// Extends the sums of one site's ranks to a whole federation. LightGBM knows only these ranks, and takes the pooled histograms for

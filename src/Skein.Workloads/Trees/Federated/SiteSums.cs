@@ -1,6 +1,4 @@
-using Skein.Workloads.Tasks;
-
-namespace Skein.Workloads.Trees;
+namespace Skein.Workloads.Trees.Federated;
 
 /// <summary>
 /// Sums over the sites of a federation, which all make the same calls. Everything travels as integers, so that a sum can be masked and

@@ -1,6 +1,6 @@
 using System.Globalization;
 
-namespace Skein.Workloads.Trees;
+namespace Skein.Workloads.Trees.Federated;
 
 /// <summary>Removes nodes from a tree, and every trace of their rows from its text.</summary>
 /// <remarks>

@@ -2,6 +2,8 @@ using Skein.Collectives;
 using Skein.Training.Checkpointing;
 using Skein.Training.Data;
 using Skein.Training.Elastic;
+using Skein.Training.Strategies;
+using Skein.Training.Strategies.Auto;
 using TorchSharp;
 using static TorchSharp.torch;
 

@@ -1,4 +1,5 @@
 using Skein.Collectives;
+using Skein.Training.Strategies.Auto;
 
 namespace Skein.Training.Tests;
 

@@ -1,5 +1,6 @@
 using Skein.Collectives;
 using Skein.Training.Data;
+using Skein.Training.Strategies.DataParallelism;
 using TorchSharp;
 using static TorchSharp.torch;
 

@@ -1,3 +1,5 @@
+using Skein.Training.Models;
+using Skein.Training.Strategies.DataParallelism;
 using static TorchSharp.torch;
 
 namespace Skein.Training.Tests;

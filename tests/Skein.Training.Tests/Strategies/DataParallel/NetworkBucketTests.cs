@@ -1,4 +1,5 @@
 using Skein.Collectives;
+using Skein.Collectives.Primitives;
 using Skein.Training.Compression;
 using TorchSharp;
 using TorchSharp.Modules;

@@ -1,4 +1,7 @@
 using Skein.Collectives;
+using Skein.Training.Models;
+using Skein.Training.Strategies;
+using Skein.Training.Strategies.DataParallelism;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 

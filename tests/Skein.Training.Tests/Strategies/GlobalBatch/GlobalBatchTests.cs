@@ -1,6 +1,7 @@
 using Skein.Collectives;
 using Skein.Training.Checkpointing;
 using Skein.Training.Data;
+using Skein.Training.Strategies.GlobalBatch;
 using TorchSharp;
 using TorchSharp.Modules;
 using static TorchSharp.torch;

@@ -1,7 +1,9 @@
 using Skein.Collectives;
-using Skein.Collectives.Rendezvous;
-using Skein.Core;
+using Skein.Core.Wire;
+using Skein.Core.Work;
 using Skein.TestKit;
+using Skein.Training.Strategies.Gossip;
+using Skein.Training.Strategies.Gossip.Push;
 
 namespace Skein.Training.Tests;
 

@@ -1,6 +1,7 @@
 using Skein.Collectives;
 using Skein.Training.Compression;
 using Skein.Training.Data;
+using Skein.Training.Strategies.Gossip;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 

@@ -1,4 +1,5 @@
 using Skein.TestKit;
+using Skein.Training.Strategies.Gossip;
 
 
 namespace Skein.Training.Tests;

@@ -1,6 +1,7 @@
 using System.Net;
 using Skein.Collectives;
 using Skein.Collectives.Rendezvous;
+using Skein.Collectives.Stores;
 
 namespace Skein.Training.Tests;
 

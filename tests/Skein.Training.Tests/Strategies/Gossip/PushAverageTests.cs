@@ -1,4 +1,6 @@
-using Skein.Collectives.Rendezvous;
+using Skein.Collectives.Connections;
+using Skein.Collectives.Membership;
+using Skein.Training.Strategies.Gossip.Push;
 
 namespace Skein.Training.Tests;
 

@@ -1,4 +1,6 @@
 
+using Skein.Training.Strategies.Gossip.Push;
+
 namespace Skein.Training.Tests;
 
 /// <summary>Push-sum over messages that come late, in any order, or back.</summary>

@@ -1,6 +1,7 @@
 using Skein.Collectives.Recording;
 using Skein.TestKit;
 using Skein.Training.Compression;
+using Skein.Training.Models;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 

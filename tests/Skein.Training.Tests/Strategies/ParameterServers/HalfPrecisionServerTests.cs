@@ -1,6 +1,9 @@
 using Skein.ParameterServer;
+using Skein.ParameterServer.Optimizers;
 using Skein.Training.Checkpointing;
 using Skein.Training.Data;
+using Skein.Training.Models;
+using Skein.Training.Strategies.ParameterServers;
 using TorchSharp;
 using TorchSharp.Modules;
 using static TorchSharp.torch;

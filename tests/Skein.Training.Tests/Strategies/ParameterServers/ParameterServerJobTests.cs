@@ -1,6 +1,8 @@
 using Skein.ParameterServer;
+using Skein.ParameterServer.Optimizers;
 using Skein.TestKit;
 using Skein.Training.Data;
+using Skein.Training.Strategies.ParameterServers;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 

@@ -1,8 +1,11 @@
 using Skein.ParameterServer;
 using Skein.ParameterServer.Control;
+using Skein.ParameterServer.Optimizers;
 using Skein.TestKit;
 using Skein.Training.Checkpointing;
 using Skein.Training.Data;
+using Skein.Training.Models;
+using Skein.Training.Strategies.ParameterServers;
 using TorchSharp;
 using static TorchSharp.torch;
 

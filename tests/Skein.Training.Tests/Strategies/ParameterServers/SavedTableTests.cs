@@ -1,7 +1,10 @@
 using Skein.ParameterServer;
+using Skein.ParameterServer.Optimizers;
 using Skein.TestKit;
 using Skein.Training.Checkpointing;
 using Skein.Training.Data;
+using Skein.Training.Models;
+using Skein.Training.Strategies.ParameterServers;
 using static TorchSharp.torch;
 
 namespace Skein.Training.Tests;

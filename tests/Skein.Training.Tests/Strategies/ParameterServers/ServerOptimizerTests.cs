@@ -1,4 +1,4 @@
-using Skein.ParameterServer;
+using Skein.ParameterServer.Optimizers;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 

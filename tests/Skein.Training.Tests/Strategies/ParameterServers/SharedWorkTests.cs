@@ -1,6 +1,8 @@
 using Skein.ParameterServer;
+using Skein.ParameterServer.Optimizers;
 using Skein.Training.Checkpointing;
 using Skein.Training.Data;
+using Skein.Training.Strategies.ParameterServers;
 using static TorchSharp.torch;
 
 namespace Skein.Training.Tests;

@@ -1,6 +1,7 @@
 using FsCheck;
 using FsCheck.Fluent;
 using Skein.TestKit;
+using Skein.Training.Strategies.Pipeline;
 using static TorchSharp.torch;
 
 namespace Skein.Training.Tests.Pipeline;

@@ -1,3 +1,5 @@
+using Skein.Training.Strategies.Pipeline;
+
 namespace Skein.Training.Tests.Pipeline;
 
 public sealed class MessageOrderTests

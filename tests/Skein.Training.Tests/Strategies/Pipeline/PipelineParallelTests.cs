@@ -1,5 +1,5 @@
 using Skein.Training.Data;
-using Skein.Training.Planning;
+using Skein.Training.LibTorch;
 using static TorchSharp.torch;
 
 namespace Skein.Training.Tests.Pipeline;

@@ -1,5 +1,6 @@
 using FsCheck;
 using FsCheck.Fluent;
+using Skein.Training.Strategies.Pipeline;
 
 namespace Skein.Training.Tests.Pipeline;
 

@@ -1,6 +1,8 @@
 using Skein.TestKit;
 using Skein.Training.Checkpointing;
 using Skein.Training.Data;
+using Skein.Training.Models;
+using Skein.Training.Strategies.Sharded;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 

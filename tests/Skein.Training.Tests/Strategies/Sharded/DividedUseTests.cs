@@ -2,6 +2,7 @@ using System.Runtime.InteropServices;
 using Skein.TestKit;
 using Skein.Training.Checkpointing;
 using Skein.Training.Data;
+using Skein.Training.LibTorch;
 using TorchSharp;
 using TorchSharp.Modules;
 using static TorchSharp.torch;

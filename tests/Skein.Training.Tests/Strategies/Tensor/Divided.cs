@@ -1,4 +1,7 @@
 using Skein.Collectives;
+using Skein.Collectives.Primitives;
+using Skein.Training.Models;
+using Skein.Training.Strategies.TensorParallelism;
 using TorchSharp;
 using TorchSharp.Modules;
 using static TorchSharp.torch;

@@ -1,3 +1,4 @@
+using Skein.Training.Strategies.TensorParallelism;
 using TorchSharp;
 using static TorchSharp.torch;
 

@@ -1,5 +1,7 @@
 using Skein.Collectives;
 using Skein.TestKit;
+using Skein.Training.Models;
+using Skein.Training.Strategies.TensorParallelism;
 using static TorchSharp.torch;
 
 namespace Skein.Training.Tests.TensorParallelism;

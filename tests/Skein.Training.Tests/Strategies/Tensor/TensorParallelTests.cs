@@ -1,5 +1,5 @@
 using Skein.Training.Data;
-using Skein.Training.Planning;
+using Skein.Training.LibTorch;
 using Skein.Training.Tests.TensorParallelism;
 using TorchSharp;
 using static TorchSharp.torch;

@@ -1,4 +1,4 @@
-namespace Skein.Data.Images;
+namespace Skein.Data.Images.Volumes.Codecs;
 
 /// <summary>Decodes lossy 8-bit JPEG frames with Skia.</summary>
 internal sealed class BaselineJpegCodec : DicomCodec

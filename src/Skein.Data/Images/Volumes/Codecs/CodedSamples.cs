@@ -1,6 +1,6 @@
 using System.Buffers.Binary;
 
-namespace Skein.Data.Images;
+namespace Skein.Data.Images.Volumes.Codecs;
 
 /// <summary>The samples that a frame of lossless JPEG or JPEG 2000 declares in its own header.</summary>
 internal readonly record struct CodedSamples(long Height, long Width, int Channels, int Bits)

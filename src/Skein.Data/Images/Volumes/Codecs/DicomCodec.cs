@@ -1,4 +1,4 @@
-namespace Skein.Data.Images;
+namespace Skein.Data.Images.Volumes.Codecs;
 
 /// <summary>Decodes the compressed frames of a DICOM transfer syntax (PS3.5, section 8.2). Thread-safe.</summary>
 /// <remarks>

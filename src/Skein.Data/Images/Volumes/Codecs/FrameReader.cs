@@ -1,6 +1,6 @@
 using System.Buffers.Binary;
 
-namespace Skein.Data.Images;
+namespace Skein.Data.Images.Volumes.Codecs;
 
 /// <summary>Reads the big-endian fields of a compressed frame, and throws <see cref="InvalidDataException"/> at its end.</summary>
 internal ref struct FrameReader(ReadOnlySpan<byte> bytes)

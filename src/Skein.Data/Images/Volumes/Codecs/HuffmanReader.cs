@@ -1,4 +1,4 @@
-namespace Skein.Data.Images;
+namespace Skein.Data.Images.Volumes.Codecs;
 
 /// <summary>Reads the differences of a lossless JPEG scan, up to the next marker (ITU-T T.81, H.1.2.2).</summary>
 internal ref struct HuffmanReader(ReadOnlySpan<byte> coded)

@@ -1,6 +1,6 @@
 using Sdcb.SimdCodecs.Jpeg2000;
 
-namespace Skein.Data.Images;
+namespace Skein.Data.Images.Volumes.Codecs;
 
 /// <summary>Decodes JPEG 2000 with Sdcb.SimdCodecs, which is managed code.</summary>
 /// <param name="isLossy">Whether the transfer syntax allows lossy frames.</param>

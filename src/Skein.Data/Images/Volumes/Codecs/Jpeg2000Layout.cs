@@ -1,4 +1,4 @@
-namespace Skein.Data.Images;
+namespace Skein.Data.Images.Volumes.Codecs;
 
 /// <summary>The size and partition of a JPEG 2000 frame (ITU-T T.800, A.5.1 and A.6), which bound the decoder's memory and time.</summary>
 internal sealed class Jpeg2000Layout

@@ -1,6 +1,6 @@
 using System.Buffers.Binary;
 
-namespace Skein.Data.Images;
+namespace Skein.Data.Images.Volumes.Codecs;
 
 /// <summary>
 /// The markers and tile-parts of a JPEG 2000 codestream (ITU-T T.800, annex A). The decoder refuses signed samples and a tile's own

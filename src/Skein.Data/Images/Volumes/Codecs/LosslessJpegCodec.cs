@@ -1,4 +1,4 @@
-namespace Skein.Data.Images;
+namespace Skein.Data.Images.Volumes.Codecs;
 
 /// <summary>Decodes lossless JPEG with any predictor. JpegLibrary 0.4 is no substitute: it gets four of the seven wrong.</summary>
 internal sealed class LosslessJpegCodec : DicomCodec

@@ -1,4 +1,4 @@
-namespace Skein.Data.Images;
+namespace Skein.Data.Images.Volumes.Codecs;
 
 /// <summary>The state of decoding one frame of lossless JPEG (ITU-T T.81, annexes B and H).</summary>
 internal sealed class LosslessJpegFrame(DicomHeader header, DicomPixels format)

@@ -1,6 +1,6 @@
 using System.Buffers.Binary;
 
-namespace Skein.Data.Images;
+namespace Skein.Data.Images.Volumes.Codecs;
 
 /// <summary>Decodes RLE Lossless (PS3.5, annex G): one PackBits segment for each byte of each channel, the highest byte first.</summary>
 internal sealed class RleCodec : DicomCodec

@@ -1,9 +1,10 @@
 using System.Net.Sockets;
 using Microsoft.Extensions.Logging;
-using Skein.Collectives;
-using Skein.Collectives.Rendezvous;
+using Skein.Collectives.Connections;
+using Skein.Collectives.Primitives;
+using Skein.Core.Wire;
 
-namespace Skein.Training;
+namespace Skein.Training.Strategies.Gossip.Push;
 
 /// <summary>
 /// The peer-to-peer connections of a <see cref="ModelBroadcast"/>, which spreads bytes from rank 0 along a tree in push gossip. A rank that

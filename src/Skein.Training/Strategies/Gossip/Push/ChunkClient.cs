@@ -1,6 +1,6 @@
-using Skein.Core;
+using Skein.Core.Work;
 
-namespace Skein.Training;
+namespace Skein.Training.Strategies.Gossip.Push;
 
 /// <summary>
 /// Fetches this rank's work in push gossip from the queue on rank 0. The rank requests a "chunk", which is one rank's part of a global

@@ -1,7 +1,7 @@
 using System.Runtime.InteropServices;
-using Skein.Core;
+using Skein.Core.Work;
 
-namespace Skein.Training;
+namespace Skein.Training.Strategies.Gossip.Push;
 
 /// <summary>
 /// Encodes the messages of push gossip's work queue, as arrays of 64-bit integers. A <see cref="ChunkClient"/> requests a chunk, which is a

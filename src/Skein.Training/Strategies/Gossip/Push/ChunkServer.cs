@@ -1,6 +1,6 @@
-using Skein.Core;
+using Skein.Core.Work;
 
-namespace Skein.Training;
+namespace Skein.Training.Strategies.Gossip.Push;
 
 /// <summary>
 /// The work queue of push gossip, which runs on rank 0 for one training run. It hands out chunks, which are parts of global batches: chunk

@@ -1,7 +1,7 @@
 using System.Numerics.Tensors;
 using System.Runtime.InteropServices;
 
-namespace Skein.Training;
+namespace Skein.Training.Strategies.Gossip.Push;
 
 /// <summary>
 /// The exact average of a push-sum, Σx / Σw, where each peer has a parameter vector x and a weight w. Rank 0 computes it slice by slice

@@ -1,7 +1,8 @@
 using System.Text;
-using Skein.Collectives;
-using Skein.Collectives.Rendezvous;
-using Skein.Core;
+using Skein.Core.Wire;
+using Skein.Core.Work;
+using Skein.Training.Strategies;
+using Skein.Training.Strategies.Gossip.Push;
 using static TorchSharp.torch;
 
 namespace Skein.Training;

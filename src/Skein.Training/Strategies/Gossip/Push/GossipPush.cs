@@ -1,9 +1,11 @@
 using System.Runtime.InteropServices;
 using Microsoft.Extensions.Logging;
-using Skein.Collectives;
-using Skein.Collectives.Rendezvous;
+using Skein.Collectives.Membership;
+using Skein.Collectives.Primitives;
 using Skein.Training.Compression;
 using Skein.Training.Data;
+using Skein.Training.Strategies;
+using Skein.Training.Strategies.Gossip.Push;
 using static TorchSharp.torch;
 using TensorPrimitives = System.Numerics.Tensors.TensorPrimitives;
 
@@ -160,7 +162,7 @@ public sealed partial class GossipPush : Strategy
     }
 
     /// <inheritdoc/>
-    protected internal override FitStart StartFit(TrainingPosition at, DistributedSampler sampler)
+    internal override FitStart StartFit(TrainingPosition at, DistributedSampler sampler)
     {
         // A rejoining rank knows rank 0's total step count, which includes any steps before a resumed checkpoint.
         if (isRejoining) return new FitStart(at, at.After(firstStep - at.TotalSteps, sampler));

@@ -1,4 +1,4 @@
-namespace Skein.Training;
+namespace Skein.Training.Strategies.Gossip.Push;
 
 /// <summary>
 /// Broadcasts bytes, such as a model, from rank 0 to all living ranks along a tree, so that rank 0 does not send to everyone. Not

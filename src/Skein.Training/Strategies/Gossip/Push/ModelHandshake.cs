@@ -2,10 +2,10 @@ using System.Runtime.CompilerServices;
 using System.Runtime.InteropServices;
 using System.Security.Cryptography;
 using System.Text;
-using Skein.Collectives;
+using Skein.Core.Notices;
 using static TorchSharp.torch;
 
-namespace Skein.Training;
+namespace Skein.Training.Strategies.Gossip.Push;
 
 /// <summary>The point at which a peer enters push gossip, with rank 0's model as its parameters.</summary>
 /// <param name="Step">The number of steps that are already done; 0 if all peers start together.</param>

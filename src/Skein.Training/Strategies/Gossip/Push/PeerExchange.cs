@@ -1,9 +1,10 @@
 using System.Diagnostics;
 using System.Text;
-using Skein.Collectives.Rendezvous;
+using Skein.Collectives.Connections;
 using Skein.Core;
+using Skein.Core.Wire;
 
-namespace Skein.Training;
+namespace Skein.Training.Strategies.Gossip.Push;
 
 /// <summary>
 /// The fault-tolerant collectives of push gossip, which has no process group. In each round, every peer sends a contribution to rank 0, and

@@ -1,11 +1,10 @@
 using System.Collections.Concurrent;
 using System.Diagnostics;
 using System.Text;
-using Skein.Collectives;
-using Skein.Collectives.Rendezvous;
-using Skein.Core;
+using Skein.Collectives.Connections;
+using Skein.Core.Work;
 
-namespace Skein.Training;
+namespace Skein.Training.Strategies.Gossip.Push;
 
 /// <summary>
 /// The connection to rank 0 that every other rank has in push gossip, which has no process group. Its collectives are "rounds": every rank

@@ -1,11 +1,11 @@
 using System.Diagnostics;
 using System.Text;
 using Microsoft.Extensions.Logging;
-using Skein.Collectives;
-using Skein.Collectives.Rendezvous;
-using Skein.Core;
+using Skein.Collectives.Connections;
+using Skein.Core.Notices;
+using Skein.Core.Work;
 
-namespace Skein.Training;
+namespace Skein.Training.Strategies.Gossip.Push;
 
 /// <summary>
 /// Rank 0's side of push gossip's collectives. In each round, it waits for a contribution from every member, and sends each an answer. It

@@ -1,9 +1,9 @@
 using System.Runtime.CompilerServices;
 using System.Runtime.InteropServices;
-using Skein.Collectives;
-using Skein.Collectives.Rendezvous;
+using Skein.Collectives.Connections;
+using Skein.Collectives.Primitives;
 
-namespace Skein.Training;
+namespace Skein.Training.Strategies.Gossip.Push;
 
 /// <summary>
 /// Mixes one rank's parameters with those of the other ranks in stochastic gradient push. <see cref="Mix"/> does so approximately, with one

@@ -1,8 +1,8 @@
-using Skein.Collectives;
-using Skein.Collectives.Rendezvous;
+using Skein.Collectives.Connections;
+using Skein.Collectives.Membership;
 using Skein.Core;
 
-namespace Skein.Training;
+namespace Skein.Training.Strategies.Gossip.Push;
 
 /// <summary>
 /// One rank's connections in push gossip, and its view of which peers are alive. A rank can be restarted. Each of its processes has a

@@ -1,9 +1,8 @@
 using System.Diagnostics;
 using System.Runtime.InteropServices;
-using Skein.Collectives;
-using Skein.Collectives.Rendezvous;
+using Skein.Collectives.Connections;
 
-namespace Skein.Training;
+namespace Skein.Training.Strategies.Gossip.Push;
 
 /// <summary>
 /// Receives the messages that peers push in stochastic gradient push, and adds them to this rank's <see cref="PushSum"/> as they arrive.

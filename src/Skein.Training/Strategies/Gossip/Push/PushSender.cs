@@ -1,10 +1,9 @@
 using System.Net.Sockets;
 using System.Runtime.InteropServices;
 using Microsoft.Extensions.Logging;
-using Skein.Collectives;
-using Skein.Collectives.Rendezvous;
+using Skein.Collectives.Connections;
 
-namespace Skein.Training;
+namespace Skein.Training.Strategies.Gossip.Push;
 
 /// <summary>The number of messages that were sent to a peer over the latest connection to it.</summary>
 /// <param name="Incarnation">The peer's process that accepted the connection. A restarted peer has a higher incarnation.</param>

@@ -1,6 +1,6 @@
 using System.Numerics.Tensors;
 
-namespace Skein.Training;
+namespace Skein.Training.Strategies.Gossip.Push;
 
 /// <summary>
 /// One peer's state in the push-sum protocol (Kempe, Dobra and Gehrke 2003): a vector x and a weight w, together called its mass. Peers
