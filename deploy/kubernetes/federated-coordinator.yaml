@@ -47,7 +47,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: coordinator
-          image: registry.example/skein:0.6.0
+          image: registry.example/skein:0.7.0
           command: [skein]
           args:
             - federated

@@ -52,7 +52,8 @@ internal static class Commands
         SetStaticField(typeof(Environment), "s_commandLineArgs", commandLine);
 
         // It also drops a line that repeats the last one.
-        SetStaticField(Type.GetType("Skein.Hosting.Launching.WorkerOutput, Skein.Hosting", throwOnError: true)!, "lastShown", Array.Empty<byte>());
+        Type output = Type.GetType("Skein.Hosting.Launching.WorkerOutput, Skein.Hosting", throwOnError: true)!;
+        SetStaticField(output, "lastShown", Array.Empty<byte>());
         ReloadInjectedFaults();
         ForgetHeartbeats();
     }

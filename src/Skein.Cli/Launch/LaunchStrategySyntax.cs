@@ -89,7 +89,11 @@ internal static class LaunchStrategySyntax
             throw new UsageException($"--strategy is {name}, but there are {ranks} ranks: use ddp or sharded, or -n 1");
         }
 
-        if (kind.Flag is StrategySet.Single or StrategySet.Ddp or StrategySet.Sharded or StrategySet.LocalSgd or StrategySet.Auto) return kind;
+        if (kind.Flag is StrategySet.Single or StrategySet.Ddp or StrategySet.Sharded or StrategySet.LocalSgd or StrategySet.Auto)
+        {
+            return kind;
+        }
+
         string remedy = kind.Flag switch
         {
             StrategySet.Simulation => "run it at each site with skein federated client ... -- PROGRAM",

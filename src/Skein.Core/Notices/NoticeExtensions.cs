@@ -1,6 +1,3 @@
-using System.Text.Json;
-using System.Text.Json.Serialization;
-
 namespace Skein.Core.Notices;
 
 /// <summary>Adds notices to lists and callbacks, and reads them as strings.</summary>

@@ -1,5 +1,6 @@
 using Skein.Federated.Devices.Protocol;
 using Skein.Federated.Server.Storage;
+using Skein.Federated.Strategies;
 
 namespace Skein.Federated.Server.Grains;
 

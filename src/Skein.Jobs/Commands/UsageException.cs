@@ -1,5 +1,3 @@
-using System.Globalization;
-using System.Numerics;
 using Skein.Core;
 
 namespace Skein.Jobs;

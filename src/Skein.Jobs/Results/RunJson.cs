@@ -12,5 +12,5 @@ internal sealed partial class RunJson : JsonSerializerContext
 {
     /// <summary>Returns the content of <c>config.json</c> for a job's settings.</summary>
     public static JsonObject ConfigurationOf(object settings) =>
-        RunResults.Configuration(settings, Skein.Jobs.TrainSummary.Json, ThisCommand.Read().Arguments[ThisCommand.HostArguments..]);
+        RunResults.Configuration(settings, Jobs.TrainSummary.Json, ThisCommand.Read().Arguments[ThisCommand.HostArguments..]);
 }

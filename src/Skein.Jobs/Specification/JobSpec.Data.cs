@@ -126,7 +126,8 @@ public sealed partial record JobSpec
 
     /// <summary>The version of the rules that a resumed run began with; null for today's.</summary>
     [JobOption(
-        HelpGroup.Data, Effect.Rows, Skein.Jobs.Migrations.DataRules.Option, "N", "How the run has split and preprocessed its data; a new run ignores it",
+        HelpGroup.Data, Effect.Rows, Migrations.DataRules.Option, "N",
+        "How the run has split and preprocessed its data; a new run ignores it",
         AtLeast = 1, AtMost = DataRuleSet.LatestVersion, For = StrategySet.Train, IsKeptByRun = true)]
     internal int? DataRules { get; init; }
 

@@ -57,7 +57,8 @@ public sealed partial record JobSpec
         HelpGroup.Common, Effect.Training, "--learning-rate", "LR",
         "Peak learning rate of a network, reached after the warm-up. For trees, use --tree-option learning_rate=R "
         + "[default: chosen for the model, and printed in the run's plan. If --optimizer names another kind than the model's: 0.001 for "
-        + "adam and adamw, 0.005 or three times adamw's rate for muon, and otherwise 0.01]", Above = 0, AtMost = 1e30, For = StrategySet.All,
+        + "adam and adamw, 0.005 or three times adamw's rate for muon, and otherwise 0.01]", Above = 0, AtMost = 1e30,
+        For = StrategySet.All,
         FederatedHelp = "Learning rate of local training, or of the server in the recipes whose clients send one gradient [default: set by "
         + "the model and the optimizer]")]
     public double? LearningRate { get; init; }

@@ -56,7 +56,8 @@ public sealed partial record JobSpec
         "Give slow workers a smaller share of each batch; --balance false turns this off. Not with --deterministic. With parameter "
         + "servers, it requires --consistency async, and lets workers join or leave [default: on if the hosts are unequal, unless you "
         + "pass a --strategy other than auto]",
-        For = StrategySet.Single | StrategySet.Ddp | StrategySet.Auto | StrategySet.Sharded | StrategySet.LocalSgd | StrategySet.ParameterServer,
+        For = StrategySet.Single | StrategySet.Ddp | StrategySet.Auto | StrategySet.Sharded | StrategySet.LocalSgd
+            | StrategySet.ParameterServer,
         Locality = Locality.Servers)]
     internal bool? RequestedBalance { get; init; }
 

@@ -26,7 +26,7 @@ public sealed partial record JobSpec
 
     /// <summary>Reads a JSON or YAML file of at most 1 MiB. Relative paths in it are relative to the working directory.</summary>
     /// <exception cref="UsageException">The file is missing or invalid; the message names the line and the key.</exception>
-    public static JobSpec Load(string path) => Skein.Jobs.Migrations.DataRules.Drop(JobFile.Load(path));
+    public static JobSpec Load(string path) => Migrations.DataRules.Drop(JobFile.Load(path));
 
     /// <summary>Parses JSON or YAML text.</summary>
     /// <param name="text">The specification.</param>
@@ -35,7 +35,7 @@ public sealed partial record JobSpec
     public static JobSpec Parse(string text, string source = "the job specification")
     {
         ArgumentNullException.ThrowIfNull(text);
-        return Skein.Jobs.Migrations.DataRules.Drop(JobFile.Parse(text, source));
+        return Migrations.DataRules.Drop(JobFile.Parse(text, source));
     }
 
     /// <summary>Returns a copy with one option changed.</summary>
@@ -51,7 +51,7 @@ public sealed partial record JobSpec
         if (NamesTreeOption(option)) return this with { TreeOptions = Assign(TreeOptions, TreeOptionPrefix) };
 
         JobOption named = JobOption.Get(option);
-        if (named.Name == Skein.Jobs.Migrations.DataRules.Option && value is not null)
+        if (named.Name == Migrations.DataRules.Option && value is not null)
         {
             throw new UsageException($"{option} cannot be set, because only a resumed run has other rules than today's: remove it");
         }

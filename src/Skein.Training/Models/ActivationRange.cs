@@ -1,5 +1,3 @@
-using static TorchSharp.torch;
-
 namespace Skein.Training;
 
 /// <summary>The range of a layer's input that maps to the 256 levels of uint8. It includes 0.</summary>

@@ -1,6 +1,3 @@
-using System.Runtime.CompilerServices;
-using TorchSharp;
-using TorchSharp.Modules;
 using static TorchSharp.torch;
 
 namespace Skein.Training.Models;

@@ -1,3 +1,4 @@
+using Skein.Federated.Server.FrontEnd;
 using Skein.Federated.Server.Grains;
 
 namespace Skein.Federated.Tests.Devices;

@@ -117,8 +117,8 @@ internal static class ArrowColumns
     };
 
     private static string? Text(ReadOnlySpan<byte> bytes) =>
-        bytes.Length > Skein.Preprocessing.Csv.TextBlocks.MaxRowBytes
-            ? throw new NotSupportedException($"a cell is above the limit of {Skein.Preprocessing.Csv.TextBlocks.MaxRowBytes} bytes")
+        bytes.Length > TextBlocks.MaxRowBytes
+            ? throw new NotSupportedException($"a cell is above the limit of {TextBlocks.MaxRowBytes} bytes")
         : bytes.IsEmpty ? null
         : System.Text.Unicode.Utf8.IsValid(bytes) ? Encoding.UTF8.GetString(bytes) : Convert.ToHexStringLower(bytes);
 

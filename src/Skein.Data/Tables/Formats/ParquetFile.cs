@@ -57,12 +57,12 @@ internal sealed class ParquetFile : FileReader
         {
             using RowGroupReader rows = parquet.RowGroup(group);
             long count = rows.MetaData.NumRows, bytes = rows.MetaData.TotalByteSize;
-            if (count < 0 || bytes / Math.Max(1, count) > Skein.Preprocessing.Csv.TextBlocks.MaxRowBytes
+            if (count < 0 || bytes / Math.Max(1, count) > TextBlocks.MaxRowBytes
                 || (bytes > MaxBatchBytes && bytes / 1000 > file.Length))
             {
                 throw new InvalidDataException(
                     $"{Name}, row {first}: {count} rows expand to {bytes} bytes; the limits are "
-                    + $"{Skein.Preprocessing.Csv.TextBlocks.MaxRowBytes} bytes a row and "
+                    + $"{TextBlocks.MaxRowBytes} bytes a row and "
                     + "1,000 times the file's size");
             }
 
@@ -144,7 +144,7 @@ internal sealed class ParquetFile : FileReader
     // ASCII text keeps its offsets when it is decoded, so it needs no string for each cell.
     private static Func<int, ReadOnlySpan<char>>? AsciiOf(IArrowArray array, int start)
     {
-        if (array is not BinaryArray { Values.Length: <= Skein.Preprocessing.Csv.TextBlocks.MaxRowBytes } cells || !Ascii.IsValid(cells.Values)) return null;
+        if (array is not BinaryArray { Values.Length: <= TextBlocks.MaxRowBytes } cells || !Ascii.IsValid(cells.Values)) return null;
         // One string for the whole batch would be a large object, and those cause full collections.
         const int ChunkRows = 512;
         int[] bounds = cells.ValueOffsets[start..].ToArray();
@@ -170,10 +170,10 @@ internal sealed class ParquetFile : FileReader
         {
             string place = $", rows {group.Line} to {group.Line + group.Rows - 1}, column '{column}'";
             (long longest, long perRow) = Guard(Format, () => dictionaries.Measure(reader, (int)group.Position, leaf), $"{place},");
-            if (longest > Skein.Preprocessing.Csv.TextBlocks.MaxRowBytes)
+            if (longest > TextBlocks.MaxRowBytes)
             {
                 throw new InvalidDataException(
-                    $"{Name}{place}: a cell of {longest} bytes is above the limit of {Skein.Preprocessing.Csv.TextBlocks.MaxRowBytes}; shorten it, or leave "
+                    $"{Name}{place}: a cell of {longest} bytes is above the limit of {TextBlocks.MaxRowBytes}; shorten it, or leave "
                     + "the column out (--ignore)");
             }
 

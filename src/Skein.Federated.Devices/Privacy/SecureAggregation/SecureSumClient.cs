@@ -100,11 +100,11 @@ internal sealed class SecureSumClient(SecureSumPlan plan, int client, ClientIden
         }
 
         int[] masked = values.ToArray();
-        Skein.Federated.Devices.Privacy.SecureAggregation.Mask.Add(plan, seed, masked);
+        SecureAggregation.Mask.Add(plan, seed, masked);
         foreach (int neighbour in shares.Keys)
         {
             byte[] common = KeyAgreement.Agree(maskKey, roster.Keys[neighbour].MaskKey, roster.Hash);
-            Skein.Federated.Devices.Privacy.SecureAggregation.Mask.AddCommon(plan, common, client, neighbour, masked);
+            SecureAggregation.Mask.AddCommon(plan, common, client, neighbour, masked);
         }
 
         answered = 3;

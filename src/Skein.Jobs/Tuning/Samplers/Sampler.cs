@@ -1,5 +1,3 @@
-using System.Numerics;
-
 namespace Skein.Jobs.Tuning;
 
 /// <summary>The method by which a <see cref="Study"/> chooses the parameters of its trials.</summary>

@@ -1,6 +1,3 @@
-using System.Globalization;
-using System.Numerics;
-
 namespace Skein.Training.Strategies.Gossip;
 
 /// <summary>The shape of the gossip communication graph.</summary>

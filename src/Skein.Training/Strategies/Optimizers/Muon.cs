@@ -27,31 +27,30 @@ public sealed class Muon : OptimizerHelper, optim.IBetas
 
     /// <summary>Creates an optimizer for all parameters of a model that no strategy has sharded yet.</summary>
     /// <param name="model">The model to train.</param>
-    /// <param name="learningRate">The learning rate, at least 0. With the default scaling, try one to three times AdamW's.</param>
-    /// <param name="options">The other settings, or null for the defaults.</param>
-    /// <exception cref="ArgumentException">A setting is out of range.</exception>
-    internal Muon(nn.Module model, double learningRate, MuonOptions? options = null)
-        : this(Classify(model), learningRate, options)
-    {
-    }
+    /// <param name="learningRate">The learning rate, at least 0. Try one to three times AdamW's.</param>
+    /// <exception cref="ArgumentException">The rate is out of range.</exception>
+    public Muon(nn.Module model, double learningRate) : this(model, learningRate, options: null) { }
 
     /// <summary>Creates an optimizer for the parameters, master weights or shards of a rank, as in a trainer's factory.</summary>
     /// <param name="parameters">The tensors that this rank updates.</param>
-    /// <param name="learningRate">The learning rate, at least 0. With the default scaling, try one to three times AdamW's.</param>
-    /// <param name="options">The other settings, or null for the defaults.</param>
-    /// <exception cref="ArgumentException">A setting is out of range.</exception>
-    internal Muon(OptimizedParameters parameters, double learningRate, MuonOptions? options = null)
-        : this(Classify(parameters), learningRate, options)
-    {
-    }
+    /// <param name="learningRate">The learning rate, at least 0. Try one to three times AdamW's.</param>
+    /// <exception cref="ArgumentException">The rate is out of range.</exception>
+    public Muon(OptimizedParameters parameters, double learningRate) : this(parameters, learningRate, options: null) { }
 
     /// <summary>Creates an optimizer with your own choice of matrices, from a model or <see cref="OptimizedParameters.ByName"/>.</summary>
     /// <param name="matrices">The weights to orthogonalize, with two or more dimensions.</param>
     /// <param name="others">The parameters for AdamW.</param>
-    /// <param name="learningRate">The learning rate, at least 0. With the default scaling, try one to three times AdamW's.</param>
-    /// <param name="options">The other settings, or null for the defaults.</param>
-    /// <exception cref="ArgumentException">A setting is out of range, or a parameter is in both lists.</exception>
-    internal Muon(IEnumerable<Parameter> matrices, IEnumerable<Parameter> others, double learningRate, MuonOptions? options = null)
+    /// <param name="learningRate">The learning rate, at least 0. Try one to three times AdamW's.</param>
+    /// <exception cref="ArgumentException">The rate is out of range, or a parameter is in both lists.</exception>
+    public Muon(IEnumerable<Parameter> matrices, IEnumerable<Parameter> others, double learningRate)
+        : this(matrices, others, learningRate, options: null) { }
+
+    internal Muon(nn.Module model, double learningRate, MuonOptions? options) : this(Classify(model), learningRate, options) { }
+
+    internal Muon(OptimizedParameters parameters, double learningRate, MuonOptions? options)
+        : this(Classify(parameters), learningRate, options) { }
+
+    internal Muon(IEnumerable<Parameter> matrices, IEnumerable<Parameter> others, double learningRate, MuonOptions? options)
     {
         ArgumentNullException.ThrowIfNull(matrices);
         ArgumentNullException.ThrowIfNull(others);
