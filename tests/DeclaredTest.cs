@@ -29,7 +29,10 @@ internal sealed record DeclaredTest(Type Class, string Method, HashSet<string> T
         foreach (Type type in classes)
         {
             TraitValues ofClass = ExtensibilityPointFactory.GetClassTraits(type, ofAssembly);
-            foreach (MethodInfo method in type.GetMethods().Where(static method => method.IsDefined(typeof(FactAttribute), inherit: true)))
+            // A theory with an internal type among its parameters is internal.
+            MethodInfo[] methods =
+                type.GetMethods(BindingFlags.Public | BindingFlags.NonPublic | BindingFlags.Instance | BindingFlags.Static);
+            foreach (MethodInfo method in methods.Where(static method => method.IsDefined(typeof(FactAttribute), inherit: true)))
             {
                 HashSet<string> traits = [.. Format(ExtensibilityPointFactory.GetMethodTraits(method, ofClass))];
                 if (traits.Contains(skippedTrait)) continue;

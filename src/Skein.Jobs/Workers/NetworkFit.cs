@@ -13,6 +13,7 @@ using Skein.Training.Data;
 using Skein.Training.Elastic;
 using Skein.Training.Loop;
 using Skein.Training.Loop.Balancing;
+using Skein.Training.Loop.BuiltIn;
 using Skein.Training.Models;
 using Skein.Training.Telemetry;
 using Skein.Workloads.Language;

@@ -15,7 +15,7 @@ namespace Skein.Training.Launched;
 /// A <em>generation</em>, a period with one set of ranks, lasts through any number of calls. When it ends, the supervisor captures the
 /// trainer's state, and the interrupted call runs again from that state. A fit then continues at its step. Only a fit pauses for new ranks.
 /// </remarks>
-internal sealed class ElasticCalls
+internal sealed class ElasticCalls : IAsyncDisposable
 {
     private readonly LaunchedJob job;
     private readonly LaunchedTrainer trainer;
@@ -91,7 +91,7 @@ internal sealed class ElasticCalls
     }
 
     /// <summary>Frees the trainer's strategy and backups, and leaves the job's group open.</summary>
-    public ValueTask ReleaseAsync()
+    public ValueTask DisposeAsync()
     {
         supervisor.Group = null;
         return supervisor.DisposeAsync();

@@ -1,3 +1,4 @@
+using System.Diagnostics.CodeAnalysis;
 using System.Globalization;
 using Skein.Core;
 using Skein.Training.Loop;
@@ -12,6 +13,7 @@ namespace Skein.Training.Launched;
 /// </summary>
 /// <param name="job">The launcher's job.</param>
 /// <param name="state">The trainer's state.</param>
+[SuppressMessage("Design", "CA1001", Justification = "A Trainer has no end. The job releases it when its model is disposed.")]
 internal sealed class LaunchedTrainer(LaunchedJob job, TrainerState state)
 {
     private const string Remedy =
@@ -116,7 +118,7 @@ internal sealed class LaunchedTrainer(LaunchedJob job, TrainerState state)
     }
 
     /// <summary>Frees the strategy, once the program has disposed the model.</summary>
-    public ValueTask ReleaseAsync() => elastic?.ReleaseAsync() ?? DisposeStrategyAsync();
+    public ValueTask ReleaseAsync() => elastic?.DisposeAsync() ?? DisposeStrategyAsync();
 
     /// <summary>Disposes the strategy, unless it would have to give a disposed model its weights back.</summary>
     public ValueTask DisposeStrategyAsync() =>

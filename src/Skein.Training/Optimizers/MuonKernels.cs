@@ -13,7 +13,7 @@ internal sealed class MuonKernels(MuonOptions options, bool trainsInBFloat16)
     public static bool IsBatched(Tensor tensor) => tensor.device_type == DeviceType.CUDA;
 
     /// <summary>Groups one or more whole matrices of one type and device.</summary>
-    public MatrixStack[] Stack(MatrixUpdate[] updates, int ranks) =>
+    public static MatrixStack[] Stack(MatrixUpdate[] updates, int ranks) =>
         MatrixStack.Group(updates.Select(static update => update.Shape), ranks, IsBatched(updates[0].Parameter));
 
     /// <summary>Decides which matrices go to single threads, if so many ranks divide them.</summary>
@@ -128,7 +128,7 @@ internal sealed class MuonKernels(MuonOptions options, bool trainsInBFloat16)
         }
     }
 
-    private void SubtractResults(MatrixUpdate[] updates)
+    private static void SubtractResults(MatrixUpdate[] updates)
     {
         foreach (IGrouping<double, MatrixUpdate> alike in updates.GroupBy(static update => update.StepSize))
         {
@@ -147,14 +147,14 @@ internal sealed class MuonKernels(MuonOptions options, bool trainsInBFloat16)
         momenta[0].copy_(flushed);
     }
 
-    private void Scale(Tensor[] tensors, double factor)
+    private static void Scale(Tensor[] tensors, double factor)
     {
         if (factor == 1) return;
         if (IsBatched(tensors[0])) Foreach.Scale(tensors, factor);
         else foreach (Tensor tensor in tensors) tensor.mul_(factor);
     }
 
-    private void AddScaled(Tensor[] targets, Tensor[] sources, double factor)
+    private static void AddScaled(Tensor[] targets, Tensor[] sources, double factor)
     {
         if (targets.Length > 0 && IsBatched(targets[0]))
         {

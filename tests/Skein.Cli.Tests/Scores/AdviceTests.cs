@@ -3,6 +3,7 @@ using Skein.Hosting.Observability;
 using Skein.Jobs.Results.Outcome;
 using Skein.Jobs.Workers;
 using Skein.Training;
+using Skein.Training.Loop.BuiltIn;
 
 namespace Skein.Cli.Tests;
 

@@ -7,7 +7,7 @@ namespace Skein.Collectives.Tests.Reduction;
 [Trait("Kind", "Numeric")]
 public sealed unsafe class ReductionKernelsTests
 {
-    internal static TheoryData<ElementType, ReduceOperation> TypesAndOperations()
+    public static IEnumerable<ITheoryDataRow> TypesAndOperations()
     {
         TheoryData<ElementType, ReduceOperation> data = [];
         foreach (ElementType type in Enum.GetValues<ElementType>())

@@ -94,7 +94,7 @@ public sealed class DividedTableRunTests(TrainingRuns runs) : IDisposable
         JsonElement result = await LaunchAsync(launch, $"--max-steps 60 --optimizer sgd --learning-rate 0.1 --strategy {strategy}");
 
         Assert.InRange(Auc(result), 0.85, 0.89);
-        Assert.DoesNotContain("undivided-rows", $"{result}", StringComparison.Ordinal);
+        Assert.Equal(!isDivided, $"{result}".Contains("undivided-rows", StringComparison.Ordinal));
     }
 
     private async Task<JsonElement> LaunchAsync(string launch, string options)

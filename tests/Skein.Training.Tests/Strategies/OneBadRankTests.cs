@@ -1,7 +1,7 @@
 using Skein.Collectives;
-using Skein.Jobs.Workers;
 using Skein.TestKit;
 using Skein.Training.Data;
+using Skein.Training.Loop.BuiltIn;
 using static TorchSharp.torch;
 
 namespace Skein.Training.Tests;

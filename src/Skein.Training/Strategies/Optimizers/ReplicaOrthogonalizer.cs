@@ -133,7 +133,7 @@ internal sealed class ReplicaOrthogonalizer(ProcessGroup group, Action<TimeSpan>
         var kinds = updates.GroupBy(static update => Foreach.KindOf(update.Parameter), static (_, members) => members.ToArray());
         foreach (MatrixUpdate[] ofKind in kinds)
         {
-            ILookup<bool, MatrixStack> byIsRepeated = kernels.Stack(ofKind, group.WorldSize)
+            ILookup<bool, MatrixStack> byIsRepeated = MuonKernels.Stack(ofKind, group.WorldSize)
                 .ToLookup(stack => mayRepeat && repeated.GetValueOrDefault(ofKind[stack.Indices[0]].Parameter) == stack.Indices.Length);
             IEnumerable<MatrixStack> toPartition = byIsRepeated[false], toRepeat = byIsRepeated[true];
             OrthogonalizePartitioned([.. toPartition], ofKind, kernels, threads);

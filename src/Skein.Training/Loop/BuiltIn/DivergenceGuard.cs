@@ -1,11 +1,8 @@
-using Skein.Collectives;
 using Skein.Core;
 using Skein.Core.Notices;
-using Skein.Training;
-using Skein.Training.LibTorch;
 using static TorchSharp.torch;
 
-namespace Skein.Jobs.Workers;
+namespace Skein.Training.Loop.BuiltIn;
 
 /// <summary>Ends a run whose loss becomes NaN or infinite, and names the step and the rank where that began.</summary>
 /// <param name="group">The ranks, where all learn the loss of all in every step; null: each learns its own.</param>
