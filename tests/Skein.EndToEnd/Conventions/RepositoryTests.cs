@@ -55,6 +55,24 @@ public sealed class RepositoryTests
     }
 
     [Fact]
+    public void Internal_types_have_the_namespace_of_their_folder()
+    {
+        string sources = Repository.PathOf("src");
+        IEnumerable<string> misplaced =
+            from file in Directory.GetFiles(sources, "*.cs", SearchOption.AllDirectories)
+            let folder = Path.GetRelativePath(sources, Path.GetDirectoryName(file)!).Replace(Path.DirectorySeparatorChar, '.')
+            let source = File.ReadAllText(file)
+            let declared = Regex.Match(source, @"^namespace ([\w.]+);", RegexOptions.Multiline)
+            // A migration may be a part of another folder's class, and every namespace must see the substitutes for .NET 8.
+            let isMigratedPart = folder.EndsWith(".Migrations", StringComparison.Ordinal) && source.Contains(" partial class ")
+            where declared.Success && !isMigratedPart && folder != "Skein.Core.Net8"
+            where Regex.IsMatch(source, "^internal ", RegexOptions.Multiline) && declared.Groups[1].Value != folder
+            select file;
+
+        Assert.Empty(misplaced);
+    }
+
+    [Fact]
     public void CI_and_its_workflow_run_every_part_of_the_tests()
     {
         string[] parts = ["lint", .. Words("eng/Checkout/TestParts.cs", @"Names \{ get; \} = \[(.*)\]")];
