@@ -35,7 +35,7 @@ internal sealed class PreparedDetection
                 $"--group-column {ImageGroups.Subfolder} gives no image of {path} a group: give the images of each group their own folder");
         }
 
-        ImagePreprocessing input = initial?.Input ?? ImagePreprocessing.ForImageNet(ChooseShape(listed[0], task, sizing ?? new()));
+        ImagePreprocessing input = initial?.Input ?? ChooseInput(listed[0], task, sizing ?? new());
         ShapeCheck.Run([.. listed.SelectMany(static images => images)], input.Shape, notices.Add);
         ShapeCheck.CheckTraining(listed[0], input.Shape, notices.Add);
         long count = listed.Sum(static images => (long)images.Length);
@@ -169,7 +169,13 @@ internal sealed class PreparedDetection
             + "if they are versions of the same photos, the score is too high, so remove them");
     }
 
-    private ImageShape ChooseShape(AnnotatedImage[] images, ImageTask task, DetectorSizing sizing)
+    private ImagePreprocessing ChooseInput(AnnotatedImage[] images, ImageTask task, DetectorSizing sizing)
+    {
+        ImageShape shape = StoredInput.KeepShape(task.Stored?.ScannedShape, notices, found => ChooseShape(images, task, sizing, found));
+        return task.Stored?.Preprocessing ?? ImagePreprocessing.ForImageNet(shape);
+    }
+
+    private static ImageShape ChooseShape(AnnotatedImage[] images, ImageTask task, DetectorSizing sizing, List<Notice> notices)
     {
         sizing = sizing with { TurnsScans = task.Rules.KeepsScanGeometry && Array.Exists(images, static image => image.Entry.IsDicom) };
         ImageShape shape = sizing.ChooseShape(images, task.CheckSize(), notices);

@@ -11,7 +11,9 @@ internal static class ImageInput
     public static ImageShape ChooseShape(ImageEntry[] training, ImageEntry[] test, string name, ImageTask task, List<Notice> notices)
     {
         ImagePreprocessing? kept = task.Initial?.Preprocessing;
-        ImageShape shape = kept is not null ? kept.Shape with { Channels = 3 } : MeasureShape(training, task, notices);
+        ImageShape shape = kept is not null
+            ? kept.Shape with { Channels = 3 }
+            : StoredInput.KeepShape(task.Stored?.ScannedShape, notices, found => MeasureShape(training, task, found));
         if (kept is not null && DeepRange.Compare(training, shape, name, task.Group) is { } changed) notices.Add(changed);
         if (DeepRange.Compare(test, shape, task.TestData ?? "the held-out data", task.Group) is { } unlike) notices.Add(unlike);
         return shape;
@@ -21,6 +23,7 @@ internal static class ImageInput
     public static ImagePreprocessing Fit(ImageStatistics[] images, ImageShape shape, ImageTask task)
     {
         if (task.Initial is { } initial) return initial.Preprocessing;
+        if (task.Stored is { } stored) return stored.Preprocessing;
         if (task.MatchesImageNet) return ImagePreprocessing.ForImageNet(shape);
         shape = shape with { Channels = images.All(static image => image.Channels == 1) ? 1 : 3 };
         double pixels = (double)images.Length * shape.Height * shape.Width;

@@ -71,6 +71,9 @@ public sealed record ImageTask
     /// <inheritdoc cref="SplitRequest.Decisions"/>
     internal RunDecisions? Decisions { get; init; }
 
+    /// <summary>The input of the run that is resumed, or null. That of an initial model takes precedence.</summary>
+    internal StoredInput? Stored { get; init; }
+
     /// <summary>Whether every rank must be able to read every image. Otherwise the ranks divide a large set.</summary>
     internal bool NeedsAllImages { get; init; } = true;
 

@@ -1,4 +1,6 @@
+using System.Numerics;
 using Skein.Data.Images;
+using Skein.Data.Preprocessing.Decisions;
 using Skein.Data.Preprocessing.Splitting;
 using Skein.Data.Segmentation.Layouts;
 using Skein.Preprocessing.Images;
@@ -40,7 +42,7 @@ internal sealed record PreparedSegmentation(SegmenterSpec Spec, SplitSides<Maske
         ImageEntry[] entries = MaskedImages.ListEntries(listed.Join());
         ImageShares.Assign(entries, path, task.Group);
         ImageEntry[] fitted = initial is null ? entries[..listed.Training.Length] : [];
-        ImageShape shape = initial?.Input.Shape ?? DeepRange.FitUnchecked(fitted, MaskScan.Preview, task, notices);
+        ImageShape shape = initial?.Input.Shape ?? FitRange(fitted, task, notices);
 
         (MaskScan training, SliceGrid grid) = ScanTraining(listed.Training, shape, task, initial?.Grid, notices);
         ScanModalities modalities = initial?.Modalities ?? ScanModalities.FindUsual(training.Images);
@@ -60,9 +62,10 @@ internal sealed record PreparedSegmentation(SegmenterSpec Spec, SplitSides<Maske
         var fit = new MaskClassFit(all, names, notices);
         MaskClasses classes = initial is null ? fit.Fit() : fit.Extend(initial.Classes);
         var scale = ObjectScale.Measure(sides.Training, classes, task.Group);
-        ImagePreprocessing input = initial?.Input ?? FitInput(sides.Training, scale.Resize(shape, task.CheckSize(), notices), task);
-        int neighbors = initial?.Neighbors ?? (scale.AreVolumes && input.Shape.Channels == 1 ? SegmenterSpec.UsualNeighbors : 0);
-        if (initial is null) grid = grid with { Spacing = scale.ChooseSpacing(input.Shape) };
+        ImagePreprocessing input = initial?.Input ?? FitInput(sides.Training, ChooseSize(), task);
+        int usualNeighbors = scale.AreVolumes && input.Shape.Channels == 1 ? SegmenterSpec.UsualNeighbors : 0;
+        int neighbors = initial?.Neighbors ?? task.Stored?.Neighbors ?? usualNeighbors;
+        if (initial is null) grid = task.Stored?.Grid ?? grid with { Spacing = scale.ChooseSpacing(input.Shape) };
         var spec = new SegmenterSpec(input, classes, neighbors) { Grid = grid, Modalities = modalities };
         notices.AddRange(spec.DescribeFlaws(all.Images));
 
@@ -77,6 +80,9 @@ internal sealed record PreparedSegmentation(SegmenterSpec Spec, SplitSides<Maske
             Notices = notices,
         };
 
+        ImageShape ChooseSize() =>
+            StoredInput.KeepShape(task.Stored?.ScannedShape, notices, found => scale.Resize(shape, task.CheckSize(), found));
+
         MaskScan ScanHeldOut(MaskedImage[] side)
         {
             MaskedImage[] sliced = SlicePlanes.Assign(modalities.Require(side), grid);
@@ -88,13 +94,36 @@ internal sealed record PreparedSegmentation(SegmenterSpec Spec, SplitSides<Maske
     public static SampleKeys CollectKeys(string name, MaskedImage[] images) =>
         ImageKeys.Collect(name, ListScanned(images), at => images[at].Facts.MaskValues > 1 ? 1 : 0);
 
+    /// <summary>Identifies the training and validation images by their previews, their masks and their geometry.</summary>
+    public string ComputeDigest()
+    {
+        var digest = new OrderedDigest();
+        foreach (MaskedFacts facts in Sides.Training.Concat(Sides.Validation).Select(static image => image.Facts))
+        {
+            Vector2 spacing = facts.Outline.Spacing;
+            digest.Add((ulong)facts.Statistics.Hash, facts.MaskChecksum);
+            digest.Add((ulong)facts.Slices, (ulong)facts.Size.Height, (ulong)facts.Size.Width, (ulong)facts.Outline.Plane);
+            digest.Add(BitConverter.SingleToUInt32Bits(spacing.X), BitConverter.SingleToUInt32Bits(spacing.Y));
+            digest.Add((ulong)facts.Outline.Modalities);
+        }
+
+        return $"{Sides.Training.Length} of {digest.Gather(ReadingGroup.Alone)}";
+    }
+
+    private static ImageShape FitRange(ImageEntry[] images, ImageTask task, List<Notice> notices)
+    {
+        ImageShape preview = MaskScan.Preview;
+        ImageShape? stored = task.Stored is { } input ? input.ScannedShape with { Height = preview.Height, Width = preview.Width } : null;
+        return StoredInput.KeepShape(stored, notices, found => DeepRange.FitUnchecked(images, preview, task, found));
+    }
+
     private static (MaskScan Scan, SliceGrid Grid) ScanTraining(
         MaskedImage[] images, ImageShape shape, ImageTask task, SliceGrid? given, List<Notice> notices)
     {
-        SliceGrid grid = given ?? new(SlicePlane.None, task.Rules.KeepsScanGeometry);
+        SliceGrid grid = given ?? new(SlicePlane.None, task.Stored?.Grid.KeepsScale ?? task.Rules.KeepsScanGeometry);
         var scan = MaskScan.Run(SlicePlanes.Assign(images, grid), shape, task, notices);
         if (given is not null) return (scan, grid);
-        grid = grid with { Plane = SlicePlanes.FindUsual(scan.Images) };
+        grid = grid with { Plane = task.Stored?.Grid.Plane ?? SlicePlanes.FindUsual(scan.Images) };
         bool areMixed = scan.Images.Any(image => SlicePlanes.Differ(image.Facts.Outline.Plane, grid.Plane));
         if (areMixed) scan = MaskScan.Run(SlicePlanes.Assign(scan.Images, grid), shape, task, notices);
         return (scan, grid);

@@ -1,4 +1,5 @@
 using System.Numerics;
+using System.Text.Json.Nodes;
 using Skein.Data.Detection;
 using Skein.Data.Images;
 using Skein.Data.Preprocessing.Splitting;
@@ -83,7 +84,7 @@ internal sealed class DetectionTask : LearningTask
         DetectorArchitecture model = initial is null
             ? new(backbone, options.Resolved.Choose("group-norm", false))
             : DetectorArchitecture.Read(initial.Description);
-        PreparedDetection images = PrepareImages(options);
+        PreparedDetection images = StoredInput.Follow(SettingsOf(options), settings => PrepareImages(options, settings), DescribeInput);
         DetectorSpec spec = images.Spec with { Threshold = BoxSelection.Threshold };
         var loss = new DetectionLoss(spec, images.Training.SelectMany(static image => image.Boxes));
         ImageShape shape = spec.Input.Shape;
@@ -192,10 +193,15 @@ internal sealed class DetectionTask : LearningTask
         return context.Purpose == ScorePurpose.Initial ? new(score.Rows, score.Metrics) : score;
     }
 
-    private static PreparedDetection PrepareImages(TaskOptions options)
+    private static (string Digest, JsonObject Input) DescribeInput(PreparedDetection images)
+    {
+        string digest = $"{ChecksumOf(images.Training, withLabels: true):x8} {ChecksumOf(images.Validation, withLabels: true):x8}";
+        return (digest, (images.Spec with { Baseline = [] }).ToJson());
+    }
+
+    private static PreparedDetection PrepareImages(TaskOptions options, ImageTask settings)
     {
         DetectorSpec? initial = options.Initial is null ? null : SpecOf(options.Initial.Description);
-        ImageTask settings = SettingsOf(options);
         // Dividing a set changes the order of its epochs.
         bool divides = options.Resolved.Choose("divides-images", true);
         if (divides) settings = settings with { Large = (ImageClassificationTask.LargeImages, ImageClassificationTask.LargeBytes) };

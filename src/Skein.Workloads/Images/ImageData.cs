@@ -53,7 +53,12 @@ internal sealed record ImageData(string Name, Target Target, ImagePreprocessing 
     /// <summary>Streams a large set, and prepares any other. Collective.</summary>
     /// <exception cref="FileNotFoundException">The path matches no image.</exception>
     /// <exception cref="InvalidDataException">The images cannot be trained on.</exception>
-    public static ImageData Open(string path, ImageTask task, ImageAugmentation augmentation)
+    public static ImageData Open(string path, ImageTask task, ImageAugmentation augmentation) => StoredInput.Follow(
+        task,
+        settings => ReadAlikeShares(path, settings, augmentation),
+        static images => ($"{images.Training.Checksum:x8}", (images.Preprocessing with { Reading = null }).ToJson()));
+
+    private static ImageData ReadAlikeShares(string path, ImageTask task, ImageAugmentation augmentation)
     {
         ImageData images = Read(path, task, augmentation);
         if (images.ShareDifference is not { } difference) return images;

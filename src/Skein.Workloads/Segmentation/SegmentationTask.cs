@@ -83,7 +83,10 @@ internal sealed class SegmentationTask : LearningTask
     {
         InitialModel? initial = options.Initial;
         SegmenterSpec? kept = initial is null ? null : SpecOf(initial.Description);
-        var images = PreparedSegmentation.Open(options.Data, ImageSettings.Of(options), kept);
+        PreparedSegmentation images = StoredInput.Follow(
+            ImageSettings.Of(options),
+            settings => PreparedSegmentation.Open(options.Data, settings, kept),
+            static prepared => (prepared.ComputeDigest(), prepared.Spec.ToJson()));
         SegmenterSpec spec = images.Spec;
         var data = new SegmentationData(images, options);
         bool continuesModel = initial?.HasAllOutputs(spec.Classes.Count) == true;

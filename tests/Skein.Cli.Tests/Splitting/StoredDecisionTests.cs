@@ -41,6 +41,24 @@ public sealed class StoredDecisionTests : IDisposable
     }
 
     [Theory]
+    [InlineData("ImageClassificationTask", 12)]
+    [InlineData("DetectionTask", 64)]
+    [InlineData("SegmentationTask", 24)]
+    public async Task Images_keep_their_size_and_pixel_range_on_other_workers(string task, int side)
+    {
+        TaskSample sample = TaskSamples.All[task];
+        JobSpec job = sample.Job with { Workload = sample.Write(folder), RunDirectory = Run, ImageSize = null, CheckpointEvery = 2 };
+        await NewTaskTests.TrainAsync(job with { MaxSteps = 2, ImageSize = side, PixelRange = "0:200" });
+        PassAsDefault(Stored, "--image-size");
+        PassAsDefault(Stored, "--pixel-range");
+
+        TrainSummary resumed = await ThreadCluster.TrainAsync(job with { MaxSteps = 3, Resume = true }, workers: 2);
+
+        JsonNode input = JsonNode.Parse(File.ReadAllText(Path.Combine(Run, "model", "model.json")))!["preprocessing"]!;
+        Assert.Equal((2, side, "0:200 8-bit"), (resumed.ResumedFromStep, (int)input["width"]!, (string)input["pixel_range"]!));
+    }
+
+    [Theory]
     [InlineData("--group-column", "shop")]
     [InlineData("--time-column", "day")]
     [InlineData("--column", "size:category")]
