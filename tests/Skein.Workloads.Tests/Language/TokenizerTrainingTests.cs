@@ -3,6 +3,7 @@ using System.Text;
 using System.Text.Json;
 using System.Text.Json.Nodes;
 using Skein.Data.Migrations;
+using Skein.Data.Preprocessing.Decisions;
 using Skein.Workloads.FineTuning;
 using Skein.Workloads.Language.Corpus;
 using Skein.Workloads.Pretrained;
@@ -99,10 +100,31 @@ public sealed class TokenizerTrainingTests : IDisposable
         })[0];
     }
 
-    private byte[] Train(LanguageData data, int ranks)
+    [Fact]
+    public void A_run_keeps_its_stored_tokenizer_on_other_ranks_but_not_for_another_text()
     {
+        string text = string.Concat(Enumerable.Range(0, 4000).Select(static at => $"river {at}\n"));
+        var data = new LanguageData(folder.Write("text.txt", text));
+        var decisions = new RunDecisions();
+        byte[] learned = Train(data, ranks: 1, decisions);
+        JsonNode file = JsonNode.Parse(decisions.ToBytes())!;
+        Assert.Equal(learned, Convert.FromBase64String((string)file["entries"]!["tokenizer"]!["file"]!));
+        byte[] other = Train(new(folder.Write("other.txt", " zzz zzz zzz")), ranks: 1);
+        file["entries"]!["tokenizer"]!["file"] = Convert.ToBase64String(other);
+        decisions.Load(Encoding.UTF8.GetBytes(file.ToJsonString()), RunDecisions.FileName);
+
+        // A copy is not in the cache, so the ranks compute its digest together.
+        Assert.Equal(other, Train(new(folder.Write("copy.txt", text)), ranks: 3, decisions));
+
+        var changed = new LanguageData(folder.Write("changed.txt", text.Replace("river 3999", "rover 3999")));
+        Assert.Equal(Train(changed, ranks: 1), Train(changed, ranks: 1, decisions));
+    }
+
+    private byte[] Train(LanguageData data, int ranks, RunDecisions? decisions = null)
+    {
+        var settings = new FineTuningOptions { Rules = DataRuleSet.Latest, Decisions = decisions };
         byte[][] all = folder.Run(ranks, static rank => $"host{rank}",
-            options => TokenizerTraining.Open(data, new() { Corpus = options, Rules = DataRuleSet.Latest }).Train(600));
+            options => TokenizerTraining.Open(data, settings with { Corpus = options }).Train(600));
         Assert.All(all, json => Assert.Equal(all[0], json));
         return all[0];
     }

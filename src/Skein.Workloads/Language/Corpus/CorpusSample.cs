@@ -23,6 +23,7 @@ internal sealed class CorpusSample
     private ulong highestHash = ulong.MaxValue;
     private long heldBytes;
     private long readBytes;
+    private ulong sumOfHashes;
 
     private CorpusSample(ReadingGroup group, int capacity)
     {
@@ -57,6 +58,13 @@ internal sealed class CorpusSample
 
     /// <summary>Returns the size of the whole corpus in UTF-8. Collective.</summary>
     public long CountCorpusBytes() => group.Total(readBytes);
+
+    /// <summary>Identifies the text of the whole corpus, in any order. Runs store the value, so it must not change. Collective.</summary>
+    public string ComputeDigest()
+    {
+        ulong total = group.Concat(sumOfHashes).Aggregate(static (sum, ofRank) => sum + ofRank);
+        return $"{total:x16}";
+    }
 
     /// <summary>Returns up to so many bytes of excerpts on rank 0, and none on the other ranks. Collective.</summary>
     public string[] Gather(int bytes)
@@ -98,6 +106,7 @@ internal sealed class CorpusSample
         {
             readBytes += Encoding.UTF8.GetByteCount(excerpt.Span);
             ulong hash = SplitMix64.Hash(DistinctSample.HashText(excerpt.Span));
+            sumOfHashes += hash;
             if (hash > highestHash || excerpts.ContainsKey(hash)) continue;
             excerpts[hash] = Encoding.UTF8.GetBytes(excerpt.ToString());
             heldBytes += Weigh(excerpts[hash]);
