@@ -32,9 +32,6 @@ internal sealed class ModelSignature
     /// <summary>The SHA-256 of <see cref="ToBytes"/>, in lower-case hexadecimal.</summary>
     public string Digest => field ??= Convert.ToHexStringLower(SHA256.HashData(ToBytes()));
 
-    /// <summary>True if the model has a parameter that is not trained.</summary>
-    public bool HasFrozenParameters => Tensors.Tensors.Any(static one => one.Kind == Kind.Frozen);
-
     /// <summary>The number of running means and variances, which end the model's vector.</summary>
     internal int StatisticsLength => (int)Statistics.Sum(static one => one.Shape.Aggregate(1L, static (size, side) => size * side));
 

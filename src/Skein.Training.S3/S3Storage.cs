@@ -116,19 +116,6 @@ public sealed partial class S3Storage : CheckpointStorage
     internal IEnumerable<(string Key, long Length, string Version)> ListObjects(string prefix) =>
         bucket.ListObjects(prefix).Select(static file => (file.Key, file.Length, file.Version));
 
-    /// <summary>Lists one level of the storage.</summary>
-    /// <param name="folder">Empty for the top level, or a path that ends with a slash.</param>
-    /// <exception cref="FileNotFoundException">The bucket does not exist.</exception>
-    internal S3Folder ListFolder(string folder)
-    {
-        BucketListing found = bucket.ListFolder(folder);
-        return new([.. found.Files.Select(static file => new S3File(file.Key, file.Length, file.Version, file.Modified))], found.Folders);
-    }
-
-    /// <summary>Reads a byte range of an object that <see cref="ListObjects"/> returned, and fails if it has changed since.</summary>
-    internal Stream OpenObject(string key, string version, long offset, long length) =>
-        new BucketDownload(bucket, key, offset, length, version);
-
     private static Uri? EndpointIn(string variable) => Environment.GetEnvironmentVariable(variable) switch
     {
         null or "" => null,

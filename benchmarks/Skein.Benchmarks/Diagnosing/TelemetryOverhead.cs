@@ -152,7 +152,8 @@ internal static class TelemetryOverhead
         using var file = File.Create(Path.Combine(run, $"rank-{group.Rank}.metrics.jsonl"));
         var log = new StepLog(file, () => group.BytesSent) { IsBatched = true };
         using var events = new TensorBoardWriter(run);
-        using TelemetryExport? export = traces ? null : TelemetryExport.Start(group.Rank, MetricsPort + group.Rank, new Uri(Collector));
+        using TelemetryExport? export =
+            traces ? null : TelemetryExport.Start(group.Rank, MetricsPort + group.Rank, new Uri(Collector), IPAddress.Loopback);
         using var prometheus = new HttpClient(new SocketsHttpHandler { UseProxy = false });
         var scrapes = new List<Task>();
         InstrumentSwitch? instruments = null;

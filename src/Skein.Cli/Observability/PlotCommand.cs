@@ -61,7 +61,7 @@ internal static class PlotCommand
         var axes = new SortedSet<string>(StringComparer.Ordinal);
         foreach (string directory in directories)
         {
-            (double[] steps, double[] values, double[] min, double[] max, string axis) = StepSeries.ReadWithExtremes(directory, field);
+            (double[] steps, double[] values, double[] min, double[] max, string axis) = StepSeries.Read(directory, field);
             axes.Add(axis);
             Smooth(values, smoothing);
             int[] drawn = CurveThinning.Choose(steps, values, values);

@@ -20,14 +20,6 @@ internal sealed class FrameConnection : IAsyncDisposable
         Channel.CreateUnbounded<(byte[], TaskCompletionSource)>(new UnboundedChannelOptions { SingleReader = true });
     private readonly Task writing;
 
-    /// <summary>Wraps a socket and takes ownership of it.</summary>
-    /// <param name="socket">Owned from now on.</param>
-    /// <param name="maximumLength">The longest frame accepted from the other side, in bytes.</param>
-    public FrameConnection(Socket socket, int maximumLength)
-        : this(new PeerStream(socket), maximumLength)
-    {
-    }
-
     /// <summary>Wraps a connection and takes ownership of it.</summary>
     /// <param name="stream">Owned from now on.</param>
     /// <param name="maximumLength">The longest frame accepted from the other side, in bytes.</param>

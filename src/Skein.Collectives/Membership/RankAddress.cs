@@ -14,12 +14,8 @@ internal sealed record RankAddress(string HostId, string Host, int Port)
     /// </summary>
     public static string LocalHostId() => SystemProcesses.Current.HostId;
 
-    /// <summary>Serializes the address for <see cref="Decode"/>.</summary>
+    /// <summary>Serializes the address as UTF-8 text, which <see cref="Parse"/> reads.</summary>
     public byte[] Encode() => Encoding.UTF8.GetBytes($"{HostId}|{Host}|{Port}");
-
-    /// <summary>Deserializes an address produced by <see cref="Encode"/>.</summary>
-    /// <exception cref="RendezvousException">The bytes are not a valid address.</exception>
-    public static RankAddress Decode(byte[] bytes) => Parse(Encoding.UTF8.GetString(bytes));
 
     internal static RankAddress Parse(string text)
     {

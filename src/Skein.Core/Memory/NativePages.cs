@@ -33,9 +33,6 @@ internal static unsafe class NativePages
         return memory;
     }
 
-    /// <summary>Asks the operating system to back a mapping with huge pages.</summary>
-    public static void AdviseHugePages(void* address, nuint length) => SystemMemory.Current.AdviseHugePages(address, length);
-
     /// <summary>Pre-faults memory from <see cref="Reserve"/> in one call, which takes half as long as faulting in each page.</summary>
     public static void Populate(byte* memory, nint bytes) => SystemMemory.Current.PopulatePages(memory, Round(bytes));
 

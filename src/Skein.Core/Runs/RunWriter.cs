@@ -78,10 +78,8 @@ internal sealed partial class RunWriter(string directory) : IDisposable
     /// <summary>Locks the directory for a launcher's workers until disposal, and removes the files that a previous launch left.</summary>
     /// <param name="ranks">The number of ranks in this job.</param>
     /// <param name="logs">Whether to remove per-process files too. False if other nodes may already be writing theirs.</param>
+    /// <param name="resumes">Whether the launch resumes the run, and so keeps its logs and stacks.</param>
     /// <exception cref="LaunchException">Another job is using the directory, or it is not writable.</exception>
-    public void BeginLaunch(int ranks, bool logs) => BeginLaunch(ranks, logs, resumes: false);
-
-    /// <summary>Like <see cref="BeginLaunch(int, bool)"/>, but a launch that resumes the run keeps its logs and stacks.</summary>
     internal void BeginLaunch(int ranks, bool logs, bool resumes)
     {
         held ??= RunDirectoryLock.Take(directory);

@@ -19,8 +19,6 @@ internal sealed class TensorBoardWriter : IDisposable
     private const uint MaskDelta = 0xA282EAD8;
     private const int StringType = 7;
     private const int SessionStart = 1;
-    private const double FirstBucket = 1e-12;
-    private const double BucketGrowth = 1.1;
 
     // Encoded together, they cost a fraction: a step of a training leaves none of that code in the processor's caches.
     private const int ScalarsAtOnce = 64;
@@ -78,40 +76,6 @@ internal sealed class TensorBoardWriter : IDisposable
         }
     }
 
-    /// <summary>Logs a histogram with exponentially growing buckets. NaN and infinite values are ignored.</summary>
-    public void AddHistogram(long step, string tag, ReadOnlySpan<float> values)
-    {
-        var histogram = new Histogram { Min = double.MaxValue, Max = double.MinValue };
-        var counts = new SortedDictionary<int, double>();
-        foreach (float value in values)
-        {
-            if (!float.IsFinite(value)) continue;
-            histogram.Min = Math.Min(histogram.Min, value);
-            histogram.Max = Math.Max(histogram.Max, value);
-            histogram.Num++;
-            histogram.Sum += value;
-            histogram.SumSquares += (double)value * value;
-            int bucket = BucketOf(value);
-            counts[bucket] = counts.GetValueOrDefault(bucket) + 1;
-        }
-
-        if (histogram.Num == 0) return;
-        foreach ((int bucket, double count) in counts)
-        {
-            // TensorBoard starts a bucket at the previous limit, so a gap needs an empty bucket, or the count is spread over it.
-            if (histogram.Bucket.Count > 0 && !counts.ContainsKey(bucket - 1))
-            {
-                histogram.BucketLimit.Add(UpperEdgeOf(bucket - 1));
-                histogram.Bucket.Add(0);
-            }
-
-            histogram.BucketLimit.Add(UpperEdgeOf(bucket));
-            histogram.Bucket.Add(count);
-        }
-
-        Write(step, new Summary.Types.Value { Tag = tag, Histogram = histogram });
-    }
-
     /// <summary>Logs text, which TensorBoard renders as Markdown.</summary>
     public void AddText(long step, string tag, string text) => Write(step, new Summary.Types.Value
     {
@@ -122,24 +86,6 @@ internal sealed class TensorBoardWriter : IDisposable
             Dtype = StringType,
             TensorShape = new Tensor.Types.Shape { Dim = { new Tensor.Types.Dimension { Size = 1 } } },
             StringVal = { ByteString.CopyFromUtf8(text) },
-        },
-    });
-
-    /// <summary>Logs a PNG image.</summary>
-    /// <param name="step">The global step, from 0.</param>
-    /// <param name="tag">The image's tag.</param>
-    /// <param name="png">The bytes of the PNG file.</param>
-    /// <param name="width">The width in pixels.</param>
-    /// <param name="height">The height in pixels.</param>
-    public void AddImage(long step, string tag, ReadOnlySpan<byte> png, int width, int height) => Write(step, new Summary.Types.Value
-    {
-        Tag = tag,
-        Image = new Summary.Types.Image
-        {
-            Width = width,
-            Height = height,
-            Colorspace = 3,
-            EncodedImageString = ByteString.CopyFrom(png),
         },
     });
 
@@ -222,14 +168,6 @@ internal sealed class TensorBoardWriter : IDisposable
 
     private static Metadata Plugin(string name, ByteString content) =>
         new() { PluginData = new Metadata.Types.Plugin { PluginName = name, Content = content } };
-
-    // Bucket 0 holds the values around zero; each bucket further out is a tenth wider than its neighbour.
-    private static int BucketOf(double value) => Math.Abs(value) < FirstBucket
-        ? 0
-        : Math.Sign(value) * (1 + (int)Math.Log(Math.Abs(value) / FirstBucket, BucketGrowth));
-
-    private static double UpperEdgeOf(int bucket) =>
-        bucket >= 0 ? FirstBucket * Math.Pow(BucketGrowth, bucket) : -FirstBucket * Math.Pow(BucketGrowth, -bucket - 1);
 
     private void Write(long step, Summary.Types.Value value)
     {

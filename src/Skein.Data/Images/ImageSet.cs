@@ -90,21 +90,6 @@ internal static partial class ImageSet
             (Column.FromTexts("label", [.. images.Select(static image => image.Label)]), ColumnType.Category));
     }
 
-    /// <summary>
-    /// Returns the subfolders of a folder that are named like <c>train</c>, <c>val</c> and <c>test</c>; null for any other path, including
-    /// one where these are the names of classes.
-    /// </summary>
-    public static (string Train, string? Validation, string? Test)? FindSplits(string path)
-    {
-        ArgumentNullException.ThrowIfNull(path);
-        if (ObjectStore.Of(path) is null ? !Directory.Exists(path) : path.AsSpan().ContainsAny('*', '?')) return null;
-        (RemoteFiles? remote, string root, string[] names) = List(path);
-        var layout = new ImageLayout(names);
-        return Find(RowRole.Training) is { } train ? (train, Find(RowRole.Validation), Find(RowRole.Test)) : null;
-
-        string? Find(RowRole split) => layout.FolderOf(split) is { } folder ? Join(remote, root, folder) : null;
-    }
-
     /// <summary>Lists the files of a path in order, with their splits. A shard is one entry, and is not opened.</summary>
     internal static IEnumerable<ImageEntry> ListFiles(
         string path, string? groupColumn = null, DataRuleSet? rules = null, Action<Notice>? notify = null) =>

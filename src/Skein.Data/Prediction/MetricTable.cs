@@ -9,13 +9,6 @@ internal static class MetricTable
     /// <summary>The width of a standard terminal.</summary>
     internal const int LineWidth = 80;
 
-    /// <summary>Returns a line for each metric, with the model's value beside the baseline's, below a heading line.</summary>
-    /// <param name="title">The heading of the first column, such as the number of rows.</param>
-    /// <param name="model">The result of <see cref="Evaluation.Metrics"/>.</param>
-    /// <param name="baseline">The result of <see cref="Evaluation.BaselineMetrics"/>.</param>
-    public static string Format(string title, IReadOnlyDictionary<string, double> model, IReadOnlyDictionary<string, double> baseline) =>
-        Format(title, model, baseline ?? throw new ArgumentNullException(nameof(baseline)), intervals: null);
-
     /// <summary>Names the baseline of a classifier or a regression model with these metrics.</summary>
     internal static string BaselineOf(IReadOnlyDictionary<string, double> metrics) =>
         metrics.ContainsKey("rmse") ? "the training mean" : "the most frequent class";

@@ -36,9 +36,6 @@ internal sealed class PreparedTexts
         Test = table.HasTest ? [.. byRole[RowRole.Test]] : null;
     }
 
-    /// <summary>The name of the table.</summary>
-    public string Name => Source.Name;
-
     /// <summary>The text column.</summary>
     public string Column => Source.Column;
 
@@ -53,12 +50,6 @@ internal sealed class PreparedTexts
 
     /// <summary>The rows of the test data whose label occurs in training, or null.</summary>
     public IReadOnlyList<LabeledText>? Test { get; }
-
-    /// <summary>Decisions that the user should be shown, such as skipped rows.</summary>
-    public IReadOnlyList<string> Notices => Source.Findings.Texts(NoticeLevel.Note);
-
-    /// <summary>Signs that the metrics will mislead, such as a random split of related rows.</summary>
-    public IReadOnlyList<string> Warnings => Source.Findings.Texts(NoticeLevel.Warning);
 
     internal TextTable Source { get; }
 

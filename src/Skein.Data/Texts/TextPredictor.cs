@@ -21,9 +21,6 @@ internal sealed class TextPredictor(string column, Target target, Func<IReadOnly
     /// <summary>How the training data was read; null if that is unknown.</summary>
     internal TableReading? Reading { get; init; }
 
-    /// <summary>Predicts one text.</summary>
-    public RowPrediction Predict(string text) => RowPrediction.Of(target, predict([text]));
-
     /// <inheritdoc/>
     private protected override PredictionInput Open(string data, PredictionOptions options, bool withTarget)
     {

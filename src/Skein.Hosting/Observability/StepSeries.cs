@@ -6,24 +6,13 @@ namespace Skein.Hosting.Observability;
 internal static class StepSeries
 {
     /// <summary>Reads one metric from the first rank's metrics file, which may still be being written.</summary>
-    /// <param name="directory">The run's folder.</param>
-    /// <param name="field">The metric's field name.</param>
     /// <returns>
     /// The steps, their values (NaN for null), and the name of the axis: <c>step</c> or <c>round</c>. A line of aggregated steps gives its
-    /// last step and its mean.
+    /// last step, its mean and its extremes.
     /// </returns>
     /// <exception cref="InvalidDataException">The field does not exist; the message lists the available fields.</exception>
     /// <exception cref="FileNotFoundException">The run has no metrics.</exception>
-    public static (double[] Steps, double[] Values, string Axis) Read(string directory, string field)
-    {
-        (double[] steps, double[] values, _, _, string axis) = ReadWithExtremes(directory, field);
-        return (steps, values, axis);
-    }
-
-    /// <summary>Like <see cref="Read"/>, with the smallest and largest value among the steps that each point covers.</summary>
-    /// <exception cref="InvalidDataException">The field does not exist; the message lists the available fields.</exception>
-    /// <exception cref="FileNotFoundException">The run has no metrics.</exception>
-    public static (double[] Steps, double[] Values, double[] Min, double[] Max, string Axis) ReadWithExtremes(
+    public static (double[] Steps, double[] Values, double[] Min, double[] Max, string Axis) Read(
         string directory, string field)
     {
         string path = RunReader.MetricFiles(directory).Values.FirstOrDefault()

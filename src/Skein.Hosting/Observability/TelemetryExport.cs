@@ -38,20 +38,9 @@ internal sealed class TelemetryExport : IDisposable
         (this.metrics, this.traces, this.failures) = (metrics, traces, failures);
 
     /// <summary>Starts exporting. Returns null if neither a port nor a collector is given.</summary>
-    /// <param name="rank">This process's rank, exported as <c>skein.rank</c>; null for a process without one, such as a server.</param>
-    /// <param name="prometheusPort">The port that serves <c>/metrics</c> at <c>localhost</c> and <c>127.0.0.1</c>; null for none.</param>
-    /// <param name="collector">
-    /// The URL of an OTLP collector; null for none. The standard variables apply, such as <c>OTEL_EXPORTER_OTLP_PROTOCOL</c>,
-    /// <c>OTEL_SERVICE_NAME</c> (default <c>skein</c>) and <c>OTEL_RESOURCE_ATTRIBUTES</c>.
-    /// </param>
-    /// <exception cref="IOException">The port is in use.</exception>
-    public static TelemetryExport? Start(int? rank, int? prometheusPort, Uri? collector) =>
-        Start(rank, prometheusPort, collector, IPAddress.Loopback);
-
-    /// <summary>Starts exporting, with the Prometheus endpoint at an address that other hosts may reach.</summary>
     /// <param name="rank">This process's rank; null for a process without one.</param>
     /// <param name="prometheusPort">The port that serves <c>/metrics</c>; null for none.</param>
-    /// <param name="collector">The URL of an OTLP collector; null for none.</param>
+    /// <param name="collector">The URL of an OTLP collector; null for none. The standard <c>OTEL_</c> variables apply.</param>
     /// <param name="prometheusAddress">Any but loopback needs a bearer token in <c>SKEIN_METRICS_TOKEN</c>.</param>
     /// <exception cref="IOException">The port is in use, or the address is not this machine's.</exception>
     /// <exception cref="InvalidOperationException">The token is missing, or has fewer than 16 characters.</exception>

@@ -36,18 +36,6 @@ internal sealed class ControlHost : IAsyncDisposable
     /// <summary>The listening address, including the actual port if port 0 was requested.</summary>
     public IPEndPoint Endpoint { get; }
 
-    /// <summary>Starts hosting the gRPC service of a coordinator or server.</summary>
-    /// <param name="listen">The address to listen on; port 0 picks a free port, within <c>SKEIN_PORTS</c> if that is set.</param>
-    /// <param name="secret">The job's secret.</param>
-    /// <param name="service">The service to host.</param>
-    /// <param name="logger">The logger, or null to disable logging.</param>
-    /// <param name="cancellationToken">Cancels the operation.</param>
-    /// <exception cref="RendezvousException">The address cannot be listened at.</exception>
-    public static Task<ControlHost> StartAsync(
-        IPEndPoint listen, JobSecret secret, ControlService service, ILogger? logger = null,
-        CancellationToken cancellationToken = default) =>
-        StartWithinAsync(NodeAddress.Read().Ports, listen, secret, service, logger, cancellationToken);
-
     /// <inheritdoc cref="AuthenticatedListener.StartWithin"/>
     internal static async Task<ControlHost> StartWithinAsync(
         PortRange? ports, IPEndPoint listen, JobSecret secret, ControlService service, ILogger? logger, CancellationToken cancellationToken)

@@ -31,15 +31,6 @@ internal sealed class StartRollback : IDisposable
     private readonly Dictionary<string, (long Length, DateTime Written)> continued = [];
     private bool hasStarted;
 
-    /// <summary>Records the state of a run directory before a job starts on this machine.</summary>
-    /// <param name="directory">The run directory; null creates a new one under <c>runs</c>.</param>
-    /// <param name="name">The name for a new directory.</param>
-    /// <param name="ranks">The number of ranks whose logs and flight recorders the job will replace; 0 for none.</param>
-    /// <param name="checkpoints">The checkpoints' folder, if it is not in the run directory.</param>
-    /// <exception cref="LaunchException">Another job is using the directory, or it is not writable.</exception>
-    public StartRollback(string? directory, string name, int ranks, string? checkpoints = null)
-        : this(directory, name, ranks, checkpoints, node: null, resumes: false) { }
-
     /// <summary>Records the state of a launch's run directory, on any node.</summary>
     /// <exception cref="LaunchException">Another job is using the directory, or it is not writable.</exception>
     public StartRollback(LaunchOptions launch)

@@ -37,9 +37,6 @@ internal sealed class RunDirectory : IDisposable
     /// <summary>Adds a line to <c>metrics.jsonl</c>.</summary>
     public void AddMetrics<T>(T line) => metrics.Write([.. JsonSerializer.SerializeToUtf8Bytes(line, TrainSummary.Json), (byte)'\n']);
 
-    /// <summary>Writes a file of one JSON object atomically.</summary>
-    public void Write<T>(string name, T content) => Writer.Write(name, content, TrainSummary.Json);
-
     /// <inheritdoc/>
     public void Dispose()
     {

@@ -29,11 +29,6 @@ internal sealed class ControlListener : IAsyncDisposable
     /// <summary>The listening address, including the actual port if port 0 was requested.</summary>
     public IPEndPoint Endpoint => listener.Endpoint;
 
-    /// <summary>Starts listening; port 0 picks a free port.</summary>
-    /// <exception cref="RendezvousException">The address cannot be listened at.</exception>
-    public static ControlListener Start(IPEndPoint endpoint, JobSecret secret, ILogger? logger = null) =>
-        StartWithin(ports: null, endpoint, secret, logger);
-
     /// <inheritdoc cref="AuthenticatedListener.StartWithin"/>
     internal static ControlListener StartWithin(PortRange? ports, IPEndPoint endpoint, JobSecret secret, ILogger? logger) =>
         new(AuthenticatedListener.StartWithin(ports, endpoint, secret, logger));

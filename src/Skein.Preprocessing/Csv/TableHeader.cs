@@ -13,13 +13,8 @@ internal sealed class TableHeader
     private readonly List<int> fields = [];
 
     /// <summary>Detects title rows, the header or its absence, R's row names and pandas' index. Repeated names are numbered.</summary>
+    /// <remarks>Can keep an index that holds more than row numbers, and follows the layout of a model's training data.</remarks>
     /// <exception cref="InvalidDataException">There are no records, or too many columns.</exception>
-    public TableHeader(string[][] sample, string file, bool? hasHeader, bool quotesFirstField = false)
-        : this(sample, file, new CsvSettings { HasHeader = hasHeader }, quotesFirstField, keepsRowNames: false)
-    {
-    }
-
-    /// <summary>Can keep an index that holds more than row numbers, and follows the layout of a model's training data.</summary>
     internal TableHeader(string[][] sample, string file, CsvSettings settings, bool quotesFirstField, bool keepsRowNames)
     {
         ArgumentNullException.ThrowIfNull(sample);
@@ -106,9 +101,6 @@ internal sealed class TableHeader
 
     /// <summary>Each column's position in a record.</summary>
     public IReadOnlyList<int> Fields => fields;
-
-    /// <summary>Decisions that the user should be shown.</summary>
-    public IReadOnlyList<string> Notices => notices.Texts(NoticeLevel.Note);
 
     internal IReadOnlyList<Notice> Findings => notices;
 

@@ -51,24 +51,14 @@ internal sealed class ModelProfiler
     }
 
     /// <summary>
-    /// Profiles a model on a dedicated thread. Every rank of <paramref name="group"/> must call it, and receives the mean over the ranks.
+    /// Profiles a float32 model on the CPU, on a dedicated thread. Its parameters do not change. Every rank of <paramref name="group"/>
+    /// must call it, and receives the mean over the ranks.
     /// </summary>
-    /// <param name="group">The processes that measure at the same time; one is enough.</param>
-    /// <param name="model">In single precision on the CPU. Its parameters do not change.</param>
-    /// <param name="loss">Maps outputs and labels to the mean loss.</param>
-    /// <param name="data">What to take samples from.</param>
-    /// <param name="createOptimizer">Makes the optimizer over copies of the parameters.</param>
-    /// <param name="plan">The model's tensor-parallel plan, or null if it has none.</param>
-    /// <param name="largest">
-    /// The largest micro-batch size to profile, 2 or more; reduced if a pass would take longer than three seconds.
-    /// </param>
+    /// <remarks>
+    /// <paramref name="largest"/> is the largest micro-batch size to profile, 2 or more; it is reduced if a pass would take longer than
+    /// three seconds. Without <paramref name="measuresPeaks"/>, the slow measurements of a whole step's memory are skipped.
+    /// </remarks>
     /// <exception cref="PlatformNotSupportedException">Memory cannot be measured here.</exception>
-    public static Task<ModelProfile> MeasureAsync(
-        ProcessGroup group, nn.Module<Tensor, Tensor> model, Func<Tensor, Tensor, Tensor> loss, InMemoryDataset data,
-        Func<IReadOnlyList<Parameter>, optim.Optimizer> createOptimizer, TensorParallelPlan? plan, int largest) =>
-        MeasureAsync(group, model, loss, data, createOptimizer, plan, largest, measuresPeaks: true);
-
-    /// <summary>The same, optionally without the slow measurements of a whole step's memory, for a model that has an estimate.</summary>
     internal static Task<ModelProfile> MeasureAsync(
         ProcessGroup group, nn.Module<Tensor, Tensor> model, Func<Tensor, Tensor, Tensor> loss, InMemoryDataset data,
         Func<IReadOnlyList<Parameter>, optim.Optimizer> createOptimizer, TensorParallelPlan? plan, int largest, bool measuresPeaks)

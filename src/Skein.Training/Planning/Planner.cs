@@ -11,19 +11,7 @@ namespace Skein.Training.Planning;
 /// </remarks>
 internal static class Planner
 {
-    /// <summary>Predicts and ranks plans: first those that fit in memory, fastest first, then the rest, smallest first.</summary>
-    /// <param name="profile">The model, measured with the threads that a worker has.</param>
-    /// <param name="collectives">Between the ranks.</param>
-    /// <param name="plans">The plans to rank, usually from <see cref="PlanCandidates"/>.</param>
-    /// <param name="batchSize">Samples in each step over all ranks.</param>
-    /// <param name="memoryBytes">The memory limit per rank.</param>
-    public static IReadOnlyList<PlanPrediction> Rank(
-        ModelProfile profile, CollectiveCosts collectives, IEnumerable<ParallelPlan> plans, int batchSize, double memoryBytes)
-    {
-        ArgumentNullException.ThrowIfNull(plans);
-        return Order(plans.Select(plan => Predict(profile, collectives, plan, batchSize)), memoryBytes);
-    }
-
+    /// <summary>Ranks plans: first those that fit in memory, fastest first, then the rest, smallest first.</summary>
     internal static IReadOnlyList<PlanPrediction> Order(IEnumerable<PlanPrediction> predictions, double memoryBytes) =>
     [
         .. predictions.OrderBy(prediction => prediction.MemoryBytes <= memoryBytes ? 0 : 1)

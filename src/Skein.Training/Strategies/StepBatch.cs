@@ -36,9 +36,6 @@ internal abstract class StepBatch
     /// <summary>The number of samples on this rank.</summary>
     public abstract int LocalSize { get; }
 
-    /// <summary>The learning rate of this step, for strategies whose optimizer runs in another process.</summary>
-    public double LearningRate { get; internal set; }
-
     /// <summary>
     /// The total weight of this step's micro-batches so far, times the scale, divided by <see cref="GlobalSize"/>. A micro-batch's weight
     /// is its number of samples, or the weight that a <see cref="LossSum"/> reports.

@@ -30,17 +30,8 @@ internal static class PeakFlops
     private const int FewestTries = 2, MaxTries = 4;
     private static readonly TimeSpan TimePerSize = TimeSpan.FromSeconds(0.2), LongProduct = TimeSpan.FromMilliseconds(5);
 
-    /// <summary>
-    /// Returns the peak FLOP/s of <paramref name="device"/>: the best of a few multiplications of square float32 matrices, using this
-    /// process's threads. Other load on the machine lowers the result.
-    /// </summary>
-    public static double Measure(Device device)
-    {
-        ArgumentNullException.ThrowIfNull(device);
-        return Measure(device, ScalarType.Float32);
-    }
-
-    /// <summary>Returns the peak for products of a type. On a GPU, float32 follows <c>backends.cuda.matmul.allow_tf32</c>.</summary>
+    /// <summary>Returns the best FLOP/s of a few products of square matrices. Other load on the machine lowers the result.</summary>
+    /// <remarks>On a GPU, float32 follows <c>backends.cuda.matmul.allow_tf32</c>.</remarks>
     internal static double Measure(Device device, ScalarType type)
     {
         if (device.type != DeviceType.CPU) return MeasureFrom(SmallestSize, device, type);

@@ -16,26 +16,6 @@ internal static class ImageWorkload
 
     private static readonly Hyperparameters Unfitted = new(FewestEpochs, Batch, "adamw", 2e-3, WarmupSteps: 20, WeightDecay: 0.05);
 
-    /// <summary>Returns a workload that reads no image until it is inspected or loaded.</summary>
-    /// <param name="prepare">Reads the images; called at most once.</param>
-    /// <param name="augmentation">The random changes to training images.</param>
-    public static Workload Create(Func<PreparedImages> prepare, ImageAugmentation augmentation = ImageAugmentation.Shift) =>
-        Outline(DeferredWorkload.Unfitted, start: null, initial: null).FittedBy(() => Create(prepare(), augmentation));
-
-    /// <summary>
-    /// Returns a workload that fine-tunes a ResNet, and reads no image until it is inspected or loaded. Its one model is named
-    /// <see cref="ResNetWeights.Path"/>.
-    /// </summary>
-    /// <param name="start">The pretrained weights.</param>
-    /// <param name="prepare">Reads the images, with <see cref="ImageTask.MatchesImageNet"/>; called at most once.</param>
-    /// <param name="augmentation">The random changes to training images.</param>
-    public static Workload FineTune(
-        ResNetWeights start, Func<PreparedImages> prepare, ImageAugmentation augmentation = ImageAugmentation.Shift)
-    {
-        ArgumentNullException.ThrowIfNull(start);
-        return Deferred(() => ImageData.Of(prepare(), augmentation), start, initial: null);
-    }
-
     /// <summary>Returns the workload for prepared images, with defaults that suit their number.</summary>
     /// <param name="images">The images.</param>
     /// <param name="augmentation">The random changes to training images.</param>
@@ -68,9 +48,6 @@ internal static class ImageWorkload
         ImageShape shape = ImagePreprocessing.FromJson(description.Preprocessing).Shape;
         return ImageModels.Create(description.Architecture.Model, shape, description.Labels.Count);
     }
-
-    /// <summary>Turns bytes [n, height, width, channels] into the model's input [n, channels, height, width].</summary>
-    public static Tensor Standardize(Tensor pixels, ImagePreprocessing preprocessing) => ImageDataset.Standardize(pixels, preprocessing);
 
     /// <summary>Returns a workload that may start from weights, or from a model whose preprocessing the images must keep.</summary>
     internal static Workload Deferred(Func<ImageData> open, ResNetWeights? start, InitialModel? initial, bool prefersOneDnn = false) =>

@@ -22,26 +22,6 @@ internal sealed record LanguageEvaluation(int Sequences, long Tokens, double Los
     /// <summary>The same for each top-level folder of the data; null unless it has from 2 to 400.</summary>
     public IReadOnlyDictionary<string, double>? BitsPerByteBySource { get; init; }
 
-    /// <summary>Evaluates a model, with the context length of its training.</summary>
-    /// <param name="model">The result of <see cref="FineTuningWorkload.ForLanguageModel"/>.</param>
-    /// <param name="data">As for <see cref="LanguageData.Path"/>.</param>
-    /// <param name="options">Null for the defaults. Its workers and copied columns do not apply.</param>
-    /// <exception cref="InvalidDataException">The model is of another kind, or the data is bad.</exception>
-    public static LanguageEvaluation Of(TrainedModel model, string data, PredictionOptions? options = null)
-    {
-        ArgumentNullException.ThrowIfNull(model);
-        options ??= new();
-        if (model.Description.PreprocessingKind != FineTuningWorkload.Name || model.Description.Input?.Shape is not [> 1 and var context])
-        {
-            throw new InvalidDataException($"{model.Folder} holds no fine-tuned language model");
-        }
-
-        var pretrained = PretrainedModel.Open(model.Folder);
-        FineTuningOptions settings = new() { Context = (int)Math.Min(context, pretrained.Context) };
-        PreparedSequences prepared = Prepare(pretrained, new(data) { Table = options.Table }, settings, options);
-        return Of(pretrained.Tokenizer, model.Module, prepared.Test, options);
-    }
-
     /// <summary>Evaluates any Hugging Face folder, such as the base model of a run.</summary>
     /// <param name="model">A causal language model.</param>
     /// <param name="data">The data. No part of it is held out.</param>

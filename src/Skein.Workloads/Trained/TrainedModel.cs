@@ -157,10 +157,6 @@ public sealed class TrainedModel : IDisposable
     /// <exception cref="InvalidDataException">The model was not trained on images.</exception>
     public ImagePredictor ToImagePredictor() => new ImageClassificationTask().CreatePredictor(Folder, Description, Module);
 
-    /// <summary>Returns a predictor for a fine-tuned BERT model. Disposing it disposes this model.</summary>
-    /// <exception cref="InvalidDataException">The model is of another kind, or its tokenizer is missing or has changed.</exception>
-    internal TextPredictor ToTextPredictor() => new TextClassificationTask().CreatePredictor(Folder, Description, Module);
-
     /// <summary>Frees the network.</summary>
     public void Dispose() => Module.Dispose();
 

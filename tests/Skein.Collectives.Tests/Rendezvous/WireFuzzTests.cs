@@ -124,7 +124,7 @@ public sealed class WireFuzzTests
                 await sender.GetStream().WriteAsync(bytes);
             }
 
-            await using var connection = new FrameConnection(await listener.AcceptSocketAsync(), Limit);
+            await using var connection = new FrameConnection(new PeerStream(await listener.AcceptSocketAsync()), Limit);
             for (int at = 4; await connection.ReceiveAsync() is { } content; at += content.Length + 4)
             {
                 Assert.InRange(content.Length, 0, Limit);

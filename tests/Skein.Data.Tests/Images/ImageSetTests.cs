@@ -26,8 +26,6 @@ public sealed class ImageSetTests : IDisposable
     {
         Save("splits/train/cat/1.png", "splits/test/dog/1.png", "vehicles/train/1.png", "vehicles/test/1.png");
         Assert.Equal(["dog", "cat"], ImageSet.Open($"{root}/splits").Select(static image => image.Label));
-        string splits = Path.Join(root, "splits");
-        Assert.Equal((Path.Join(splits, "train"), null, Path.Join(splits, "test")), ImageSet.FindSplits(splits));
         Assert.Equal(["test", "train"], ImageSet.Open($"{root}/vehicles").Select(static image => image.Label));
     }
 

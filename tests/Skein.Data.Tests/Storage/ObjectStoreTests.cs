@@ -85,7 +85,6 @@ public sealed class ObjectStoreTests : TableTest
         TarFile.CreateFromDirectory($"{Bucket}pets/train", $"{Bucket}shard-0.tar", includeBaseDirectory: false);
 
         Assert.True(ImageSet.Holds($"{root}pets"));
-        Assert.Equal(($"{root}pets/train", null, $"{root}pets/test"), ImageSet.FindSplits($"{root}pets"));
         Assert.All(
             ["pets", "pets/train/*/1*.png", "shard-{0..0}.tar"], path => Assert.Equal(Contents(Bucket + path), Contents(root + path)));
 

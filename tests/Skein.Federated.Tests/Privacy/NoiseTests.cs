@@ -78,9 +78,9 @@ public sealed class NoiseTests
     public void The_discrete_Gaussian_of_secure_sums_is_as_wide_as_asked()
     {
         const long variance = 1L << 40;
-        int[] values = new int[20_000];
+        var noise = new DiscreteGaussian(variance, new Random(3).NextBytes);
 
-        new DiscreteGaussian(variance, new Random(3).NextBytes).AddTo(values);
+        int[] values = [.. Enumerable.Range(0, 20_000).Select(_ => noise.Next())];
 
         double squares = values.Sum(static value => (double)value * value) / variance;
         Assert.InRange(

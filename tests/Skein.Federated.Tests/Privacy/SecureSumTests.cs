@@ -188,21 +188,4 @@ public sealed class SecureSumTests
         Assert.Equal(secret, SecretShares.Join(shares[..401], count: 600));
         Assert.NotEqual(secret, SecretShares.Join(shares[..400], count: 600));
     }
-
-    [Fact]
-    public void Fixed_point_errs_by_half_a_level_at_most_and_says_when_a_sum_may_go_round()
-    {
-        var encoding = new FixedPoint();
-        float[] values = [0, 1, -7.999f, 100, float.NegativeInfinity, 1e-7f], read = new float[6];
-        int[] numbers = new int[6];
-
-        encoding.Encode(values, numbers);
-        encoding.Decode(numbers, clients: 1, read);
-
-        Assert.Equal([0, 1 << 18, -2096890, 1 << 21, -(1 << 21), 0], numbers);
-        foreach ((float value, float back) in values.Zip(read)) Assert.Equal(Math.Clamp(value, -8, 8), back, 8.0 / (1 << 22));
-        Assert.Equal(1023, encoding.MostClients);
-        Assert.Throws<ArgumentException>(() => encoding.Decode(numbers, clients: 1024, read));
-        Assert.Throws<ArgumentException>(() => encoding.Encode([float.NaN], new int[1]));
-    }
 }

@@ -55,7 +55,7 @@ public sealed class RunHistoryTests : IDisposable
         Assert.Equal((190, 9), (file.Sum("loss"), file.High("loss")));
         MetricCurve zoomed = file.Curves(["loss"], 50, 60, 100).Curves["loss"];
         Assert.Equal((11, 2, 0.5f, 9), (zoomed.Mean.Count, zoomed.Mean[0], zoomed.Low![0], zoomed.High![0]));
-        Assert.Equal(9, StepSeries.ReadWithExtremes(directory, "loss").Max[^1]);
+        Assert.Equal(9, StepSeries.Read(directory, "loss").Max[^1]);
     }
 
     [Theory]

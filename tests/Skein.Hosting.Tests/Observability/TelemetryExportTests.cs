@@ -36,7 +36,7 @@ public sealed class TelemetryExportTests : IDisposable
         using var other = new TcpListener(IPAddress.Loopback, 0);
         other.Start();
         int port = ((IPEndPoint)other.LocalEndpoint).Port;
-        IOException error = Assert.Throws<IOException>(() => TelemetryExport.Start(0, port, null));
+        IOException error = Assert.Throws<IOException>(() => TelemetryExport.Start(0, port, null, IPAddress.Loopback));
         Assert.Contains($"{port}", error.Message, StringComparison.Ordinal);
     }
 
@@ -108,7 +108,7 @@ public sealed class TelemetryExportTests : IDisposable
     {
         Environment.SetEnvironmentVariable(MetricsServer.TokenVariable, token);
         int port = LoopbackPorts.Free();
-        using TelemetryExport? export = TelemetryExport.Start(0, port, null);
+        using TelemetryExport? export = TelemetryExport.Start(0, port, null, IPAddress.Loopback);
         using var client = new HttpClient(new SocketsHttpHandler { UseProxy = false });
         client.DefaultRequestHeaders.Host = "pod.example";
         if (sent is not null) client.DefaultRequestHeaders.Authorization = new("Bearer", sent);
@@ -189,7 +189,7 @@ public sealed class TelemetryExportTests : IDisposable
     private static async Task<string> ScrapeAsync(string host = "127.0.0.1", Action? measure = null)
     {
         int port = LoopbackPorts.Free();
-        using TelemetryExport? export = TelemetryExport.Start(3, port, null);
+        using TelemetryExport? export = TelemetryExport.Start(3, port, null, IPAddress.Loopback);
         measure?.Invoke();
         using var client = new HttpClient(new SocketsHttpHandler { UseProxy = false });
         return await client.GetStringAsync($"http://{host}:{port}/metrics");

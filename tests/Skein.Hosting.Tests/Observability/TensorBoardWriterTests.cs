@@ -28,58 +28,27 @@ public sealed class TensorBoardWriterTests : IDisposable
         using (var writer = new TensorBoardWriter(directory))
         {
             writer.AddScalars(3, ("loss", 0.5), ("test/accuracy", 0.25));
-            writer.AddHistogram(4, "weights", [-1, 0, 1, 1, float.NaN]);
             writer.AddText(5, "command", "skein train");
-            writer.AddImage(6, "digit", [1, 2, 3], 8, 9);
             writer.AddHyperparameters([new("model", "mlp"), new("seed", 7L), new("missing", null)]);
         }
 
         Message[] events = [.. Records(File.ReadAllBytes(Assert.Single(Directory.GetFiles(directory, "events.out.tfevents.*"))))];
-        Assert.Equal(6, events.Length);
+        Assert.Equal(4, events.Length);
         Assert.Equal("brain.Event:2", events[0].Text(3));
         Assert.InRange(events[1].Double(1), DateTimeOffset.UtcNow.ToUnixTimeSeconds() - 60, DateTimeOffset.UtcNow.ToUnixTimeSeconds() + 1);
-        Assert.Equal([3, 4, 5, 6, 0], events.Skip(1).Select(static one => one.Number(2)));
+        Assert.Equal([3, 5, 0], events.Skip(1).Select(static one => one.Number(2)));
 
         Message[] scalars = events[1].Inner(5).All(1);
         Assert.Equal([("loss", 0.5f), ("test/accuracy", 0.25f)], scalars.Select(static value => (value.Text(1), value.Float(2))));
 
-        Message histogram = events[2].Inner(5).Inner(1).Inner(5);
-        Assert.Equal([-1, 1, 4, 1, 3], Enumerable.Range(1, 5).Select(histogram.Double));
-        double[] limits = histogram.Doubles(6);
-        Assert.Equal([1, 0, 1, 0, 2], histogram.Doubles(7));
-        Assert.Equal(limits.Order(), limits);
-        Assert.InRange(limits[0], -1, -0.9);
-        Assert.InRange(limits[4], 1, 1.11);
-
-        Message text = events[3].Inner(5).Inner(1);
+        Message text = events[2].Inner(5).Inner(1);
         Assert.Equal(("text", 7, "skein train"), (text.Inner(9).Inner(1).Text(1), text.Inner(8).Number(1), text.Inner(8).Text(8)));
 
-        Message image = events[4].Inner(5).Inner(1).Inner(4);
-        Assert.Equal((9, 8, 3), (image.Number(1), image.Number(2), image.Bytes(4).Length));
-
-        Message plugin = events[5].Inner(5).Inner(1).Inner(9).Inner(1);
+        Message plugin = events[3].Inner(5).Inner(1).Inner(9).Inner(1);
         Assert.Equal("hparams", plugin.Text(1));
         Message[] settings = plugin.Inner(2).Inner(3).All(1);
         Assert.Equal(["model", "seed"], settings.Select(static setting => setting.Text(1)).Order());
         Assert.Equal(7, settings.Single(static setting => setting.Text(1) == "seed").Inner(2).Double(2));
-    }
-
-    [Fact]
-    public void Histogram_buckets_are_narrow_where_they_have_values_and_empty_in_between()
-    {
-        var random = new Random(5);
-        float[] values = [0, 1e-20f, 1e30f, .. Enumerable.Range(0, 999).Select(i => (5 * ((i % 3) - 1)) + random.NextSingle() - 0.5f)];
-        using (var writer = new TensorBoardWriter(directory)) writer.AddHistogram(0, "weights", values);
-        Message histogram = Records(File.ReadAllBytes(Assert.Single(Directory.GetFiles(directory)))).Last().Inner(5).Inner(1).Inner(5);
-
-        // TensorBoard draws a bucket from the previous limit to its own, and the first from the minimum.
-        double[] right = histogram.Doubles(6), left = [histogram.Double(1), .. right[..^1]], counts = histogram.Doubles(7);
-        Assert.Equal(values.Length, counts.Sum());
-        Assert.All(counts, (count, i) =>
-        {
-            Assert.Equal(values.Count(value => value >= left[i] && value < right[i]), count);
-            if (count > 0) Assert.InRange(right[i] - left[i], 0, 2e-12 + (0.1 * Math.Max(Math.Abs(left[i]), Math.Abs(right[i]))));
-        });
     }
 
     [Fact]
@@ -157,8 +126,6 @@ public sealed class TensorBoardWriterTests : IDisposable
         public float Float(int field) => BitConverter.ToSingle(Bytes(field));
 
         public double Double(int field) => BitConverter.ToDouble(Bytes(field));
-
-        public double[] Doubles(int field) => [.. Bytes(field).Chunk(8).Select(static value => BitConverter.ToDouble(value))];
 
         public Message Inner(int field) => new(Bytes(field));
 

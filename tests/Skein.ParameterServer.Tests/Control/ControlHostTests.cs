@@ -98,8 +98,7 @@ public class ControlHostTests
             ClockStaleness = [10, 11],
             UpdateStaleness = [12, 13, 14],
         };
-        await using ControlHost host = await ControlHost.StartAsync(
-            new IPEndPoint(IPAddress.Loopback, 0), secret, new ShardControl(() => statistics).Service);
+        await using ControlHost host = await StartAsync(secret, new ShardControl(() => statistics).Service);
         using var client = new ShardControlClient("127.0.0.1", host.Endpoint.Port, secret, Members.Limit);
 
         ShardStatistics told = await client.GetStatisticsAsync();
@@ -113,7 +112,7 @@ public class ControlHostTests
     {
         using var ended = new ManualResetEventSlim();
         var secret = JobSecret.Generate();
-        await using ControlHost host = await ControlHost.StartAsync(new IPEndPoint(IPAddress.Loopback, 0), secret, new ShardControl(
+        await using ControlHost host = await StartAsync(secret, new ShardControl(
             () =>
             {
                 ended.Wait(Members.Limit);
@@ -126,4 +125,7 @@ public class ControlHostTests
     }
 
     private static DateTime Deadline => DateTime.UtcNow + Members.Limit;
+
+    private static Task<ControlHost> StartAsync(JobSecret secret, ControlService service) =>
+        ControlHost.StartWithinAsync(ports: null, new(IPAddress.Loopback, 0), secret, service, logger: null, CancellationToken.None);
 }

@@ -33,7 +33,7 @@ public sealed class AzureSignInTests
         Assert.Equal(["1"], storage.Folders());
         Assert.Equal([7], storage.ReadAll("1", "file", 1));
         Assert.Equal((1, isSignedIn ? 1 : 0), (signIns, authorizations.Count(static header => header != "")));
-        Assert.Contains("was denied", Assert.Throws<IOException>(() => storage.Put("file", "text", Patient)).Message);
+        Assert.Contains("was denied", Assert.Throws<IOException>(() => storage.Put("file", [1], Patient)).Message);
     }
 
     [Theory]

@@ -88,7 +88,7 @@ public abstract class BucketTests : IAsyncLifetime
         held.Dispose();
 
         // One that gives no more signs of life, as after a kill.
-        second.Put($"checkpoints.lock.{Guid.NewGuid():N}", "", second.Timeouts);
+        second.Put($"checkpoints.lock.{Guid.NewGuid():N}", [], second.Timeouts);
         using IDisposable? next = third.TryLock();
         Assert.NotNull(next);
 

@@ -22,7 +22,8 @@ public class ModelProfilerTests
                 ("second", nn.Linear(Hidden, Hidden))));
             using var data = Models.Data(64, Features, classes: Hidden);
             return await ModelProfiler.MeasureAsync(
-                group, model, Models.CrossEntropy, data, static parameters => optim.Adam(parameters), plan: null, largest: 64);
+                group, model, Models.CrossEntropy, data, static parameters => optim.Adam(parameters), plan: null, largest: 64,
+                measuresPeaks: true);
         }));
 
         Assert.Equal(["flatten", "first", "relu", "second"], profile.Layers.Select(static layer => layer.Name));
@@ -43,7 +44,8 @@ public class ModelProfilerTests
             using nn.Module<Tensor, Tensor> model = Models.Seeded(1, static () => nn.Sequential(nn.Linear(Features, Hidden)));
             using var data = Models.Data(64, Features, classes: Hidden);
             AbandonTensor(64 << 20);
-            return await ModelProfiler.MeasureAsync(group, model, Models.CrossEntropy, data, CollectAndCreate, plan: null, largest: 64);
+            return await ModelProfiler.MeasureAsync(
+                group, model, Models.CrossEntropy, data, CollectAndCreate, plan: null, largest: 64, measuresPeaks: true);
         }));
 
         Assert.Equal(2 * sizeof(float), profile.OptimizerBytes, 1.0);

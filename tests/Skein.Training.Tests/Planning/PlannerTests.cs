@@ -152,9 +152,10 @@ public class PlannerTests
     {
         ModelProfile profile = Profiles.Of(4);
         IReadOnlyList<ParallelPlan> plans = PlanCandidates.Of(profile, 4, 32).Possible;
-        double[] sizes = [.. Planner.Rank(profile, Free, plans, 32, double.MaxValue).Select(static plan => plan.MemoryBytes).Order()];
+        PlanPrediction[] predictions = [.. plans.Select(plan => Planner.Predict(profile, Free, plan, 32))];
+        double[] sizes = [.. predictions.Select(static plan => plan.MemoryBytes).Order()];
         double limit = sizes[sizes.Length / 2];
-        IReadOnlyList<PlanPrediction> ranked = Planner.Rank(profile, Free, plans, 32, limit);
+        IReadOnlyList<PlanPrediction> ranked = Planner.Order(predictions, limit);
         int fitting = ranked.Count(plan => plan.MemoryBytes <= limit);
         Assert.InRange(fitting, 1, ranked.Count - 1);
         Assert.All(ranked.Take(fitting), plan => Assert.True(plan.MemoryBytes <= limit));

@@ -147,9 +147,6 @@ internal sealed class SeriesRows
         return rows.Describe(row - first);
     }
 
-    /// <inheritdoc cref="TimeColumn.Order"/>
-    public int[][] Order() => (time ?? new("")).Order(Series, Times, Locate);
-
     private static ColumnKind KindOf(TimeColumn time) =>
         time.Notation switch { TimeNotation.Number => ColumnKind.Number, TimeNotation.Date => ColumnKind.DateTime, _ => ColumnKind.Text };
 

@@ -66,12 +66,7 @@ internal static class TableWriter
 
     /// <summary>Writes a table as Skein reads it: each column as its type in <paramref name="profile"/>, and integers exactly.</summary>
     /// <returns>The number of rows written.</returns>
-    /// <exception cref="ArgumentException">The path is refused by <see cref="CheckPath"/>.</exception>
-    /// <exception cref="InvalidDataException">The table has a bad row.</exception>
-    /// <exception cref="IOException">The file cannot be written.</exception>
-    public static long Convert(Table table, TableProfile profile, string path) => Convert(table, profile, path, escaped: null);
-
-    internal static long Convert(Table table, TableProfile profile, string path, EscapedCells? escaped)
+    internal static long Convert(Table table, TableProfile profile, string path, EscapedCells? escaped = null)
     {
         ArgumentNullException.ThrowIfNull(table);
         ArgumentNullException.ThrowIfNull(profile);

@@ -39,12 +39,6 @@ internal sealed class DiscreteGaussian
         }
     }
 
-    /// <summary>Adds noise to each value, independently; sums wrap at 2^32, as in secure aggregation.</summary>
-    public void AddTo(Span<int> values)
-    {
-        foreach (ref int value in values) value = unchecked(value + Next());
-    }
-
     /// <summary>Draws k with a probability in proportion to exp(-|k| / scale).</summary>
     private (bool IsNegative, UInt128 Size) NextLaplace()
     {

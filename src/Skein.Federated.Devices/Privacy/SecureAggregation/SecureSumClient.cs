@@ -75,7 +75,7 @@ internal sealed class SecureSumClient(SecureSumPlan plan, int client, ClientIden
 
     /// <summary>Adds random masks to this client's vector, so that the server can recover only the sum over all clients.</summary>
     /// <param name="shares">The sealed shares addressed to this client, by sender.</param>
-    /// <param name="values">A vector of the plan's length, with headroom for the sum: see <see cref="FixedPoint"/>.</param>
+    /// <param name="values">A vector of the plan's length, with headroom for the sum.</param>
     /// <exception cref="InvalidOperationException">Too few neighbours are left.</exception>
     /// <exception cref="InvalidDataException">A share was altered, or is not from a neighbour.</exception>
     public MaskedVector Mask(IReadOnlyDictionary<int, byte[]> shares, ReadOnlySpan<int> values)

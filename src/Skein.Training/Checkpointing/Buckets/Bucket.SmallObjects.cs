@@ -34,8 +34,6 @@ internal abstract partial class Bucket
         }
     }
 
-    public void Put(string file, string text, BucketTimeouts limits) => Put(file, Encoding.UTF8.GetBytes(text), limits);
-
     public void Put(string file, byte[] content, BucketTimeouts limits) => PutAsync(file, content, null, limits).Block();
 
     /// <summary>Writes an object unless it has changed since it was listed. A service without conditional writes always writes.</summary>
