@@ -38,9 +38,6 @@ internal static class TrainingGraph
     /// <exception cref="InvalidDataException">The description is damaged, or does not state the model's input.</exception>
     public static byte[] CreatePackage(nn.Module<Tensor, Tensor> model, Func<Tensor, Tensor, Tensor> loss, ModelDescription description)
     {
-        ArgumentNullException.ThrowIfNull(model);
-        ArgumentNullException.ThrowIfNull(loss);
-        ArgumentNullException.ThrowIfNull(description);
         if (ModelGraph.TargetOf(description) is null || description.Input?.Dtype != "float32")
         {
             throw new NotSupportedException(

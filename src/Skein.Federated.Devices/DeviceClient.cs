@@ -33,7 +33,6 @@ internal sealed partial class DeviceClient : IDisposable
     /// <exception cref="FederatedException">The directory is in use or damaged, or the address or a file is invalid.</exception>
     public DeviceClient(FederatedClientOptions options)
     {
-        ArgumentNullException.ThrowIfNull(options);
         SentRecord sent = options.Sent ?? new(options);
         options = options with { Sent = sent };
         this.options = options;
@@ -97,8 +96,6 @@ internal sealed partial class DeviceClient : IDisposable
     public async Task<byte[]> DownloadPackageAsync(
         byte[] known, long largest, Func<LocalColumns> columns, CancellationToken cancellationToken)
     {
-        ArgumentNullException.ThrowIfNull(known);
-        ArgumentNullException.ThrowIfNull(columns);
         return await runs.RunPreparedAsync(DownloadAsync, model: null, cancellationToken).ConfigureAwait(false);
 
         async Task<byte[]> DownloadAsync()
@@ -126,7 +123,6 @@ internal sealed partial class DeviceClient : IDisposable
     /// <exception cref="FederatedException">The coordinator refuses the device, its model or its update, or stays unreachable.</exception>
     public async Task<int> RunAsync(ILocalTrainer trainer, CancellationToken cancellationToken)
     {
-        ArgumentNullException.ThrowIfNull(trainer);
         return await runs.RunPreparedAsync(() => JoinAsync(trainer, cancellationToken), trainer.Signature, cancellationToken)
             .ConfigureAwait(false);
     }

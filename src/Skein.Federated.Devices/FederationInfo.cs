@@ -54,7 +54,6 @@ internal sealed record FederationInfo(string? Description, IReadOnlyList<string>
         FederatedClientOptions options, ModelSignature? model = null, IEnumerable<string>? columns = null,
         CancellationToken cancellationToken = default)
     {
-        ArgumentNullException.ThrowIfNull(options);
         DeviceIdentity? identity = DeviceState.Peek(options.StateDirectory);
         SentRecord sent = options.Sent ?? new(options);
         if (identity?.Client is not null) sent.Open();

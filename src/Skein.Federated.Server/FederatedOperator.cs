@@ -25,7 +25,6 @@ internal sealed class FederatedOperator : IDisposable
     /// <exception cref="FederatedException">The folder does not contain them, or cannot be read.</exception>
     public FederatedOperator(string state)
     {
-        ArgumentNullException.ThrowIfNull(state);
         if (StateUrl.IsUrl(state))
         {
             throw new FederatedException("the state is a URL: give the server's run directory instead, which contains operator.json");

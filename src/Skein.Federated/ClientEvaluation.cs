@@ -13,7 +13,6 @@ internal sealed record ClientEvaluation(int Clients, double? Loss, double? Accur
     /// <summary>Summarizes the clients' reports; returns null if there are none.</summary>
     public static ClientEvaluation? Of(IReadOnlyCollection<EvaluationReport> reports)
     {
-        ArgumentNullException.ThrowIfNull(reports);
         if (reports.Count == 0) return null;
         double samples = reports.Sum(static report => (double)report.Samples);
         double loss = reports.Sum(static report => report.Loss * report.Samples) / samples;
@@ -26,9 +25,6 @@ internal sealed record ClientEvaluation(int Clients, double? Loss, double? Accur
     }
 
     /// <summary>Returns the mean of the lowest 10% of the accuracies, using at least one.</summary>
-    public static double WorstDecileOf(IReadOnlyCollection<double> accuracies)
-    {
-        ArgumentNullException.ThrowIfNull(accuracies);
-        return accuracies.Order().Take((accuracies.Count + 9) / 10).Average();
-    }
+    public static double WorstDecileOf(IReadOnlyCollection<double> accuracies) =>
+        accuracies.Order().Take((accuracies.Count + 9) / 10).Average();
 }

@@ -17,8 +17,6 @@ internal sealed class GlobalModel : IDisposable
     /// <exception cref="NotSupportedException">The model has no trainable parameters, or one is not float32 on the CPU.</exception>
     public GlobalModel(nn.Module<Tensor, Tensor> model, Func<Tensor, Tensor, Tensor> loss)
     {
-        ArgumentNullException.ThrowIfNull(model);
-        ArgumentNullException.ThrowIfNull(loss);
         Module = model;
         this.model = new ClientModel(model, loss);
     }
@@ -46,7 +44,6 @@ internal sealed class GlobalModel : IDisposable
     /// <param name="data">All of it is used.</param>
     public EvaluationReport Evaluate(ReadOnlySpan<float> parameters, Dataset<(Tensor Features, Tensor Labels)> data)
     {
-        ArgumentNullException.ThrowIfNull(data);
         long[] samples = [.. Enumerable.Range(0, data.Count).Select(static sample => (long)sample)];
         Measurement sum = model.Measure(parameters, data, samples);
         return FederatedInstruments.Record(new EvaluationReport(sum.Loss / sum.Samples, sum.Accuracy, sum.Samples));

@@ -87,7 +87,6 @@ internal sealed class ParameterShard : IAsyncDisposable
     /// <summary>Creates a server. Call <see cref="JoinAsync"/> to join the job.</summary>
     public ParameterShard(ParameterShardOptions options)
     {
-        ArgumentNullException.ThrowIfNull(options);
         this.options = options;
         logger = options.Logger ?? NullLogger.Instance;
         Node = NodeAddress.Read(options.AdvertisedHost, options.Ports);

@@ -112,7 +112,6 @@ internal sealed class AlgorithmTable
     /// <returns>The path of the user's calibration file.</returns>
     public static string Save(string transport, int worldSize, IReadOnlyList<(long Bytes, AllReduceAlgorithm Algorithm)> fastest)
     {
-        ArgumentNullException.ThrowIfNull(fastest);
         ArgumentOutOfRangeException.ThrowIfZero(fastest.Count);
         var cells = new List<string>();
         for (int i = 0; i < fastest.Count; i++)

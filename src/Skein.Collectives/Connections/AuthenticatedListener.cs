@@ -59,8 +59,6 @@ internal sealed class AuthenticatedListener : IAsyncDisposable
     public static AuthenticatedListener Start(
         IPEndPoint endpoint, JobSecret secret, ILogger? logger = null, TimeSpan? handshakeTimeout = null)
     {
-        ArgumentNullException.ThrowIfNull(endpoint);
-        ArgumentNullException.ThrowIfNull(secret);
         var socket = new Socket(endpoint.AddressFamily, SocketType.Stream, ProtocolType.Tcp);
         try
         {

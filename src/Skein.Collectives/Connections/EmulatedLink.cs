@@ -37,7 +37,6 @@ internal sealed class EmulatedLink(NetworkEmulation network)
     /// <returns>The same connection.</returns>
     public PeerStream Carry(PeerStream connection)
     {
-        ArgumentNullException.ThrowIfNull(connection);
         connection.Reroute(Carry(connection.Socket));
         return connection;
     }

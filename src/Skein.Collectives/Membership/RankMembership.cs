@@ -86,7 +86,6 @@ internal sealed class RankMembership : IAsyncDisposable
     /// <exception cref="SkeinException">The rendezvous store is unreachable, or this process cannot open a listening socket.</exception>
     public static async Task<RankMembership> JoinAsync(ProcessGroupOptions options, CancellationToken cancellationToken = default)
     {
-        ArgumentNullException.ThrowIfNull(options);
         RankMembership membership = await OpenAsync(options, cancellationToken).ConfigureAwait(false);
         if (membership.Store is not { } store) return membership;
         try

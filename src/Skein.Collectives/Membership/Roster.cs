@@ -32,11 +32,8 @@ internal static class Roster
     /// <param name="rank">The rank that ended.</param>
     /// <param name="reason">How the process exited, phrased to follow its name in a message.</param>
     /// <param name="cancellationToken">Cancels the operation.</param>
-    public static Task ReportGoneAsync(Store store, string jobId, int rank, string reason, CancellationToken cancellationToken = default)
-    {
-        ArgumentNullException.ThrowIfNull(store);
-        return Generation.ReportGoneAsync(store, jobId, rank, reason, cancellationToken);
-    }
+    public static Task ReportGoneAsync(Store store, string jobId, int rank, string reason, CancellationToken cancellationToken = default) =>
+        Generation.ReportGoneAsync(store, jobId, rank, reason, cancellationToken);
 
     /// <summary>
     /// Marks a rank as joined in the rendezvous store; a coordinator calls it when a process registers. An existing entry for the rank is
@@ -51,7 +48,6 @@ internal static class Roster
     public static async Task<string?> EnterAsync(
         Store store, string jobId, int rank, string process, CancellationToken cancellationToken = default)
     {
-        ArgumentNullException.ThrowIfNull(store);
         long number = await Generation.ReadCurrentNumberAsync(store, jobId, cancellationToken).ConfigureAwait(false);
         bool hasEntered = await Generation.TryEnterAsync(
             store, jobId, number, rank, Encoding.UTF8.GetBytes(process), cancellationToken).ConfigureAwait(false);
@@ -68,18 +64,12 @@ internal static class Roster
     /// <returns>Null if the rank has joined; otherwise the reason why its process exited.</returns>
     /// <exception cref="CollectiveTimeoutException">Neither was known in time.</exception>
     public static Task<string?> AwaitAsync(
-        Store store, string jobId, int rank, TimeSpan timeout, CancellationToken cancellationToken = default)
-    {
-        ArgumentNullException.ThrowIfNull(store);
-        return Generation.AwaitEntryAsync(store, jobId, rank, timeout, cancellationToken);
-    }
+        Store store, string jobId, int rank, TimeSpan timeout, CancellationToken cancellationToken = default) =>
+        Generation.AwaitEntryAsync(store, jobId, rank, timeout, cancellationToken);
 
     /// <summary>Returns whether <paramref name="rank"/> has joined the job.</summary>
-    public static Task<bool> HasJoinedAsync(Store store, string jobId, int rank, CancellationToken cancellationToken = default)
-    {
-        ArgumentNullException.ThrowIfNull(store);
-        return Generation.HasEnteredAsync(store, jobId, rank, cancellationToken);
-    }
+    public static Task<bool> HasJoinedAsync(Store store, string jobId, int rank, CancellationToken cancellationToken = default) =>
+        Generation.HasEnteredAsync(store, jobId, rank, cancellationToken);
 
     /// <summary>Reports that a process of an elastic job has exited, so that no rank waits for it.</summary>
     /// <param name="store">The job's store.</param>
@@ -90,7 +80,6 @@ internal static class Roster
     public static Task ReportEndedAsync(
         Store store, string jobId, int process, int restarts, CancellationToken cancellationToken = default)
     {
-        ArgumentNullException.ThrowIfNull(store);
         return store.SetAsync(
             EndedKey(jobId, process), Encoding.UTF8.GetBytes(restarts.ToString(CultureInfo.InvariantCulture)), cancellationToken);
     }
@@ -103,7 +92,6 @@ internal static class Roster
     /// <returns>The process's restart count.</returns>
     public static async Task<int> CountStartAsync(Store store, string jobId, int process, CancellationToken cancellationToken = default)
     {
-        ArgumentNullException.ThrowIfNull(store);
         string key = string.Create(CultureInfo.InvariantCulture, $"{jobId}/started/{process}");
         int restarts = (int)await store.AddAsync(key, 1, cancellationToken).ConfigureAwait(false) - 1;
         if (restarts > 0) await ReportEndedAsync(store, jobId, process, restarts - 1, cancellationToken).ConfigureAwait(false);
@@ -116,7 +104,6 @@ internal static class Roster
     public static async Task<IReadOnlyList<(int Process, int Restarts)>> ProcessesAsync(
         Store store, string jobId, CancellationToken cancellationToken = default)
     {
-        ArgumentNullException.ThrowIfNull(store);
         // A generation, a period with one set of ranks, lists its ranks only when its rendezvous is complete. Find the latest such list.
         long current = await Generation.ReadCurrentNumberAsync(store, jobId, cancellationToken).ConfigureAwait(false);
         for (long number = current; number >= 0; number--)

@@ -6,17 +6,9 @@ namespace Skein.Collectives.Primitives;
 internal static class BlockingTasks
 {
     /// <summary>Blocks until <paramref name="task"/> completes, and rethrows its exception unwrapped.</summary>
-    public static void Block(this Task task)
-    {
-        ArgumentNullException.ThrowIfNull(task);
-        task.GetAwaiter().GetResult();
-    }
+    public static void Block(this Task task) => task.GetAwaiter().GetResult();
 
     /// <inheritdoc cref="Block(Task)"/>
     /// <returns>Its result.</returns>
-    public static T Block<T>(this Task<T> task)
-    {
-        ArgumentNullException.ThrowIfNull(task);
-        return task.GetAwaiter().GetResult();
-    }
+    public static T Block<T>(this Task<T> task) => task.GetAwaiter().GetResult();
 }

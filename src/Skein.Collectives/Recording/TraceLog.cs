@@ -108,7 +108,6 @@ internal sealed class TraceLog
     /// <param name="ended">The end, from the same clock; 0 for now.</param>
     public void Add(TraceKind kind, string name, long began, long ended = 0)
     {
-        ArgumentNullException.ThrowIfNull(name);
         if (!isOn) return;
         // The first step begins with its samples, or where a program reads these by itself, with its passes.
         if (stepBegan == 0 && kind is TraceKind.Data or TraceKind.Forward) stepBegan = began;
@@ -120,7 +119,6 @@ internal sealed class TraceLog
     /// <param name="value">The current value.</param>
     public void Count(string name, long value)
     {
-        ArgumentNullException.ThrowIfNull(name);
         long now = RecorderFile.Now;
         if (isOn) Write(TraceKind.Counter, name, now, now, value);
     }

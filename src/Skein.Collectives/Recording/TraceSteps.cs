@@ -17,7 +17,6 @@ internal readonly record struct TraceSteps(long First, long Last)
     /// <exception cref="FormatException">The text is not a step range.</exception>
     public static TraceSteps Parse(string text)
     {
-        ArgumentNullException.ThrowIfNull(text);
         string[] ends = text.StartsWith(Prefix, StringComparison.Ordinal) ? text[Prefix.Length..].Split(Between) : [];
         return ends.Length == 2 && Read(ends[0]) is { } first and >= 1 && Read(ends[1]) is { } last && last >= first
             ? new TraceSteps(first, last)

@@ -57,7 +57,6 @@ internal sealed class TcpStore : Store
         CancellationToken cancellationToken)
     {
         ArgumentException.ThrowIfNullOrEmpty(host);
-        ArgumentNullException.ThrowIfNull(secret);
         CheckTimeout(timeout);
         FrameConnection connection = await OpenAsync(node.Route(host), port, secret, timeout, cancellationToken).ConfigureAwait(false);
         return new TcpStore(connection, AuthenticatedConnection.Name(host, port), secret, timeout, node, moved);

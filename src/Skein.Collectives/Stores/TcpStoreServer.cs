@@ -46,12 +46,8 @@ internal sealed class TcpStoreServer : IAsyncDisposable
     /// <param name="secret">What every client must know.</param>
     /// <param name="logger">Where refused clients are reported.</param>
     /// <exception cref="RendezvousException">The address cannot be listened at, for example because the port is in use.</exception>
-    public static TcpStoreServer Start(IPEndPoint endpoint, JobSecret secret, ILogger? logger = null)
-    {
-        ArgumentNullException.ThrowIfNull(endpoint);
-        ArgumentNullException.ThrowIfNull(secret);
-        return StartWithin(ports: null, endpoint, secret, logger);
-    }
+    public static TcpStoreServer Start(IPEndPoint endpoint, JobSecret secret, ILogger? logger = null) =>
+        StartWithin(ports: null, endpoint, secret, logger);
 
     /// <inheritdoc cref="AuthenticatedListener.StartWithin"/>
     internal static TcpStoreServer StartWithin(PortRange? ports, IPEndPoint endpoint, JobSecret secret, ILogger? logger) =>

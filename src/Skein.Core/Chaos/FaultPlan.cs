@@ -61,7 +61,6 @@ internal sealed partial class FaultPlan
     /// <exception cref="FormatException">The text is malformed.</exception>
     public static FaultPlan Parse(string text, long seed, int ranks)
     {
-        ArgumentNullException.ThrowIfNull(text);
         ArgumentOutOfRangeException.ThrowIfLessThan(ranks, 1);
         return new FaultPlan(text, seed, ranks, TimeProvider.System.GetUtcNow());
     }
@@ -104,7 +103,6 @@ internal sealed partial class FaultPlan
     /// <param name="what">Optional details.</param>
     public void Log(string directory, Fault fault, int rank, string? what = null)
     {
-        ArgumentNullException.ThrowIfNull(fault);
         var line = new FaultLine(
             TimeProvider.System.GetUtcNow().UtcDateTime, Math.Round(Elapsed.TotalSeconds, 3), FaultRule.NameOf(fault.Kind), rank,
             fault.Step, fault.Length?.TotalSeconds, fault.Kind == FaultKind.Slow ? fault.Factor : null, what);

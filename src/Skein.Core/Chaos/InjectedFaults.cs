@@ -54,7 +54,6 @@ internal sealed class InjectedFaults
     public void BeforeStep(long step, Func<long, string> flipBit)
     {
         if (plan is null) return;
-        ArgumentNullException.ThrowIfNull(flipBit);
         foreach (Fault fault in atSteps.Where(fault => fault.Step <= step).ToArray())
         {
             atSteps.Remove(fault);

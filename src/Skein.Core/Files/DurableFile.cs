@@ -105,7 +105,6 @@ internal static unsafe class DurableFile
 
     private static void WriteAndPublish(string path, Action<FileStream> write, bool ownerOnly, Action<string> publish)
     {
-        ArgumentNullException.ThrowIfNull(write);
         string folder = Path.GetDirectoryName(Path.GetFullPath(LocalPath.Checked(path)))!;
         Directory.CreateDirectory(folder);
         // Not by the process's number: containers that share the folder may have the same ones.

@@ -116,7 +116,6 @@ internal static class RunFiles
     /// <exception cref="DirectoryNotFoundException">The directory does not exist.</exception>
     public static SortedDictionary<int, string> Find(string directory, Func<int, string> name)
     {
-        ArgumentNullException.ThrowIfNull(name);
         var found = new SortedDictionary<int, string>();
         foreach (string path in OfRanks(directory))
         {

@@ -99,8 +99,6 @@ internal static class RunReader
     /// <exception cref="InvalidDataException">A line exceeds <see cref="BoundedFile.DefaultLimit"/>.</exception>
     public static IReadOnlyList<T> ReadMetrics<T>(string path, long offset, MetricParser parser, Func<MetricParser, T> convert)
     {
-        ArgumentNullException.ThrowIfNull(parser);
-        ArgumentNullException.ThrowIfNull(convert);
         var kept = new List<(long Step, T Value)>();
         ScanMetrics(path, offset, parser, line =>
         {

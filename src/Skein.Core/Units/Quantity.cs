@@ -46,7 +46,6 @@ internal static class Quantity
 
     private static double? Parse(string text, (string Suffix, double Factor)[] units, StringComparison comparison)
     {
-        ArgumentNullException.ThrowIfNull(text);
         foreach ((string suffix, double factor) in units)
         {
             if (!text.EndsWith(suffix, comparison)) continue;

@@ -18,7 +18,6 @@ internal static class MetricTable
         string title, IReadOnlyDictionary<string, double> model, IReadOnlyDictionary<string, double>? baseline,
         IReadOnlyDictionary<string, double[]>? intervals, IReadOnlyDictionary<string, double>? initial = null, string? baselineName = null)
     {
-        ArgumentNullException.ThrowIfNull(model);
         int width = model.Keys.Append(title).Max(static name => name.Length);
         var table = new StringBuilder($"{title.PadRight(width)}  {"model",10}{Cell("95% interval")}{Old("initial")}");
         string? footnote = null;

@@ -16,7 +16,6 @@ internal sealed class TargetReader
     /// <summary>Creates a reader for a model's target.</summary>
     public TargetReader(Target target)
     {
-        ArgumentNullException.ThrowIfNull(target);
         Spec = new(target.Name, target.IsClassification ? ColumnKind.Text : ColumnKind.Number);
         labels = new(target.Labels);
     }
@@ -28,11 +27,7 @@ internal sealed class TargetReader
     public int ClassOf(string label) => labels.IndexOf(label);
 
     /// <summary>Returns each row's class index (-1 if unknown) or number. NaN marks a target that is missing or beyond float32.</summary>
-    public double[] Read(Column column)
-    {
-        ArgumentNullException.ThrowIfNull(column);
-        return Read(column, Spec.Kind == ColumnKind.Text, ClassOf);
-    }
+    public double[] Read(Column column) => Read(column, Spec.Kind == ColumnKind.Text, ClassOf);
 
     /// <summary>Does the same with any numbering of the labels.</summary>
     [MethodImpl(MethodImplOptions.AggressiveOptimization)]

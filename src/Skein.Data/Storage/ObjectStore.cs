@@ -18,12 +18,7 @@ internal abstract class ObjectStore
     internal DataCache? Cache { get; init; }
 
     /// <summary>Makes this process read URLs of a scheme, such as <c>s3</c>, from a store. It replaces an earlier one.</summary>
-    public static void Register(string scheme, ObjectStore store)
-    {
-        ArgumentNullException.ThrowIfNull(scheme);
-        ArgumentNullException.ThrowIfNull(store);
-        Registered[scheme.ToLowerInvariant()] = store;
-    }
+    public static void Register(string scheme, ObjectStore store) => Registered[scheme.ToLowerInvariant()] = store;
 
     /// <summary>Lists the objects whose URLs start with <paramref name="prefix"/>, at any depth, lazily and in ordinal order.</summary>
     /// <exception cref="FileNotFoundException">The bucket does not exist.</exception>

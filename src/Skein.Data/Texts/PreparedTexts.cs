@@ -61,8 +61,6 @@ internal sealed class PreparedTexts
 
     private static TextTable RunStages(Table table, TableTask task)
     {
-        ArgumentNullException.ThrowIfNull(table);
-        ArgumentNullException.ThrowIfNull(task);
         task = task with { Rules = task.Rules ?? ProgramRules.FindForTable() };
         // Of a table's preprocessing, only the target applies to texts.
         TablePlan plan = task.ToPlan() with { Initial = null, InitialTarget = task.Initial?.Target };

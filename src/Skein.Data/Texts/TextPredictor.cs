@@ -24,7 +24,6 @@ internal sealed class TextPredictor(string column, Target target, Func<IReadOnly
     /// <inheritdoc/>
     private protected override PredictionInput Open(string data, PredictionOptions options, bool withTarget)
     {
-        ArgumentNullException.ThrowIfNull(options);
         TableReading? trained = Reading?.Knowing(target.Name, target.Labels);
         Table table = options.OpenShare(data, options.Table with { Trained = trained, KeepsEmptyRows = !withTarget });
         return new TableInput(table, [new(column, ColumnKind.Text)], [], options).Open(

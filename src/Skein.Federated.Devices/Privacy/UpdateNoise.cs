@@ -40,7 +40,6 @@ internal sealed record UpdateNoise(double Clip, double Multiplier, bool IsLocal)
     /// <exception cref="ArgumentException">The update is none, or has a value that no sum can hold.</exception>
     public static FixedPointSum Share(ClientUpdate update, UpdateNoise? noise, int? members, RandomBytes? random, out bool isWithin)
     {
-        ArgumentNullException.ThrowIfNull(update);
         var share = new FixedPointSum();
         isWithin = false;
         if (noise is null)

@@ -19,7 +19,6 @@ internal static class DeviceStatistics
     public static async Task<string> ContributeAsync(
         FederatedClientOptions options, LocalColumns columns, CancellationToken cancellationToken = default)
     {
-        ArgumentNullException.ThrowIfNull(columns);
         using var device = new DeviceClient(options);
         return await device.ContributeAsync(columns, cancellationToken).ConfigureAwait(false);
     }

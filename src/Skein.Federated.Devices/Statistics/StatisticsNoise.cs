@@ -37,7 +37,6 @@ internal sealed record StatisticsNoise(PrivacyScope Scope, double Multiplier, bo
     /// <summary>Adds the cost of a survey to an accountant, and returns the accountant.</summary>
     public static PrivacyAccountant SpendOn(PrivacyAccountant accountant, double multiplier)
     {
-        ArgumentNullException.ThrowIfNull(accountant);
         accountant.Spend(new SampledGaussian(1, multiplier), Queries);
         return accountant;
     }

@@ -48,7 +48,6 @@ internal sealed partial class StatisticsSurvey
     /// <exception cref="ArgumentException">A setting is out of range, or under noise a number column has no range.</exception>
     public StatisticsSurvey(StatisticsPlan plan, StatisticsNoise? noise)
     {
-        ArgumentNullException.ThrowIfNull(plan);
         ArgumentOutOfRangeException.ThrowIfLessThan(plan.MinimumCount, 1);
         ArgumentOutOfRangeException.ThrowIfNegative(plan.MaximumCategories);
         (this.plan, this.noise) = (plan, noise);
@@ -95,7 +94,6 @@ internal sealed partial class StatisticsSurvey
     /// <param name="random">The source of the noise; null for the system's cryptographic generator.</param>
     public PooledStatistics Simulate(IReadOnlyCollection<LocalColumns> clients, RandomBytes? random)
     {
-        ArgumentNullException.ThrowIfNull(clients);
         while (Query is { } query)
         {
             var sum = new long[query.Length];

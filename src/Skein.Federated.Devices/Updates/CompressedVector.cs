@@ -20,7 +20,6 @@ internal static class CompressedVector
     public static byte[] Encode(
         CompressionSpec method, long seed, int sender, int round, ReadOnlySpan<float> values, out float[] arrived)
     {
-        ArgumentNullException.ThrowIfNull(method);
         Codec codec = method.CreateCodec(unchecked((seed * 1_000_003) + sender));
         codec.Position = round;
         byte[] buffer = ArrayPool<byte>.Shared.Rent(codec.MaxEncodedLength(values.Length));
@@ -40,18 +39,13 @@ internal static class CompressedVector
     /// <exception cref="InvalidDataException">The payload is invalid for this method and length.</exception>
     public static float[] Decode(CompressionSpec method, ReadOnlySpan<byte> payload, int length)
     {
-        ArgumentNullException.ThrowIfNull(method);
         var values = new float[length];
         method.CreateCodec(seed: 0).Decode(payload, values);
         return values;
     }
 
     /// <summary>Returns the maximum payload size, in bytes, of a vector of that length.</summary>
-    public static int LargestLength(CompressionSpec method, int length)
-    {
-        ArgumentNullException.ThrowIfNull(method);
-        return method.CreateCodec(seed: 0).MaxEncodedLength(length);
-    }
+    public static int LargestLength(CompressionSpec method, int length) => method.CreateCodec(seed: 0).MaxEncodedLength(length);
 
     /// <summary>Compresses a vector, except for the running statistics at its end, which follow the payload as they are.</summary>
     internal static byte[] Encode(

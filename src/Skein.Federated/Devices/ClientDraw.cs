@@ -12,7 +12,6 @@ internal static class ClientDraw
     /// <param name="fraction">The fraction of them to sample, in (0, 1].</param>
     public static int[] Draw(long seed, int round, IReadOnlyList<int> present, double fraction)
     {
-        ArgumentNullException.ThrowIfNull(present);
         int count = FederatedSimulation.ClientsOf(present.Count, fraction);
         return [.. ClientSampler.Draw(seed, round, present.Count, count, dropout: 0).Select(entry => present[entry.Client])];
     }

@@ -11,11 +11,7 @@ namespace Skein.Federated.Devices;
 internal static class ModuleSignature
 {
     /// <summary>Describes a module's parameters and persistent buffers. Normalization layers in evaluation mode are frozen.</summary>
-    public static ModelSignature Of(nn.Module model)
-    {
-        ArgumentNullException.ThrowIfNull(model);
-        return Of(model, new RunningStatistics(model));
-    }
+    public static ModelSignature Of(nn.Module model) => Of(model, new RunningStatistics(model));
 
     internal static ModelSignature Of(nn.Module model, RunningStatistics statistics)
     {

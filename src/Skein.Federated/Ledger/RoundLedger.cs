@@ -71,7 +71,6 @@ internal sealed class RoundLedger : IDisposable
     /// <exception cref="IOException">It cannot be written, and is not there.</exception>
     public void Add(LedgerEntry entry)
     {
-        ArgumentNullException.ThrowIfNull(entry);
         if (entry.Round != Rounds + 1)
         {
             throw new ArgumentException(

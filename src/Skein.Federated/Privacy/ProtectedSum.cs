@@ -58,11 +58,8 @@ internal sealed class ProtectedSum
     /// <summary>
     /// Returns the clients to ask for updates: all sampled clients, or none if secure aggregation is on and they are too few for it.
     /// </summary>
-    public static IReadOnlyList<int> AskedOf(IReadOnlyList<int> drawn, bool isSecure)
-    {
-        ArgumentNullException.ThrowIfNull(drawn);
-        return isSecure && drawn.Count < SecureSumPlan.Quorum(drawn.Count) ? [] : drawn;
-    }
+    public static IReadOnlyList<int> AskedOf(IReadOnlyList<int> drawn, bool isSecure) =>
+        isSecure && drawn.Count < SecureSumPlan.Quorum(drawn.Count) ? [] : drawn;
 
     /// <summary>
     /// Adds only noise, for a round whose secure aggregation was skipped because too few clients were sampled. Without the noise, the
@@ -79,7 +76,6 @@ internal sealed class ProtectedSum
     /// <exception cref="ArgumentException">The update is invalid or out of range.</exception>
     public void Receive(ClientUpdate update)
     {
-        ArgumentNullException.ThrowIfNull(update);
         FixedPointSum share = UpdateNoise.Share(
             update, privacy?.Noise, members, privacy?.GeneratorOf(update.Client), out bool isWithin);
         if (secure is not null)
@@ -119,7 +115,6 @@ internal sealed class ProtectedSum
     /// <param name="model">The parameters that the clients began with; afterwards the new ones.</param>
     public void Complete(FederatedStrategy strategy, Span<float> model)
     {
-        ArgumentNullException.ThrowIfNull(strategy);
         if (secure is not null) Receive(secure.Sum());
         float[] change = new float[model.Length];
         if (privacy is null) sum.TakeMean(change);

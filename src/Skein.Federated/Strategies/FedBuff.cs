@@ -21,9 +21,5 @@ internal sealed class FedBuff(int updates) : FedAvg
     public override string? NeedsSingleUpdates => "it weights each update by its staleness";
 
     /// <inheritdoc/>
-    protected override void Add(ClientUpdate update)
-    {
-        ArgumentNullException.ThrowIfNull(update);
-        Add(update, weight: 1, 1 / Math.Sqrt(1 + update.Staleness));
-    }
+    protected override void Add(ClientUpdate update) => Add(update, weight: 1, 1 / Math.Sqrt(1 + update.Staleness));
 }

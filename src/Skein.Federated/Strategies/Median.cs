@@ -7,9 +7,6 @@ namespace Skein.Federated.Strategies;
 internal sealed class Median : RobustStrategy
 {
     /// <inheritdoc/>
-    protected override void Combine(IReadOnlyList<float[]> changes, Span<float> combined)
-    {
-        ArgumentNullException.ThrowIfNull(changes);
+    protected override void Combine(IReadOnlyList<float[]> changes, Span<float> combined) =>
         TrimmedMean.MeanOfMiddle(changes, (changes.Count - 1) / 2, combined);
-    }
 }

@@ -36,7 +36,6 @@ internal class MultiKrum : RobustStrategy
     /// <inheritdoc/>
     protected override void Combine(IReadOnlyList<float[]> changes, Span<float> combined)
     {
-        ArgumentNullException.ThrowIfNull(changes);
         int near = changes.Count - hostile - 2;
         double[,] distances = new double[changes.Count, changes.Count];
         for (int i = 0; i < changes.Count; i++)

@@ -17,9 +17,5 @@ internal sealed class Personalization
 
     /// <summary>Returns the number of values at the end of <see cref="GlobalModel.Read"/> that are not shared.</summary>
     /// <exception cref="ArgumentException">No layer would be shared.</exception>
-    public int MeasureHead(GlobalModel model)
-    {
-        ArgumentNullException.ThrowIfNull(model);
-        return model.Personalize(this).HeadLength;
-    }
+    public int MeasureHead(GlobalModel model) => model.Personalize(this).HeadLength;
 }

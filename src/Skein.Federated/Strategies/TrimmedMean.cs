@@ -18,7 +18,6 @@ internal sealed class TrimmedMean(double share) : RobustStrategy
     /// <inheritdoc/>
     protected override void Combine(IReadOnlyList<float[]> changes, Span<float> combined)
     {
-        ArgumentNullException.ThrowIfNull(changes);
         // A tenth of ten is one, though 0.1 is a little more than a tenth.
         MeanOfMiddle(changes, (int)((share * changes.Count) + 1e-9), combined);
     }

@@ -37,7 +37,6 @@ internal sealed class JobRegistry(string directory)
     /// <exception cref="IOException">The record cannot be written.</exception>
     public void Save(JobRecord record)
     {
-        ArgumentNullException.ThrowIfNull(record);
         if (!ClusterJob.IsValidName(record.Job.Name)) throw new ArgumentException($"'{record.Job.Name}' is not a job name", nameof(record));
         // The copied output of an earlier job must not pass for that of a new one.
         if (record.Result is null && File.Exists(LogOf(record.Job))) File.Delete(LogOf(record.Job));

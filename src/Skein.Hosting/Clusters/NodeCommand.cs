@@ -32,8 +32,6 @@ internal static class NodeCommand
     /// <param name="escape">Makes a word literal for the engine; null leaves words unchanged.</param>
     public static IReadOnlyList<string> Build(ClusterJob job, NodePlace place, bool isRestart, Func<string, string>? escape = null)
     {
-        ArgumentNullException.ThrowIfNull(job);
-        ArgumentNullException.ThrowIfNull(place);
         escape ??= static word => word;
         bool resumes = (isRestart || job.Resume) && job.CanResume;
 
@@ -68,7 +66,6 @@ internal static class NodeCommand
     /// <summary>Returns the launcher's variables, without the secret. Encryption is on unless the job turns it off.</summary>
     public static IReadOnlyDictionary<string, string> Environment(ClusterJob job)
     {
-        ArgumentNullException.ThrowIfNull(job);
         var variables = new SortedDictionary<string, string>(StringComparer.Ordinal) { ["SKEIN_ENCRYPTION"] = "on" };
         foreach (var (name, value) in job.Environment) variables[name] = value;
         return variables;
@@ -77,7 +74,6 @@ internal static class NodeCommand
     /// <summary>Returns the arguments after <c>skein</c>, <c>dotnet skein</c> or its assembly; null for another program.</summary>
     public static IReadOnlyList<string>? SkeinArgumentsOf(ClusterJob job)
     {
-        ArgumentNullException.ThrowIfNull(job);
         if (IsSkein(job.Program)) return job.Arguments;
         bool isHosted = Path.GetFileName(job.Program) == "dotnet" && job.Arguments is [var first, ..] && IsSkein(first);
         return isHosted ? [.. job.Arguments.Skip(1)] : null;

@@ -34,7 +34,6 @@ internal static partial class Launcher
     /// <exception cref="LaunchException">The job could not be started.</exception>
     public static async Task<LaunchOutcome> RunAsync(LaunchOptions options, CancellationToken cancellationToken = default)
     {
-        ArgumentNullException.ThrowIfNull(options);
         ValidateOptions(options);
         options = NodePorts.Resolve(options) with { Program = ProgramPath.Find(options.Program) };
         string jobId = ChooseJobId();

@@ -50,7 +50,6 @@ internal sealed record OpenCollective(
     /// <returns>The incomplete collectives, earliest first; empty if all ranks completed the same calls.</returns>
     public static IReadOnlyList<OpenCollective> Find(IReadOnlyList<FlightRecording> recordings)
     {
-        ArgumentNullException.ThrowIfNull(recordings);
         var calls = recordings.SelectMany(static recording => recording.Entries.Select(call => (recording.Rank, Call: call))).ToArray();
         if (calls.Length == 0) return [];
         long last = calls.Max(static entry => entry.Call.Group.Generation);

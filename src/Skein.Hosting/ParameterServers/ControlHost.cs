@@ -40,8 +40,6 @@ internal sealed class ControlHost : IAsyncDisposable
     internal static async Task<ControlHost> StartWithinAsync(
         PortRange? ports, IPEndPoint listen, JobSecret secret, ControlService service, ILogger? logger, CancellationToken cancellationToken)
     {
-        ArgumentNullException.ThrowIfNull(listen);
-        ArgumentNullException.ThrowIfNull(service);
         logger ??= NullLogger.Instance;
         WebApplicationBuilder builder = EmbeddedServer.CreateBuilder(
             StopTimeout, kestrel => kestrel.Listen(listen, static endpoint => endpoint.Protocols = HttpProtocols.Http2));

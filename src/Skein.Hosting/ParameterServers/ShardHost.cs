@@ -25,7 +25,6 @@ internal sealed class ShardHost : IAsyncDisposable
     /// <exception cref="ParameterServerException">The coordinator refused, or the job has failed.</exception>
     public static async Task<ShardHost> StartAsync(ParameterShardOptions options, CancellationToken cancellationToken = default)
     {
-        ArgumentNullException.ThrowIfNull(options);
         var shard = new ParameterShard(options);
         ControlHost? control = null;
         try

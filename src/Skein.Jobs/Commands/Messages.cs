@@ -16,7 +16,6 @@ internal static class Messages
     /// <summary>Writes a message. With a <paramref name="cause"/>, it is the error that ends this process.</summary>
     internal static void Report(string message, FailureCause? cause)
     {
-        ArgumentNullException.ThrowIfNull(message);
         string[] lines = message.Split('\n', StringSplitOptions.RemoveEmptyEntries | StringSplitOptions.TrimEntries);
         string text = LocalPath.HidePasswords(RunUrl.Show(string.Join(' ', lines)));
         new OutputLine(LineKind.Warning, text) { Prefix = Prefix, Cause = cause }.Write();
@@ -27,7 +26,6 @@ internal static class Messages
     /// <summary>Returns an exception's message without the parameter name that .NET appends, which means nothing to a user.</summary>
     public static string Describe(Exception error)
     {
-        ArgumentNullException.ThrowIfNull(error);
         if (HostMemory.IsFailedAllocation(error.GetBaseException()))
         {
             // A reader reports the same for a damaged file, whose lengths may be absurd.

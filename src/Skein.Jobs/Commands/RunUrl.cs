@@ -29,7 +29,6 @@ internal static class RunUrl
     /// </summary>
     public static string Show(string text)
     {
-        ArgumentNullException.ThrowIfNull(text);
         if (OfLauncher is { } staged) text = Show(text, RunFiles.LauncherDirectory!, staged);
         foreach ((string directory, string url) in OfDirectories) text = Show(text, directory, url);
         return text;

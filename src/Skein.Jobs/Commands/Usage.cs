@@ -8,16 +8,12 @@ namespace Skein.Jobs.Commands;
 internal static class Usage
 {
     /// <summary>Calls a parser, and turns the format and range errors of libraries into a <see cref="UsageException"/>.</summary>
-    public static T Of<T>(Func<T> read)
-    {
-        ArgumentNullException.ThrowIfNull(read);
-        return Refusing(static error => error is FormatException or ArgumentException or OverflowException, read);
-    }
+    public static T Of<T>(Func<T> read) =>
+        Refusing(static error => error is FormatException or ArgumentException or OverflowException, read);
 
     /// <summary>Loads data, and turns the errors of missing, unreadable or bad files into a <see cref="UsageException"/>.</summary>
     public static async Task<T> OfDataAsync<T>(Func<Task<T>> load)
     {
-        ArgumentNullException.ThrowIfNull(load);
         try
         {
             return await load();
@@ -47,7 +43,6 @@ internal static class Usage
     /// <summary>Checks a requested number of processes against the world size that a launcher such as srun or mpirun has set.</summary>
     public static void CheckWorld(string option, int asked, ProcessGroupOptions place)
     {
-        ArgumentNullException.ThrowIfNull(place);
         if (asked == place.WorldSize) return;
         throw new UsageException(
             $"{option} is {asked}, but this process was started as rank {place.Rank} of {place.WorldSize}: remove {option}, or start "

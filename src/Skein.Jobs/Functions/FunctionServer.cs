@@ -30,9 +30,6 @@ internal static class FunctionServer
     /// <exception cref="IOException">The port is in use.</exception>
     public static async Task RunAsync(IPEndPoint listen, JobSecret secret, Action<Uri> listening, CancellationToken cancellationToken)
     {
-        ArgumentNullException.ThrowIfNull(listen);
-        ArgumentNullException.ThrowIfNull(secret);
-        ArgumentNullException.ThrowIfNull(listening);
         WebApplicationBuilder builder = WebApplication.CreateEmptyBuilder(new WebApplicationOptions());
         builder.WebHost.UseKestrelCore().ConfigureKestrel(kestrel =>
         {

@@ -67,7 +67,6 @@ internal sealed class JobPlanner
     /// <exception cref="UsageException">The specification is invalid.</exception>
     public JobPlanner(JobSpec spec)
     {
-        ArgumentNullException.ThrowIfNull(spec);
         if (AutoWorkers.AreAskedBy(spec)) spec = spec with { Workers = AutoWorkers.Place(spec).Workers, AutoWorkers = false };
         int workers = (int)JobBoundary.OfSpec.Run(_ => Usage.AtLeast("--workers", spec.Workers ?? 1, 1));
         options = JobBoundary.OfSpec.Run(_ => JobResolver.PrepareData(JobResolver.Validate(spec, worldSize: 1)));
@@ -122,7 +121,6 @@ internal sealed class JobPlanner
     /// <summary>Returns the seconds that a plan takes for the <see cref="Steps"/> and the test loss; null if they are unknown.</summary>
     public double? PredictSeconds(PlanPrediction prediction)
     {
-        ArgumentNullException.ThrowIfNull(prediction);
         // The test split is scored before and after training, and a forward pass costs a third of a step.
         TrainingPlan training = Recipes.Find(prediction.Plan).Plan;
         double? scoringSteps = 2.0 / 3 * options.Network?.Size.TestSamples / training.BatchSize;
@@ -141,8 +139,6 @@ internal sealed class JobPlanner
     public async Task<IReadOnlyList<MachinePlan>> PredictMachinesAsync(
         JobRunner runner, NetworkEmulation link, CancellationToken cancellationToken = default)
     {
-        ArgumentNullException.ThrowIfNull(runner);
-        ArgumentNullException.ThrowIfNull(link);
         if (!PredictsMachines) throw new UsageException($"{Spec.Workload} is not a table, so only its step time can be predicted");
         JobHost.Enter(runner.Host);
         await runner.InstallLibTorch();
@@ -163,7 +159,6 @@ internal sealed class JobPlanner
     /// <exception cref="InvalidOperationException">A measurement failed, or no plan is possible.</exception>
     public async Task<JobPlans> RankAsync(JobRunner runner, long memoryBytes, NetworkEmulation? link = null)
     {
-        ArgumentNullException.ThrowIfNull(runner);
         if (!HasStrategies)
         {
             throw new UsageException($"--model {options.Model} has only one way to use several workers: pass --workers to skein train");
@@ -187,7 +182,6 @@ internal sealed class JobPlanner
     /// <summary>Returns the job that trains with a plan.</summary>
     public JobSpec Apply(ParallelPlan plan)
     {
-        ArgumentNullException.ThrowIfNull(plan);
         bool splitsOtherwise = Spec.GradientAccumulation is not null || Recipes.DataParallel.NetworkPlan?.GradientAccumulation > 1;
         bool namesAccumulation = plan.Schedule is null && (plan.MicroBatches > 1 || splitsOtherwise);
         JobSpec job = Planned with { GradientAccumulation = namesAccumulation ? plan.MicroBatches : null };
@@ -217,8 +211,6 @@ internal sealed class JobPlanner
     public async Task<PlanCheck> CheckAsync(
         JobRunner runner, PlanPrediction prediction, int steps, CancellationToken cancellationToken = default)
     {
-        ArgumentNullException.ThrowIfNull(runner);
-        ArgumentNullException.ThrowIfNull(prediction);
         double bytes = prediction.Plan.Mesh.WorldSize * prediction.MemoryBytes;
         if (bytes > HostMemory.Limit)
         {

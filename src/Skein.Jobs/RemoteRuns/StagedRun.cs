@@ -56,11 +56,7 @@ internal sealed record StagedRun(string Url, string? Endpoint)
     /// <exception cref="IOException">
     /// Another job uses the run, or the last upload of anything but a training's logs failed; that message names the local copy.
     /// </exception>
-    public Task<int> RunAsync(Func<string, Task<int>> job)
-    {
-        ArgumentNullException.ThrowIfNull(job);
-        return RunSessionAsync(session => job(session.Directory));
-    }
+    public Task<int> RunAsync(Func<string, Task<int>> job) => RunSessionAsync(session => job(session.Directory));
 
     /// <summary>Returns the part of a process that stages its own files: a whole job, or a rank whose launcher does not.</summary>
     internal static StagedRun OfProcess(string url, string? endpoint)

@@ -98,7 +98,6 @@ internal sealed class JobReplay
     /// <returns>The last process's result; <see cref="ExitCodes.Failed"/> if the checksums differ.</returns>
     public async Task<JobResult> RunAsync(JobRunner runner, CancellationToken cancellationToken = default)
     {
-        ArgumentNullException.ThrowIfNull(runner);
         JobHost.Enter(runner.Host);
         string mark = Path.Combine(directory, Mark), checkpoints = Path.Combine(directory, $"checkpoints-{Guid.NewGuid():N}");
         bool existed = Directory.Exists(directory), wasMarked = File.Exists(mark);

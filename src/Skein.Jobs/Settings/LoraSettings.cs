@@ -11,7 +11,6 @@ internal static class LoraSettings
     /// <exception cref="UsageException">A value is out of range, or an option needs <c>--lora</c>.</exception>
     public static LoraOptions? Read(JobSpec spec, Workload? workload = null)
     {
-        ArgumentNullException.ThrowIfNull(spec);
         if (spec.Check(JobOption.Of(HelpGroup.Lora)).Lora is not { } rank) return null;
         if (spec.Sparsity is not null || spec.QuantizationAware)
         {

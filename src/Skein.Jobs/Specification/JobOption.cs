@@ -83,7 +83,6 @@ internal sealed class JobOption
     /// <summary>Returns the option named <c>learning-rate</c>, <c>--learning-rate</c> or <c>learning_rate</c>, or null.</summary>
     public static JobOption? Find(string name)
     {
-        ArgumentNullException.ThrowIfNull(name);
         string key = KeyOf(name);
         return All.FirstOrDefault(option => option.Key == key);
     }

@@ -16,7 +16,6 @@ internal sealed partial class ParameterServerClient
     /// <param name="gradients">The gradients by parameter index; none may be absent.</param>
     public void PushAhead(IReadOnlyDictionary<int, ParameterMemory> gradients)
     {
-        ArgumentNullException.ThrowIfNull(gradients);
         foreach (ShardChannel channel in channels)
         {
             try

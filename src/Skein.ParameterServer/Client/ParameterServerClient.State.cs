@@ -21,7 +21,6 @@ internal sealed partial class ParameterServerClient
     /// <exception cref="ParameterServerException">The optimizer has no such vector.</exception>
     public long[] PullState(int vector, IReadOnlyList<ParameterMemory> destination)
     {
-        ArgumentNullException.ThrowIfNull(destination);
         var updates = new long[destination.Count];
         foreach ((ShardChannel channel, int parameter, MessageHeader piece, long start, int length) in Pieces(vector))
         {
@@ -45,8 +44,6 @@ internal sealed partial class ParameterServerClient
     /// <exception cref="ParameterServerException">The optimizer has no such vector.</exception>
     public void PushState(int vector, IReadOnlyList<ParameterMemory> values, IReadOnlyList<long> updates)
     {
-        ArgumentNullException.ThrowIfNull(values);
-        ArgumentNullException.ThrowIfNull(updates);
         foreach ((ShardChannel channel, int parameter, MessageHeader piece, long start, int length) in Pieces(vector))
         {
             Ask(
@@ -60,7 +57,6 @@ internal sealed partial class ParameterServerClient
     /// <exception cref="ParameterServerException">A number is out of its range.</exception>
     public void SetRules(IReadOnlyList<ParameterRule> rules)
     {
-        ArgumentNullException.ThrowIfNull(rules);
         foreach (ShardChannel channel in channels)
         {
             ParameterRule[] own = [.. channel.Layout.Slices.Select(slice => rules[parameterIndex[slice.Parameter]])];
@@ -93,7 +89,6 @@ internal sealed partial class ParameterServerClient
     /// <exception cref="ParameterServerException">The rows do not match the table.</exception>
     public void PushUpdatedRows(int table, UpdatedRows rows)
     {
-        ArgumentNullException.ThrowIfNull(rows);
         if (rows.Ids.Length == 0) return;
         int length = rows.Values.Length / rows.Ids.Length;
         foreach (IGrouping<int, int> server in Enumerable.Range(0, rows.Ids.Length)

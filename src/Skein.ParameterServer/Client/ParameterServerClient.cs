@@ -75,8 +75,6 @@ internal sealed partial class ParameterServerClient : IDisposable
         CoordinatorClient coordinator, JobSecret secret, IReadOnlyList<ParameterSpec> parameters, IReadOnlyList<TableSpec> tables,
         int servers, TimeSpan timeout, GradientEncoder? encode = null)
     {
-        ArgumentNullException.ThrowIfNull(coordinator);
-        ArgumentNullException.ThrowIfNull(tables);
         var placement = ServerPlacement.Create(parameters, servers, allowIdle: tables.Count > 0);
         EmulatedLink? line = JobSettings.Parse(coordinator.View.Settings).EmulateLink();
         ShardChannel[] channels =
@@ -132,7 +130,6 @@ internal sealed partial class ParameterServerClient : IDisposable
     /// <summary>Pushes one step's gradients, and returns once the servers have applied or stored them.</summary>
     public void Push(StepPush push)
     {
-        ArgumentNullException.ThrowIfNull(push);
         Action<ShardChannel> requestUpdate = BeginPush(push);
         ForAll(requestUpdate, static channel => channel.Receive(MessageKind.Acknowledged));
         foreach (ShardChannel channel in channels) channel.Encoded.Clear();
@@ -147,7 +144,6 @@ internal sealed partial class ParameterServerClient : IDisposable
     /// <param name="ahead">Table rows to prefetch for the next step; they are as fresh as the parameters.</param>
     public PullAnswer PushPull(StepPush push, IReadOnlyList<ParameterMemory> destination, params IReadOnlyList<RowPull> ahead)
     {
-        ArgumentNullException.ThrowIfNull(push);
         var reads = Reads(ahead);
         Action<ShardChannel> requestUpdate = BeginPush(push);
         var answer = default(PullAnswer);

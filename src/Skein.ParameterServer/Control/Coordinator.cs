@@ -17,7 +17,6 @@ internal sealed class Coordinator : IAsyncDisposable
     /// <exception cref="ArgumentOutOfRangeException">A number in <paramref name="options"/> is out of its range.</exception>
     public Coordinator(CoordinatorOptions options)
     {
-        ArgumentNullException.ThrowIfNull(options);
         options.Validate();
         state = new CoordinatorState(options);
         Service = new ControlService(Protocol.Coordination.BindService(new CoordinationService(state)), Protocol.Coordination.Descriptor);

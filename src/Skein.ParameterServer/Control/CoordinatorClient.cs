@@ -100,8 +100,6 @@ internal sealed partial class CoordinatorClient : IAsyncDisposable
     public static async Task<CoordinatorClient> JoinAsync(
         string host, int port, JobSecret secret, Registration registration, TimeSpan timeout, CancellationToken cancellationToken = default)
     {
-        ArgumentNullException.ThrowIfNull(secret);
-        ArgumentNullException.ThrowIfNull(registration);
         string address = AuthenticatedConnection.Name(host, port);
         GrpcChannel channel = ControlChannel.Open(host, port, secret, timeout);
         var lifetime = new CancellationTokenSource();
@@ -159,7 +157,6 @@ internal sealed partial class CoordinatorClient : IAsyncDisposable
     public async Task<JobView> WaitForAsync(
         Func<JobView, bool> condition, string what, TimeSpan timeout, CancellationToken cancellationToken = default)
     {
-        ArgumentNullException.ThrowIfNull(condition);
         long started = Stopwatch.GetTimestamp();
         while (true)
         {

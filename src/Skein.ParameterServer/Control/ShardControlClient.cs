@@ -21,7 +21,6 @@ internal sealed class ShardControlClient : IDisposable
     /// <param name="timeout">How long each call may take.</param>
     public ShardControlClient(string host, int port, JobSecret secret, TimeSpan timeout)
     {
-        ArgumentNullException.ThrowIfNull(secret);
         address = AuthenticatedConnection.Name(host, port);
         this.timeout = timeout;
         channel = ControlChannel.Open(host, port, secret, timeout);

@@ -98,7 +98,6 @@ internal sealed record ServerOptimizerOptions
     /// <exception cref="FormatException">The optimizer is unknown, or a setting is out of range.</exception>
     public static ServerOptimizerOptions Parse(string text)
     {
-        ArgumentNullException.ThrowIfNull(text);
         string[] parts = text.Split(',');
         return parts.Skip(1).Aggregate(ParseKind(parts[0]), static (options, part) => options.With(part));
     }

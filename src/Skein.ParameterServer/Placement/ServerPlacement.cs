@@ -48,7 +48,6 @@ internal sealed class ServerPlacement
     public static ServerPlacement Create(
         IReadOnlyList<ParameterSpec> parameters, int servers, PlacementRule rule = PlacementRule.ByLoad, bool allowIdle = false)
     {
-        ArgumentNullException.ThrowIfNull(parameters);
         if (servers < 1)
         {
             throw new ArgumentException($"the number of parameter servers is {servers}, but must be at least 1", nameof(servers));

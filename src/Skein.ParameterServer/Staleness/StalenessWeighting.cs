@@ -41,7 +41,6 @@ internal readonly record struct StalenessWeighting
     /// <exception cref="FormatException">The text is not a known value.</exception>
     public static StalenessWeighting Parse(string value)
     {
-        ArgumentNullException.ThrowIfNull(value);
         int colon = value.IndexOf(':', StringComparison.Ordinal);
         if (colon < 0)
         {

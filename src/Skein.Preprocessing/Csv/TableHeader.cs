@@ -17,7 +17,6 @@ internal sealed class TableHeader
     /// <exception cref="InvalidDataException">There are no records, or too many columns.</exception>
     internal TableHeader(string[][] sample, string file, CsvSettings settings, bool quotesFirstField, bool keepsRowNames)
     {
-        ArgumentNullException.ThrowIfNull(sample);
         bool? hasHeader = settings.HasHeader;
         TableReading? trained = settings.Trained;
         if (sample.Length == 0) throw new InvalidDataException($"{file} has no data rows and no header");

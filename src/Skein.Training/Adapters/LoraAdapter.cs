@@ -74,7 +74,6 @@ internal sealed class LoraAdapter : nn.Module<Tensor, Tensor>
     /// <summary>Returns the update for the layer's input: […, inputs] to […, outputs].</summary>
     public override Tensor forward(Tensor input)
     {
-        ArgumentNullException.ThrowIfNull(input);
         using DisposeScope scope = NewDisposeScope();
         (Tensor down, Tensor up) = (ForProduct(A, input), ForProduct(B, input));
         if (input.dtype != down.dtype && !Autocast.IsOn) input = input.to(down.dtype);

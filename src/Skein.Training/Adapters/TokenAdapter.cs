@@ -36,7 +36,6 @@ internal sealed class TokenAdapter : nn.Module
     /// <summary>Returns a model's adapters, each with the name of its layer.</summary>
     public static IEnumerable<(string Layer, TokenAdapter Adapter)> Of(nn.Module model)
     {
-        ArgumentNullException.ThrowIfNull(model);
         return model.named_modules().Where(static entry => entry.module is TokenAdapter)
             .Select(static entry => (entry.name[..^(Child.Length + 1)], (TokenAdapter)entry.module));
     }

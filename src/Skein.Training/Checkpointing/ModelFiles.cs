@@ -31,7 +31,6 @@ internal static class ModelFiles
         string folder, JsonObject description, IEnumerable<(string Name, Tensor Value)> state, nn.Module? model = null,
         Action<string>? addFiles = null, params string[] obsolete)
     {
-        ArgumentNullException.ThrowIfNull(description);
         Stage(folder, obsolete, staged =>
         {
             string weights = Path.Combine(staged, RunFiles.ModelWeights);
@@ -67,7 +66,6 @@ internal static class ModelFiles
     /// <summary>Adds the format's name and version to a description, and returns it in UTF-8.</summary>
     public static byte[] Serialize(JsonObject description)
     {
-        ArgumentNullException.ThrowIfNull(description);
         description.Insert(0, "format", StoredFormat.Model.Name);
         description.Insert(1, "version", StoredFormat.Model.Version);
         return JsonSerializer.SerializeToUtf8Bytes(description, Indented);

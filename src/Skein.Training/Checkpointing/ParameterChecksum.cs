@@ -16,7 +16,6 @@ internal static class ParameterChecksum
     /// <returns>64 lower-case hexadecimal digits.</returns>
     public static string Of(nn.Module model)
     {
-        ArgumentNullException.ThrowIfNull(model);
         using var hash = IncrementalHash.CreateHash(HashAlgorithmName.SHA256);
         foreach ((_, Parameter parameter) in model.named_parameters()) Append(hash, parameter);
         return Convert.ToHexStringLower(hash.GetHashAndReset());
@@ -29,8 +28,6 @@ internal static class ParameterChecksum
     /// <exception cref="InvalidOperationException">The ranks' parameters differ; the message names the ranks.</exception>
     public static string Agree(Strategy strategy, nn.Module model)
     {
-        ArgumentNullException.ThrowIfNull(strategy);
-        ArgumentNullException.ThrowIfNull(model);
         using var hash = IncrementalHash.CreateHash(HashAlgorithmName.SHA256);
         HashSet<string> hashed = [.. model.named_parameters().Select(static entry => entry.name)];
         // The state is gathered lazily, one tensor at a time.

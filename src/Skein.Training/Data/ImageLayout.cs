@@ -11,7 +11,6 @@ internal static class ImageLayout
     /// </summary>
     public static Tensor ChannelsLast(Tensor images)
     {
-        ArgumentNullException.ThrowIfNull(images);
         if (images.dim() != 4)
         {
             throw new ArgumentException(

@@ -57,7 +57,6 @@ internal sealed record Redundancy
     /// <exception cref="FormatException">The text has another form.</exception>
     public static Redundancy Parse(string text)
     {
-        ArgumentNullException.ThrowIfNull(text);
         string[] parts = text.Split(':', 2);
         return int.TryParse(parts[0], NumberStyles.None, CultureInfo.InvariantCulture, out int losses) && losses > 0
             && (parts.Length == 1 || parts[1] == ParityName)

@@ -34,7 +34,6 @@ internal static unsafe class OneDnnMatmul
     /// <returns><paramref name="model"/>.</returns>
     public static T Prefer<T>(T model) where T : nn.Module
     {
-        ArgumentNullException.ThrowIfNull(model);
         Preferring.AddOrUpdate(model, null);
         return model;
     }

@@ -56,7 +56,6 @@ internal static class PinnedMemory
     /// <returns>A read-only view of the pinned copy, or else <paramref name="tensor"/> itself.</returns>
     public static Tensor PreferHost(Tensor tensor)
     {
-        ArgumentNullException.ThrowIfNull(tensor);
         if (tensor.device_type != DeviceType.CUDA) return tensor;
         nint storage = StorageOf(tensor);
         foreach ((Tensor uploaded, HostCopy copy) in Uploaded)

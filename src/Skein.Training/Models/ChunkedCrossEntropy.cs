@@ -35,7 +35,6 @@ internal static class ChunkedCrossEntropy
     /// </summary>
     public static Tensor Project(nn.Module<Tensor, Tensor> projection, Tensor states)
     {
-        ArgumentNullException.ThrowIfNull(states);
         if (offered is not { } labels || projection is not Linear linear) return HalfLinear.Call(projection, states);
         if (!labels.shape.AsSpan().SequenceEqual(states.shape.AsSpan()[..^1]))
         {

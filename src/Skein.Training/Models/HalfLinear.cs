@@ -28,8 +28,6 @@ internal static class HalfLinear
     /// <summary>Does what <c>layer.call(input)</c> does, hooks included. The output has the input's dtype.</summary>
     public static Tensor Call(nn.Module<Tensor, Tensor> layer, Tensor input)
     {
-        ArgumentNullException.ThrowIfNull(layer);
-        ArgumentNullException.ThrowIfNull(input);
         if (layer is not Linear linear || Autocast.IsOn || !Replaces(linear, input)) return layer.call(input);
 
         using DisposeScope scope = NewDisposeScope();

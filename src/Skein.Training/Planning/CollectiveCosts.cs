@@ -50,7 +50,6 @@ internal sealed class CollectiveCosts
         int ranks, bool sharedMemory,
         IReadOnlyDictionary<CollectiveKind, ((double Bytes, double Seconds) Small, (double Bytes, double Seconds) Large)> measurements)
     {
-        ArgumentNullException.ThrowIfNull(measurements);
         var all = new CollectiveCosts(sharedMemory);
         foreach ((CollectiveKind kind, var measured) in measurements)
         {

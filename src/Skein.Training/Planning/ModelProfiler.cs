@@ -63,11 +63,6 @@ internal sealed class ModelProfiler
         ProcessGroup group, nn.Module<Tensor, Tensor> model, Func<Tensor, Tensor, Tensor> loss, InMemoryDataset data,
         Func<IReadOnlyList<Parameter>, optim.Optimizer> createOptimizer, TensorParallelPlan? plan, int largest, bool measuresPeaks)
     {
-        ArgumentNullException.ThrowIfNull(group);
-        ArgumentNullException.ThrowIfNull(model);
-        ArgumentNullException.ThrowIfNull(loss);
-        ArgumentNullException.ThrowIfNull(data);
-        ArgumentNullException.ThrowIfNull(createOptimizer);
         ArgumentOutOfRangeException.ThrowIfLessThan(largest, 2);
         return TrainingThread.Run("skein-profile", () =>
         {

@@ -31,7 +31,6 @@ internal static class PlanCandidates
     internal static (IReadOnlyList<ParallelPlan> Possible, IReadOnlyList<ImpossiblePlan> Impossible) Of(
         ModelProfile profile, int workers, int batchSize, bool allowsUnevenShares)
     {
-        ArgumentNullException.ThrowIfNull(profile);
         ArgumentOutOfRangeException.ThrowIfLessThan(workers, 1);
         ArgumentOutOfRangeException.ThrowIfLessThan(batchSize, 1);
         var possible = new List<ParallelPlan>();

@@ -22,13 +22,8 @@ internal static class Planner
 
     /// <summary>Predicts the memory use, traffic and speed of one parallelization plan.</summary>
     /// <exception cref="ArgumentException">The model cannot be cut into as many chunks as the plan has.</exception>
-    public static PlanPrediction Predict(ModelProfile profile, CollectiveCosts collectives, ParallelPlan plan, int batchSize)
-    {
-        ArgumentNullException.ThrowIfNull(profile);
-        ArgumentNullException.ThrowIfNull(collectives);
-        ArgumentNullException.ThrowIfNull(plan);
-        return Predict(profile, collectives, plan, batchSize, PredictMemory(profile, collectives, plan, batchSize));
-    }
+    public static PlanPrediction Predict(ModelProfile profile, CollectiveCosts collectives, ParallelPlan plan, int batchSize) =>
+        Predict(profile, collectives, plan, batchSize, PredictMemory(profile, collectives, plan, batchSize));
 
     /// <summary>Predicts the traffic and speed of a plan whose memory is known.</summary>
     internal static PlanPrediction Predict(

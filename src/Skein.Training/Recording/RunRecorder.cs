@@ -35,7 +35,6 @@ internal sealed class RunRecorder : IRunRecorder
     internal RunRecorder(
         Stream metrics, Func<long>? bytesSent, bool isBatched, RunWriter? run, TensorBoardWriter? tensorBoard, TimeProvider clock)
     {
-        ArgumentNullException.ThrowIfNull(metrics);
         (this.run, writer, events) = (run, tensorBoard, tensorBoard is null ? null : new StepEvents(tensorBoard));
         log = new StepLog(metrics, bytesSent, clock)
         {
@@ -57,18 +56,13 @@ internal sealed class RunRecorder : IRunRecorder
     /// <inheritdoc/>
     public void OnFitStart(FitContext fit)
     {
-        ArgumentNullException.ThrowIfNull(fit);
         Start(fit.Position, fit.Generation);
         // Skipped steps write no lines that would replace those from before a rollback.
         replacesFrom = fit.SkipsNextStep ? lastStep + 1 : null;
     }
 
     /// <inheritdoc/>
-    public void OnStepStart(FitContext fit)
-    {
-        ArgumentNullException.ThrowIfNull(fit);
-        StartStep(fit.Position);
-    }
+    public void OnStepStart(FitContext fit) => StartStep(fit.Position);
 
     /// <summary>Records the start of a fit, with its generation if it is elastic.</summary>
     internal void Start(TrainingPosition position, TrainingGeneration? generation)
@@ -102,7 +96,6 @@ internal sealed class RunRecorder : IRunRecorder
     /// <inheritdoc/>
     public void OnStepEnd(FitContext fit, StepInfo info)
     {
-        ArgumentNullException.ThrowIfNull(fit);
         (lastStep, unshown) = (StepOffset + fit.Position.TotalSteps, null);
         log.Add(info with { Step = lastStep, ReplacesFrom = replacesFrom });
         replacesFrom = null;
@@ -111,7 +104,6 @@ internal sealed class RunRecorder : IRunRecorder
     /// <inheritdoc/>
     public void OnEvaluation(FitContext fit, EvaluationInfo evaluation)
     {
-        ArgumentNullException.ThrowIfNull(evaluation);
         log.Add(evaluation);
         unshown = (lastStep, evaluation.Report);
     }

@@ -14,11 +14,8 @@ namespace Skein.Training.State;
 internal sealed record ParameterHolder(Parameter Parameter, bool IsTrained, IReadOnlyList<ParameterPiece> Pieces)
 {
     /// <summary>Creates a holder for a tensor that stores a single model parameter, or this rank's shard of it.</summary>
-    public static ParameterHolder Of(string name, Parameter holder, Placement placement)
-    {
-        ArgumentNullException.ThrowIfNull(holder);
-        return new ParameterHolder(holder, holder.requires_grad, [new ParameterPiece(name, placement, 0)]);
-    }
+    public static ParameterHolder Of(string name, Parameter holder, Placement placement) =>
+        new ParameterHolder(holder, holder.requires_grad, [new ParameterPiece(name, placement, 0)]);
 
     /// <summary>The parts of a tensor that has an element for each of the holder's.</summary>
     internal IEnumerable<StateTensor> Parts(string kind, Tensor values) =>

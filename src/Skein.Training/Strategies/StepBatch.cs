@@ -175,7 +175,6 @@ internal abstract class StepBatch
     /// <returns><paramref name="scale"/> times this rank's part of the global mean loss.</returns>
     public float RunBackward(double scale, Action<Tensor, bool> backward, int passes = 0)
     {
-        ArgumentNullException.ThrowIfNull(backward);
         long begin = Stopwatch.GetTimestamp();
         double total = 0;
         for (int i = 0; i < Math.Max(passes, CountPasses()); i++)

@@ -90,11 +90,7 @@ internal sealed class StepLog
     /// Logs an evaluation result as part of the next step's line, because that step's loss is computed with the same parameters. Call it
     /// from <see cref="Trainer{TBatch}.EvaluationCompleted"/>.
     /// </summary>
-    public void Add(EvaluationInfo measured)
-    {
-        ArgumentNullException.ThrowIfNull(measured);
-        Add(measured.Report);
-    }
+    public void Add(EvaluationInfo measured) => Add(measured.Report);
 
     /// <summary>Logs a step that this rank abandoned because its loss was NaN or infinite.</summary>
     /// <param name="step">As <see cref="StepInfo.Step"/>.</param>

@@ -43,11 +43,7 @@ internal sealed class ChatTemplate
 
     /// <summary>Returns the default template of a model.</summary>
     /// <exception cref="InvalidDataException">The model has none, or it is not supported; the message names the construct.</exception>
-    public static ChatTemplate Of(PretrainedModel model)
-    {
-        ArgumentNullException.ThrowIfNull(model);
-        return Of(model, model.Tokenizer.ChatTemplate ?? throw Missing(model), model.Folder);
-    }
+    public static ChatTemplate Of(PretrainedModel model) => Of(model, model.Tokenizer.ChatTemplate ?? throw Missing(model), model.Folder);
 
     /// <summary>Returns the template in which a model learns conversations.</summary>
     internal static ChatTemplate Of(PretrainedModel model, bool hasTools)

@@ -36,8 +36,6 @@ internal sealed class MatrixFactorization : nn.Module<Tensor, Tensor>
     public MatrixFactorization(RatingShape shape, int dimension, double mean, Func<EmbeddingSpec, nn.Module<Tensor, Tensor>> embedding)
         : base(nameof(MatrixFactorization))
     {
-        ArgumentNullException.ThrowIfNull(shape);
-        ArgumentNullException.ThrowIfNull(embedding);
         this.mean = tensor((float)mean);
         users = embedding(new("users", shape.Users, dimension, InitialDeviation));
         items = embedding(new("items", shape.Items, dimension, InitialDeviation));

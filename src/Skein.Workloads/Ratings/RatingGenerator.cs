@@ -37,7 +37,6 @@ internal sealed class RatingGenerator
     /// <param name="seed">Seeds everything.</param>
     public RatingGenerator(RatingShape shape, double userExponent = 0.8, double itemExponent = 1.0, double noise = 0.5, long seed = 0)
     {
-        ArgumentNullException.ThrowIfNull(shape);
         ArgumentOutOfRangeException.ThrowIfNegative(noise);
         Shape = shape;
         Noise = noise;

@@ -34,8 +34,6 @@ internal sealed class TwoTower : nn.Module<Tensor, Tensor>
     public TwoTower(RatingShape shape, int dimension, double mean, Func<EmbeddingSpec, nn.Module<Tensor, Tensor>> embedding)
         : base(nameof(TwoTower))
     {
-        ArgumentNullException.ThrowIfNull(shape);
-        ArgumentNullException.ThrowIfNull(embedding);
         this.mean = tensor((float)mean);
         userTables = nn.ModuleList(Table("users", shape.Users, dimension), Table("user-ages", shape.UserAges, SmallDimension));
         itemTables = nn.ModuleList(

@@ -32,7 +32,6 @@ internal static class TableModels
     /// <exception cref="InvalidDataException">The preprocessing is damaged.</exception>
     public static nn.Module<Tensor, Tensor> Create(ModelDescription description)
     {
-        ArgumentNullException.ThrowIfNull(description);
         var preprocessor = TablePreprocessor.FromJson(description.Preprocessing!);
         return description.Architecture.Model switch
         {
@@ -54,7 +53,6 @@ internal static class TableModels
     /// <summary>Describes a model with the sizes that its job has resolved.</summary>
     internal static ModelDescription Describe(TablePreprocessor preprocessor, string model, ResolvedGroup resolved)
     {
-        ArgumentNullException.ThrowIfNull(preprocessor);
         return new ModelDescription
         {
             Architecture = new(WorkloadName, model, ChooseSizes(preprocessor, model, resolved)),
@@ -68,12 +66,8 @@ internal static class TableModels
     /// <summary>
     /// Returns the mean loss: cross-entropy for int64 labels [n], or the squared error for standardized float32 values [n].
     /// </summary>
-    public static Tensor Loss(Tensor output, Tensor labels)
-    {
-        ArgumentNullException.ThrowIfNull(output);
-        ArgumentNullException.ThrowIfNull(labels);
-        return labels.is_floating_point() ? nn.functional.mse_loss(output.squeeze(1), labels) : nn.functional.cross_entropy(output, labels);
-    }
+    public static Tensor Loss(Tensor output, Tensor labels) =>
+        labels.is_floating_point() ? nn.functional.mse_loss(output.squeeze(1), labels) : nn.functional.cross_entropy(output, labels);
 
     /// <summary>
     /// Returns the mean of the <see cref="RowLabels.Losses"/>. Weighted ones are also divided by their number, because dividing each batch

@@ -17,7 +17,6 @@ internal static class ModelScoring
     /// <param name="data">Has a <see cref="TrainingData.Target"/>.</param>
     public static Evaluation Score(nn.Module<Tensor, Tensor> model, TrainingData data)
     {
-        ArgumentNullException.ThrowIfNull(data);
         Target target = data.Target ?? throw new ArgumentException("the data names no target", nameof(data));
         using var modes = TrainingModes.Evaluate(model);
         var scorer = new BatchScorer(model, ReadingGroup.Alone);
@@ -32,8 +31,6 @@ internal static class ModelScoring
     /// <summary>Runs a network on its device without gradients, and returns probabilities or unscaled numbers. Thread-safe.</summary>
     public static float[] Predict(nn.Module<Tensor, Tensor> model, Tensor features, Target target)
     {
-        ArgumentNullException.ThrowIfNull(model);
-        ArgumentNullException.ThrowIfNull(target);
         using var scope = NewDisposeScope();
         using var noGradient = no_grad();
         // MKL's rounding depends on the input's alignment. LibTorch aligns a copy, but a managed array's address varies between runs.

@@ -23,8 +23,6 @@ internal static class PretrainedClassifier
     /// <exception cref="InvalidDataException">The model has no such head, or the table no such columns.</exception>
     public static (TextPredictor Predictor, string Column) Open(PretrainedModel model, Table table, Device? device = null)
     {
-        ArgumentNullException.ThrowIfNull(model);
-        ArgumentNullException.ThrowIfNull(table);
         if (model.Labels.Count < 2 || model.NewModules(model.Labels.Count).Count > 0)
         {
             throw new InvalidDataException($"{model.Folder} has no head for classes: fine-tune it with skein train --target first");

@@ -29,7 +29,6 @@ internal sealed class TextEncoder
     /// <exception cref="InvalidDataException">The file is missing, or is not the one that the model was trained with.</exception>
     public static TextEncoder Open(string file, TextPreprocessing preprocessing)
     {
-        ArgumentNullException.ThrowIfNull(preprocessing);
         if (!File.Exists(file)) throw new InvalidDataException($"{file} is missing: keep the tokenizer beside its model");
         if (ModelFiles.Sha256(file) != preprocessing.TokenizerSha256)
         {

@@ -20,7 +20,6 @@ internal sealed record TextPreprocessing(string Column, int Context, string Toke
     /// <exception cref="InvalidDataException">The model is no text classifier, or a field is missing or out of range.</exception>
     public static TextPreprocessing Of(ModelDescription description)
     {
-        ArgumentNullException.ThrowIfNull(description);
         TextPreprocessing found = ModelDescription.ReadPart<TextPreprocessing>(
             description.Preprocessing, $"{ModelFolder.DescriptionFile} has no valid text preprocessing",
             static text => text.Context >= 2, "its 'context' is not 2 or more");

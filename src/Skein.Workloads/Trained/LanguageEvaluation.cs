@@ -34,7 +34,6 @@ internal sealed record LanguageEvaluation(int Sequences, long Tokens, double Los
         PretrainedModel model, LanguageData data, FineTuningOptions? settings = null, PredictionOptions? options = null,
         Device? device = null)
     {
-        ArgumentNullException.ThrowIfNull(model);
         (settings, options) = (settings ?? new(), options ?? new());
         if (settings.Context is null && File.Exists(Path.Combine(model.Folder, ModelFolder.DescriptionFile))
             && ModelDescription.Read(model.Folder).Input?.Shape is [> 1 and var context])

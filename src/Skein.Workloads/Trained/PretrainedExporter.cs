@@ -21,7 +21,6 @@ internal static class PretrainedExporter
     /// <exception cref="IOException">The folder holds other files, or cannot be written; it is unchanged.</exception>
     public static void ExportModel(PretrainedModel model, string folder, ScalarType dtype = ScalarType.Float32)
     {
-        ArgumentNullException.ThrowIfNull(model);
         bool isBert = model.Family == ModelFamily.Bert;
         if (isBert && (model.Labels.Count == 0 || model.NewModules(model.Labels.Count).Count > 0))
         {
@@ -41,7 +40,6 @@ internal static class PretrainedExporter
     /// <exception cref="IOException">The folder holds other files, or cannot be written; it is unchanged.</exception>
     public static void ExportAdapter(PretrainedModel model, string folder)
     {
-        ArgumentNullException.ThrowIfNull(model);
         string adapter = Path.Combine(model.Folder, AdapterWriter.FolderName);
         if (!File.Exists(Path.Combine(adapter, AdapterWriter.WeightsFile)) || !File.Exists(Path.Combine(adapter, AdapterWriter.ConfigFile)))
         {

@@ -22,8 +22,6 @@ internal sealed class TestSplitPredictor : Predictor
     public TestSplitPredictor(ModelDescription description, Workload workload, Func<Tensor, Target, float[]> predict, IDisposable model)
         : base(model)
     {
-        ArgumentNullException.ThrowIfNull(description);
-        ArgumentNullException.ThrowIfNull(workload);
         if (description.Architecture.Workload != workload.Name)
         {
             throw new InvalidDataException(

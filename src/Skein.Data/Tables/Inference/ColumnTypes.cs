@@ -20,7 +20,6 @@ internal static class ColumnTypes
     /// <exception cref="FormatException">An override has no name or an unknown type; the message lists the types.</exception>
     public static IReadOnlyDictionary<string, ColumnType> ParseOverrides(IEnumerable<string> overrides)
     {
-        ArgumentNullException.ThrowIfNull(overrides);
         var types = Enum.GetValues<ColumnType>().ToDictionary(ToName, StringComparer.OrdinalIgnoreCase);
         var parsed = new Dictionary<string, ColumnType>();
         foreach (string text in overrides)

@@ -38,8 +38,6 @@ internal static class TableWriter
     internal static long Write(
         string path, IReadOnlyList<ColumnSpec> columns, IEnumerable<IReadOnlyList<Column>> batches, EscapedCells? escaped)
     {
-        ArgumentNullException.ThrowIfNull(columns);
-        ArgumentNullException.ThrowIfNull(batches);
         if (columns.Count == 0) throw new ArgumentException("a table needs at least one column", nameof(columns));
         Writer write = WriterFor(path, escaped: escaped);
         long rows = 0;
@@ -68,8 +66,6 @@ internal static class TableWriter
     /// <returns>The number of rows written.</returns>
     internal static long Convert(Table table, TableProfile profile, string path, EscapedCells? escaped = null)
     {
-        ArgumentNullException.ThrowIfNull(table);
-        ArgumentNullException.ThrowIfNull(profile);
         StoredType?[] stored = DeclaredTypes.Gather(table, [.. profile.Columns.Select(static column => column.Name)]);
         ColumnSpec[] columns = [.. profile.Columns.Select((column, at) => SpecOf(column, stored[at], profile.IsOverridden[at]))];
         return Write(path, columns, table.Read(columns).Select(static batch => batch.Columns), escaped);

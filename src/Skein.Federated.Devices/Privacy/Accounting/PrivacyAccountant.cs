@@ -70,7 +70,6 @@ internal abstract class PrivacyAccountant
     /// <exception cref="ArgumentException">No noise multiplier up to a million is enough.</exception>
     public static double NoiseFor(Func<PrivacyAccountant> newAccountant, double samplingRate, long steps, double delta, double epsilon)
     {
-        ArgumentNullException.ThrowIfNull(newAccountant);
         ArgumentOutOfRangeException.ThrowIfLessThan(steps, 1);
         if (!(epsilon > 0 && double.IsFinite(epsilon)))
         {

@@ -24,7 +24,6 @@ internal sealed class SecureSumPlan
     public SecureSumPlan(Guid round, int length, IReadOnlyDictionary<int, ReadOnlyMemory<byte>> identities, int minimumClients = 3)
     {
         ArgumentOutOfRangeException.ThrowIfLessThan(length, 1);
-        ArgumentNullException.ThrowIfNull(identities);
         ArgumentOutOfRangeException.ThrowIfGreaterThan(identities.Count, SecretShares.Max);
         ArgumentOutOfRangeException.ThrowIfLessThan(minimumClients, 3);
         Round = round;

@@ -42,8 +42,6 @@ internal sealed class Dashboard : IAsyncDisposable
     public static async Task<Dashboard> StartAsync(
         IReadOnlyList<string> folders, IPEndPoint listen, CancellationToken cancellationToken = default)
     {
-        ArgumentNullException.ThrowIfNull(folders);
-        ArgumentNullException.ThrowIfNull(listen);
         string token = RandomNumberGenerator.GetHexString(2 * TokenBytes, lowercase: true);
         WebApplication application = EmbeddedServer.CreateBuilder(StopTimeout, kestrel => kestrel.Listen(listen)).Build();
         var library = new RunLibrary(folders);

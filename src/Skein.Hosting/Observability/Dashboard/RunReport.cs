@@ -24,7 +24,6 @@ internal static class RunReport
     /// <exception cref="IOException">The run cannot be read, or the file not be written.</exception>
     public static void Write(string directory, string path)
     {
-        ArgumentNullException.ThrowIfNull(path);
         bool isStudy = StudyFiles.IsStudy(directory);
         if (!isStudy) RunState.Read(directory);
         var library = new RunLibrary([directory]);

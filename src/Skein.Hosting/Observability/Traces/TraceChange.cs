@@ -15,8 +15,6 @@ internal sealed record TraceChange(string What, int? Rank, double Before, double
     /// <param name="after">The second's.</param>
     public static IReadOnlyList<TraceChange> Between(TraceSummary before, TraceSummary after)
     {
-        ArgumentNullException.ThrowIfNull(before);
-        ArgumentNullException.ThrowIfNull(after);
         double min = MinShare * Math.Max(before.StepSeconds, after.StepSeconds);
         Dictionary<(string, int?), double> first = Parts(before), second = Parts(after);
         return

@@ -86,7 +86,6 @@ internal sealed class ClientSplit
     /// <summary>Returns each client's number of samples per label; null if the labels are not classes.</summary>
     public static int[][]? CountLabels(WorkloadData data, IReadOnlyList<IReadOnlyList<int>> clients)
     {
-        ArgumentNullException.ThrowIfNull(data);
         if (data.Train.Labels is not { dtype: ScalarType.Int64 } labels || labels.dim() != 1) return null;
         long[] classOf = labels.data<long>().ToArray();
         int classes = (int)classOf.Max() + 1;
@@ -104,7 +103,6 @@ internal sealed class ClientSplit
     /// <exception cref="UsageException">There are too few for so many clients, or the partition needs classes.</exception>
     public IReadOnlyList<IReadOnlyList<int>> Divide(WorkloadData data)
     {
-        ArgumentNullException.ThrowIfNull(data);
         if (Clients is not { } clients) return [.. Sources(data).Select(static client => client.Train)];
         if (SamplesDrawn(Partition) is { } samples) return new DrawnClients(data.Train.Count, clients, samples, seed);
         return Usage.Refusing(

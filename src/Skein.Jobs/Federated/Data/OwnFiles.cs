@@ -18,7 +18,6 @@ internal sealed record OwnFiles(string Train, string? Test)
     /// <exception cref="UsageException">The path does not exist, or several entries have the same name.</exception>
     public static OwnFiles Find(string data, string? test)
     {
-        ArgumentNullException.ThrowIfNull(data);
         if (!Path.Exists(data) && !data.AsSpan().ContainsAny('*', '?') && !data.Contains("://", StringComparison.Ordinal))
         {
             throw new UsageException($"{data} does not exist: pass a table, or a folder with train.csv and optionally test.csv");

@@ -77,7 +77,6 @@ internal sealed class BackupWorkers : GroupStrategy, IDeclaresTraits
     /// <param name="backups">The number of gradients that each step may omit, from 1 to the world size minus 1.</param>
     public static async Task<BackupWorkers> CreateAsync(ProcessGroup group, int backups)
     {
-        ArgumentNullException.ThrowIfNull(group);
         ArgumentOutOfRangeException.ThrowIfLessThan(backups, 1);
         ArgumentOutOfRangeException.ThrowIfGreaterThanOrEqual(backups, group.WorldSize);
         // The exchange thread needs its own group, because its collectives are not ordered with those of the training thread.
@@ -98,7 +97,6 @@ internal sealed class BackupWorkers : GroupStrategy, IDeclaresTraits
     /// <inheritdoc/>
     protected override StepOutcome Step(TrainingStep step)
     {
-        ArgumentNullException.ThrowIfNull(step);
         stopRequested = step.StopRequested;
         // If this step's sum is already queued, this rank is late, and skips its passes to catch up.
         if (!sums.TryTake(out (float[] Values, bool IncludesLocal) sum))

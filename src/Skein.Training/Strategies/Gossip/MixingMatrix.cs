@@ -18,7 +18,6 @@ internal sealed class MixingMatrix
     /// <exception cref="ArgumentException">The matrix is not square, symmetric, non-negative and doubly stochastic.</exception>
     public MixingMatrix(double[,] weights)
     {
-        ArgumentNullException.ThrowIfNull(weights);
         this.weights = (double[,])weights.Clone();
         Validate();
     }
@@ -37,7 +36,6 @@ internal sealed class MixingMatrix
     /// <exception cref="ArgumentException">The graph is not symmetric.</exception>
     public static MixingMatrix MetropolisHastings(IReadOnlyList<IReadOnlyList<int>> neighbours)
     {
-        ArgumentNullException.ThrowIfNull(neighbours);
         var weights = new double[neighbours.Count, neighbours.Count];
         for (int i = 0; i < neighbours.Count; i++)
         {

@@ -35,7 +35,6 @@ internal sealed class LocalSgdDriver : GroupStrategy, IDeclaresTraits
         ProcessGroup group, LocalSgdOptions options, int workers, Func<int, long, IEnumerable<(string Name, Tensor Value)>> readModel)
         : base(group)
     {
-        ArgumentNullException.ThrowIfNull(options);
         outer = new OuterOptimizer(options);
         this.workers = workers;
         this.readModel = readModel;
@@ -52,11 +51,8 @@ internal sealed class LocalSgdDriver : GroupStrategy, IDeclaresTraits
         outer.Fragments.Where(static fragment => !fragment.HasStepped).SelectMany(static fragment => fragment.Anchors);
 
     /// <summary>Returns a description of a dataset that differs if a worker has loaded other samples.</summary>
-    public static string Identify<TBatch>(Dataset<TBatch> data)
-    {
-        ArgumentNullException.ThrowIfNull(data);
-        return $"{data.Count} {(data.Digest() is { Length: > 0 } digest ? digest : "samples")}";
-    }
+    public static string Identify<TBatch>(Dataset<TBatch> data) =>
+        $"{data.Count} {(data.Digest() is { Length: > 0 } digest ? digest : "samples")}";
 
     StrategyTraits IDeclaresTraits.Traits => GroupTraits with { StepsIndependently = true, NeedsOneDevice = true, RemoteWorkers = workers };
 
@@ -65,7 +61,6 @@ internal sealed class LocalSgdDriver : GroupStrategy, IDeclaresTraits
     /// <param name="duration">The round's wall time, which is spread evenly over its steps.</param>
     public void BeginRound(IReadOnlyList<StepOutcome> outcomes, TimeSpan duration)
     {
-        ArgumentNullException.ThrowIfNull(outcomes);
         foreach (StepOutcome outcome in outcomes) round.Enqueue(outcome);
         stepTime = duration / outcomes.Count;
     }

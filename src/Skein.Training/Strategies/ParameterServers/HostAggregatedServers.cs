@@ -76,7 +76,6 @@ internal sealed class HostAggregatedServers : Strategy, IServedModel
     public static async Task<HostAggregatedServers> JoinAsync(
         ProcessGroup world, int ranksPerHost, ParameterServerOptions? options = null, CancellationToken cancellationToken = default)
     {
-        ArgumentNullException.ThrowIfNull(world);
         ArgumentOutOfRangeException.ThrowIfLessThan(ranksPerHost, 1);
         if (world.WorldSize % ranksPerHost != 0)
         {
@@ -100,7 +99,6 @@ internal sealed class HostAggregatedServers : Strategy, IServedModel
     /// <inheritdoc/>
     protected override void Prepare(nn.Module model, bool isChanged)
     {
-        ArgumentNullException.ThrowIfNull(model);
         if (ModuleTree.OfType<RemoteEmbedding>(model).Any())
         {
             throw new NotSupportedException("server-side embedding tables cannot be used with per-host gradient aggregation");
@@ -152,7 +150,6 @@ internal sealed class HostAggregatedServers : Strategy, IServedModel
     /// <inheritdoc/>
     protected override StepOutcome Step(TrainingStep step)
     {
-        ArgumentNullException.ThrowIfNull(step);
         leader?.BeginFit();
         double rate = leader?.Rates.SynchronizeOptimizer(step.Optimizer) ?? 0;
         float loss = step.BackwardMeasured(1).Loss;

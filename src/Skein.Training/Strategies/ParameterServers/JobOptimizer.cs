@@ -21,8 +21,6 @@ internal static class JobOptimizer
     /// <param name="learningRate">The learning rate, at least 0.</param>
     public static optim.Optimizer Create(ServerOptimizerOptions job, IEnumerable<Parameter> parameters, double learningRate)
     {
-        ArgumentNullException.ThrowIfNull(job);
-        ArgumentNullException.ThrowIfNull(parameters);
         return job.Kind switch
         {
             ServerOptimizerKind.Sgd => optim.SGD(parameters, learningRate, weight_decay: job.WeightDecay),

@@ -34,8 +34,6 @@ internal sealed record PipelineSimulation(double Duration, IReadOnlyList<double>
     /// <exception cref="InvalidOperationException">The schedule deadlocks.</exception>
     public static PipelineSimulation Run(PipelineSchedule schedule, int stages, int microBatches, IReadOnlyList<PipelineCosts> costs)
     {
-        ArgumentNullException.ThrowIfNull(schedule);
-        ArgumentNullException.ThrowIfNull(costs);
         int chunks = stages * schedule.Chunks;
         if (costs.Count != chunks)
         {
