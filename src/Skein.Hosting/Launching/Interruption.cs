@@ -40,9 +40,6 @@ internal sealed class Interruption : IDisposable
         if (HostProcess.HandlesSignals) signals = new StopSignals(Stop, Hurry, handlesHangUp);
     }
 
-    /// <summary>Called on a SIGTERM, before the token is cancelled.</summary>
-    public Action? Terminating { get; set; }
-
     /// <summary>Cancelled by the first signal.</summary>
     public CancellationToken Token => cancellation.Token;
 
@@ -114,9 +111,8 @@ internal sealed class Interruption : IDisposable
 
     private void Stop(ProcessSignal signal)
     {
-        bool terminates = signal == ProcessSignal.Terminate;
-        if (terminates && StopPermit.IsWithheld) return;
-        bool saves = SavesOnStop || (terminates && Terminating is not null);
+        if (signal == ProcessSignal.Terminate && StopPermit.IsWithheld) return;
+        bool saves = SavesOnStop;
         if (saves) isSaving = true;
         Receive(signal);
         if ((saves ? graceToSave : grace) is { } time) _ = ExitAfterAsync(time, saves);
@@ -126,7 +122,6 @@ internal sealed class Interruption : IDisposable
     {
         Signal ??= signal;
         if (Signal == ProcessSignal.Terminate && LauncherEnvironment.HasRank()) exitCode = Signals.Terminated;
-        if (signal == ProcessSignal.Terminate) Terminating?.Invoke();
         Cancel(signal);
     }
 

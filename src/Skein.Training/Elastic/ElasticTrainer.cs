@@ -60,9 +60,6 @@ public sealed class ElasticTrainer<TBatch> : IAsyncDisposable
     /// </summary>
     internal Redundancy? Redundancy { get; init; }
 
-    /// <summary>Called on rank 0 whenever a new set of ranks (a generation) starts training.</summary>
-    internal Action<TrainingGeneration>? GenerationBegan { get; init; }
-
     /// <summary>
     /// A callback that frees whatever else the trainer factory created, such as the model. It runs when a generation (a period with a fixed
     /// set of ranks) ends, after the trainer's strategy is disposed and before its process group is.
@@ -109,7 +106,7 @@ public sealed class ElasticTrainer<TBatch> : IAsyncDisposable
 
         async Task<TrainingReport> TrainAsync(CancellationToken token)
         {
-            supervisor ??= new Supervisor(options ?? LauncherEnvironment.Read(), control, new GenerationLog(GenerationBegan), Redundancy);
+            supervisor ??= new Supervisor(options ?? LauncherEnvironment.Read(), control, new GenerationLog(onBegin: null), Redundancy);
             TrainingReport? report = null;
             await supervisor.RunAsync(RunAsync, token).ConfigureAwait(false);
             return report!;
