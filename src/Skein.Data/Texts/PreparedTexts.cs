@@ -14,17 +14,6 @@ internal readonly record struct LabeledText(string Text, double Target);
 /// <summary>One text column of a table with its target, checked, split and held in memory. Immutable.</summary>
 internal sealed class PreparedTexts
 {
-    /// <summary>
-    /// Reads the table. The text column is the one that <see cref="TableTask.ColumnTypes"/> declares as text, or else the only column
-    /// beside the target, or else the only one that holds text.
-    /// </summary>
-    /// <exception cref="InvalidDataException">The text column is not clear, a target is missing or constant, or a row is bad.</exception>
-    /// <exception cref="ArgumentException">The validation split is out of range, or the target is ignored.</exception>
-    public PreparedTexts(Table table, TableTask task)
-        : this(RunStages(table, task))
-    {
-    }
-
     private PreparedTexts(TextTable table)
     {
         Source = table;
@@ -35,9 +24,6 @@ internal sealed class PreparedTexts
         Validation = [.. byRole[RowRole.Validation]];
         Test = table.HasTest ? [.. byRole[RowRole.Test]] : null;
     }
-
-    /// <summary>The text column.</summary>
-    public string Column => Source.Column;
 
     /// <summary>The classes with their shares, or the scale of the numbers, in the training split.</summary>
     public Target Target => Source.Target;
@@ -58,13 +44,4 @@ internal sealed class PreparedTexts
 
     /// <summary>Prepares a job's texts in this process alone.</summary>
     internal static PreparedTexts Prepare(TablePlan plan, OpenedTables files) => new(TextTable.Prepare(plan, files, ReadingGroup.Alone));
-
-    private static TextTable RunStages(Table table, TableTask task)
-    {
-        task = task with { Rules = task.Rules ?? ProgramRules.FindForTable() };
-        // Of a table's preprocessing, only the target applies to texts.
-        TablePlan plan = task.ToPlan() with { Initial = null, InitialTarget = task.Initial?.Target };
-        Table? test = task.TestData is null ? null : task.ApplyRules(task.TestData);
-        return TextTable.Prepare(plan, new(task.ApplyRules(table), test), ReadingGroup.Alone);
-    }
 }

@@ -199,7 +199,7 @@ internal sealed class CompressedAverage
             "fp16" => new Float16AllReduce(group, CreateSharedCodec(), length),
             "bf16" => new ReducedAllReduce<BFloat16>(group, CreateSharedCodec(), headerLength: 0, length),
             "topk" => new GatheredAllReduce(group, CreateLocalCodec(), length),
-            "randomk" => new ReducedAllReduce<float>(group, CreateSharedCodec(), PayloadLayout.RandomKHead, length),
+            "randomk" => new ReducedAllReduce<float>(group, CreateSharedCodec(), RandomKCodec.HeaderLength, length),
             "powersgd" => new PowerSgdAllReduce(group, slots, (int)Spec.Parameter, seed),
             "auto" => throw new NotSupportedException(
                 $"compression {Spec} cannot run directly: it must first be resolved to a concrete method"),

@@ -138,20 +138,8 @@ public static class FineTuningWorkload
     /// <summary>Returns the workload that fine-tunes BERT to predict the class or the number of a text.</summary>
     /// <param name="model">A BERT model, with or without a classifier head.</param>
     /// <param name="prepare">Reads the texts; called at most once.</param>
-    /// <param name="options">Null for the defaults.</param>
+    /// <param name="options">The context length, and whether adapters are trained.</param>
     /// <exception cref="ArgumentException">The model is not BERT, or the context length is out of range.</exception>
-    internal static Workload ForClassifier(PretrainedModel model, Func<PreparedTexts> prepare, FineTuningOptions? options = null)
-    {
-        return ForTexts(model, Read, options ?? new());
-
-        TextSource Read()
-        {
-            PreparedTexts texts = prepare();
-            return new(texts.Source, take => take([.. texts.Rows]));
-        }
-    }
-
-    /// <summary>Like <see cref="ForClassifier"/>, for texts that need not be in memory.</summary>
     internal static Workload ForTexts(PretrainedModel model, Func<TextSource> prepare, FineTuningOptions options)
     {
         ArgumentNullException.ThrowIfNull(model);

@@ -6,28 +6,9 @@ using static TorchSharp.torch;
 
 namespace Skein.Workloads.Tasks;
 
-/// <summary>Measures a trained classifier or regression model on the held-out data of its run.</summary>
+/// <summary>Turns the output of a classifier or a regression model into predictions.</summary>
 internal static class ModelScoring
 {
-    /// <summary>
-    /// Chooses the decision threshold on the validation split (<see cref="Evaluation.TuneThreshold"/>), and evaluates the test split.
-    /// A threshold that the data's target already has is kept. The result's <see cref="Evaluation.Target"/> is the one to save.
-    /// </summary>
-    /// <param name="model">The whole model, on the CPU.</param>
-    /// <param name="data">Has a <see cref="TrainingData.Target"/>.</param>
-    public static Evaluation Score(nn.Module<Tensor, Tensor> model, TrainingData data)
-    {
-        Target target = data.Target ?? throw new ArgumentException("the data names no target", nameof(data));
-        using var modes = TrainingModes.Evaluate(model);
-        var scorer = new BatchScorer(model, ReadingGroup.Alone);
-        if (Evaluation.NeedsThreshold(target) && data.Validation is { } heldOut)
-        {
-            target = scorer.Evaluate(heldOut.Data, target).TuneThreshold();
-        }
-
-        return scorer.Evaluate(data.Test, target, new(target, data.Test.Count, data.Split?.Of(RowRole.Test).Blocks()));
-    }
-
     /// <summary>Runs a network on its device without gradients, and returns probabilities or unscaled numbers. Thread-safe.</summary>
     public static float[] Predict(nn.Module<Tensor, Tensor> model, Tensor features, Target target)
     {

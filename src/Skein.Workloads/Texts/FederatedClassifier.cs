@@ -31,7 +31,7 @@ internal sealed class FederatedClassifier
         Description = FineTunedModel.Describe(model, context, column, target);
 
         Workload Outline(bool forLora) =>
-            FineTuningWorkload.ForClassifier(model, static () => throw new NotSupportedException(), new() { ForLora = forLora });
+            FineTuningWorkload.ForTexts(model, static () => throw new NotSupportedException(), new() { ForLora = forLora });
     }
 
     /// <summary>The content of <c>model.json</c>.</summary>

@@ -1,5 +1,6 @@
 using System.Text;
 using Skein.Core.Files;
+using Skein.Data.Migrations;
 using Skein.Data.Prediction;
 using Skein.Data.Preprocessing;
 using Skein.Data.Preprocessing.Encoders;
@@ -93,9 +94,11 @@ public sealed class TrainedReadingTests : TableTest
     public void A_text_classifier_reads_a_file_without_a_header_as_training_did()
     {
         string rows = string.Concat(Enumerable.Range(0, 40).Select(static row => $"{(row % 2 == 0 ? "NA" : "EU")},word {row}\n"));
-        var texts = new PreparedTexts(Table.Open(Write(rows, "train.csv"), new() { HasHeader = false, Missing = [""] }), new("column_1"));
+        Table training = Table.Open(Write(rows, "train.csv"), new() { HasHeader = false, Missing = [""] });
+        var task = new TableTask("column_1") { Rules = DataRuleSet.OfPrograms };
+        var texts = PreparedTexts.Prepare(task.ToPlan(), new(task.ApplyRules(training)));
         List<string> seen = [];
-        using var predictor = new TextPredictor(texts.Column, texts.Target, Predict) { Reading = texts.Source.Reading };
+        using var predictor = new TextPredictor(texts.Source.Column, texts.Target, Predict) { Reading = texts.Source.Reading };
         predictor.Predict(Write("first\nnull\n"), Path.Join(Folder, "out.csv"));
         Assert.Equal(["first", "null"], seen);
 

@@ -4,13 +4,18 @@ using Skein.Data;
 using Skein.Data.Prediction;
 using Skein.Data.Preprocessing;
 using Skein.Data.Preprocessing.Encoders;
+using Skein.Data.Preprocessing.Splitting;
+using Skein.Data.Storage;
 using Skein.Edge;
 using Skein.Export.Graphs;
 using Skein.Export.Models;
 using Skein.Export.Tests.Modules;
+using Skein.Training;
+using Skein.Training.Models;
 using Skein.Workloads;
 using Skein.Workloads.Tables;
 using Skein.Workloads.Tasks;
+using TorchSharp;
 using Predictor = Skein.Data.Prediction.Predictor;
 
 namespace Skein.Export.Tests.Models;
@@ -89,7 +94,7 @@ public sealed class TableExportTests : ExportTest
             .LoadAsync(TestContext.Current.CancellationToken);
         using Predictor predictor = TrainedModel.LoadPredictor(Run);
 
-        AssertMeasured(ModelScoring.Score(model.Module, splits), await ModelExporter.ExportAsync(Run, OnnxPath));
+        AssertMeasured(Score(model.Module, splits), await ModelExporter.ExportAsync(Run, OnnxPath));
         AssertMeasured(predictor.Evaluate(Data), await ModelExporter.ExportAsync(Run, OnnxPath, new() { CalibrationData = Data }));
 
         static void AssertMeasured(Evaluation expected, ModelExportResult result)
@@ -160,5 +165,18 @@ public sealed class TableExportTests : ExportTest
         Assert.Collection(
             ModelComparison.Regressions(new(original, worse), new(1, 2)),
             line => Assert.Contains("slower", line), line => Assert.Contains("accuracy", line), line => Assert.Contains("rmse", line));
+    }
+
+    private static Evaluation Score(torch.nn.Module<torch.Tensor, torch.Tensor> model, TrainingData data)
+    {
+        Target target = data.Target!;
+        using var modes = TrainingModes.Evaluate(model);
+        var scorer = new BatchScorer(model, ReadingGroup.Alone);
+        if (Evaluation.NeedsThreshold(target) && data.Validation is { } heldOut)
+        {
+            target = scorer.Evaluate(heldOut.Data, target).TuneThreshold();
+        }
+
+        return scorer.Evaluate(data.Test, target, new(target, data.Test.Count, data.Split?.Of(RowRole.Test).Blocks()));
     }
 }

@@ -51,8 +51,8 @@ public sealed class FineTuningWorkloadTests : IDisposable
         string[] rows = [.. Expected.Field("texts").EnumerateArray().Select(static row => $"{row}")];
         var task = new TableTask("label") { IsClassification = true, TestData = Table.Open(Write("test.jsonl", rows)) };
         PretrainedModel model = Expected.Model("bert");
-        Workload workload = FineTuningWorkload.ForClassifier(
-            model, () => new PreparedTexts(Table.Open(Write("train.jsonl", [.. rows, .. rows])), task), new() { Context = 8 });
+        Workload workload = FineTuningWorkload.ForTexts(
+            model, () => ReadTexts(Table.Open(Write("train.jsonl", [.. rows, .. rows])), task), new() { Context = 8 });
         using TrainingData data = await workload.LoadAsync();
         using var scope = NewDisposeScope();
         using var module = data.Fitted!.CreateModel(model.Folder, seed: 0);
@@ -209,9 +209,10 @@ public sealed class FineTuningWorkloadTests : IDisposable
             [.. "abcdefgh".Select(static (name, row) => $"{row},is card {name} lost or late,the user {name} asks again,{row % 2}")];
         Table table = Table.Open(Write("a.csv", ["id,subject,body,label", .. rows]));
         var task = new TableTask("label");
-        Assert.Contains("--column", Assert.Throws<InvalidDataException>(() => new PreparedTexts(table, task)).Message);
-        Assert.Equal("body", new PreparedTexts(table, task with { Ignore = ["subject"] }).Column);
-        Assert.Equal("subject", new PreparedTexts(table, task with { ColumnTypes = ColumnTypes.ParseOverrides(["Subject:text"]) }).Column);
+        Assert.Contains("--column", Assert.Throws<InvalidDataException>(() => ReadTexts(table, task)).Message);
+        Assert.Equal("body", ReadTexts(table, task with { Ignore = ["subject"] }).Table.Column);
+        TableTask declared = task with { ColumnTypes = ColumnTypes.ParseOverrides(["Subject:text"]) };
+        Assert.Equal("subject", ReadTexts(table, declared).Table.Column);
     }
 
     [Fact]
@@ -247,5 +248,13 @@ public sealed class FineTuningWorkloadTests : IDisposable
     {
         File.WriteAllLines(Path.Combine(root, name), lines);
         return Path.Combine(root, name);
+    }
+
+    private static TextSource ReadTexts(Table table, TableTask task)
+    {
+        task = task with { Rules = DataRuleSet.OfPrograms };
+        Table? test = task.TestData is null ? null : task.ApplyRules(task.TestData);
+        var texts = PreparedTexts.Prepare(task.ToPlan(), new(task.ApplyRules(table), test));
+        return new(texts.Source, take => take([.. texts.Rows]));
     }
 }

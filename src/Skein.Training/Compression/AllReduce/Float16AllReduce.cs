@@ -1,4 +1,5 @@
 using Skein.Core.Compression;
+using Skein.Core.Compression.Codecs;
 
 namespace Skein.Training.Compression.AllReduce;
 
@@ -12,14 +13,14 @@ internal sealed class Float16AllReduce(ProcessGroup group, Codec codec, int leng
 
     public override void Average(Span<float> values, Span<float> residual)
     {
-        Span<float> scales = PayloadLayout.Float16Scales(payload, values.Length);
-        Span<Half> narrow = PayloadLayout.Float16Values(payload, values.Length);
-        PayloadLayout.MeasureFloat16(values, scales);
+        Span<float> scales = Float16Codec.Scales(payload, values.Length);
+        Span<Half> narrow = Float16Codec.Values(payload, values.Length);
+        Float16Codec.Measure(values, scales);
         long start = Now();
         Group.AllReduce(scales, ReduceOperation.Max);
         RecordCommunication(start, RingBytes(scales.Length * sizeof(float)));
 
-        PayloadLayout.NarrowFloat16(values, scales, narrow);
+        Float16Codec.Narrow(values, scales, narrow);
         ComputeResidual(codec, payload, values, residual);
         start = Now();
         Group.AllReduce(narrow, ReduceOperation.Average);
