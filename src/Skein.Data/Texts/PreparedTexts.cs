@@ -1,6 +1,4 @@
-using Skein.Data.Migrations;
 using Skein.Data.Prediction;
-using Skein.Data.Preprocessing;
 using Skein.Data.Preprocessing.Plan;
 using Skein.Data.Preprocessing.Splitting;
 

@@ -1,6 +1,5 @@
 using System.Numerics;
 using System.Numerics.Tensors;
-using Skein.Core.Compression;
 using Skein.Core.Compression.Codecs;
 using Skein.Training.Checkpointing;
 using Skein.Training.Compression.AllReduce;

@@ -2,7 +2,6 @@ using Skein.Collectives.Rendezvous;
 using Skein.Training.Checkpointing;
 using Skein.Training.Data;
 using Skein.Training.Loop;
-using Skein.Training.Reports;
 using Skein.Training.Strategies;
 
 namespace Skein.Training.Elastic;

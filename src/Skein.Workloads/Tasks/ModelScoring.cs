@@ -1,7 +1,5 @@
 using System.Runtime.InteropServices;
-using Skein.Data.Preprocessing.Splitting;
 using Skein.Training;
-using Skein.Training.Models;
 using static TorchSharp.torch;
 
 namespace Skein.Workloads.Tasks;

@@ -1,11 +1,9 @@
 using System.Text.Json;
 using Skein.Data.Images;
-using Skein.Data.Texts;
 using Skein.Training;
 using Skein.Training.Checkpointing;
 using Skein.Workloads.Images;
 using Skein.Workloads.Tables;
-using Skein.Workloads.Texts;
 using Skein.Workloads.Trained;
 using Skein.Workloads.Trained.Checkpoints;
 using Skein.Workloads.Trained.Language;

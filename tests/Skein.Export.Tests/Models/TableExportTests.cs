@@ -10,7 +10,6 @@ using Skein.Edge;
 using Skein.Export.Graphs;
 using Skein.Export.Models;
 using Skein.Export.Tests.Modules;
-using Skein.Training;
 using Skein.Training.Models;
 using Skein.Workloads;
 using Skein.Workloads.Tables;

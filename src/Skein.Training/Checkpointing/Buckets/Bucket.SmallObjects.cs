@@ -1,5 +1,4 @@
 using System.Net;
-using System.Text;
 using Skein.Collectives.Primitives;
 
 namespace Skein.Training.Checkpointing.Buckets;

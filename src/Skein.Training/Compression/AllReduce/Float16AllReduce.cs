@@ -1,4 +1,3 @@
-using Skein.Core.Compression;
 using Skein.Core.Compression.Codecs;
 
 namespace Skein.Training.Compression.AllReduce;
