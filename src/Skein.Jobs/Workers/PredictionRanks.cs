@@ -7,7 +7,7 @@ using Skein.Jobs.RemoteRuns;
 using Skein.Jobs.Resolving;
 using Skein.Workloads.Trained.Checkpoints;
 
-namespace Skein.Jobs.Workers;
+namespace Skein.Jobs;
 
 /// <summary>Divides prediction and evaluation among the ranks of a launcher, as <c>skein predict</c> and <c>evaluate</c> do.</summary>
 /// <remarks>
@@ -15,7 +15,7 @@ namespace Skein.Jobs.Workers;
 /// A network's predictions may differ from those of one process in the last digit. An output in a bucket gets an empty <c>_SUCCESS</c> when
 /// it is complete. In C#, call <c>group.Predict</c> or <c>group.Score</c> on every rank.
 /// </remarks>
-internal static class PredictionRanks
+public static class PredictionRanks
 {
     /// <summary>
     /// Predicts this rank's share of the data. In name order, the parts have the rows that <see cref="Predictor.Predict"/> writes. All

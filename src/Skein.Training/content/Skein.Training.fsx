@@ -2,4 +2,7 @@
 // the script's first line, which may use TorchSharp, or a type that needs ASP.NET Core (ScriptPackages).
 module internal SkeinStartup
 
-Skein.Training.LibTorch.NativeLibTorch.Status |> ignore
+// A script that does not train needs no LibTorch. Training reports the failure.
+try
+    Skein.Training.LibTorch.NativeLibTorch.Load()
+with :? System.DllNotFoundException -> ()
