@@ -3,7 +3,6 @@ using Azure.Storage.Blobs;
 using Skein.Collectives;
 using Skein.Data.Prediction;
 using Skein.Jobs.Replay;
-using Skein.Jobs.Workers;
 using Skein.TestKit;
 using Skein.Workloads;
 

@@ -1,7 +1,6 @@
 using System.Text.RegularExpressions;
 using Skein.Hosting.Observability;
 using Skein.Jobs.Results.Outcome;
-using Skein.Jobs.Workers;
 using Skein.Training;
 using Skein.Training.Loop.BuiltIn;
 

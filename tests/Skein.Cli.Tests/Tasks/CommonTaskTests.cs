@@ -9,7 +9,6 @@ using Skein.Jobs.Planning;
 using Skein.Jobs.Resolving;
 using Skein.Jobs.Results;
 using Skein.Jobs.Strategies;
-using Skein.Jobs.Workers;
 using Skein.TestKit;
 using Skein.Training;
 using Skein.Training.Checkpointing;

@@ -4,7 +4,6 @@ using Skein.Data.Prediction;
 using Skein.Data.Tables.Writing;
 using Skein.Data.Tests;
 using Skein.Jobs.Resolving;
-using Skein.Jobs.Workers;
 using Skein.TestKit;
 using Skein.Workloads;
 using Skein.Workloads.Tasks;

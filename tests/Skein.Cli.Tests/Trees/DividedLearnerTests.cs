@@ -2,7 +2,6 @@ using System.Text.Json;
 using Skein.Collectives;
 using Skein.Data.Prediction;
 using Skein.Data.Storage;
-using Skein.Jobs.Workers;
 using Skein.TestKit;
 using Skein.Workloads;
 using Skein.Workloads.Blending;
