@@ -21,10 +21,17 @@ public sealed class OwnStrategyTests
     }
 
     [Fact]
-    public void Every_hook_can_be_overridden_outside_the_assembly() => Assert.DoesNotContain(
-        ((Type[])[typeof(Strategy), typeof(GroupStrategy)]).SelectMany(static type =>
-            type.GetMethods(BindingFlags.Instance | BindingFlags.NonPublic | BindingFlags.DeclaredOnly)),
-        static method => method is { IsVirtual: true } and ({ IsAssembly: true } or { IsFamilyAndAssembly: true }));
+    public void Every_hook_but_those_of_the_sampler_can_be_overridden_outside_the_assembly()
+    {
+        IEnumerable<string> internalHooks =
+            from type in (Type[])[typeof(Strategy), typeof(GroupStrategy)]
+            from method in type.GetMethods(BindingFlags.Instance | BindingFlags.NonPublic | BindingFlags.DeclaredOnly)
+            where method is { IsVirtual: true } and ({ IsAssembly: true } or { IsFamilyAndAssembly: true })
+            select method.Name;
+
+        // Only Skein's asynchronous strategies deal out the samples themselves.
+        Assert.Equal([nameof(Strategy.AssignSamples), nameof(Strategy.StartFit)], internalHooks.Order(StringComparer.Ordinal));
+    }
 
     private static async Task<(float[] Average, IReadOnlyList<StateTensor> State)> TrainAsync(
         Collectives.ProcessGroup group, TrainingState? from, int epochs)

@@ -1,6 +1,7 @@
 using System.Security.Cryptography;
 using System.Text;
 using System.Text.Json;
+using Skein.Data.Migrations;
 using Skein.Workloads.FineTuning;
 using Skein.Workloads.Language;
 using Skein.Workloads.Language.Corpus;
@@ -94,16 +95,18 @@ public sealed class CorpusRepairTests : IDisposable
 
     // Segments outlast an upgrade. If a hash changes here, raise the format's version too.
     [Theory]
-    [InlineData("qwen3", "text.txt", "2 1feec015")]
-    [InlineData("llama2", "rows.jsonl", "2 d00f50ad")]
-    public void The_same_text_has_the_same_segments_in_every_release(string model, string name, string expected)
+    [InlineData("qwen3", "text.txt", 2, "2 1feec015")]
+    [InlineData("qwen3", "text.txt", DataRuleSet.LatestVersion, "2 9e4047cb")]
+    [InlineData("llama2", "rows.jsonl", DataRuleSet.LatestVersion, "2 d00f50ad")]
+    public void The_same_text_has_the_same_segments_in_every_release(string model, string name, int rules, string expected)
     {
         text = text[..20_000];
         string file = Write(name);
 
         TokenCorpus corpus = folder.Run(1, static _ => "cache", options =>
         {
-            var tokenizer = new SequenceTokenizer(Fixtures.Open(model), new(file), context: 8, new() { Corpus = options });
+            var settings = new FineTuningOptions { Corpus = options, Rules = new(rules) };
+            var tokenizer = new SequenceTokenizer(Fixtures.Open(model), new(file), context: 8, settings);
             var files = CorpusFiles.Find(file, CorpusFiles.HasTextExtension, options.Group);
             return (files.IsText ? tokenizer.Open(files) : tokenizer.OpenJoined(files)).Corpus;
         })[0];
