@@ -11,7 +11,7 @@ public sealed class LayerTests
         "Primitives",
         "Connections Native Reduction",
         "Stores",
-        "Environment",
+        "Configuration",
         "Operations+Recording",
         "Membership",
         "Transports",

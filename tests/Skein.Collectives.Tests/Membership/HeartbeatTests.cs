@@ -38,7 +38,7 @@ public sealed class HeartbeatTests
     {
         var store = new InProcessStore();
         await using var pulse = new Heartbeat(store, "job", 0, TimeSpan.FromHours(1), clock);
-        await store.SetAsync("job/pulse/1", "17 1"u8.ToArray());
+        await store.SetAsync("job/pulse/1", "17 1 0"u8.ToArray());
         await Roster.ReportEndedAsync(store, "job", 2, restarts: 0);
         (int, int)[] others = [(1, 0), (2, 0), (2, 1)];
         Assert.Equal([Liveness.Alive, Liveness.Ended, Liveness.Alive], await pulse.ReadLivenessAsync(others, CancellationToken.None));
