@@ -32,6 +32,7 @@ internal sealed class LoopIterations(LoopJob job, LoopNegotiator negotiator, Loo
     /// <summary>Enumerates one of the program's loops. Collective.</summary>
     public IEnumerable<T> Run<T>(LoopKind kind, Func<LoopSource<T>> createSource)
     {
+        if (position.Current.Depth == 0) job.Review.BeginOutermostLoop();
         recovery.EnsureAttached();
         using IDisposable? noAutocast = job.Precision.BeginLoop();
         LoopLevel level = position.EnterLoop(kind);

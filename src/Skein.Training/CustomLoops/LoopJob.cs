@@ -55,6 +55,8 @@ internal sealed class LoopJob(DistributedLoopOptions options) : IDisposable
 
     public GatheredGradients Gathers => field ??= new(this);
 
+    public ProgramReview Review => field ??= new(this);
+
     public LoopLocalSteps LocalSteps => field ??= new(this);
 
     /// <summary>The program's metrics that have not been recorded with a step yet.</summary>

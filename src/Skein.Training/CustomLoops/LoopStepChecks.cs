@@ -19,7 +19,6 @@ internal sealed class LoopStepChecks(LoopJob job, LoopNegotiator negotiator)
 
     // The squared norm of the gradients after the last Backward; null if this step is not checked.
     private double? accumulatedNorm;
-    private int inspectedCalls;
 
     public static void CheckArguments(Tensor? loss, double? weight)
     {
@@ -45,14 +44,6 @@ internal sealed class LoopStepChecks(LoopJob job, LoopNegotiator negotiator)
             + $"pass: call Step with weight: 0 instead{(isSharded ? ", or use --zero 2" : "")}"));
     }
 
-    /// <summary>Inspects the code around the program's first calls of <c>Step</c> and <c>Backward</c>.</summary>
-    public void WarnOfLeftoverCalls()
-    {
-        if (inspectedCalls == CheckedSteps || job.Group.Rank > 0) return;
-        inspectedCalls++;
-        LeftoverCalls.WarnOfCaller(job.Warn);
-    }
-
     /// <summary>Warns if one epoch has drawn more batches than the checkpoint interval, in a plain <c>for</c> loop.</summary>
     public void WarnIfCheckpointsAreDelayed()
     {
@@ -67,7 +58,7 @@ internal sealed class LoopStepChecks(LoopJob job, LoopNegotiator negotiator)
     /// <summary>Warns if a resume would not restore an optimizer's learning-rate schedule or parameter groups.</summary>
     public void WarnIfResumeWouldDiffer(LoopOptimizer optimizer)
     {
-        optimizer.Schedule.WarnIfRestarted(job.Warn);
+        job.Review.BeforeUpdate(optimizer);
         if (optimizer.HasNewGroup && job.Generation.IsRestorable)
         {
             job.Warn("a parameter group was added during training, and a resume would lack it: add it before the first loop, frozen");

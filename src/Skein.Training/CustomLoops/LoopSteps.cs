@@ -274,7 +274,7 @@ internal sealed class LoopSteps
         isFirstCall = !job.Position.Current.HasTrained;
         job.Position.RecordTraining();
         checks.WarnIfCheckpointsAreDelayed();
-        checks.WarnOfLeftoverCalls();
+        job.Review.BeginStep();
         return negotiator.CanNegotiate;
     }
 
