@@ -58,6 +58,11 @@ internal sealed record Patch(string Name, Action Probe)
             Purpose = "keeps a GPU's backward pass on the calling thread",
             Fallback = "training on GPUs is refused",
         },
+        new("autograd-hooks", AutogradHooks.Probe)
+        {
+            Purpose = "reduces the gradients inside a program's own backward pass",
+            Fallback = "DistributedLoop is refused",
+        },
         new("autocast", Autocast.Probe)
         {
             Purpose = "switches mixed precision on",

@@ -2,7 +2,6 @@ using System.Diagnostics.CodeAnalysis;
 using Skein.Core;
 using Skein.Training;
 using Skein.Training.CustomLoops;
-using static TorchSharp.torch;
 
 namespace Skein.Federated.Programs;
 
@@ -56,7 +55,7 @@ internal sealed class LoopSite : ILoopSite
         return rounds = new SiteRounds(job, this, options, count);
     }
 
-    public void RecordStep(Tensor? loss, double? weight)
+    public void RecordStep(bool hasLoss, double? weight)
     {
         if (rounds is null)
         {
@@ -72,7 +71,7 @@ internal sealed class LoopSite : ILoopSite
                 + "inside one foreach over loop.Epochs. The coordinator has the shared weights"));
         }
 
-        if (loss is not null) rounds.CountBatch(weight);
+        if (hasLoss) rounds.CountBatch(weight);
     }
 
     public void RecordSave()

@@ -44,6 +44,7 @@ public sealed class DistributedLoop : IDisposable
     private readonly LoopIterations iterations;
     private readonly LoopBatches batches;
     private readonly LoopResults results;
+    private readonly LoopSaves saves;
 
     /// <summary>Joins the launcher's job, or else runs alone. The caller keeps ownership of the arguments.</summary>
     /// <param name="model">The model, on the CPU or on a CUDA device. If it is on GPU 0, it moves to this rank's GPU.</param>
@@ -61,10 +62,14 @@ public sealed class DistributedLoop : IDisposable
         var negotiator = new LoopNegotiator(job);
         var recovery = new LoopRecovery(job, negotiator);
         steps = new LoopSteps(job, negotiator, recovery);
+        job.Backward = new ProgramBackward(job, negotiator);
+        job.Updates = new ProgramUpdates(job, negotiator, steps);
         results = new LoopResults(job, negotiator, recovery);
+        saves = new LoopSaves(job, negotiator, recovery);
         // If only other ranks call an operation, such as Step or Mean, this rank "shadows" it: it joins the collectives without data.
         negotiator.ShadowOperation = steps.ShadowOperation;
         negotiator.ShadowOperation += results.ShadowOperation;
+        negotiator.ShadowOperation += saves.ShadowOperation;
         negotiator.JoinCommittedStep = steps.JoinCommittedStep;
         iterations = new LoopIterations(job, negotiator, recovery, steps);
         batches = new LoopBatches(job, negotiator, recovery, iterations, results);
@@ -74,7 +79,7 @@ public sealed class DistributedLoop : IDisposable
     }
 
     /// <summary>Whether this is the one rank that should print and write files. Under <c>skein launch --check</c>, none is.</summary>
-    public bool IsMain => Rank == 0 && job.Probe is null && !job.IsRecovering;
+    public bool IsMain => job.IsMain;
 
     /// <summary>This process's rank, from 0. It may change in an elastic job.</summary>
     public int Rank => job.Group.Rank;
@@ -236,7 +241,10 @@ public sealed class DistributedLoop : IDisposable
     public void Log(string name, double value)
     {
         // Code that a recovery repeats, or that a resumed program only passes through, has no valid metrics.
-        if (!job.IsRecovering && !job.Position.IsFastForwarding) job.Metrics.Set(name, value);
+        if (job.IsRecovering || job.Position.IsFastForwarding) return;
+        bool isLossOfStep = name == "loss" && job.Updates.AreUsed && job.Position.BatchSizes is not null;
+        if (isLossOfStep) job.Updates.Loss = value;
+        else job.Metrics.Set(name, value);
     }
 
     /// <summary>
@@ -250,8 +258,9 @@ public sealed class DistributedLoop : IDisposable
     public void Save(string path, nn.Module? model = null)
     {
         ArgumentException.ThrowIfNullOrEmpty(path);
+        job.Updates.Settle();
         job.Site?.RecordSave();
-        if (job.Probe is null) results.Save(path, model ?? job.Models.First);
+        if (job.Probe is null) saves.Save(path, model ?? job.Models.First);
     }
 
     /// <summary>Completes the run's records and leaves the job. Under ZeRO stage 3, the models have no weights afterwards.</summary>
@@ -259,7 +268,10 @@ public sealed class DistributedLoop : IDisposable
     {
         using (job)
         {
-            if (!job.HasEnded && !LoopJob.IsExceptionInFlight) results.Finish();
+            if (job.HasEnded || LoopJob.IsExceptionInFlight) return;
+            job.Updates.Settle();
+            results.Finish();
+            saves.Finish();
         }
     }
 }

@@ -1,5 +1,3 @@
-using static TorchSharp.torch;
-
 namespace Skein.Training.CustomLoops;
 
 /// <summary>The part that a <see cref="DistributedLoop"/> has in a federation. <see cref="SiteLoader"/> creates it.</summary>
@@ -9,8 +7,8 @@ internal interface ILoopSite
     /// <param name="count">The number of epochs that the program asks for.</param>
     LoopSource<int>? CreateRounds(int count);
 
-    /// <summary>Counts the samples of a call of <c>Step</c> or <c>Backward</c>, or refuses the call if no round is open.</summary>
-    void RecordStep(Tensor? loss, double? weight);
+    /// <summary>Counts the samples of a backward pass or a step, or refuses it if no round is open.</summary>
+    void RecordStep(bool hasLoss, double? weight);
 
     /// <summary>Says that a model which is saved inside a round, such as the best one so far, is not the shared one.</summary>
     void RecordSave();

@@ -31,7 +31,7 @@ internal sealed class LoopBatchNorm(LoopJob job, LoopNegotiator negotiator) : IB
     {
         // Synchronizing in every pass would defeat local SGD.
         if (job.Group.WorldSize == 1 || job.Generation.Strategy is LocalSgd) return;
-        globalNorm ??= new GlobalBatchNorm(job.Group) { ReportWait = AddWait };
+        globalNorm ??= new GlobalBatchNorm(job.Group) { ReportWait = AddWait, ReadWeight = job.Backward.PredictWeight };
         foreach ((string name, nn.Module module) in ModuleTree.Named(model).ToArray())
         {
             if (module is not BatchNorm norm) continue;

@@ -38,6 +38,7 @@ internal sealed class LoopBatches(
     /// <summary>Calls the program's function for a global batch, and returns this rank's slice along a dimension.</summary>
     public TBatch Draw<TBatch>(Func<TBatch> draw, int? dimension)
     {
+        job.Updates.Settle();
         recovery.EnsureAttached();
         TensorGarbage.CollectIfAccumulated();
         LoopLevel level = job.Position.Current;

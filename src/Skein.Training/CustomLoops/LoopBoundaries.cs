@@ -92,7 +92,7 @@ internal sealed class LoopBoundaries(LoopJob job, LoopNegotiator negotiator, Loo
             bool comparesWeights = isMajor || (job.LocalSteps.AreActive ? !job.LocalSteps.HaveDiverged : replicas.IsDue(level));
             bool hasWork = Generation.IsRestorable && (isMajor || IsWorkDue);
             // Looking for gradients visits every parameter, so it is skipped if a step has just cleared them and no work is due.
-            bool hasGradients = (hasWork || (isResumable && !steps.HasSteppedAll)) && job.Models.HaveGradients;
+            bool hasGradients = (hasWork || (isResumable && !steps.HasSteppedAll)) && job.IsAccumulating;
             if (isResumable && !hasGradients) Generation.UpdateResumePoint();
 
             // The usual case costs no communication: this iteration's step has already negotiated, and nothing is due. A rank that has

@@ -124,6 +124,8 @@ internal sealed class LoopGeneration(
         Checkpoints = trainerState.Checkpoints.Open();
         trainerState.PrepareOptimizer();
         job.Models.WatchOptimizers();
+        job.Updates.BeginGeneration();
+        job.Backward.Attach();
         if (trainerState.Resumed is { } saved) RestoreLoop(saved);
         else StartWithoutState();
 
@@ -206,7 +208,7 @@ internal sealed class LoopGeneration(
     /// </summary>
     public FitSnapshot? Capture(Exception? cause)
     {
-        bool hasValidWeights = WeightsMatchResumePoint && job.Models.AreConsistent;
+        bool hasValidWeights = WeightsMatchResumePoint && !job.Updates.HasStepped && job.Models.AreConsistent;
         bool isLiveStateExact = hasValidWeights && IsAtResumePoint;
         if (!isLiveStateExact && Snapshots?.Latest is { } snapshot) return snapshot;
         return hasValidWeights ? new(trainerState!.Position, trainerState.HasReplica, trainerState.Snapshot) : null;

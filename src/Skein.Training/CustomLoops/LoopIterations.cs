@@ -32,6 +32,7 @@ internal sealed class LoopIterations(LoopJob job, LoopNegotiator negotiator, Loo
     /// <summary>Enumerates one of the program's loops. Collective.</summary>
     public IEnumerable<T> Run<T>(LoopKind kind, Func<LoopSource<T>> createSource)
     {
+        job.Updates.Settle();
         if (position.Current.Depth == 0) job.Review.BeginOutermostLoop();
         recovery.EnsureAttached();
         using IDisposable? noAutocast = job.Precision.BeginLoop();
@@ -62,6 +63,7 @@ internal sealed class LoopIterations(LoopJob job, LoopNegotiator negotiator, Loo
                     yield return item;
                 }
 
+                job.Updates.Settle();
                 steps.EndIteration(level);
                 level.Advance();
             }
@@ -148,6 +150,7 @@ internal sealed class LoopIterations(LoopJob job, LoopNegotiator negotiator, Loo
     /// </summary>
     private void BroadcastBreak(LoopLevel level)
     {
+        job.Updates.Settle();
         job.Gradients.DiscardSetAside();
         // During a recovery, an inner loop does nothing here, because the enclosing loop rewinds and repeats it.
         while (!job.IsRecovering || level.Depth == 1)
@@ -222,6 +225,7 @@ internal sealed class LoopIterations(LoopJob job, LoopNegotiator negotiator, Loo
     {
         if (job.HasEnded) return;
         job.Probe?.ExitLoop(level);
+        job.Updates.ExitLoop(level);
         job.Generation.IsAtResumePoint = false;
         position.ExitLoop(level);
         // The time of an evaluation must not count towards the next step.

@@ -55,6 +55,15 @@ internal sealed class LoopJob(DistributedLoopOptions options) : IDisposable
 
     public GatheredGradients Gathers => field ??= new(this);
 
+    /// <summary>Reduces the gradients of the program's own backward passes.</summary>
+    public ProgramBackward Backward { get; set; } = null!;
+
+    /// <summary>Counts the program's own optimizer steps.</summary>
+    public ProgramUpdates Updates { get; set; } = null!;
+
+    /// <summary>Whether the models hold gradients that a later step is going to apply, and that a saved state would lose.</summary>
+    public bool IsAccumulating => !Updates.AreGradientsStale && Models.HaveGradients;
+
     public ProgramReview Review => field ??= new(this);
 
     public LoopLocalSteps LocalSteps => field ??= new(this);
@@ -96,6 +105,9 @@ internal sealed class LoopJob(DistributedLoopOptions options) : IDisposable
 
     /// <summary>Whether the program's current code will be repeated after a rollback, and so must have no effect.</summary>
     public bool IsRecovering => MustRegroup || IsUnwinding;
+
+    /// <inheritdoc cref="DistributedLoop.IsMain"/>
+    public bool IsMain => Group.Rank == 0 && Probe is null && !IsRecovering;
 
     public bool HasEnded { get; private set; }
 
@@ -207,6 +219,7 @@ internal sealed class LoopJob(DistributedLoopOptions options) : IDisposable
         supervisor?.DisposeAsync().AsTask().Block();
         supervisor = null;
         signals?.Dispose();
+        Backward.Release();
         Precision.Dispose();
     }
 

@@ -41,6 +41,9 @@ internal sealed class LoopLevel(LoopLevel? parent, LoopKind kind)
     /// <summary>Whether any iteration has computed gradients. A loop that never does is an evaluation.</summary>
     public bool HasTrained { get; set; }
 
+    /// <summary>Whether the program's own <c>optimizer.step()</c> has run in any iteration in this process.</summary>
+    public bool HasProgramStepped { get; set; }
+
     /// <summary>Whether this process has run an iteration.</summary>
     public bool HasIterated { get; set; }
 

@@ -23,6 +23,9 @@ internal sealed class LoopModel(nn.Module module)
     /// <summary>The strategy, or the current method of <c>auto</c>, if that is local SGD; otherwise null.</summary>
     public LocalSgd? LocalSgd => Strategy is AutoStrategy auto ? auto.LocalSgd : Strategy as LocalSgd;
 
+    /// <summary>The strategy, or the current method of <c>auto</c>, if that is data parallelism; otherwise null.</summary>
+    public DataParallel? DataParallel => Strategy is AutoStrategy auto ? auto.DataParallel : Strategy as DataParallel;
+
     /// <summary>Whether the next step has collectives. Under <c>auto</c>, the first step of a round may review the method.</summary>
     public bool DoesStepCommunicate =>
         LocalSgd is not { } local || local.IsSynchronizationNext || (Strategy is AutoStrategy && !local.HasUnsynchronizedSteps);

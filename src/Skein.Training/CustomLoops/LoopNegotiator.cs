@@ -27,6 +27,7 @@ internal sealed class LoopNegotiator(LoopJob job)
 {
     private LoopProposal[] proposals = [];
     private long skippedSteps;
+    private bool isInHook;
 
     // The negotiation of the step to which this rank has committed.
     private Task? background;
@@ -101,6 +102,20 @@ internal sealed class LoopNegotiator(LoopJob job)
         return false;
     }
 
+    /// <summary>Like <see cref="Negotiate(LoopProposal)"/>, but a mismatch only throws, because the caller is inside a backward pass.</summary>
+    public bool NegotiateInHook(LoopProposal local)
+    {
+        isInHook = true;
+        try
+        {
+            return Negotiate(local);
+        }
+        finally
+        {
+            isInHook = false;
+        }
+    }
+
     /// <summary>Runs one round. Returns false if another rank's operation was selected, which this rank has shadowed. Collective.</summary>
     public bool NegotiateOnce(LoopProposal local)
     {
@@ -111,11 +126,12 @@ internal sealed class LoopNegotiator(LoopJob job)
         if (!IsUnanimous) CheckAbsentRanks();
 
         bool isStep = Selected.Operation == LoopOperation.Step;
-        bool isCommonBoundary = IsUnanimous && Selected.Operation is LoopOperation.NextIteration or LoopOperation.EndLoop;
+        bool isCommonPoint = IsUnanimous
+            && Selected.Operation is LoopOperation.ProgramBackward or LoopOperation.NextIteration or LoopOperation.EndLoop;
         int committed = Array.FindIndex(proposals, static proposal => proposal.IsCommitted);
         // A committed rank is still using its learning rates.
         isStepIncomplete = isStep && committed >= 0;
-        if ((isStep && !isStepIncomplete) || isCommonBoundary) SynchronizeSchedules();
+        if ((isStep && !isStepIncomplete) || isCommonPoint) SynchronizeSchedules();
         bool mustJoin = Selected.Operation == LoopOperation.Break && committed >= 0 && !IsInBackground;
         if (mustJoin) JoinCommittedStep?.Invoke(proposals[committed]);
         if (IsParticipant(local)) return true;
@@ -168,11 +184,14 @@ internal sealed class LoopNegotiator(LoopJob job)
     [DoesNotReturn]
     public void Fail(string message)
     {
-        // The inner exception tells the job that its state is still worth saving.
-        var error = new InvalidOperationException(message, new CollectiveMismatchException("the ranks call different operations"));
-        if (!IsInBackground) job.Fail(error);
+        InvalidOperationException error = DescribeMismatch(message);
+        if (!IsInBackground && !isInHook) job.Fail(error);
         throw error;
     }
+
+    /// <summary>Creates the error for ranks that are out of step. Its inner exception says that the state is still worth saving.</summary>
+    public static InvalidOperationException DescribeMismatch(string message) =>
+        new(message, new CollectiveMismatchException("the ranks call different operations"));
 
     /// <summary>Returns whether a proposal is for the selected operation, in the same iteration.</summary>
     public bool IsParticipant(in LoopProposal proposal) =>
@@ -199,6 +218,7 @@ internal sealed class LoopNegotiator(LoopJob job)
     private static string Describe(LoopOperation operation) => operation switch
     {
         LoopOperation.Backward or LoopOperation.Step => $"called {operation}",
+        LoopOperation.ProgramBackward => "called backward()",
         LoopOperation.NextIteration => "began an iteration",
         LoopOperation.EndLoop => "reached the end of a loop",
         _ => $"disposed the {nameof(DistributedLoop)}",

@@ -62,6 +62,9 @@ internal sealed class LoopPrecision(LoopJob job, MixedPrecision? given) : IDispo
         });
     }
 
+    /// <summary>Tells the user if the forward pass before the program's own backward pass has had no autocast.</summary>
+    public void ReportMissedCalls() => autocast?.ReportMissedCalls();
+
     public void Dispose() => autocast?.Dispose();
 
     // A rank without the loss scale would silently count for nothing in the averaged gradient.

@@ -35,6 +35,12 @@ internal enum LoopOperation
     /// <summary>Leave a loop with <c>break</c>.</summary>
     Break,
 
+    /// <summary>
+    /// Reduce the gradients of the program's own backward pass. It follows <see cref="Break"/>, because a rank that shadowed it would lack
+    /// the program's update.
+    /// </summary>
+    ProgramBackward,
+
     /// <summary>Begin a loop's next iteration.</summary>
     NextIteration,
 

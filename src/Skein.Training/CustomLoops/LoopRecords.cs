@@ -3,6 +3,7 @@ using Skein.Training.Loop;
 using Skein.Training.Loop.BuiltIn;
 using Skein.Training.Recording;
 using Skein.Training.Reports;
+using static TorchSharp.torch;
 
 namespace Skein.Training.CustomLoops;
 
@@ -15,7 +16,7 @@ namespace Skein.Training.CustomLoops;
 /// <param name="metrics">The program's metrics that have not been recorded yet.</param>
 internal sealed class LoopRecords(FitState fit, LoopPosition position, LoggedMetrics metrics)
 {
-    public const string DivergenceRemedy = "lower the learning rate, or pass maxNorm to Step";
+    public const string DivergenceRemedy = "lower the learning rate, or clip the gradients";
 
     private readonly TrainerState state = fit.Trainer;
     private ITrainerCallback[]? callbacks;
@@ -44,21 +45,37 @@ internal sealed class LoopRecords(FitState fit, LoopPosition position, LoggedMet
     /// <param name="sizes">The local and global batch sizes.</param>
     public void EndStep(float loss, LossStep step, BatchSizes sizes)
     {
-        state.Position = state.Position.Next(sizes.Global);
-        fit.Tally.Add(new StepOutcome(loss, Stop: false), Math.Max(1, sizes.Global));
-        StepPhases phases = fit.Clock.ReadAndReset();
-        double rate = step.Optimizer.ParamGroups.First().LearningRate;
-        TimeSpan computing = phases.Forward + phases.Backward + phases.Optimizer;
-        int epoch = state.Position.Epoch;
-        var info = new StepInfo(fit.Steps, epoch, loss, sizes.Global, rate, step.GradientNorm, computing, phases.Communication)
+        StepInfo info = Advance(loss, step.Optimizer, step.GradientNorm, sizes) with
         {
-            Phases = phases,
             OwnLoss = step.LocalLoss,
             OwnLossIsFinite = double.IsFinite(step.LocalLoss ?? 0),
-            OwnSamples = sizes.Local,
             LocalGradient = step.ConsumeLocalGradient(),
+        };
+        Report(info);
+    }
+
+    /// <summary>Like <see cref="EndStep"/>, for a step that the program has taken itself, and whose loss it may have logged.</summary>
+    public void EndProgramStep(ProgramUpdates updates, BatchSizes sizes) =>
+        Report(Advance((float?)updates.Loss, state.Optimizer.Current!, updates.GradientNorm, sizes));
+
+    private StepInfo Advance(float? loss, optim.Optimizer optimizer, double? gradientNorm, BatchSizes sizes)
+    {
+        state.Position = state.Position.Next(sizes.Global);
+        if (loss is { } known) fit.Tally.Add(new StepOutcome(known, Stop: false), Math.Max(1, sizes.Global));
+        StepPhases phases = fit.Clock.ReadAndReset();
+        double rate = optimizer.ParamGroups.First().LearningRate;
+        TimeSpan computing = phases.Forward + phases.Backward + phases.Optimizer;
+        return new StepInfo(fit.Steps, state.Position.Epoch, loss ?? 0, sizes.Global, rate, gradientNorm, computing, phases.Communication)
+        {
+            LacksLoss = loss is null,
+            Phases = phases,
+            OwnSamples = sizes.Local,
             Metrics = metrics.Values,
         };
+    }
+
+    private void Report(StepInfo info)
+    {
         state.Membership?.OnStepEnd(fit, info);
         latest = info;
         isLatestPending = true;

@@ -1,3 +1,4 @@
+using Skein.Training.Loop;
 using Skein.Training.Optimizers;
 using TorchSharp;
 using static TorchSharp.torch;
@@ -5,8 +6,8 @@ using static TorchSharp.torch;
 namespace Skein.Training.CustomLoops;
 
 /// <summary>
-/// Checks a program's calls of <see cref="DistributedLoop.Backward"/> and <see cref="DistributedLoop.Step"/>. Most checks warn of code
-/// that is correct in a single process, but goes wrong on several ranks or after a resume.
+/// Checks a program's backward passes and steps. Most checks refuse code that is correct in a single process, but goes wrong on several
+/// ranks or after a resume.
 /// </summary>
 internal sealed class LoopStepChecks(LoopJob job, LoopNegotiator negotiator)
 {
@@ -55,51 +56,40 @@ internal sealed class LoopStepChecks(LoopJob job, LoopNegotiator negotiator)
         }
     }
 
-    /// <summary>Warns if a resume would not restore an optimizer's learning-rate schedule or parameter groups.</summary>
-    public void WarnIfResumeWouldDiffer(LoopOptimizer optimizer)
+    /// <summary>Refuses an optimizer whose learning-rate schedule or parameter groups a resume would not restore.</summary>
+    public void CheckResumable(LoopOptimizer optimizer)
     {
         job.Review.BeforeUpdate(optimizer);
         if (optimizer.HasNewGroup && job.Generation.IsRestorable)
         {
-            job.Warn("a parameter group was added during training, and a resume would lack it: add it before the first loop, frozen");
+            Refuse("a parameter group was added during training, and a resume would lack it: add it before the first loop, frozen");
         }
     }
 
-    /// <summary>Warns of a step that is outside all loops, whose batch is not split, or whose gradients the program has changed.</summary>
-    /// <param name="loss">The loss that the program has passed; or null.</param>
-    /// <param name="hasAccumulated">Whether <c>Backward</c> has accumulated gradients since the last step.</param>
-    /// <param name="hasNegotiated">Whether the ranks have negotiated the call, so that their weights are known.</param>
-    public void WarnOfMistakes(Tensor? loss, bool hasAccumulated, bool hasNegotiated)
+    /// <summary>Refuses a step that a restored job would repeat, and warns of one whose batch is not split.</summary>
+    /// <param name="hasLoss">Whether this rank computes a gradient.</param>
+    public void CheckPosition(bool hasLoss)
     {
         if (job.Position.Current.Depth == 0 && job.Generation.IsRestorable)
         {
-            job.Warn("a step outside Epochs, Steps and Batches is neither saved nor recovered: count the steps with loop.Steps(count). "
+            Refuse("a step outside Epochs, Steps and Batches is neither saved nor recovered: count the steps with loop.Steps(count). "
                 + SecondLoopRemedy);
         }
 
-        if (job.Group.WorldSize == 1) return;
-        if (loss is not null && job.Position.BatchSizes is null)
+        if (job.Group.WorldSize > 1 && hasLoss && job.Position.BatchSizes is null)
         {
             job.Warn("a step has no batch from Batches or Batch, so each rank trains on a whole batch, and more ranks save no time: use "
                 + "loop.Batches(loader), or loop.Batch(() => ...) around the code that draws the batch"
                 + (job.Position.Current.Depth == 0 ? $". {SecondLoopRemedy}" : ""));
         }
+    }
 
-        if (loss is null && hasAccumulated && accumulatedNorm is { } norm && !norm.Equals(ComputeSquaredGradientNorm()))
-        {
-            job.Warn("the program changes the gradients between Backward and Step, where each rank has only its own: instead of "
-                + "clip_grad_norm_, pass maxNorm to Step");
-        }
-
-        if (!hasNegotiated) return;
-        // If all ranks have the same weight, the gradients of a plain loss.backward() average correctly, unless the program clips them.
-        double totalWeight = negotiator.SumWeights();
-        bool mayBeWrong = totalWeight == 0 || totalWeight != negotiator.Selected.Weight * job.Group.WorldSize;
-        if (mayBeWrong && !hasAccumulated && job.Models.Optimizers.Count == 1 && job.Models.HaveGradients)
-        {
-            job.Warn("the program calls loss.backward() itself, so its gradients are not weighted by the ranks' samples, and "
-                + "clip_grad_norm_ sees only one rank's: use loop.Backward(loss), and pass maxNorm to Step");
-        }
+    /// <summary>Refuses a program that has changed the gradients since its last <c>Backward</c>.</summary>
+    public void CheckAccumulatedGradients()
+    {
+        if (accumulatedNorm is not { } norm || norm.Equals(ComputeSquaredGradientNorm())) return;
+        Refuse("the program changes the gradients between loop.Backward and loop.Step, where each rank has only its own: call "
+            + "loss.backward() and optimizer.step() instead of those two, or pass the limit of clip_grad_norm_ to Step as maxNorm");
     }
 
     /// <summary>Records the gradient norm after a <c>Backward</c>, so that the next <c>Step</c> can detect changed gradients.</summary>
@@ -110,6 +100,14 @@ internal sealed class LoopStepChecks(LoopJob job, LoopNegotiator negotiator)
     }
 
     public void ForgetAccumulatedGradients() => accumulatedNorm = null;
+
+    // Inside the program's backward pass, the job can end only later.
+    private void Refuse(string message)
+    {
+        NotSupportedException refusal = StopExit.Refuse(message);
+        if (!job.Backward.IsRunning) job.Fail(refusal);
+        throw refusal;
+    }
 
     private double ComputeSquaredGradientNorm()
     {

@@ -1,6 +1,7 @@
 using System.Diagnostics;
 using Skein.Collectives.Primitives;
 using Skein.Core.Chaos;
+using Skein.Training.Loop;
 using static TorchSharp.torch;
 
 namespace Skein.Training.CustomLoops;
@@ -73,6 +74,7 @@ internal sealed class LoopSteps
     {
         hasIterationTrained = false;
         updates.BeginIteration();
+        job.Updates.AcceptWeights();
         job.Gathers.Reset();
         LocalSteps.BeginIteration();
     }
@@ -131,7 +133,7 @@ internal sealed class LoopSteps
             bool negotiates = !LocalSteps.AreActive || NeedsNegotiationFirst;
             if (negotiates && !negotiator.Negotiate(new LoopProposal(LoopOperation.Backward, Weight: localWeight))) return;
             bool runsOnAllRanks = !negotiates || negotiator.IsUnanimous;
-            PrepareModels(loss, runsOnAllRanks, hasNegotiated: negotiates);
+            PrepareModels(loss, runsOnAllRanks);
 
             double fraction = LocalSteps.AreActive
                 ? LocalSteps.EstimateFraction(localWeight, isGiven: weight is not null)
@@ -144,6 +146,54 @@ internal sealed class LoopSteps
         }
     }
 
+    /// <summary>Called inside the program's own backward pass. Returns false if that pass must have no effect.</summary>
+    public bool TryBeginProgramPass()
+    {
+        if (job.IsRecovering || !TryRecordTraining()) return false;
+        if (updates.HasAccumulated)
+        {
+            throw StopExit.Refuse("the program's own loss.backward() follows loop.Backward(loss), whose gradients are not reduced yet: use "
+                + "only one of the two in a step");
+        }
+
+        job.Generation.IsAtResumePoint = false;
+        job.Precision.ReportMissedCalls();
+        checks.CheckPosition(hasLoss: true);
+        InjectFaults();
+        return true;
+    }
+
+    /// <summary>Records that the program has run a backward pass of its own, without a step.</summary>
+    public void RecordAccumulation() => hasEverAccumulated = true;
+
+    /// <summary>Counts a step that the program has taken itself. Under local SGD, the ranks may then synchronize. Collective.</summary>
+    public void CountProgramStep()
+    {
+        updates.IsFinishedByProgram = true;
+        try
+        {
+            steppedOptimizers.Add(LoopModels.AllOptimizers);
+            var proposal = new LoopProposal(LoopOperation.Step, Subject: LoopModels.AllOptimizers);
+            LocalSteps.CheckSupported();
+            if (!LocalSteps.AreActive)
+            {
+                updates.Run(loss: null, UpdatePlan.Of(proposal, fraction: 0));
+                return;
+            }
+
+            LocalSteps.HaveDiverged = true;
+            if (negotiator.CanNegotiate) StepLocally(loss: null, proposal, hasWeight: false);
+        }
+        catch (SkeinException error)
+        {
+            HandleFailure(error);
+        }
+        finally
+        {
+            updates.IsFinishedByProgram = false;
+        }
+    }
+
     /// <summary>Takes part, without a loss, in a <c>Backward</c> or <c>Step</c> that only other ranks have called. Collective.</summary>
     public void ShadowOperation(LoopProposal selected)
     {
@@ -152,9 +202,10 @@ internal sealed class LoopSteps
         // The operation changes this rank's state, and makes the current loop a training loop, as the rank's own call would have.
         job.Generation.IsAtResumePoint = false;
         job.Position.RecordTraining();
+        job.Updates.DropStaleGradients();
         if (selected.Operation == LoopOperation.Backward)
         {
-            PrepareModels(loss: null, runsOnAllRanks: false, hasNegotiated: true);
+            PrepareModels(loss: null, runsOnAllRanks: false);
             updates.HasAccumulated = true;
             hasEverAccumulated = true;
             return;
@@ -200,7 +251,7 @@ internal sealed class LoopSteps
             return RunNegotiatedStep(loss, fraction);
         }
 
-        PrepareModels(loss, runsOnAllRanks: true, hasNegotiated: false);
+        PrepareModels(loss, runsOnAllRanks: true);
         return updates.Run(loss, UpdatePlan.Of(proposal, fraction));
     }
 
@@ -209,7 +260,7 @@ internal sealed class LoopSteps
     /// <summary>Runs a step while it is being negotiated in the background. Collective.</summary>
     private float RunCommittedStep(Tensor? loss, LoopProposal proposal, UpdatePlan plan)
     {
-        PrepareModels(loss, runsOnAllRanks: true, hasNegotiated: false);
+        PrepareModels(loss, runsOnAllRanks: true);
         negotiator.BeginInBackground(proposal);
         float meanLoss;
         try
@@ -230,7 +281,7 @@ internal sealed class LoopSteps
     /// <summary>Runs the step that the ranks have just negotiated. Collective.</summary>
     private float RunNegotiatedStep(Tensor? loss, double fraction)
     {
-        PrepareModels(loss, negotiator.IsUnanimous, hasNegotiated: true);
+        PrepareModels(loss, negotiator.IsUnanimous);
         bool followsCommitted = negotiator.AssumedWeight is not null;
         // A shadowing rank has no arguments of its own, so all ranks use those of the selected proposal.
         UpdatePlan plan = UpdatePlan.Of(negotiator.Selected, fraction) with
@@ -266,7 +317,16 @@ internal sealed class LoopSteps
     {
         LoopStepChecks.CheckArguments(loss, weight);
         recovery.EnsureAttached();
-        job.Site?.RecordStep(loss, weight);
+        job.Updates.HandOver();
+        job.Site?.RecordStep(hasLoss: loss is not null, weight);
+        if (!TryRecordTraining()) return false;
+        job.Review.BeginStep();
+        return negotiator.CanNegotiate;
+    }
+
+    /// <summary>Records that the current iteration trains. Returns false while the program fast-forwards.</summary>
+    private bool TryRecordTraining()
+    {
         if (job.Position.IsFastForwarding) return false;
         if (!hasIterationTrained || job.Position.Current.Kind is LoopKind.Program or LoopKind.Epochs) steppedOptimizers.Clear();
         hasIterationTrained = true;
@@ -274,12 +334,11 @@ internal sealed class LoopSteps
         isFirstCall = !job.Position.Current.HasTrained;
         job.Position.RecordTraining();
         checks.WarnIfCheckpointsAreDelayed();
-        job.Review.BeginStep();
-        return negotiator.CanNegotiate;
+        return true;
     }
 
     /// <summary>Registers newly unfrozen parameters with the strategies, and checks the call for common mistakes. Collective.</summary>
-    private void PrepareModels(Tensor? loss, bool runsOnAllRanks, bool hasNegotiated)
+    private void PrepareModels(Tensor? loss, bool runsOnAllRanks)
     {
         if (!runsOnAllRanks) checks.FailIfBackwardIsCollective();
         LocalSteps.CheckSupported();
@@ -287,7 +346,8 @@ internal sealed class LoopSteps
         // Attaching again starts a new round of local SGD, from equal weights.
         if (job.Models.HaveUnfrozen) LocalSteps.Average();
         foreach (LoopModel model in job.Models.All) model.ReattachIfUnfrozen();
-        checks.WarnOfMistakes(loss, updates.HasAccumulated, hasNegotiated);
+        checks.CheckPosition(hasLoss: loss is not null);
+        if (loss is null && updates.HasAccumulated) checks.CheckAccumulatedGradients();
     }
 
     private void HandleFailure(SkeinException error)

@@ -31,6 +31,9 @@ internal sealed class LoopUpdates(LoopJob job, LoopStepChecks checks)
     /// <summary>Whether <c>Backward</c> has accumulated gradients on any rank since the last step.</summary>
     public bool HasAccumulated { get; set; }
 
+    /// <summary>Whether the program has taken the next step itself, so that <see cref="Run"/> only counts it.</summary>
+    public bool IsFinishedByProgram { get; set; }
+
     /// <summary>The timestamp at which the last step ended.</summary>
     public long LastStepEnd { get; private set; } = Stopwatch.GetTimestamp();
 
@@ -70,7 +73,9 @@ internal sealed class LoopUpdates(LoopJob job, LoopStepChecks checks)
     public float Run(Tensor? loss, UpdatePlan plan)
     {
         using DisposeScope scope = NewDisposeScope();
-        float meanLoss = job.Models.Optimizers.Count == 1 ? StepOnlyOptimizer(loss, plan) : StepSeveralOptimizers(loss, plan);
+        float meanLoss = 0;
+        if (IsFinishedByProgram) CountFinishedStep();
+        else meanLoss = job.Models.Optimizers.Count == 1 ? StepOnlyOptimizer(loss, plan) : StepSeveralOptimizers(loss, plan);
         State.Clock.Enter(StepPhase.Other);
         EndAccumulation();
         LastStepEnd = Stopwatch.GetTimestamp();
@@ -81,6 +86,23 @@ internal sealed class LoopUpdates(LoopJob job, LoopStepChecks checks)
     {
         HasAccumulated = false;
         checks.ForgetAccumulatedGradients();
+    }
+
+    /// <summary>Tells each model's strategy of the program's own step, and records it. The gradients stay, as in one process.</summary>
+    private void CountFinishedStep()
+    {
+        stepped.UnionWith(job.Models.Optimizers);
+        steppedGeneration = job.Generation;
+        job.Generation.Records!.BeginStep();
+        foreach (LoopOptimizer optimizer in job.Models.Optimizers) checks.CheckResumable(optimizer);
+        using IDisposable? noAutocast = job.Precision.BeginBackward(loss: null);
+        foreach (LoopModel model in job.Models.All)
+        {
+            model.Strategy!.Run(new FinishedStep(model.Optimizers[0].Optimizer) { Position = State.Position });
+            FollowMethod(model.Strategy);
+        }
+
+        job.Generation.Records.EndProgramStep(job.Updates, job.Position.BatchSizes ?? default);
     }
 
     /// <summary>The usual step: steps the loop's only optimizer, clears the gradients, and records the step.</summary>
@@ -140,7 +162,7 @@ internal sealed class LoopUpdates(LoopJob job, LoopStepChecks checks)
     /// <summary>Has the strategy run the backward pass, reduce and clip the gradients, and step one optimizer. Collective.</summary>
     private (LossStep Step, float MeanLoss) StepOptimizer(LoopOptimizer optimizer, Tensor? loss, UpdatePlan plan)
     {
-        checks.WarnIfResumeWouldDiffer(optimizer);
+        checks.CheckResumable(optimizer);
         Strategy strategy = optimizer.Owner.Strategy!;
         // Reductions can overlap the backward pass only if every rank runs one. If a rank shadows, they follow the pass in a fixed order.
         LoopModel? modelToSync = plan.RunsOnAllRanks ? optimizer.Owner : null;
@@ -163,17 +185,19 @@ internal sealed class LoopUpdates(LoopJob job, LoopStepChecks checks)
         strategy.Layout.BeginCustomStep();
         StepOutcome outcome = strategy.Run(step);
         stepped.Add(optimizer);
-        if (strategy is AutoStrategy auto) ReportMethod(auto);
-        if (!strategy.UpdatesLocally)
-        {
-            // When auto returns to data parallelism, it averages the weights, but not the buffers.
-            job.LocalSteps.Average();
-            return (step, outcome.Loss);
-        }
-
-        job.LocalSteps.HaveDiverged = true;
+        FollowMethod(strategy);
+        if (!strategy.UpdatesLocally) return (step, outcome.Loss);
         if (step.LocalLoss is { } localLoss) lastLocalLoss = (float)localLoss;
         return (step, HasAccumulated && loss is null ? outcome.Loss : lastLocalLoss);
+    }
+
+    /// <summary>Called after a strategy's step, in which <c>auto</c> may have changed its method. Collective.</summary>
+    private void FollowMethod(Strategy strategy)
+    {
+        if (strategy is AutoStrategy auto) ReportMethod(auto);
+        // When auto returns to data parallelism, it averages the weights, but not the buffers.
+        if (strategy.UpdatesLocally) job.LocalSteps.HaveDiverged = true;
+        else job.LocalSteps.Average();
     }
 
     /// <summary>Runs a backward pass with every model except <paramref name="modelToSync"/> under <c>no_sync</c>.</summary>
@@ -182,6 +206,7 @@ internal sealed class LoopUpdates(LoopJob job, LoopStepChecks checks)
         job.Models.BatchNorm.BeginBackward(runsOnAllRanks);
         IDisposable?[] noSyncScopes = [.. job.Models.All.Select(model => model == modelToSync ? null : model.Strategy!.NoSync())];
         BackwardFailure.Cause = null;
+        job.Backward.IsSuspended = true;
         try
         {
             backward();
@@ -193,6 +218,7 @@ internal sealed class LoopUpdates(LoopJob job, LoopStepChecks checks)
         }
         finally
         {
+            job.Backward.IsSuspended = false;
             foreach (IDisposable? noSync in noSyncScopes) noSync?.Dispose();
             job.Models.BatchNorm.BeginBackward(runsOnAllRanks: true);
         }

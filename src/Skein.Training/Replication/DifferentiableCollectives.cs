@@ -61,14 +61,18 @@ internal static class DifferentiableCollectives
     }
 
     /// <summary>Concatenates the ranks' rows, given every rank's number of rows. Collective.</summary>
-    public static Tensor GatherRows(ProcessGroup group, Tensor rows, long[] counts)
+    /// <param name="group">The ranks.</param>
+    /// <param name="rows">This rank's.</param>
+    /// <param name="counts">Every rank's number of rows.</param>
+    /// <param name="readWeight">Returns the weight for <see cref="SumGradient"/> during the backward pass; null for 1.</param>
+    public static Tensor GatherRows(ProcessGroup group, Tensor rows, long[] counts, Func<double>? readWeight = null)
     {
         if (!IsInGraph(rows)) return UnevenRows.Gather(group, rows, counts);
 
         // As a sum of tensors that are zero outside a rank's own rows, the gather needs no backward function of its own.
         using DisposeScope scope = NewDisposeScope();
         Tensor placed = cat([Zeros(counts[..group.Rank].Sum()), rows, Zeros(counts[(group.Rank + 1)..].Sum())]);
-        return Sum(group, placed).MoveToOuterDisposeScope();
+        return Sum(group, placed, readWeight).MoveToOuterDisposeScope();
 
         Tensor Zeros(long count) => zeros([count, .. rows.shape[1..]], rows.dtype, rows.device);
     }
@@ -77,12 +81,26 @@ internal static class DifferentiableCollectives
     public static void ReduceInPlace(ProcessGroup group, Tensor tensor, ReduceOperation operation) =>
         Replicas.Overwrite(tensor, piece => new HostBackend(group).Run(TensorCall.AllReduce(piece, operation)));
 
-    private static Tensor Sum(ProcessGroup group, Tensor part)
+    /// <summary>Sums a gradient over the ranks inside a backward pass whose result is weighted only afterwards. Collective.</summary>
+    /// <param name="gradient">This rank's gradient.</param>
+    /// <param name="weight">The factor that this rank's parameters' gradients are going to get, and that the result therefore lacks.</param>
+    /// <param name="sum">The all-reduce.</param>
+    public static Tensor SumGradient(Tensor gradient, double weight, Func<Tensor, Tensor> sum)
     {
-        Tensor sum = SumOverRanks.apply(part, group);
+        if (weight == 1) return sum(gradient);
+        using Tensor weighted = gradient * weight;
+        Tensor total = sum(weighted);
+        return weight > 0 ? total.div_(weight) : total;
+    }
+
+    private static Tensor Sum(ProcessGroup group, Tensor part, Func<double>? readWeight = null)
+    {
+        Tensor sum = SumOverRanks.apply(part, new Summation(group, readWeight));
         if (sum.requires_grad) awaited++;
         return sum;
     }
+
+    private sealed record Summation(ProcessGroup Group, Func<double>? ReadWeight);
 
     private sealed class SumOverRanks : autograd.SingleTensorFunction<SumOverRanks>
     {
@@ -90,9 +108,9 @@ internal static class DifferentiableCollectives
 
         public override Tensor forward(autograd.AutogradContext ctx, params object[] vars)
         {
-            ctx.save_data(nameof(ProcessGroup), vars[1]);
+            ctx.save_data(nameof(Summation), vars[1]);
             Tensor sum = ((Tensor)vars[0]).clone();
-            ReduceInPlace((ProcessGroup)vars[1], sum, ReduceOperation.Sum);
+            ReduceInPlace(((Summation)vars[1]).Group, sum, ReduceOperation.Sum);
             return sum;
         }
 
@@ -101,8 +119,9 @@ internal static class DifferentiableCollectives
             awaited = Math.Max(0, awaited - 1);
             try
             {
+                (ProcessGroup group, Func<double>? readWeight) = (Summation)ctx.get_data(nameof(Summation));
                 // Through the function again, so that a gradient penalty can differentiate this pass.
-                return [Sum((ProcessGroup)ctx.get_data(nameof(ProcessGroup)), grad_output), null!];
+                return [SumGradient(grad_output, readWeight?.Invoke() ?? 1, part => Sum(group, part, readWeight)), null!];
             }
             catch (Exception error)
             {

@@ -21,6 +21,9 @@ public readonly record struct StepInfo(
     long Step, int Epoch, float Loss, int Samples, double LearningRate, double? GradientNorm, TimeSpan ComputeTime,
     TimeSpan CommunicationTime)
 {
+    /// <summary>Whether the loss is unknown, and <see cref="Loss"/> is 0, because the program has run the backward pass itself.</summary>
+    internal bool LacksLoss { get; init; }
+
     /// <summary>The breakdown of this rank's time since the previous step.</summary>
     internal StepPhases Phases { get; init; }
 

@@ -27,6 +27,9 @@ internal sealed class GlobalBatchNorm(ProcessGroup group) : IBatchNormalizer, ID
     /// <summary>Receives the duration of each all-reduce; or null.</summary>
     public Action<TimeSpan>? ReportWait { get; init; }
 
+    /// <summary>Returns the weight for <see cref="DifferentiableCollectives.SumGradient"/> during a backward pass; null for 1.</summary>
+    public Func<double>? ReadWeight { get; init; }
+
     public Tensor Normalize(BatchNorm norm, Tensor input) => Normalize(
         new BatchNormValues(norm.weight, norm.bias, norm.running_mean, norm.running_var, norm.num_batches_tracked, norm.eps, norm.momentum),
         input,
@@ -145,7 +148,8 @@ internal sealed class GlobalBatchNorm(ProcessGroup group) : IBatchNormalizer, ID
             if (norm.IsAlone) return [grad_output, null!];
             Tensor? sum = null;
             // With create_graph, the sum must be differentiable itself, as a gradient penalty needs.
-            norm.Failure.Run(() => sum = is_grad_enabled() ? norm.Sum(grad_output) : norm.AllReduce(grad_output));
+            Func<Tensor, Tensor> allReduce = is_grad_enabled() ? norm.Sum : norm.AllReduce;
+            norm.Failure.Run(() => sum = DifferentiableCollectives.SumGradient(grad_output, norm.ReadWeight?.Invoke() ?? 1, allReduce));
             // After an error, which Failure throws later, any tensor of the right shape will do.
             return [sum ?? grad_output, null!];
         }

@@ -107,6 +107,11 @@ public class TrainingStep
     /// <summary>Whether a <see cref="DistributedLoop"/> takes the step, which keeps its ranks in step and weights their losses.</summary>
     internal virtual bool IsOfDistributedLoop => false;
 
+    /// <summary>
+    /// Whether the program has already run the backward pass and the update itself, with reduced gradients unless the ranks step locally.
+    /// </summary>
+    internal virtual bool IsFinished => false;
+
     /// <summary>Measures this rank's gradient before it is averaged; null if nothing records that.</summary>
     internal virtual LocalGradientNorm? LocalNorm => batch?.LocalNorm;
 

@@ -44,8 +44,12 @@ internal readonly record struct StepFields(
         window.AddStep(step.Step, step.OwnLossIsFinite);
         if (step.ReplacesFrom is { } replaced) window.Add("replaces_from", replaced, FieldKind.LastCount);
         window.Add("epoch", step.Epoch, FieldKind.LastCount);
-        window.Add("loss", step.Loss, FieldKind.Single);
-        window.Add("own_loss", step.OwnLoss ?? double.NaN);
+        if (!step.LacksLoss)
+        {
+            window.Add("loss", step.Loss, FieldKind.Single);
+            window.Add("own_loss", step.OwnLoss ?? double.NaN);
+        }
+
         window.Add("own_samples", step.OwnSamples, FieldKind.Count);
         window.Add("learning_rate", step.LearningRate);
         if (step.GradientNorm is { } norm) window.Add("gradient_norm", norm);

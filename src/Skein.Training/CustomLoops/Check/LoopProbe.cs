@@ -3,6 +3,7 @@ using Skein.Core;
 using Skein.Training.Checkpointing;
 using Skein.Training.Data;
 using Skein.Training.Strategies;
+using TorchSharp.Modules;
 using static TorchSharp.torch;
 
 namespace Skein.Training.CustomLoops.Check;
@@ -24,11 +25,16 @@ internal sealed class LoopProbe(LoopJob job, CheckPlan plan)
     private const int MinSteps = 16;
     private static readonly TimeSpan Budget = TimeSpan.FromSeconds(6);
 
+    // More backward passes than this in one iteration come from an inner loop that the check can neither count nor cut short.
+    private const int MaxPassesOfStep = 256;
+
     // A few units in the last place of a float, which make all later operations round differently.
     private const double Nudge = 1 + 2.4e-7;
 
     private readonly Stopwatch sinceFirstStep = new();
     private readonly Stopwatch sinceLastStep = new();
+    private readonly List<UpdateMeasurement> programPasses = [];
+    private int passesOfStep;
     private long step;
     private bool hasJustStepped;
     private double accumulatedLoss;
@@ -100,8 +106,58 @@ internal sealed class LoopProbe(LoopJob job, CheckPlan plan)
     {
         if (isNewStep) BeginStep();
         UpdateMeasurement measurement = BeginUpdate(optimizer, outcome);
-        return () => EndUpdate(measurement);
+        return () =>
+        {
+            using (measurement)
+            {
+                measurement.Undo();
+                EndUpdate(measurement.Weights);
+            }
+        };
     };
+
+    /// <summary>Measures the gradients of the program's own backward pass, before that call returns.</summary>
+    /// <param name="reached">The parameters that the pass has reached on this rank.</param>
+    public void EndProgramPass(IReadOnlySet<Parameter> reached)
+    {
+        BeginStep();
+        if (++passesOfStep > MaxPassesOfStep) StopWithUncountedSteps();
+        // Without an update in between, this pass has only added to the gradients of the previous one.
+        if (programPasses is [.., var previous] && !previous.HaveWeightsChanged())
+        {
+            previous.Dispose();
+            programPasses.Remove(previous);
+        }
+
+        double[] rates = [.. job.Models.Optimizers.SelectMany(static known => ListRates(known.Optimizer))];
+        var update = new TracedUpdate(step, Describe(job.Position.Current), programPasses.Count, rates);
+        var measurement = new UpdateMeasurement(update, isRecorded: job.Group.Rank == 0);
+        foreach (LoopModel model in job.Models.All.Where(model => Array.Exists(model.Parameters, reached.Contains)))
+        {
+            Trace.HasHalfWeights |= HasHalfWeights(model);
+            measurement.Begin(model.Strategy!.Layout.Holders(model.Module), PrefixOf(model), divisor: 1);
+        }
+
+        programPasses.Add(measurement);
+    }
+
+    /// <summary>Measures and replaces the program's own updates since the loop last had the control.</summary>
+    public void EndProgramStep()
+    {
+        Trace.Updates.AddRange(programPasses.Select(static pass => pass.Update));
+        HashSet<Parameter> changed = new(programPasses.SelectMany(static pass => pass.Weights), ModelParameters.Identity);
+        // Undoing the latest update first lets each earlier one be measured by itself.
+        foreach (UpdateMeasurement pass in Enumerable.Reverse(programPasses)) pass.Undo();
+        EndUpdate(changed);
+    }
+
+    /// <summary>Forgets the program's own backward passes.</summary>
+    public void DiscardProgramPasses()
+    {
+        foreach (UpdateMeasurement pass in programPasses) pass.Dispose();
+        programPasses.Clear();
+        passesOfStep = 0;
+    }
 
     /// <summary>Ends the process if the program is about to run the code after its training loop. Collective.</summary>
     public void ExitLoop(LoopLevel level)
@@ -127,7 +183,7 @@ internal sealed class LoopProbe(LoopJob job, CheckPlan plan)
     private bool DecideCut(LoopLevel level)
     {
         if (level.Index == 0) sinceLastStep.Restart();
-        if (!level.HasTrained) return sinceLastStep.Elapsed > Budget && !job.Models.HaveGradients;
+        if (!level.HasTrained) return sinceLastStep.Elapsed > Budget && !job.IsAccumulating;
         if (level.Kind == LoopKind.Epochs || level.Parent is not { Kind: LoopKind.Epochs } epochs) return false;
 
         // An epoch ends only directly after a step, so that no gradients are half accumulated.
@@ -151,30 +207,52 @@ internal sealed class LoopProbe(LoopJob job, CheckPlan plan)
     {
         LoopModel model = optimizer.Owner;
         bool isFirstRank = job.Group.Rank == 0;
-        double[] rates = [.. optimizer.Optimizer.ParamGroups.Select(static group => group.LearningRate)];
+        double[] rates = [.. ListRates(optimizer.Optimizer)];
         var update = new TracedUpdate(step, Describe(job.Position.Current), job.Models.IndexOf(optimizer.Optimizer), rates)
         {
             Loss = accumulatedLoss + (isFirstRank ? outcome.Loss : 0),
         };
         accumulatedLoss = 0;
         Trace.Updates.Add(update);
-        Trace.HasHalfWeights |= Array.Exists(model.Parameters, static weights => weights.ElementSize == 2);
+        Trace.HasHalfWeights |= HasHalfWeights(model);
 
         IModelLayout layout = model.Strategy!.Layout;
         HashSet<Tensor> updated = new(optimizer.UpdatedParameters, ModelParameters.Identity);
-        int modelIndex = job.Models.IndexOf(model.Module);
         var measurement = new UpdateMeasurement(update, isRecorded: isFirstRank || layout.OptimizesPieces);
-        string prefix = modelIndex == 0 ? "" : $"model-{modelIndex + 1}.";
         double divisor = outcome.Weight > 0 ? outcome.Weight : 1;
-        measurement.Begin(layout.Holders(model.Module).Where(holder => updated.Contains(holder.Parameter)), prefix, divisor);
+        measurement.Begin(layout.Holders(model.Module).Where(holder => updated.Contains(holder.Parameter)), PrefixOf(model), divisor);
         return measurement;
     }
 
-    private void EndUpdate(UpdateMeasurement measurement)
+    private static IEnumerable<double> ListRates(optim.Optimizer optimizer) =>
+        optimizer.ParamGroups.Select(static group => group.LearningRate);
+
+    private static bool HasHalfWeights(LoopModel model) => Array.Exists(model.Parameters, static weights => weights.ElementSize == 2);
+
+    private string PrefixOf(LoopModel model)
+    {
+        int index = job.Models.IndexOf(model.Module);
+        return index == 0 ? "" : $"model-{index + 1}.";
+    }
+
+    private void StopWithUncountedSteps()
+    {
+        Trace.Obstacle = "the program's steps are in a loop of its own, which the check cannot cut short: iterate over "
+            + "loop.Batches(loader), or count the steps with loop.Steps(n)";
+        Stop(lastStep: step);
+    }
+
+    /// <summary>Gives the weights a fixed change, in place of the update that was undone.</summary>
+    private void EndUpdate(IEnumerable<Parameter> changed)
     {
         // The weights grow and shrink by up to a tenth.
         double factor = 1 + (0.01 * Math.Cos(0.1 * step));
-        measurement.End(plan.IsControl && step == 1 ? factor * Nudge : factor);
+        if (plan.IsControl && step == 1) factor *= Nudge;
+        using (no_grad())
+        {
+            foreach (Parameter weights in changed) weights.mul_(factor);
+        }
+
         hasJustStepped = true;
         sinceLastStep.Restart();
         if (job.Position.Current.Depth > 0) return;

@@ -6,18 +6,23 @@ using static TorchSharp.torch;
 namespace Skein.Training.CustomLoops.Check;
 
 /// <summary>
-/// Measures one update of an optimizer, from its reduced gradients to the changed weights, and then replaces the change by a fixed one.
+/// Measures one update of an optimizer, from its reduced gradients to the changed weights, and undoes it to make room for a fixed change.
 /// </summary>
 /// <remarks>
 /// ReLU and Adam magnify rounding, so two correct runs that really train soon differ as much as a wrong one. With the fixed change, all
 /// runs have the same weights in every step. The weights must still move, or a teacher that follows them would not show that it is lost.
 /// </remarks>
-internal sealed class UpdateMeasurement(TracedUpdate update, bool isRecorded)
+internal sealed class UpdateMeasurement(TracedUpdate update, bool isRecorded) : IDisposable
 {
     // The length of a projection. It is a prime, so that the columns of a weight matrix spread over all its elements.
     private const int Buckets = 31;
 
-    private readonly List<(Parameter Weights, Tensor Before)> saved = [];
+    private readonly List<(Parameter Weights, Tensor Before, Tensor Gradient)> saved = [];
+
+    public TracedUpdate Update => update;
+
+    /// <summary>The parameters or shards that have a gradient.</summary>
+    public IEnumerable<Parameter> Weights => saved.Select(static entry => entry.Weights);
 
     /// <summary>Projects the gradients, and copies the weights that are about to change.</summary>
     /// <param name="holders">This rank's parameters or shards that the optimizer updates.</param>
@@ -29,7 +34,9 @@ internal sealed class UpdateMeasurement(TracedUpdate update, bool isRecorded)
         {
             using DisposeScope scope = NewDisposeScope();
             if (ReadGradient(holder.Parameter) is not { } gradient) continue;
-            saved.Add((holder.Parameter, holder.Parameter.detach().clone().DetachFromDisposeScope()));
+            // The program may clip or clear the gradient before the update is measured.
+            Tensor before = holder.Parameter.detach().clone().DetachFromDisposeScope();
+            saved.Add((holder.Parameter, before, gradient.detach().clone().DetachFromDisposeScope()));
             if (!isRecorded) continue;
             Tensor flat = gradient.reshape(-1);
             foreach (ParameterPiece piece in holder.Pieces)
@@ -40,21 +47,29 @@ internal sealed class UpdateMeasurement(TracedUpdate update, bool isRecorded)
         }
     }
 
-    /// <summary>Measures the optimizer's change, and replaces it: the weights become their earlier values times a factor.</summary>
-    public void End(double factor)
+    public bool HaveWeightsChanged() => saved.Exists(static entry => !entry.Weights.Equals(entry.Before));
+
+    /// <summary>Measures the optimizer's change, and gives the weights their earlier values.</summary>
+    public void Undo()
     {
         using var noGradient = no_grad();
-        foreach ((Parameter weights, Tensor before) in saved)
+        foreach ((Parameter weights, Tensor before, Tensor gradient) in saved)
         {
             using DisposeScope scope = NewDisposeScope();
-            scope.Attach(before);
-            if (isRecorded && ReadGradient(weights) is { } gradient)
-            {
-                update.Movement += (weights - before).mul_(gradient).abs().sum(float64).ToDouble();
-            }
-
-            weights.copy_(before.mul_(factor));
+            if (isRecorded) update.Movement += (weights - before).mul_(gradient).abs().sum(float64).ToDouble();
+            weights.copy_(before);
         }
+    }
+
+    public void Dispose()
+    {
+        foreach ((_, Tensor before, Tensor gradient) in saved)
+        {
+            before.Dispose();
+            gradient.Dispose();
+        }
+
+        saved.Clear();
     }
 
     private static Tensor? ReadGradient(Parameter weights) => weights.grad is { is_sparse: true } sparse ? sparse.to_dense() : weights.grad;

@@ -19,6 +19,8 @@ internal sealed unsafe class MacPlatform : NativePlatform
 
     public override string FileName(string library) => $"lib{library}.dylib";
 
+    public override string NameOf(NativeSymbol symbol) => symbol.Libcpp ?? symbol.Itanium;
+
     /// <summary>
     /// The runtime maps assemblies shared and read-only, and macOS has no <c>mremap</c>. Mapping a temporary file with the changed pages
     /// over them replaces them in one system call.

@@ -9,6 +9,9 @@ internal readonly record struct NativeSymbol(string Itanium, string Msvc)
 {
     /// <summary>A C function, whose name is the same on every system.</summary>
     public NativeSymbol(string name) : this(name, name) { }
+
+    /// <summary>The name from Clang with libc++, if the signature has a type of the standard library; otherwise null.</summary>
+    public string? Libcpp { get; init; }
 }
 
 /// <summary>The differences between operating systems in loading LibTorch and calling into it.</summary>

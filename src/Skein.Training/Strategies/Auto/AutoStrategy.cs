@@ -75,6 +75,9 @@ public sealed class AutoStrategy : GroupStrategy, IChoosesMethod, IDeclaresTrait
     /// <summary>The strategy of the current method, if that is local SGD; otherwise null.</summary>
     internal LocalSgd? LocalSgd => inner as LocalSgd;
 
+    /// <summary>The strategy of the current method, if that is data parallelism; otherwise null.</summary>
+    internal DataParallel? DataParallel => inner as DataParallel;
+
     /// <summary>The number of steps with compression or local SGD, including those before a resume.</summary>
     internal long LossySteps { get; private set; }
 
@@ -161,7 +164,8 @@ public sealed class AutoStrategy : GroupStrategy, IChoosesMethod, IDeclaresTrait
     protected override StepOutcome Step(TrainingStep step)
     {
         ArgumentNullException.ThrowIfNull(step);
-        AdaptMethod(step);
+        long completedSteps = step.Position?.TotalSteps ?? steps;
+        if (!step.IsFinished) AdaptMethod(step, completedSteps);
         long start = Stopwatch.GetTimestamp();
         TimeSpan before = inner!.CommunicationTime;
         using IDisposable? raisedRate = RaisesAdamRate && Method.IsLocal ? LocalAdamRate.Raise(step.Optimizer, WorldSize) : null;
@@ -172,6 +176,8 @@ public sealed class AutoStrategy : GroupStrategy, IChoosesMethod, IDeclaresTrait
         TimeSpan waited = inner.CommunicationTime - before;
         CommunicationTime += waited;
         ReportStepToChooser(step, outcome, start, waited);
+        // The program's next backward pass will need its method before this strategy is called again.
+        if (step.IsFinished) AdaptMethod(step, completedSteps + 1);
         return outcome;
     }
 
@@ -198,9 +204,8 @@ public sealed class AutoStrategy : GroupStrategy, IChoosesMethod, IDeclaresTrait
     }
 
     /// <summary>Chooses the method for a step, switches to it if it is new, and records the choice.</summary>
-    private void AdaptMethod(TrainingStep step)
+    private void AdaptMethod(TrainingStep step, long completedSteps)
     {
-        long completedSteps = step.Position?.TotalSteps ?? steps;
         using (TimeCommunication())
         {
             var fit = new FitTraits(FindObstacleToLocalSteps(step), HasPlainSgd: step.Optimizer is SGD);

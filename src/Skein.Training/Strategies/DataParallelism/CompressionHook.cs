@@ -66,13 +66,13 @@ internal sealed class CompressionHook(ProcessGroup group, CompressionOptions opt
     /// Gives the parameters their averaged gradients, once every bucket's all-reduce has ended. If any gradient is not finite, they get
     /// none, so that the optimizer skips the step. Collective.
     /// </summary>
-    /// <param name="step">The running step.</param>
+    /// <param name="step">The running step; null if the program runs the backward pass itself.</param>
     /// <param name="embeddings">The embedding tables that were averaged outside the buckets; null if there are none.</param>
-    public void AssignGradientsIfFinite(TrainingStep step, EmbeddingRows? embeddings)
+    public void AssignGradientsIfFinite(TrainingStep? step, EmbeddingRows? embeddings)
     {
         using (new CommunicationTimer(addWait)) AllReduceTails();
         bool isFinite = buckets.All(static bucket => bucket.IsFinite) && embeddings is not { AreFinite: false };
-        isFinite = step.CanAllPartitionsStep(isFinite);
+        isFinite = step?.CanAllPartitionsStep(isFinite) ?? isFinite;
         if (!isFinite)
         {
             SkippedSteps++;

@@ -3,6 +3,7 @@ using System.Runtime.ExceptionServices;
 using Skein.Collectives.Recording;
 using Skein.Training.Checkpointing;
 using Skein.Training.Compression;
+using Skein.Training.Optimizers;
 using Skein.Training.Strategies;
 using Skein.Training.Strategies.DataParallelism;
 using Skein.Training.Strategies.Optimizers;
@@ -62,6 +63,7 @@ public sealed partial class DataParallel : GroupStrategy, IDeclaresTraits
 
     private bool isPrepared;
     private bool overlaps;
+    private bool sendsDuringBackward;
     private int noSyncDepth;
     private TimeSpan copyTime;
 
@@ -127,6 +129,7 @@ public sealed partial class DataParallel : GroupStrategy, IDeclaresTraits
     protected override StepOutcome Step(TrainingStep step)
     {
         ArgumentNullException.ThrowIfNull(step);
+        if (step.IsFinished) return default;
         orthogonalizer ??= new ReplicaOrthogonalizer(Group, AddCommunicationTime) { Compresses = compression is not null };
         step.Orthogonalizer = orthogonalizer;
 
@@ -165,7 +168,8 @@ public sealed partial class DataParallel : GroupStrategy, IDeclaresTraits
     private void StartCompleteBuckets(int call)
     {
         // A custom loop does not announce its last backward pass, so it overlaps only if the options say so.
-        bool synchronizesThisPass = noSyncDepth <= 0 && (isLastBackward || options.Overlap == true);
+        bool isAnyPassLast = options.Overlap == true && !LoopCheck.IsOfDistributedLoop;
+        bool synchronizesThisPass = noSyncDepth <= 0 && (isLastBackward || isAnyPassLast);
         if (!synchronizesThisPass || backwardFailure is not null) return;
         try
         {
@@ -184,7 +188,7 @@ public sealed partial class DataParallel : GroupStrategy, IDeclaresTraits
     }
 
     /// <summary>All-reduces the remaining buckets, assigns the averaged gradients, and returns the averaged loss.</summary>
-    private StepOutcome AllReduceGradients(TrainingStep step, StepOutcome local)
+    private StepOutcome AllReduceGradients(TrainingStep? step, StepOutcome local)
     {
         if (WorldSize == 1) return local;
         try
@@ -208,7 +212,7 @@ public sealed partial class DataParallel : GroupStrategy, IDeclaresTraits
 
             using (TimeCommunication()) sparseTables?.Average(Group);
             compression?.AssignGradientsIfFinite(step, embeddings);
-            return lossCarrier?.GetScalars() ?? Average(local);
+            return step is null ? local : lossCarrier?.GetScalars() ?? Average(local);
         }
         finally
         {
@@ -231,6 +235,7 @@ public sealed partial class DataParallel : GroupStrategy, IDeclaresTraits
     {
         long start = Stopwatch.GetTimestamp();
         localNorm?.Add(bucket.Parameters);
+        Gradients.Scale(parametersOfBucket[startedBuckets - 1], gradientWeight);
         bucket.MoveGradientsIn();
         long end = Stopwatch.GetTimestamp();
         copyTime += Stopwatch.GetElapsedTime(start, end);
@@ -267,9 +272,10 @@ public sealed partial class DataParallel : GroupStrategy, IDeclaresTraits
 
         DisposeBuckets();
         CreateBuckets(PlanBuckets(model));
-        if (!overlaps || buckets.Count <= 1) return;
+        IndexBuckets(model);
         // Compressed buckets use the group from another thread, which would race with SyncBatchNorm's all-reduces in the backward pass.
-        if (compression is not null && SyncBatchNorm.IsIn(model)) return;
+        sendsDuringBackward = overlaps && buckets.Count > 1 && (compression is null || !SyncBatchNorm.IsIn(model));
+        if (!sendsDuringBackward) return;
         observer = new BackwardObserver(model, [.. buckets.Select(static bucket => bucket.Parameters)], StartCompleteBuckets);
     }
 

@@ -1,0 +1,373 @@
+using Skein.Collectives;
+using Skein.Training.Compression;
+using Skein.Training.LibTorch;
+using TorchSharp;
+using TorchSharp.Modules;
+using static Skein.Training.Tests.LoopKit;
+using static TorchSharp.torch;
+
+namespace Skein.Training.Tests;
+
+/// <summary>A program that keeps its own <c>backward()</c> and <c>step()</c> trains on several ranks as it does without Skein.</summary>
+public sealed class LoopOwnBackwardTests : IDisposable
+{
+    private const int Epochs = 2;
+
+    private readonly LoopKit kit = new();
+
+    public void Dispose() => kit.Dispose();
+
+    [Fact]
+    [Trait("Smoke", "Wine")]
+    public void LibTorch_reports_each_gradient_and_then_the_end_of_the_pass()
+    {
+        using Sequential model = CreateModel();
+        List<string> events = [];
+        using (var hooks = new AutogradHooks(() => events.Add("end")))
+        {
+            foreach ((string name, Parameter parameter) in model.named_parameters())
+            {
+                hooks.Add(parameter, () =>
+                {
+                    if (events.Count == 0) hooks.QueuePassEnd();
+                    events.Add(parameter.grad is null ? "no gradient" : name[..1]);
+                });
+            }
+
+            model.forward(Features).sum().backward();
+        }
+
+        model.forward(Features).sum().backward();
+
+        Assert.Equal(["3", "3", "0", "0", "end"], events);
+    }
+
+    // The three ranks have 3, 3 and 2 samples of a batch, and 1, 0 and 0 of the last one.
+    [Theory]
+    [InlineData("plain", false)]
+    [InlineData("plain", true)]
+    [InlineData("no-modules", false)]
+    [InlineData("clip", true)]
+    [InlineData("mask", false)]
+    [InlineData("accumulate", false)]
+    [InlineData("accumulate", true)]
+    [InlineData("new-optimizer", true)]
+    [InlineData("batch-norm", false)]
+    [InlineData("batch-norm", true)]
+    [InlineData("dice", true)]
+    [InlineData("penalty", false)]
+    [InlineData("sharpness", true)]
+    [InlineData("adversarial", false)]
+    [InlineData("manual", false)]
+    public async Task The_program_trains_like_one_process(string habit, bool overlaps)
+    {
+        float[] expected = Train(habit, options: null);
+
+        if (overlaps) kit.Strategy = static group => CreateOverlapping(group);
+        float[][] ranks = await kit.RunAsync(3, options => Train(habit, options));
+
+        AssertClose(expected, ranks[0]);
+        Assert.All(ranks, rank => Assert.Equal(ranks[0], rank));
+        Assert.Empty(kit.Warnings);
+    }
+
+    [Fact]
+    public async Task Two_models_with_two_losses_train_like_one_process()
+    {
+        float[] expected = TrainAdversaries(options: null);
+
+        float[][] ranks = await kit.RunAsync(3, TrainAdversaries);
+
+        Assert.All(ranks, rank => AssertClose(expected, rank));
+    }
+
+    [Theory]
+    [InlineData("plain", 3)]
+    [InlineData("accumulate", 1)]
+    public async Task A_stopped_program_resumes_on_other_ranks(string habit, int interval)
+    {
+        float[] expected = Train(habit, options: null);
+
+        kit.Checkpoints = kit.SaveEvery(interval);
+        await kit.RunAsync(2, options => Assert.Throws<TimeoutException>(() => Train(habit, options, FailInLastBatch)));
+        kit.Checkpoints = kit.SaveEvery(interval, resumes: true);
+        (float[] Values, int Batches)[] ranks = await kit.RunAsync(3, options =>
+        {
+            int batches = 0;
+            return (Train(habit, options, (_, _, _) => batches++), batches);
+        });
+
+        AssertClose(expected, ranks[0].Values);
+        Assert.Equal(2, ranks[0].Batches);
+
+        static void FailInLastBatch(DistributedLoop loop, int epoch, long samples)
+        {
+            if (epoch == Epochs - 1 && samples == 1) throw new TimeoutException();
+        }
+    }
+
+    [Theory]
+    [InlineData("mask")]
+    [InlineData("batch-norm")]
+    [Trait("Tier", "Full")]
+    public async Task An_elastic_job_repeats_the_step_in_which_it_loses_a_rank(string habit)
+    {
+        float[] expected = Train(habit, options: null);
+
+        kit.Elastic = new ElasticSize(2, 3);
+        kit.Strategy = static group => CreateOverlapping(group);
+        float[]?[] ranks = await kit.RunAsync(3, options =>
+        {
+            try
+            {
+                return Train(habit, options, static (loop, epoch, _) =>
+                {
+                    if (epoch == 1 && loop is { Rank: 2, WorldSize: 3 }) throw new TimeoutException();
+                });
+            }
+            catch (TimeoutException)
+            {
+                return null;
+            }
+        });
+
+        Assert.Equal(2, ranks.Count(static rank => rank is not null));
+        Assert.All(ranks.OfType<float[]>(), rank => AssertClose(expected, rank));
+    }
+
+    [Fact]
+    public async Task Local_SGD_averages_the_models_that_the_ranks_train_alone()
+    {
+        const int Steps = 6, Interval = 3;
+        using Sequential first = CreateModel();
+        using Sequential second = CreateModel();
+        Sequential[] replicas = [first, second];
+        SGD[] optimizers = [.. replicas.Select(static replica => optim.SGD(replica.parameters(), 0.05))];
+        for (int step = 0; step < Steps; step++)
+        {
+            for (int rank = 0; rank < 2; rank++) StepAlone(Loss(replicas[rank], Rows(step + (4 * rank), 4)), optimizers[rank]);
+            if ((step + 1) % Interval != 0) continue;
+            using var noGradient = no_grad();
+            foreach ((Parameter a, Parameter b) in first.parameters().Zip(second.parameters())) b.copy_(a.add_(b).div_(2));
+        }
+
+        kit.Strategy = static group => new LocalSgd(group, new() { LocalSteps = Interval });
+        float[][] ranks = await kit.RunAsync(2, options =>
+        {
+            using Sequential model = CreateModel();
+            using var optimizer = optim.SGD(model.parameters(), 0.05);
+            using var loop = new DistributedLoop(model, optimizer, null, options);
+            foreach (int step in loop.Steps(Steps)) StepAlone(Loss(model, loop.Batch(() => Rows(step, 8))), optimizer);
+            return ValuesOf(model);
+        });
+
+        Assert.All(ranks, rank => AssertClose(ValuesOf(first), rank));
+    }
+
+    [Fact]
+    [Trait("Tier", "Full")]
+    public async Task Auto_leaves_data_parallelism_on_a_slow_link_and_still_trains_one_model()
+    {
+        kit.Strategy = static group => new AutoStrategy(group) { MeasureLink = static () => new(0.05, 1000) };
+        (float Before, float After, float[] Values)[] ranks = await kit.RunAsync(2, options =>
+        {
+            using Sequential model = CreateModel();
+            using var optimizer = optim.SGD(model.parameters(), 0.02);
+            float before = Loss(model, Rows(0, Samples)).ToSingle();
+            using var loop = new DistributedLoop(model, optimizer, null, options);
+            foreach (int step in loop.Steps(300)) StepAlone(Loss(model, loop.Batch(() => Rows(step % 16, 8))), optimizer);
+            return (before, Loss(model, Rows(0, Samples)).ToSingle(), ValuesOf(model));
+        });
+
+        Assert.Contains(kit.Lines, static line => line.Contains("auto chose local SGD", StringComparison.Ordinal));
+        Assert.Equal(ranks[0].Values, ranks[1].Values);
+        Assert.InRange(ranks[0].After, 0, ranks[0].Before / 4);
+    }
+
+    [Fact]
+    public async Task Compressed_gradients_are_equal_on_all_ranks_and_near_the_exact_ones()
+    {
+        float[] expected = Train("clip", options: null);
+
+        kit.Strategy = static group => CreateOverlapping(group, new() { Rules = new(CompressionSpec.Parse("fp16")) });
+        float[][] ranks = await kit.RunAsync(3, options => Train("clip", options));
+
+        Assert.Equal(expected, ranks[0], static (a, b) => Math.Abs(a - b) < 1e-3);
+        Assert.All(ranks, rank => Assert.Equal(ranks[0], rank));
+    }
+
+    [Fact]
+    public async Task A_break_on_one_rank_ends_the_training_before_the_others_step_again()
+    {
+        using Sequential expected = CreateModel();
+        using var alone = optim.Adam(expected.parameters(), 0.01);
+        for (int step = 0; step < 3; step++) StepAlone(Loss(expected, Rows(step, 8)), alone);
+
+        float[][] ranks = await kit.RunAsync(3, options =>
+        {
+            using Sequential model = CreateModel();
+            using var optimizer = optim.Adam(model.parameters(), 0.01);
+            using var loop = new DistributedLoop(model, optimizer, null, options);
+            foreach (int step in loop.Steps(6))
+            {
+                if (step == 3 && loop.Rank == 2) break;
+                StepAlone(Loss(model, loop.Batch(() => Rows(step, 8))), optimizer);
+            }
+
+            return ValuesOf(model);
+        });
+
+        Assert.All(ranks, rank => AssertClose(ValuesOf(expected), rank));
+    }
+
+    [Fact]
+    public async Task A_batch_that_only_some_ranks_skip_is_an_error_before_the_update()
+    {
+        (string Error, float[] Values)[] ranks = await kit.RunAsync(2, options =>
+        {
+            using Sequential model = CreateModel();
+            using var optimizer = optim.SGD(model.parameters(), 0.05);
+            using var loop = new DistributedLoop(model, optimizer, null, options);
+            Exception error = Assert.ThrowsAny<Exception>(() =>
+            {
+                foreach (IList<Tensor> batch in loop.Batches(CreateLoader()))
+                {
+                    if (loop.Rank == 0) StepAlone(Loss(model, batch), optimizer);
+                }
+            });
+            return (error.Message, ValuesOf(model));
+        });
+
+        Assert.Contains("rank 1 did not call backward() in step 1", ranks[0].Error);
+        Assert.Equal(ValuesOf(CreateModel()), ranks[0].Values);
+    }
+
+    [Theory]
+    [InlineData(2, false)]
+    [InlineData(3, false)]
+    [InlineData(0, true)]
+    public async Task Sharding_and_float16_refuse_the_first_step_and_name_the_lines_to_change(int zero, bool isHalf)
+    {
+        kit.Zero = zero;
+        (string Error, int Batches)[] ranks = await kit.RunAsync(2, options =>
+        {
+            int batches = 0;
+            if (isHalf) options = options with { MixedPrecision = MixedPrecision.Float16 };
+            return (Assert.Throws<NotSupportedException>(() => Train("plain", options, (_, _, _) => batches++)).Message, batches);
+        });
+
+        Assert.All(ranks, static rank => Assert.Contains("loop.Step(loss)", rank.Error));
+        Assert.All(ranks, static rank => Assert.Equal(1, rank.Batches));
+    }
+
+    private static DataParallel CreateOverlapping(ProcessGroup group, CompressionOptions? compression = null) =>
+        new(group, new() { Overlap = true, BucketBytes = 16, FirstBucketBytes = 16, Compression = compression });
+
+    private static Tensor[] Rows(int first, int count) => [Features.narrow(0, first, count), Labels.narrow(0, first, count)];
+
+    /// <summary>The program, which without options runs without Skein.</summary>
+    private static float[] Train(string habit, DistributedLoopOptions? options, Action<DistributedLoop, int, long>? beforeBatch = null)
+    {
+        using Sequential model = CreateModel(hasBatchNorm: habit == "batch-norm");
+        Parameter[] weights = [.. model.parameters()];
+        if (habit == "new-optimizer") weights[0].requires_grad = false;
+        using var optimizer = optim.SGD(habit == "new-optimizer" ? weights[1..] : weights, 0.05, momentum: 0.5);
+        using DistributedLoop? loop = options is null ? null : new DistributedLoop(model, optimizer, null, options);
+        // Without Skein, batch norm cannot train on one sample.
+        int batchSize = habit == "batch-norm" ? 11 : BatchSize;
+        foreach (int epoch in loop?.Epochs(Epochs) ?? Enumerable.Range(0, Epochs))
+        {
+            if (habit == "new-optimizer" && epoch == 1) weights[0].requires_grad = true;
+            using var later = optim.Adagrad(weights, 0.01, initial_accumulator_value: 1);
+            foreach (IList<Tensor> batch in loop?.Batches(CreateLoader(batchSize)) ?? CreateLoader(batchSize))
+            {
+                Tensor inputs = loop?.Gather(batch[0]) ?? batch[0];
+                beforeBatch?.Invoke(loop!, epoch, inputs.shape[0]);
+                // The second and the last batch of an epoch complete a step.
+                bool isLastOfStep = inputs.shape[0] == 1 || inputs[0].Equals(Features[BatchSize]);
+                if (habit == "adversarial") batch[0] = Perturb(model, batch);
+                ComputeLoss(habit, model, batch, rows => loop?.Gather(rows, gradient: true) ?? rows).backward();
+                if (habit == "accumulate" && !isLastOfStep) continue;
+                ChangeGradients(habit, model, batch);
+                if (habit == "manual") MoveWeights(model, -0.05);
+                else if (habit == "new-optimizer" && epoch == 1) later.step();
+                else optimizer.step();
+                if (habit == "clip") optimizer.zero_grad();
+                else model.zero_grad();
+            }
+        }
+
+        return ValuesOf(model);
+    }
+
+    private static Tensor ComputeLoss(string habit, Sequential model, IList<Tensor> batch, Func<Tensor, Tensor> gather)
+    {
+        switch (habit)
+        {
+            case "no-modules":
+                Parameter[] weights = [.. model.parameters()];
+                Tensor hidden = (batch[0].mm(weights[0].t()) + weights[1]).tanh();
+                return nn.functional.mse_loss(hidden.mm(weights[2].t()) + weights[3], batch[1]);
+            case "dice":
+                Tensor outputs = gather(model.call(batch[0])).sigmoid();
+                Tensor labels = gather(batch[1]);
+                return 1 - (2 * (outputs * labels).sum() / (outputs.sum() + labels.sum()));
+            case "penalty":
+                Tensor inputs = batch[0].clone().requires_grad_();
+                Tensor slopes = autograd.grad([model.call(inputs).sum()], [inputs], create_graph: true, retain_graph: true)[0];
+                return Loss(model, batch) + slopes.square().mean();
+            default:
+                return Loss(model, batch);
+        }
+    }
+
+    private static void ChangeGradients(string habit, Sequential model, IList<Tensor> batch)
+    {
+        if (habit == "clip") nn.utils.clip_grad_norm_(model.parameters(), 0.25);
+        if (habit == "mask") model.parameters().First().grad!.mul_(model.parameters().First().grad!.gt(0));
+        if (habit != "sharpness") return;
+
+        // Sharpness-aware minimization takes the gradient at a point further uphill.
+        Tensor[] start = [.. model.parameters().Select(static weights => weights.detach().clone())];
+        MoveWeights(model, 0.01);
+        model.zero_grad();
+        Loss(model, batch).backward();
+        using var noGradient = no_grad();
+        foreach ((Parameter weights, Tensor value) in model.parameters().Zip(start)) weights.copy_(value);
+    }
+
+    private static void MoveWeights(Sequential model, double rate)
+    {
+        using var noGradient = no_grad();
+        foreach (Parameter weights in model.parameters()) weights.add_(weights.grad!, alpha: rate);
+    }
+
+    private static Tensor Perturb(Sequential model, IList<Tensor> batch)
+    {
+        Tensor inputs = batch[0].clone().requires_grad_();
+        Loss(model, [inputs, batch[1]]).backward();
+        model.zero_grad();
+        return inputs.detach() + (0.1 * inputs.grad!.sign());
+    }
+
+    private static float[] TrainAdversaries(DistributedLoopOptions? options)
+    {
+        using Linear generator = Initialize(nn.Linear(1, 4), phase: 5);
+        using Sequential critic = CreateModel();
+        using var ofGenerator = optim.SGD(generator.parameters(), 0.05, momentum: 0.5);
+        using var ofCritic = optim.SGD(critic.parameters(), 0.05, momentum: 0.5);
+        using DistributedLoop? loop = options is null ? null : new DistributedLoop(generator, ofGenerator, null, options);
+        loop?.Add(critic, ofCritic);
+        foreach (IList<Tensor> batch in loop?.Batches(CreateLoader()) ?? CreateLoader())
+        {
+            Tensor fake = generator.forward(batch[1]);
+            ofCritic.zero_grad();
+            (-critic.forward(batch[0])).softplus().mean().backward();
+            critic.forward(fake.detach()).softplus().mean().backward();
+            ofCritic.step();
+            StepAlone((-critic.forward(fake)).softplus().mean(), ofGenerator);
+        }
+
+        return ValuesOf(generator, critic);
+    }
+}
