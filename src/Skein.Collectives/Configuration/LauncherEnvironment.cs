@@ -168,11 +168,12 @@ public static class LauncherEnvironment
                 $"SKEIN_LOG_LEVEL is '{text}': it must be one of {string.Join(", ", Enum.GetNames<LogLevel>()).ToLowerInvariant()}");
     }
 
-    /// <summary>The timeout in <c>SKEIN_TIMEOUT_SECONDS</c>; null when it is not set.</summary>
+    /// <summary>The timeout in <c>SKEIN_TIMEOUT_SECONDS</c>, or a week if <c>SKEIN_DEBUG_RANK</c> is set; null without both.</summary>
     /// <param name="variable">Looks up a variable; null for this process's environment.</param>
-    /// <exception cref="RendezvousException">It is not a number of seconds in range.</exception>
+    /// <exception cref="RendezvousException">It is not a number of seconds in range, or the rank is malformed.</exception>
     public static TimeSpan? ReadTimeout(Func<string, string?>? variable = null)
     {
+        if (DebugSession.Read(Wrap(variable)) is not null) return DebugSession.Timeout;
         if (Wrap(variable)("SKEIN_TIMEOUT_SECONDS") is not { } text) return null;
         return double.TryParse(text, NumberStyles.Float, CultureInfo.InvariantCulture, out var seconds)
             && seconds is > 0 and <= MaximumTimeoutSeconds

@@ -1,6 +1,7 @@
 using System.Text;
 using Microsoft.Extensions.Logging;
 using Microsoft.Extensions.Logging.Abstractions;
+using Skein.Collectives.Configuration;
 using Skein.Collectives.Primitives;
 using Skein.Collectives.Rendezvous;
 using Skein.Core.Files;
@@ -93,8 +94,8 @@ public sealed record ProcessGroupOptions
     /// </summary>
     public bool Encryption { get; init; }
 
-    /// <summary>The timeout for any blocking operation. Default 300 seconds.</summary>
-    public TimeSpan Timeout { get; init; } = TimeSpan.FromSeconds(300);
+    /// <summary>The timeout for any blocking operation. Default 300 seconds; always a week if <c>SKEIN_DEBUG_RANK</c> is set.</summary>
+    public TimeSpan Timeout { get => DebugSession.IsActive ? DebugSession.Timeout : field; init; } = TimeSpan.FromSeconds(300);
 
     /// <summary>The transport between ranks.</summary>
     public TransportKind Transport { get; init; } = TransportKind.Auto;

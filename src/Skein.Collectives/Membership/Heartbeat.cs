@@ -1,5 +1,6 @@
 using System.Collections.Concurrent;
 using System.Text;
+using Skein.Collectives.Configuration;
 using Skein.Collectives.Rendezvous;
 
 namespace Skein.Collectives.Membership;
@@ -61,6 +62,8 @@ internal sealed class Heartbeat : IAsyncDisposable
             Math.Clamp(timeout.TotalSeconds / 150, ShortestSilence.TotalSeconds, LongestSilence.TotalSeconds));
         MinPollInterval = TimeSpan.FromSeconds(Math.Min(processes / BeatsPerSecond, SilenceTimeout.TotalSeconds / MinBeatsPerSilence));
         Interval = new[] { ShortestInterval, SilenceTimeout / 20, MinPollInterval }.Max();
+        // A rank at a breakpoint sends no heartbeats. Its launcher still reports if it exits.
+        if (DebugSession.IsActive) SilenceTimeout = DebugSession.Timeout;
         ThreadPool.GetMinThreads(out int threads, out int ports);
         ThreadPool.SetMinThreads(Math.Max(threads, MinThreads), ports);
         beating = BeatAsync(process);
@@ -150,7 +153,9 @@ internal sealed class Heartbeat : IAsyncDisposable
         {
             // The first heartbeat has no gap before it, but must not announce a deadline shorter than the interval.
             TimeSpan gap = clock.GetElapsedTime(last);
-            TimeSpan promised = AdaptiveTimeout.Of(clock).RecordHeartbeat(gap > Interval ? gap : Interval, SilenceTimeout);
+            TimeSpan promised = DebugSession.IsActive
+                ? SilenceTimeout
+                : AdaptiveTimeout.Of(clock).RecordHeartbeat(gap > Interval ? gap : Interval, SilenceTimeout);
             last = clock.GetTimestamp();
             try
             {

@@ -1,6 +1,7 @@
 using Microsoft.Extensions.Logging;
 using Microsoft.Extensions.Logging.Abstractions;
 using Skein.Collectives;
+using Skein.Collectives.Configuration;
 using Skein.Collectives.Connections;
 using Skein.Collectives.Recording;
 using Skein.Collectives.Rendezvous;
@@ -166,6 +167,10 @@ internal sealed record LaunchOptions
 
     /// <summary>Replaces this node's connection to the store of node 0, in simulations.</summary>
     internal Store? GivenStore { get; init; }
+
+    /// <summary>Whether the user sees the workers' output as it comes, and so can answer a prompt or attach a debugger.</summary>
+    internal bool UsesConsole =>
+        Output != LaunchOutput.None && Show is null && string.IsNullOrEmpty(Environment.GetValueOrDefault(DebugSession.CheckVariable));
 
     internal NodeAddress Node => new(AdvertisedHost, Ports);
 }

@@ -36,6 +36,8 @@ internal static partial class Launcher
     {
         ValidateOptions(options);
         options = NodePorts.Resolve(options) with { Program = ProgramPath.Find(options.Program) };
+        options = LaunchDebugging.Apply(options);
+        if (options.UsesConsole) options = options with { LossSurvived = WorkerOutput.AboveUnfinishedLine(options.LossSurvived) };
         string jobId = ChooseJobId();
 
         // Nodes may share the run directory, so only node 0 writes the run's files.

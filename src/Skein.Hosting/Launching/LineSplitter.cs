@@ -2,7 +2,10 @@ using System.Buffers;
 
 namespace Skein.Hosting.Launching;
 
-/// <summary>Cuts a stream of bytes into lines. Not thread-safe.</summary>
+/// <summary>
+/// Cuts a stream of bytes into lines. Of a line that is rewritten after a carriage return, as by a progress bar, it keeps only the last
+/// version. Not thread-safe.
+/// </summary>
 internal sealed class LineSplitter
 {
     // A program that never ends its line must not take all memory.
@@ -10,27 +13,27 @@ internal sealed class LineSplitter
 
     private readonly ArrayBufferWriter<byte> pending = new();
 
+    // Only the next byte tells whether a carriage return belongs to a line end.
+    private bool isAfterReturn;
+
+    /// <summary>The latest version of the line that has not ended yet. Valid until the next call.</summary>
+    public ReadOnlySpan<byte> Unfinished => pending.WrittenSpan;
+
+    /// <summary>Whether text has followed a carriage return in the <see cref="Unfinished"/> line.</summary>
+    public bool IsRewritten { get; private set; }
+
     /// <summary>Calls <paramref name="onLine"/> with each line that <paramref name="bytes"/> completes, without its line end.</summary>
     public void Append(ReadOnlySpan<byte> bytes, Action<ReadOnlyMemory<byte>> onLine)
     {
-        while (bytes.Length > 0)
+        while (bytes.IndexOfAny((byte)'\r', (byte)'\n') is >= 0 and var end)
         {
-            var end = bytes.IndexOf((byte)'\n');
-            var part = end < 0 ? bytes : bytes[..end];
-            var room = MaximumLine - pending.WrittenCount;
-            if (part.Length > room)
-            {
-                pending.Write(part[..room]);
-                bytes = bytes[room..];
-                Flush(onLine);
-                continue;
-            }
-
-            pending.Write(part);
-            if (end < 0) return;
+            AppendText(bytes[..end], onLine);
+            if (bytes[end] == '\n') Emit(onLine);
+            else isAfterReturn = true;
             bytes = bytes[(end + 1)..];
-            Emit(onLine);
         }
+
+        AppendText(bytes, onLine);
     }
 
     /// <summary>Calls <paramref name="onLine"/> with what has come since the last line end, if anything.</summary>
@@ -39,11 +42,32 @@ internal sealed class LineSplitter
         if (pending.WrittenCount > 0) Emit(onLine);
     }
 
+    private void AppendText(ReadOnlySpan<byte> text, Action<ReadOnlyMemory<byte>> onLine)
+    {
+        if (text.IsEmpty) return;
+        if (isAfterReturn)
+        {
+            pending.ResetWrittenCount();
+            isAfterReturn = false;
+            IsRewritten = true;
+        }
+
+        while (text.Length > MaximumLine - pending.WrittenCount)
+        {
+            int room = MaximumLine - pending.WrittenCount;
+            pending.Write(text[..room]);
+            text = text[room..];
+            Emit(onLine);
+        }
+
+        pending.Write(text);
+    }
+
     private void Emit(Action<ReadOnlyMemory<byte>> onLine)
     {
-        var line = pending.WrittenMemory;
-        if (line.Length > 0 && line.Span[^1] == (byte)'\r') line = line[..^1];
-        onLine(line);
+        onLine(pending.WrittenMemory);
         pending.ResetWrittenCount();
+        isAfterReturn = false;
+        IsRewritten = false;
     }
 }

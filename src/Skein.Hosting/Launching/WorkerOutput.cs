@@ -1,4 +1,5 @@
 using System.Text;
+using Skein.Collectives.Configuration;
 using Skein.Core;
 using Skein.Core.Runs;
 
@@ -11,13 +12,18 @@ internal sealed class WorkerOutput : IDisposable
 {
     private const int RememberedLines = 20;
 
+    // A long line arrives in pieces, and its first ones are no prompt.
+    private static readonly TimeSpan PromptDelay = TimeSpan.FromMilliseconds(100);
+
     private static readonly Lock Console = new();
     private static readonly Stream StandardOutput = System.Console.OpenStandardOutput();
     private static readonly Stream StandardError = System.Console.OpenStandardError();
+    private static readonly TerminalRow Row = new(ReadTerminalWidth);
 
     private readonly Lock gate = new();
     private readonly Queue<string> lastLines = new();
     private readonly string label;
+    private readonly int? rank;
     private readonly RecordStream? log;
     private readonly Action<string>? show;
     private readonly byte[] prefix;
@@ -28,18 +34,19 @@ internal sealed class WorkerOutput : IDisposable
 
     /// <param name="label">What its lines are shown behind.</param>
     /// <param name="logName">Its log, in the run directory.</param>
-    /// <param name="leads">Whether it is the one whose output is shown where only one's is.</param>
+    /// <param name="rank">Null for a companion.</param>
     /// <param name="options">What is shown, and where logs go.</param>
     /// <param name="append">Whether its log goes on that of a process before it.</param>
-    public WorkerOutput(string label, string logName, bool leads, LaunchOptions options, bool append = false)
+    public WorkerOutput(string label, string logName, int? rank, LaunchOptions options, bool append = false)
     {
         (this.label, show) = (label, options.Show);
+        this.rank = rank;
         // Any process may become rank 0 there, which is the only one that says more than its error.
         showNew = options is { Output: LaunchOutput.RankZero, Elastic: not null };
-        bool showsLeader = options.Output == LaunchOutput.RankZero && leads && !showNew;
+        bool showsLeader = options.Output == LaunchOutput.RankZero && rank == 0 && !showNew;
         showRaw = showsLeader && show is null;
         showLines = options.Output == LaunchOutput.Prefixed || (showsLeader && show is not null);
-        prefix = Encoding.UTF8.GetBytes(showsLeader ? "" : $"[{label}] ");
+        prefix = Encoding.UTF8.GetBytes(showsLeader || showNew ? "" : $"[{label}] ");
         if (options.RunDirectory is not { } directory) return;
         FileMode mode = append || options.Resumes ? FileMode.Append : FileMode.Create;
         log = new RecordStream(() => OpenLog(directory, logName, mode), WarnOfLog);
@@ -56,25 +63,68 @@ internal sealed class WorkerOutput : IDisposable
     }
 
     /// <summary>Carries both streams until their ends; ends when the program and all that inherited its streams have closed them.</summary>
-    public Task CarryAsync(Stream output, Stream error) =>
-        Task.WhenAll(CarryOneAsync(output, StandardOutput), CarryOneAsync(error, StandardError));
+    public Task CarryAsync(Stream output, Stream error) => Task.WhenAll(
+        CarryOneAsync(output, StandardOutput, isTerminal: !System.Console.IsOutputRedirected),
+        CarryOneAsync(error, StandardError, isTerminal: !System.Console.IsErrorRedirected));
+
+    /// <summary>Wraps a function that prints a message of the launcher, so that the message does not join a progress line.</summary>
+    public static Action<string> AboveUnfinishedLine(Action<string> print) => message =>
+    {
+        lock (Console) Row.Interrupt(() => print(message));
+    };
 
     public void Dispose() => log?.Dispose();
 
-    private async Task CarryOneAsync(Stream source, Stream destination)
+    private static int ReadTerminalWidth()
     {
+        const int Usual = 80;
+        try
+        {
+            return System.Console.WindowWidth is > 1 and var width ? width : Usual;
+        }
+        catch (IOException)
+        {
+            return Usual;
+        }
+    }
+
+    private async Task CarryOneAsync(Stream source, Stream destination, bool isTerminal)
+    {
+        bool sharesTerminal = isTerminal && show is null && (showLines || showNew);
+        TerminalRow.Writer? writer = sharesTerminal ? new(rank ?? int.MaxValue, bytes => Show(destination, bytes)) : null;
         var splitter = new LineSplitter();
         var buffer = new byte[16 * 1024];
-        int count;
-        while ((count = await ReadAsync(source, buffer).ConfigureAwait(false)) > 0)
+        // Completes when the unfinished line is old enough to be shown; null between lines.
+        Task? isPrompt = null;
+        while (true)
         {
-            var bytes = buffer.AsMemory(0, count);
+            Task<int> reading = ReadAsync(source, buffer);
+            if (writer is not null && !splitter.Unfinished.IsEmpty)
+            {
+                isPrompt ??= Task.Delay(PromptDelay);
+                bool isDue = splitter.IsRewritten || await Task.WhenAny(isPrompt, reading).ConfigureAwait(false) == isPrompt;
+                if (isDue) ShowUnfinished(writer, splitter);
+            }
+
+            int count = await reading.ConfigureAwait(false);
+            if (count == 0) break;
             // A progress bar rewrites its line and never ends it, so the raw form is not held back for line ends.
-            if (showRaw) Show(destination, bytes.Span);
-            splitter.Append(bytes.Span, line => Keep(line, destination));
+            if (showRaw) Show(destination, buffer.AsSpan(0, count));
+            splitter.Append(buffer.AsSpan(0, count), EndLine);
         }
 
-        splitter.Flush(line => Keep(line, destination));
+        splitter.Flush(EndLine);
+
+        void EndLine(ReadOnlyMemory<byte> line)
+        {
+            isPrompt = null;
+            Keep(line, destination, writer);
+        }
+    }
+
+    private void ShowUnfinished(TerminalRow.Writer writer, LineSplitter splitter)
+    {
+        lock (Console) Row.Update(writer, [.. prefix, .. splitter.Unfinished], splitter.IsRewritten);
     }
 
     private static async Task<int> ReadAsync(Stream source, byte[] buffer)
@@ -89,7 +139,7 @@ internal sealed class WorkerOutput : IDisposable
         }
     }
 
-    private void Keep(ReadOnlyMemory<byte> line, Stream destination)
+    private void Keep(ReadOnlyMemory<byte> line, Stream destination, TerminalRow.Writer? writer)
     {
         string text = Encoding.UTF8.GetString(line.Span);
         // Logs are for people.
@@ -101,20 +151,37 @@ internal sealed class WorkerOutput : IDisposable
             Log(untagged is null ? line.Span : Encoding.UTF8.GetBytes(untagged));
         }
 
-        if (showLines) ShowLine(destination, [.. prefix, .. line.Span]);
+        // The user needs the process ID of the rank to debug, also where that rank's output is hidden.
+        bool isAnnouncement = !showRaw && !showNew && text.StartsWith(DebugSession.Announcement, StringComparison.Ordinal);
+        if (showLines || isAnnouncement) ShowLine(destination, [.. prefix, .. line.Span], writer);
         if (!showNew) return;
         lock (Console)
         {
-            if (line.Span.SequenceEqual(lastShown)) return;
+            if (line.Span.SequenceEqual(lastShown))
+            {
+                if (writer is not null) Row.Finish(writer, line: null);
+                return;
+            }
+
             lastShown = line.ToArray();
-            ShowLine(destination, lastShown);
+            ShowLine(destination, lastShown, writer);
         }
     }
 
-    private void ShowLine(Stream destination, byte[] line)
+    private void ShowLine(Stream destination, byte[] line, TerminalRow.Writer? writer = null)
     {
-        if (show is null) Show(destination, [.. line, (byte)'\n']);
-        else show(Encoding.UTF8.GetString(line));
+        if (writer is not null)
+        {
+            lock (Console) Row.Finish(writer, line);
+        }
+        else if (show is null)
+        {
+            Show(destination, [.. line, (byte)'\n']);
+        }
+        else
+        {
+            show(Encoding.UTF8.GetString(line));
+        }
     }
 
     private static FileStream OpenLog(string directory, string name, FileMode mode)

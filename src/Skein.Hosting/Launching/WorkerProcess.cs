@@ -4,6 +4,7 @@ using Skein.Core;
 using Skein.Core.Memory;
 using Skein.Core.Platform;
 using Skein.Core.Runs;
+using Skein.Hosting.Clusters;
 
 namespace Skein.Hosting.Launching;
 
@@ -13,17 +14,20 @@ internal sealed class WorkerProcess : IDisposable
     private readonly ProcessTree tree;
     private readonly Process process;
     private readonly WorkerOutput output;
+    private readonly ConsoleInput input;
     private readonly Task carried;
     private readonly string eventsFile;
     private readonly long started = Stopwatch.GetTimestamp();
     private bool lackedMemory;
 
-    private WorkerProcess(int? rank, string name, ProcessTree tree, WorkerOutput output, string eventsFile, MemoryKills memoryKills)
+    private WorkerProcess(
+        int? rank, string name, ProcessTree tree, ConsoleInput input, WorkerOutput output, string eventsFile, MemoryKills memoryKills)
     {
         this.eventsFile = eventsFile;
         Rank = rank;
         Name = name;
         (this.tree, process) = (tree, tree.Process);
+        this.input = input;
         this.output = output;
         carried = output.CarryAsync(process.StandardOutput.BaseStream, process.StandardError.BaseStream);
         Exited = WaitAsync(memoryKills);
@@ -64,22 +68,28 @@ internal sealed class WorkerProcess : IDisposable
         int rank, int restarts, LaunchOptions options, Dictionary<string, string> environment, MemoryKills memoryKills) =>
         Start(
             rank, restarts, $"rank {rank}", options.Program, options.Arguments, environment,
-            new WorkerOutput($"{rank}", RunFiles.RankLog(rank), rank == 0, options, append: restarts > 0), memoryKills);
+            new ConsoleInput(isWanted: rank == 0 && MayReadInput(options)),
+            new WorkerOutput($"{rank}", RunFiles.RankLog(rank), rank, options, append: restarts > 0), memoryKills);
 
     /// <exception cref="LaunchException">The program cannot be started.</exception>
     public static WorkerProcess Start(
         CompanionProcess companion, LaunchOptions options, Dictionary<string, string> environment, MemoryKills memoryKills) =>
         Start(
             null, 0, companion.Name, companion.Program ?? options.Program, companion.Arguments, environment,
-            new WorkerOutput(companion.Name, RunFiles.ProcessLog(companion.Name), false, options), memoryKills);
+            new ConsoleInput(isWanted: false),
+            new WorkerOutput(companion.Name, RunFiles.ProcessLog(companion.Name), rank: null, options), memoryKills);
+
+    // A program that hosts a launcher keeps its input, and skein train reads none.
+    private static bool MayReadInput(LaunchOptions options) =>
+        options.UsesConsole && HostProcess.IsSkeins && !NodeCommand.RunsTraining([options.Program, .. options.Arguments]);
 
     private static WorkerProcess Start(
         int? rank, int restarts, string name, string program, IReadOnlyList<string> arguments, Dictionary<string, string> environment,
-        WorkerOutput output, MemoryKills memoryKills)
+        ConsoleInput input, WorkerOutput output, MemoryKills memoryKills)
     {
         var start = new ProcessStartInfo(ProgramPath.Find(program), arguments)
         {
-            RedirectStandardInput = true,
+            RedirectStandardInput = input.IsRedirected,
             RedirectStandardOutput = true,
             RedirectStandardError = true,
             UseShellExecute = false,
@@ -91,8 +101,8 @@ internal sealed class WorkerProcess : IDisposable
         try
         {
             var tree = SystemProcesses.Current.Start(start);
-            tree.Process.StandardInput.Close();
-            return new WorkerProcess(rank, name, tree, output, eventsFile, memoryKills) { Restarts = restarts };
+            input.OnStart(tree.Process);
+            return new WorkerProcess(rank, name, tree, input, output, eventsFile, memoryKills) { Restarts = restarts };
         }
         catch (Win32Exception error)
         {
@@ -127,6 +137,7 @@ internal sealed class WorkerProcess : IDisposable
         // What a finished worker left running belongs to the job, and would keep its output open.
         Signal(ProcessSignal.Kill);
         int exitCode = SystemProcesses.Current.ExitCodeOf(process);
+        input.OnExit(exitCode);
         lackedMemory = memoryKills.Explains(exitCode);
         return exitCode;
     }

@@ -1,3 +1,5 @@
+using Skein.Collectives;
+using Skein.Collectives.Configuration;
 using Skein.Collectives.Rendezvous;
 using Skein.Core.Platform;
 using Skein.Training.LibTorch.Cuda;
@@ -12,14 +14,24 @@ internal static class StartupHook
     {
         // Skein's launcher reads the output of its ranks as UTF-8.
         if (Environment.GetEnvironmentVariable(LauncherEnvironment.LauncherStoreVariable) == "1") SystemProcesses.Current.UseUtf8Console();
-        if (NativeLibTorch.Status.Problem is { } problem)
-        {
-            // An exception here would end in the runtime's own lines and a core dump.
-            Console.Error.WriteLine($"skein: {problem}");
-            Environment.Exit(1);
-        }
+        if (NativeLibTorch.Status.Problem is { } problem) Exit(problem);
 
         // Otherwise model.to(CUDA) would put every rank's model on GPU 0, whose allocator never returns that memory.
         CurrentGpu.SelectForRank();
+        try
+        {
+            DebugSession.AwaitDebugger();
+        }
+        catch (RendezvousException error)
+        {
+            Exit(error.Message);
+        }
+    }
+
+    // An exception here would end in the runtime's own lines and a core dump.
+    private static void Exit(string problem)
+    {
+        Console.Error.WriteLine($"skein: {problem}");
+        Environment.Exit(1);
     }
 }

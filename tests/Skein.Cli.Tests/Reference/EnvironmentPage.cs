@@ -63,6 +63,10 @@ internal static class EnvironmentPage
         new("Communication",
         [
             new("SKEIN_TIMEOUT_SECONDS", "The time for which a rank waits for other ranks before it fails. The default is 300."),
+            new("SKEIN_DEBUG_RANK", """
+                The rank that [waits for a debugger](../operate/troubleshooting.md#debug-a-rank), or `any` for no rank to wait. Both turn
+                off the job's timeouts and its detection of frozen ranks.
+                """),
             new("SKEIN_TRANSPORT", "The transport between ranks: `auto` (the default), `tcp`, `shm` (shared memory) or `mpi`."),
             new("SKEIN_BACKEND", """
                 The way in which strategies send GPU tensors: `host` (through host memory) or `nccl`. All processes need the same value. The

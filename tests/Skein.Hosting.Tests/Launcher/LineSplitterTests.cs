@@ -23,7 +23,10 @@ public sealed class LineSplitterTests
     [InlineData("a\nb", "a|b")]
     [InlineData("\n\n", "|")]
     [InlineData("a\r\nb\r", "a|b")]
-    public void Line_ends_are_removed(string text, string lines) =>
+    [InlineData("\r10%\r20%\r\nb", "20%|b")]
+    [InlineData("10%\r20%\r\r\n", "20%")]
+    [InlineData("10%\rdone\n\r\n", "done|")]
+    public void Line_ends_and_overwritten_text_are_removed(string text, string lines) =>
         Assert.Equal(text.Length == 0 ? [] : lines.Split('|'), Split(Encoding.UTF8.GetBytes(text), 3));
 
     [Fact]
