@@ -39,6 +39,12 @@ if (args is ["loop", string loopMode, string folder])
     return 0;
 }
 
+if (args is ["checked", string reduction])
+{
+    CheckedProgram.Run(reduction);
+    return 0;
+}
+
 if (args is ["service", string epochs])
 {
     await TrainerService.RunHostAsync(int.Parse(epochs));

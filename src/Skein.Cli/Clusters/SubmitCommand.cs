@@ -58,7 +58,7 @@ internal static class SubmitCommand
         Option[] shared =
         [
             Nodes, Workers, Elastic, Preemptible, LaunchCommand.Ports, Name, CheckpointEvery, Resume, Grace, Variables,
-            .. StrategyOptions, LaunchOptions, DryRun, Detach,
+            .. StrategyOptions, LaunchOptions, AutomaticCheck.Skip, DryRun, Detach,
         ];
         foreach (BackendSyntax syntax in BackendSyntax.All)
         {
@@ -109,6 +109,9 @@ internal static class SubmitCommand
     {
         string[] program = parsed.GetRequiredValue(Program);
         IEnumerable<string> strategy = SubmittedProgram.ListWords(parsed, StrategyOptions);
+        // Node 0's launcher checks the program, which may exist only there, and does not see this machine's variables.
+        bool skipsCheck = parsed.GetValue(AutomaticCheck.Skip) || (AutomaticCheck.IsTurnedOff && !NodeCommand.RunsTraining(program));
+        string[] check = skipsCheck ? [AutomaticCheck.Skip.Name] : [];
         var job = new ClusterJob
         {
             Program = program[0],
@@ -123,7 +126,7 @@ internal static class SubmitCommand
             Resume = parsed.GetValue(Resume),
             Grace = TimeSpan.FromSeconds(Usage.Within(Grace.Name, parsed.GetValue(Grace), 1, 86_400)),
             Environment = ReadVariables(parsed.GetValue(Variables) ?? []),
-            LaunchOptions = [.. strategy, .. parsed.GetValue(LaunchOptions) ?? []],
+            LaunchOptions = [.. strategy, .. check, .. parsed.GetValue(LaunchOptions) ?? []],
             Detach = parsed.GetValue(Detach),
         };
         return parsed.GetValue(Name) is { } name ? job with { Name = name } : job;

@@ -22,19 +22,19 @@ internal static class LaunchCheck
         "Instead of training, compare a few steps of the program's DistributedLoop alone, on N ranks and resumed; exit with 3 if they "
         + "differ, and with 1 if that cannot be judged");
 
-    /// <exception cref="UsageException">An option cannot be combined with the check.</exception>
-    public static async Task<int> RunAsync(ParseResult parsed, LaunchOptions options, CancellationToken cancellationToken)
+    public static async Task<int> RunAsync(
+        ParseResult parsed, LaunchOptions options, CompiledProgram? program, CancellationToken cancellationToken)
     {
-        Refuse(options);
         string[] unused = [.. Unused.Where(name => parsed.GetResult(name) is System.CommandLine.Parsing.OptionResult { Implicit: false })];
         if (unused.Length > 0) Messages.Inform($"note: {Option.Name} runs without {string.Join(", ", unused)}");
-        Messages.Inform("note: the check runs the program's first training loop in float32, and without dropout, loop.Save or the code "
-            + "under if (loop.IsMain); a log or other file that the program writes outside that if is overwritten as in any run");
+        Messages.Inform("note: the check runs the program's first training loop in a private folder, in float32, and without dropout, "
+            + "loop.Save or the code under if (loop.IsMain)");
         Messages.Inform("note: the reference is this program on one rank, not your original: if that counts its epochs or steps from 1, "
             + "add 1 to those of the loop, which count from 0");
 
-        using var launcher = new LaunchCheckLauncher(options, cancellationToken);
-        LoopCheckResult result = LacksSkein(options)
+        using var launcher = new LaunchCheckLauncher(options, program, cancellationToken);
+        // Nothing could stop a program without Skein before it has trained, and has replaced its model.
+        LoopCheckResult result = program is not null && !File.Exists(program.TrainingLibrary)
             ? LoopCheckRuns.CannotJudge(CheckedProcess.NoLoop)
             : await new LoopCheckRuns(options.ProcessesPerNode, launcher.StartAsync).RunAsync();
 
@@ -56,8 +56,10 @@ internal static class LaunchCheck
         };
     }
 
-    private static void Refuse(LaunchOptions options)
+    /// <exception cref="UsageException">An option cannot be combined with the check.</exception>
+    public static void RefuseConflicts(ParseResult parsed, LaunchOptions options)
     {
+        if (parsed.GetValue(AutomaticCheck.Skip)) throw Conflict(AutomaticCheck.Skip.Name);
         if (options.Nodes > 1) throw new UsageException($"{Option.Name} runs on one node: remove --nodes, and pass -n 3");
         if (options.Servers is not null) throw Conflict(ServerSyntax.ServersName);
         if (options.Faults is not null) throw Conflict("--chaos");
@@ -67,19 +69,11 @@ internal static class LaunchCheck
         static UsageException Conflict(string name) => new($"{name} cannot be combined with {Option.Name}: remove one of the two");
     }
 
-    // Nothing could stop such a program before it has trained, and has replaced its model.
-    private static bool LacksSkein(LaunchOptions options)
+    /// <summary>Returns the lines that name the causes of a result, each with the line to write.</summary>
+    public static IEnumerable<string> ListCauses(LoopCheckResult result)
     {
-        bool isHosted = Path.GetFileNameWithoutExtension(options.Program) == "dotnet" && options.Arguments.Count > 0;
-        string file = Path.GetFullPath(isHosted ? options.Arguments[0] : options.Program);
-        string name = Path.GetExtension(file) is ".dll" or ".exe" ? file[..^4] : file;
-        string library = Path.Combine(Path.GetDirectoryName(file)!, $"{typeof(DistributedLoop).Assembly.GetName().Name}.dll");
-        return File.Exists($"{name}.runtimeconfig.json") && !File.Exists(library);
-    }
-
-    private static IEnumerable<string> ListCauses(LoopCheckResult result)
-    {
-        if (result.Causes.Count > 0) yield return result.Differs is null ? "What to do:" : "The usual causes:";
+        if (result.Causes.Count > 0 && result.Differs is null) yield return "What to do:";
+        else if (result.Causes.Count > 1) yield return "The usual causes:";
         foreach (CheckCause cause in result.Causes)
         {
             yield return $"- {cause.Cause}";

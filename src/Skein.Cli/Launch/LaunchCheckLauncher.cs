@@ -1,4 +1,5 @@
 using System.Collections.Concurrent;
+using Skein.Collectives.Connections;
 using Skein.Core;
 using Skein.Core.Platform;
 using Skein.Hosting.Launching;
@@ -8,35 +9,57 @@ using Skein.Training.Strategies;
 
 namespace Skein.Cli.Launch;
 
-/// <summary>Starts the runs of <c>skein launch --check</c>. It shows each warning once, and other output only after a failure.</summary>
+/// <summary>
+/// Starts the runs of a check, each in its own <see cref="FileMirror"/>. Of their output it keeps each warning once, and the last lines of
+/// a failure.
+/// </summary>
 internal sealed class LaunchCheckLauncher : IDisposable
 {
-    // Enough for dotnet run to build the program. One that has not loaded Skein by then is probably training without it.
+    private const int Killed = 137;
+
+    // Enough for a script to start the program. One that has not loaded Skein by then is probably training without it.
     private static readonly TimeSpan LoadTimeout = TimeSpan.FromMinutes(2);
 
-    // Neither the options nor the user's shell may lead a run to real files.
+    // Neither the options nor the user's shell may lead a run to real files, or into the real job.
     private static readonly string[] Cleared =
-        ["SKEIN_RUN_DIR", "SKEIN_CHECKPOINT_DIR", "SKEIN_ELASTIC", LaunchedStrategy.PrecisionVariable];
+    [
+        "SKEIN_RUN_DIR", "SKEIN_CHECKPOINT_DIR", "SKEIN_ELASTIC", "SKEIN_REDIS_STORE", "SKEIN_EMULATE_BANDWIDTH", "SKEIN_EMULATE_LATENCY",
+        NodeAddress.HostVariable, LaunchedStrategy.PrecisionVariable,
+    ];
 
+    private static readonly string[] TemporaryFolderVariables = ["TMPDIR", "TMP", "TEMP"];
     private static readonly string[] OfCheckpoint = ["could not be saved", "can be resumed"];
+    private static readonly string[] OfMemory = ["OutOfMemory", "out of memory", "DefaultCPUAllocator"];
 
     private readonly LaunchOptions options;
+    private readonly CompiledProgram? program;
     private readonly CancellationTokenSource interruption;
     private readonly StopSignals signals;
+    private readonly ConcurrentQueue<string> explanation = [];
 
-    // Each line that was shown, and whether it is a warning.
-    private readonly ConcurrentDictionary<string, bool> shown = [];
+    // Each line that was kept, and whether it is a warning.
+    private readonly ConcurrentDictionary<string, bool> notices = [];
 
-    public LaunchCheckLauncher(LaunchOptions options, CancellationToken cancellationToken)
+    /// <param name="options">The launch of the real job.</param>
+    /// <param name="program">Its program; null for a command such as a script.</param>
+    /// <param name="cancellationToken">Interrupts the check.</param>
+    public LaunchCheckLauncher(LaunchOptions options, CompiledProgram? program, CancellationToken cancellationToken)
     {
         this.options = options;
+        this.program = program;
         interruption = CancellationTokenSource.CreateLinkedTokenSource(cancellationToken);
         // Also between two runs, a signal must not end this process before it has deleted the traces.
         signals = new StopSignals(_ => interruption.Cancel(), hurry: static () => { });
     }
 
+    /// <summary>Whether the user has asked to train, so that the runs' lines go to <see cref="Explanation"/> and not to them.</summary>
+    public bool IsAutomatic { get; init; }
+
+    /// <summary>The warnings, notes and last lines that may explain a difference.</summary>
+    public IEnumerable<string> Explanation => explanation;
+
     /// <summary>The number of different warnings that the runs have printed.</summary>
-    public int WarningCount => shown.Count(static line => line.Value);
+    public int WarningCount => notices.Count(static line => line.Value);
 
     /// <summary>Runs the program until its probe ends it. Returns null unless it fails.</summary>
     /// <exception cref="OperationCanceledException">A signal has interrupted the check.</exception>
@@ -46,7 +69,8 @@ internal sealed class LaunchCheckLauncher : IDisposable
         bool resumes = plan is { CheckpointFolder: not null, SaveStep: null };
         string action = resumes ? "resuming" : "running";
         if (plan.IsControl) action += " again";
-        Messages.Inform($"check: {action} on {Plural.Count(ranks, "rank")}");
+        if (!IsAutomatic) Messages.Inform($"check: {action} on {Plural.Count(ranks, "rank")}");
+
         ConcurrentQueue<string> exceptions = [];
         using var stop = CancellationTokenSource.CreateLinkedTokenSource(interruption.Token);
         Task<LaunchOutcome> run = Launcher.RunAsync(CreateOptions(plan, ranks) with { Show = Read }, stop.Token);
@@ -57,9 +81,10 @@ internal sealed class LaunchCheckLauncher : IDisposable
         if (stall is null && outcome.IsInterrupted) await interruption.CancelAsync();
         interruption.Token.ThrowIfCancellationRequested();
         if (stall is null && outcome.ExitCode == 0) return null;
+        if (FindRefusal(outcome) is { } refusal) return new RunFailure(refusal, IsOfProgram: true) { IsRefusal = true };
         int rank = outcome.FailedRank ?? 0;
-        foreach (string line in outcome.LastLines.GetValueOrDefault(rank) ?? []) Messages.Inform($"[{rank}] {line}");
-        return stall is null ? Describe(outcome, exceptions.FirstOrDefault(), plan) : new RunFailure(stall, IsOfProgram: false);
+        foreach (string line in outcome.LastLines.GetValueOrDefault(rank) ?? []) Explain($"[{rank}] {line}");
+        return stall is null ? Describe(outcome, exceptions.FirstOrDefault(), plan, ranks) : DescribeLimit(stall);
 
         void Read(string prefixed)
         {
@@ -70,7 +95,7 @@ internal sealed class LaunchCheckLauncher : IDisposable
             bool isNote = !resumes && line.StartsWith("note: ", StringComparison.Ordinal);
             bool isWarning = line.StartsWith("warning: ", StringComparison.Ordinal)
                 || line.StartsWith($"{Messages.Prefix}warning: ", StringComparison.Ordinal);
-            if ((isNote || isWarning) && shown.TryAdd(line, isWarning)) Messages.Inform(line);
+            if ((isNote || isWarning) && notices.TryAdd(line, isWarning)) Explain(line);
         }
     }
 
@@ -80,15 +105,41 @@ internal sealed class LaunchCheckLauncher : IDisposable
         interruption.Dispose();
     }
 
-    private static RunFailure Describe(LaunchOutcome outcome, string? exception, CheckPlan plan)
+    /// <summary>Returns the message with which Skein has refused the program; null if the run has failed in another way.</summary>
+    private static string? FindRefusal(LaunchOutcome outcome)
     {
-        const int Killed = 137;
-        bool lacksMemory = outcome.ExitCode == Killed || FailureCauses.Classify(outcome) == FailureCause.Limit
-            || ((string[])["OutOfMemory", "out of memory", "DefaultCPUAllocator"]).Any(
-                words => exception?.Contains(words, StringComparison.Ordinal) == true);
-        if (lacksMemory) return new RunFailure("a lack of memory, so check a smaller model or batch", IsOfProgram: false);
+        if (outcome is not { ExitCode: ExitCodes.BadUsage, FailedRank: { } rank }) return null;
+        string? line = outcome.LastLines[rank].LastOrDefault(static line => line.StartsWith(Messages.Prefix, StringComparison.Ordinal));
+        return line?[Messages.Prefix.Length..];
+    }
+
+    private static RunFailure DescribeLimit(string description) => new(description, IsOfProgram: false) { IsLasting = true };
+
+    private RunFailure Describe(LaunchOutcome outcome, string? exception, CheckPlan plan, int ranks)
+    {
+        bool lacksMemory = FailureCauses.Classify(outcome) == FailureCause.Limit || Array.Exists(OfMemory, Mentions);
+        if (lacksMemory) return DescribeLimit("a lack of memory, so check a smaller model or batch with --check");
+        if (outcome.ExitCode == Killed) return DescribeLimit("SIGKILL, as after a lack of memory");
+        if (Mentions(nameof(UnauthorizedAccessException)) || Mentions("Permission denied"))
+        {
+            string file = exception!.Split('\'').ElementAtOrDefault(1) ?? "a file";
+            string original = file.Replace(Path.Combine(plan.Folder, FileMirror.FolderName), "", StringComparison.Ordinal);
+            return DescribeLimit($"a denied access to {original}: if the program writes there, put that under if (loop.IsMain)");
+        }
+
         // A program that has not even loaded Skein has failed to build or to start.
-        return new RunFailure(exception?.TrimEnd('.') ?? $"exit code {outcome.ExitCode}", IsOfProgram: File.Exists(plan.ProgressFile));
+        bool isOfProgram = File.Exists(plan.ProgressFile);
+        // A real job may survive a rank that ends itself, and may have no more ranks on a node than that has GPUs.
+        if (IsAutomatic) isOfProgram &= exception is not null && ranks <= options.ProcessesPerNode;
+        return new RunFailure(exception?.TrimEnd('.') ?? $"exit code {outcome.ExitCode}", isOfProgram);
+
+        bool Mentions(string words) => exception?.Contains(words, StringComparison.Ordinal) == true;
+    }
+
+    private void Explain(string line)
+    {
+        if (IsAutomatic) explanation.Enqueue(line);
+        else Messages.Inform(line);
     }
 
     /// <summary>Waits for the end of a run, and returns null; or describes how it has stalled.</summary>
@@ -101,7 +152,7 @@ internal sealed class LaunchCheckLauncher : IDisposable
             TimeSpan limit = hasLoadedSkein || options.Timeout < LoadTimeout ? options.Timeout : LoadTimeout;
             if (DateTime.UtcNow - (hasLoadedSkein ? File.GetLastWriteTimeUtc(plan.ProgressFile) : start) < limit) continue;
             return hasLoadedSkein
-                ? $"{(int)limit.TotalSeconds} seconds without an iteration, so set SKEIN_TIMEOUT_SECONDS higher if the program needs longer"
+                ? $"{(int)limit.TotalSeconds} seconds without an iteration, so run --check with a higher SKEIN_TIMEOUT_SECONDS"
                 : $"{(int)limit.TotalSeconds} seconds without a {nameof(DistributedLoop)}, which the program must use";
         }
 
@@ -110,24 +161,39 @@ internal sealed class LaunchCheckLauncher : IDisposable
 
     private LaunchOptions CreateOptions(CheckPlan plan, int ranks)
     {
-        var variables = new Dictionary<string, string>(options.Environment) { [CheckPlan.Variable] = plan.Format() };
-        foreach (string name in Cleared) variables[name] = "";
-        // The reference is a plain process.
-        if (plan.CheckpointFolder is null) variables[LaunchedStrategy.Variable] = "";
-        // A program may write its own results into the run directory.
-        if (options.RunDirectory is not null) variables.Remove("SKEIN_RUN_DIR");
+        // A script, unlike a program, is among the arguments, and looks for its files beside itself.
+        int first = program?.FirstArgument ?? options.Arguments.Count;
+        var mirror = FileMirror.Create(plan, program?.WorkingFolder ?? Directory.GetCurrentDirectory(), options.Arguments.Skip(first));
         return new LaunchOptions
         {
             Program = options.Program,
-            Arguments = options.Arguments,
+            Arguments = [.. options.Arguments.Take(first), .. options.Arguments.Skip(first).Select(mirror.Redirect)],
             ProcessesPerNode = ranks,
             Placement = ranks == options.ProcessesPerNode ? options.Placement : null,
-            Ports = options.Ports,
-            Secret = options.Secret,
             Timeout = options.Timeout,
             RunDirectory = options.RunDirectory is null ? null : Path.Combine(plan.Folder, "run"),
             Logger = options.Logger,
-            Environment = variables,
+            Environment = CreateVariables(plan with { Files = mirror.Files }),
         };
+    }
+
+    private Dictionary<string, string> CreateVariables(CheckPlan plan)
+    {
+        var variables = new Dictionary<string, string>(options.Environment) { [CheckPlan.Variable] = plan.Format() };
+        foreach (string name in Cleared) variables[name] = "";
+        // The reference is a plain process.
+        if (plan.LastStep is null || plan.IsControl) variables[LaunchedStrategy.Variable] = "";
+        // A program may write its own results into the run directory.
+        if (options.RunDirectory is not null) variables.Remove("SKEIN_RUN_DIR");
+        // Processes whose writes are confined cannot open each other's memory.
+        variables["SKEIN_TRANSPORT"] = "tcp";
+        foreach (string name in TemporaryFolderVariables) variables[name] = plan.Files!.Map(Path.GetTempPath());
+        if (program is null or { IsStartedBySdk: true }) return variables;
+
+        // Skein must move the program to its private folder before the first line, even if the project has turned Skein's hook off.
+        string configuration = Path.ChangeExtension(program.Assembly, ".runtimeconfig.json");
+        bool hasHook = File.Exists(configuration) && File.ReadAllText(configuration).Contains("STARTUP_HOOKS", StringComparison.Ordinal);
+        if (!hasHook) variables["DOTNET_STARTUP_HOOKS"] = program.TrainingLibrary;
+        return variables;
     }
 }

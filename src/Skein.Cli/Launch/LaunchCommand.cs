@@ -75,14 +75,40 @@ internal static class LaunchCommand
         "launch", "Run a program as N ranks, like torchrun; by default, all ranks stop when one fails",
         [
             Processes, Nodes, NodeRank, Rendezvous, Ports, Advertise, WaitForNodes, TolerateLosses, Restarts, EmulateBandwidth,
-            EmulateLatency, Show, LaunchCheck.Option, LeaveCode.Option, Program, .. LaunchStrategySyntax.All,
+            EmulateLatency, Show, LaunchCheck.Option, AutomaticCheck.Skip, LeaveCode.Option, Program, .. LaunchStrategySyntax.All,
             .. JobFlags.Named("--elastic", "--preemptible", "--grace"), .. LaunchCheckpointSyntax.All, .. ServerSyntax.All,
             .. JobFlags.Named(Watching), LaunchStorage.Endpoint,
         ],
         static parsed => (Parsed: parsed, Options: ReadOptions(parsed)),
-        static (asked, token) => asked.Parsed.GetValue(LaunchCheck.Option)
-            ? LaunchCheck.RunAsync(asked.Parsed, asked.Options, token)
-            : LaunchStorage.RunAsync(asked.Options, staged => RunAsync(asked.Parsed, staged, token)));
+        static (asked, token) => BuildAndRunAsync(asked.Parsed, asked.Options, token));
+
+    private static async Task<int> BuildAndRunAsync(ParseResult parsed, LaunchOptions asked, CancellationToken cancellationToken)
+    {
+        bool onlyChecks = parsed.GetValue(LaunchCheck.Option);
+        if (onlyChecks) LaunchCheck.RefuseConflicts(parsed, asked);
+        (LaunchOptions options, CompiledProgram? program) = await ProgramBuild.PrepareAsync(asked, cancellationToken);
+        if (onlyChecks) return await LaunchCheck.RunAsync(parsed, options, program, cancellationToken);
+
+        var check = AutomaticCheck.Find(parsed, options, program);
+        if (check is not null && options.Nodes > 1) return await RunOnCheckedNodesAsync(parsed, options, check, cancellationToken);
+        int code = check is null ? ExitCodes.Done : await check.RunAsync(cancellationToken);
+        return code != ExitCodes.Done ? code : await LaunchStorage.RunAsync(options, staged => RunAsync(parsed, staged, cancellationToken));
+    }
+
+    private static async Task<int> RunOnCheckedNodesAsync(
+        ParseResult parsed, LaunchOptions options, AutomaticCheck check, CancellationToken cancellationToken)
+    {
+        var verdict = new SharedVerdict(options, check);
+        try
+        {
+            return await LaunchStorage.RunAsync(
+                options, staged => RunAsync(parsed, verdict.Attach(staged, cancellationToken), cancellationToken));
+        }
+        catch (OperationCanceledException) when (verdict.ExitCode != ExitCodes.Done)
+        {
+            return verdict.ExitCode;
+        }
+    }
 
     private static async Task<int> RunAsync(ParseResult parsed, LaunchOptions options, CancellationToken cancellationToken)
     {
@@ -112,7 +138,7 @@ internal static class LaunchCommand
         {
             if (trains && outcome.ResumableRun is { } run) ResumeCommand.Print(parsed, run);
             if (trains || !LaunchCheckpointSyntax.All.Any(parsed.IsWritten)) return;
-            ResumeCommand.Print(parsed, run: null, programWords: 1 + options.Arguments.Count);
+            ResumeCommand.Print(parsed, run: null, programWords: parsed.GetRequiredValue(Program).Length);
         }
     }
 

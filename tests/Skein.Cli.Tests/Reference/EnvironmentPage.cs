@@ -62,6 +62,7 @@ internal static class EnvironmentPage
         ]),
         new("Communication",
         [
+            new("SKEIN_CHECK", "`off` makes `skein launch` and `skein submit` skip the check of a `DistributedLoop`. The default is `on`."),
             new("SKEIN_TIMEOUT_SECONDS", "The time for which a rank waits for other ranks before it fails. The default is 300."),
             new("SKEIN_DEBUG_RANK", """
                 The rank that [waits for a debugger](../operate/troubleshooting.md#debug-a-rank), or `any` for no rank to wait. Both turn
@@ -132,7 +133,7 @@ internal static class EnvironmentPage
             new("SKEIN_GRACE_SECONDS", "The launcher's `--grace`: the time that a worker has to save after SIGTERM."),
             new("SKEIN_ELASTIC", "The minimum and the maximum number of ranks of an elastic job, such as `1:3`."),
             new("SKEIN_RESTARTS", "The number of times that this rank has been restarted."),
-            new("SKEIN_LOOP_CHECK", "The instructions for one run of `skein launch --check`, as JSON."),
+            new("SKEIN_LOOP_CHECK", "The instructions for one run of the check of `skein launch`, as JSON."),
             new("SKEIN_LOOP_STRATEGY", """
                 The launcher's `--strategy` and its options, for a `Trainer` or a [`DistributedLoop`](../own-model/distributed-loop.md).
                 """),

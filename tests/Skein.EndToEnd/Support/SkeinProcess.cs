@@ -113,6 +113,8 @@ internal sealed class SkeinProcess : IAsyncDisposable
         }
 
         start.Environment[StandInServer.Variable] = WarmWorkers.Shared.StandIns?.Address;
+        // Many programs here have deliberate faults and side effects, and a check would double the time of each launch.
+        start.Environment["SKEIN_CHECK"] = "off";
         // Start-up code is not worth compiling twice, but the loops of a run that lasts seconds are.
         start.Environment["DOTNET_TC_CallCountingDelayMs"] = "0x200";
         // Threads of one process that share their cores with other tests' would wait for each other most of the time.

@@ -60,9 +60,9 @@ public sealed class LoopCheckTests : IDisposable
     }
 
     [Theory]
-    [InlineData("noise", "unknown")]
+    [InlineData("noise", "agree")]
     [InlineData("noisy-sum", "differ")]
-    public async Task Random_noise_is_neither_passed_nor_blamed(string variant, string verdict) =>
+    public async Task A_noisy_program_is_judged_against_its_noise(string variant, string verdict) =>
         Assert.Equal(verdict, (await CheckAsync(2, options => Train(options, variant, registers: true))).Verdict);
 
     [Fact]

@@ -6,7 +6,7 @@ using Skein.Core.Platform;
 namespace Skein.Training.CustomLoops.Check;
 
 /// <summary>
-/// The instructions for one run of a program under <c>skein launch --check</c>, which reach its ranks as JSON in an environment variable.
+/// The instructions for one checked run of a program, which reach its ranks as JSON in an environment variable.
 /// </summary>
 /// <param name="Folder">The private folder for this run's traces.</param>
 internal sealed record CheckPlan(string Folder)
@@ -38,6 +38,13 @@ internal sealed record CheckPlan(string Folder)
 
     /// <summary>Whether the run repeats the reference with other rounding and other random numbers, to measure their effect.</summary>
     public bool IsControl { get; init; }
+
+    /// <summary>The stand-in for the user's files; null if the ranks are threads.</summary>
+    public PrivateFiles? Files { get; init; }
+
+    /// <summary>The temporary folder of the whole check.</summary>
+    [JsonIgnore]
+    public string Scratch => Path.GetDirectoryName(Folder)!;
 
     /// <summary>Ends the program, and never returns. Tests replace it.</summary>
     [JsonIgnore]

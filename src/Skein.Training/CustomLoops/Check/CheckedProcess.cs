@@ -1,17 +1,20 @@
+using System.Reflection;
 using System.Runtime.InteropServices;
+using Skein.Core.Files;
+using Skein.Core.Platform.Linux;
 using Skein.Training.Strategies;
 using static TorchSharp.torch;
 
 namespace Skein.Training.CustomLoops.Check;
 
 /// <summary>
-/// Prepares a process that <c>skein launch --check</c> has started, before the program's first line: makes its runs comparable, and keeps
+/// Prepares a checked process, before the program's first line: keeps it away from the user's files, makes its runs comparable, and keeps
 /// it from training without a <see cref="DistributedLoop"/>.
 /// </summary>
 internal static class CheckedProcess
 {
     public const string NoLoop = "the program trains without a DistributedLoop, and only such a loop can be checked: create one before the "
-        + "first backward pass, and call loop.Step(loss)";
+        + "first backward pass";
 
     // Gradients are off until the program creates a loop, also after an await. Any other training thus fails in its first backward pass.
     private static readonly AsyncLocal<bool> IsProgramThread =
@@ -28,6 +31,7 @@ internal static class CheckedProcess
     {
         if (CheckPlan.OfProcess is not { } plan) return;
         if (Rank == 0) plan.ReportProgress();
+        if (plan.Files is { } files) EnterPrivateFiles(plan, files);
 
         // Without manual_seed, every process has a random seed of 64 bits. Each rank still gets its own, but the same in every run.
         if (random.initial_seed() is < 0 or > uint.MaxValue) DeviceGenerator.SeedAll(uint.MaxValue - Rank);
@@ -45,6 +49,22 @@ internal static class CheckedProcess
     public static void BeginLoop()
     {
         if (CheckPlan.OfProcess is not null && Interlocked.Increment(ref loopCount) == 1) set_grad_enabled(true);
+    }
+
+    private static void EnterPrivateFiles(CheckPlan plan, PrivateFiles files)
+    {
+        // Skein keeps patched libraries in its cache, and drivers write to /dev and /proc.
+        string[] writable = [plan.Scratch, UserCache.Usual() ?? plan.Scratch, "/dev", "/proc"];
+        bool isConfined = Landlock.TryConfineWrites(writable);
+        if (!isConfined && Assembly.GetEntryAssembly()?.EntryPoint is { } entryPoint)
+        {
+            var writes = new UnguardedWrites(ProgramCalls.ReadProgram(entryPoint));
+            if (writes.FindRisk(files) is { } risk) Refuse(plan, risk);
+            // A program that writes nothing is better off with all its data.
+            if (writes.Example is null && files.LacksLinks) return;
+        }
+
+        Directory.SetCurrentDirectory(files.Map(Directory.GetCurrentDirectory()));
     }
 
     /// <summary>Ends a checked program that is about to train, unless it has created a loop.</summary>

@@ -9,14 +9,11 @@ namespace Skein.Training.CustomLoops.Check;
 /// <remarks>
 /// A series differs if it exceeds a small tolerance in a quarter of the steps, or a large one in any step. One small gap is tolerated,
 /// because rounding now and then flips a ReLU. Both tolerances rise to a multiple of the largest gap that a <em>control</em> run has shown,
-/// which differs from the reference only in its rounding and its random numbers.
+/// which differs from the reference only in its rounding and its random numbers. With such noise, half of the steps must differ.
 /// </remarks>
 internal sealed class TraceComparison
 {
     private const double NoiseFactor = 3;
-
-    // With fewer steps, the control's largest gap says too little about random noise.
-    private const int MinNoisySteps = 8;
 
     // A gradient that is mathematically zero is pure rounding, so a gap is also relative to this fraction of the model's gradient.
     private const double GradientFloor = 1e-2;
@@ -62,7 +59,10 @@ internal sealed class TraceComparison
 
     /// <summary>For a control run, whether it differs by more than rounding in float32, so that it could hide a fault.</summary>
     public bool IsNoisy => hasHalfWeights || strayStep is not null || IsMostlyAbove(Quantity.Loss, 3e-5)
-        || IsMostlyAbove(Quantity.ModelGradient, 0.02);
+        || IsMostlyAbove(Quantity.ModelGradient, 0.02) || DiffersInFirstStep;
+
+    // The control's rounding differs only from its second step on, so this shows even weak noise, and needs no loss.
+    private bool DiffersInFirstStep => gaps.Exists(static gap => gap is { Step: 1, Series.Quantity: Quantity.ModelGradient, Size: > 1e-5 });
 
     /// <summary>Returns the first difference; null if there is none.</summary>
     /// <param name="control">The comparison of a control run with the same reference; null to assume no noise.</param>
@@ -76,17 +76,18 @@ internal sealed class TraceComparison
         foreach (IGrouping<Series, Gap> series in gaps.GroupBy(static gap => gap.Series))
         {
             double[] noiseGaps = [.. noise?[series.Key] ?? []];
-            if (series.Key.Quantity == Quantity.ModelGradient || (isNoisy && noiseGaps.Length < MinNoisySteps)) continue;
+            if (series.Key.Quantity == Quantity.ModelGradient || (isNoisy && noiseGaps.Length < GradientBias.MinSteps)) continue;
             double limit = NoiseFactor * noiseGaps.Append(minNoise).Max();
             (double small, double large) = ChooseTolerances(series.Key.Quantity, isSameSplit);
             Gap[] above = [.. series.Where(gap => gap.Size > Math.Max(small, limit))];
-            bool isFrequent = 4 * above.Length >= series.Count();
+            bool isFrequent = (isNoisy ? 2 : 4) * above.Length >= series.Count();
             if (isFrequent || (!isNoisy && Array.Exists(above, gap => gap.Size > large))) found.AddRange(above);
         }
 
         if (found.Count > 0) return Describe([.. found.GroupBy(static gap => gap.Step).MinBy(static step => step.Key)!]);
         // Random numbers may decide whether a step is taken.
-        return strayStep is { } stray && !isNoisy ? new RunDifference(stray, "the runs step or stop in different iterations", []) : null;
+        if (strayStep is not { } stray || isNoisy) return null;
+        return new RunDifference(stray, "the runs step or stop in different iterations", []) { IsOfControlFlow = true };
     }
 
     private static (double Small, double Large) ChooseTolerances(Quantity quantity, bool isSameSplit) => quantity switch
@@ -164,7 +165,11 @@ internal sealed class TraceComparison
         }
 
         if (clauses.Count == 0) clauses.Add("the optimizer changes the weights differently, although their gradients are the same");
-        return new RunDifference(found[0].Step, string.Join(", and ", clauses), names);
+        return new RunDifference(found[0].Step, string.Join(", and ", clauses), names)
+        {
+            Optimizer = found[0].Series.Optimizer,
+            IsOfRate = byQuantity.Contains(Quantity.Rate),
+        };
     }
 
     private readonly record struct Series(int Optimizer, Quantity Quantity, string Parameter);
@@ -177,4 +182,14 @@ internal sealed class TraceComparison
 /// <param name="Step">The step, from 1.</param>
 /// <param name="Description">A clause that says what differs.</param>
 /// <param name="Parameters">The parameters whose gradients differ, the largest difference first.</param>
-internal sealed record RunDifference(long Step, string Description, IReadOnlyList<string> Parameters);
+internal sealed record RunDifference(long Step, string Description, IReadOnlyList<string> Parameters)
+{
+    /// <summary>The index of the optimizer whose update differs.</summary>
+    public int Optimizer { get; init; }
+
+    /// <summary>Whether a learning rate differs.</summary>
+    public bool IsOfRate { get; init; }
+
+    /// <summary>Whether the runs take their steps in different iterations.</summary>
+    public bool IsOfControlFlow { get; init; }
+}

@@ -1,0 +1,29 @@
+using Skein.Training;
+using static TorchSharp.torch;
+
+namespace Skein.TrainingWorker;
+
+/// <summary>A port that opens its log on every rank, as many do, and reads its data by a relative path.</summary>
+internal static class CheckedProgram
+{
+    /// <param name="reduction">"Mean" for a right port, or "Sum" for a wrong one.</param>
+    public static void Run(string reduction)
+    {
+        using var history = new StreamWriter("history.csv") { AutoFlush = true };
+        using (FileStream data = File.OpenRead(Path.Combine("data", "large.bin"))) random.manual_seed(data.Length);
+        Tensor x = randn(48, 6), y = x.matmul(randn(6, 1));
+        using var loader = utils.data.DataLoader(utils.data.TensorDataset(x, y), 12);
+        using var model = nn.Linear(6, 1);
+        using var optimizer = optim.SGD(model.parameters(), 0.01);
+        using var loop = new DistributedLoop(model, optimizer);
+        foreach (int epoch in loop.Epochs(3))
+        {
+            foreach (IList<Tensor> batch in loop.Batches(loader))
+            {
+                loop.Step(nn.functional.mse_loss(model.call(batch[0]), batch[1], Enum.Parse<nn.Reduction>(reduction)));
+            }
+
+            if (loop.IsMain) history.WriteLine(epoch);
+        }
+    }
+}
