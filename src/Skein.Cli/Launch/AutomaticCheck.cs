@@ -106,7 +106,7 @@ internal sealed class AutomaticCheck
     {
         if (result.IsRefusal)
         {
-            Messages.Report(result.Message, Core.FailureCause.Job);
+            foreach (string mistake in result.Message.Split('\n')) Messages.Report(mistake, Core.FailureCause.Job);
             return ExitCodes.BadUsage;
         }
 

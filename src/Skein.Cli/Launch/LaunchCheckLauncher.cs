@@ -109,8 +109,12 @@ internal sealed class LaunchCheckLauncher : IDisposable
     private static string? FindRefusal(LaunchOutcome outcome)
     {
         if (outcome is not { ExitCode: ExitCodes.BadUsage, FailedRank: { } rank }) return null;
-        string? line = outcome.LastLines[rank].LastOrDefault(static line => line.StartsWith(Messages.Prefix, StringComparison.Ordinal));
-        return line?[Messages.Prefix.Length..];
+        string[] lines = [.. outcome.LastLines[rank]];
+        int first = Array.FindLastIndex(lines, static line => line.StartsWith(Messages.Prefix, StringComparison.Ordinal));
+        if (first < 0) return null;
+        // A refusal may name several mistakes. The program's standard output may arrive among them.
+        IEnumerable<string> further = lines.Skip(first + 1).Where(static line => line.StartsWith("error: ", StringComparison.Ordinal));
+        return string.Join('\n', further.Prepend(lines[first][Messages.Prefix.Length..]));
     }
 
     private static RunFailure DescribeLimit(string description) => new(description, IsOfProgram: false) { IsLasting = true };

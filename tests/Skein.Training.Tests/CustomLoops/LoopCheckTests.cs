@@ -65,26 +65,39 @@ public sealed class LoopCheckTests : IDisposable
     public async Task A_noisy_program_is_judged_against_its_noise(string variant, string verdict) =>
         Assert.Equal(verdict, (await CheckAsync(2, options => Train(options, variant, registers: true))).Verdict);
 
-    [Fact]
-    public async Task A_save_outside_IsMain_ends_the_check_before_it_overwrites_the_file()
+    [Theory]
+    [Trait("Tier", "Full")]
+    [InlineData(nn.Reduction.Mean, "unknown")]
+    [InlineData(nn.Reduction.Sum, "differ")]
+    public async Task Noise_from_a_seeded_Random_is_not_blamed_and_hides_no_summed_loss(nn.Reduction reduction, string verdict)
     {
-        await File.WriteAllTextAsync(ModelFile, "trained", TestContext.Current.CancellationToken);
-
-        LoopCheckResult result = await CheckAsync(2, options =>
+        LoopCheckResult result = await CheckAsync(2, comparesResume: false, options =>
         {
+            var generator = new Random(1);
             using Sequential model = CreateModel();
             using var optimizer = optim.SGD(model.parameters(), 0.05);
             using var loop = new DistributedLoop(model, optimizer, options: options);
-            foreach (int step in loop.Steps(4))
+            foreach (int step in loop.Steps(24))
             {
-                loop.Step(Loss(model, loop.Batch<Tensor[]>(static () => [Features, Labels])));
-                if (loop.IsMain || step == 2) SaveModel(model);
+                using var scope = NewDisposeScope();
+                Tensor[] batch = loop.Batch<Tensor[]>(static () => [Features, Labels]);
+                Tensor noise = tensor(batch[0].data<float>().Select(_ => generator.NextSingle() - 0.5f).ToArray()).view_as(batch[0]);
+                optimizer.zero_grad();
+                nn.functional.mse_loss(model.call(batch[0] + (0.2 * noise)), batch[1], reduction).backward();
+                optimizer.step();
             }
         });
 
-        Assert.Equal("unknown", result.Verdict);
-        Assert.Contains("loop.Save(path)", result.Message, StringComparison.Ordinal);
-        Assert.Equal("trained", await File.ReadAllTextAsync(ModelFile, TestContext.Current.CancellationToken));
+        Assert.True(result.Verdict == verdict, result.Message);
+    }
+
+    [Fact]
+    [Trait("Tier", "Full")]
+    public async Task A_job_that_is_never_restored_need_not_register_its_state()
+    {
+        LoopCheckResult result = await CheckAsync(2, comparesResume: false, options => Train(options, "counter", registers: false));
+
+        Assert.True(result.Verdict == "agree", result.Message);
     }
 
     [Fact]
@@ -101,7 +114,10 @@ public sealed class LoopCheckTests : IDisposable
         Assert.True(model.children().OfType<BatchNorm1d>().Single().training);
     }
 
-    private async Task<LoopCheckResult> CheckAsync(int ranks, Action<DistributedLoopOptions> program) =>
+    private Task<LoopCheckResult> CheckAsync(int ranks, Action<DistributedLoopOptions> program) =>
+        CheckAsync(ranks, comparesResume: true, program);
+
+    private async Task<LoopCheckResult> CheckAsync(int ranks, bool comparesResume, Action<DistributedLoopOptions> program) =>
         await new LoopCheckRuns(ranks, async (plan, count) =>
         {
             scratch = Path.GetDirectoryName(plan.Folder);
@@ -116,7 +132,8 @@ public sealed class LoopCheckTests : IDisposable
                 Assert.True(haveStopped.SignalAndWait(TimeSpan.FromMinutes(1)));
                 throw new ExitException();
             }
-        }).RunAsync();
+        })
+        { ComparesResume = comparesResume }.RunAsync();
 
     private void SaveModel(nn.Module model) => model.save(ModelFile);
 

@@ -60,7 +60,7 @@ public sealed class PrivateFilesTests : IDisposable
         Assert.Contains("../history.csv", Review(WritesAbove).FindRisk(complete), StringComparison.Ordinal);
     }
 
-    private static UnguardedWrites Review(Action<DistributedLoop> program) => new(ProgramCalls.ReadProgram(program.Method));
+    private static UnguardedWrites Review(Action<DistributedLoop> program) => new(ProgramCalls.ReadMethod(program.Method));
 
     private static void WritesHistory(DistributedLoop loop) => new StreamWriter("history.csv").Dispose();
 

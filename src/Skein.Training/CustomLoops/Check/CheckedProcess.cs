@@ -58,7 +58,7 @@ internal static class CheckedProcess
         bool isConfined = Landlock.TryConfineWrites(writable);
         if (!isConfined && Assembly.GetEntryAssembly()?.EntryPoint is { } entryPoint)
         {
-            var writes = new UnguardedWrites(ProgramCalls.ReadProgram(entryPoint));
+            var writes = new UnguardedWrites(ProgramCalls.ReadMethod(entryPoint));
             if (writes.FindRisk(files) is { } risk) Refuse(plan, risk);
             // A program that writes nothing is better off with all its data.
             if (writes.Example is null && files.LacksLinks) return;

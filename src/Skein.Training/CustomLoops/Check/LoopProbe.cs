@@ -9,7 +9,7 @@ using static TorchSharp.torch;
 namespace Skein.Training.CustomLoops.Check;
 
 /// <summary>
-/// Steers and records one rank's <see cref="DistributedLoop"/> under <c>skein launch --check</c>; an ordinary run has no probe. It splits
+/// Steers and records one rank's <see cref="DistributedLoop"/> in the check of <c>skein launch</c>; an ordinary run has none. It splits
 /// the batches unequally, shortens the epochs, records each update, and ends the process before the program leaves its first training loop.
 /// </summary>
 /// <remarks>
@@ -21,9 +21,13 @@ internal sealed class LoopProbe(LoopJob job, CheckPlan plan)
     // have a single step, because a schedule may change the rate only after dozens of epochs.
     private const int FirstEpochSteps = 8, FullEpochSteps = 40, MaxSteps = 96;
 
-    // A slow program stops after these steps, once it has used its time. An evaluation that takes as long is cut short.
-    private const int MinSteps = 16;
-    private static readonly TimeSpan Budget = TimeSpan.FromSeconds(6);
+    // A slow program stops once it has both the steps and the seconds of one of these.
+    private static readonly (int Steps, double Seconds)[] Budgets = [(16, 3), (GradientBias.MinSteps, 10), (3, 30)];
+
+    private static readonly TimeSpan EvaluationBudget = TimeSpan.FromSeconds(3);
+
+    // The control's random stream must be that of no rank, or its noise would resemble theirs.
+    private const int ControlStream = 1 << 20;
 
     // More backward passes than this in one iteration come from an inner loop that the check can neither count nor cut short.
     private const int MaxPassesOfStep = 256;
@@ -34,6 +38,7 @@ internal sealed class LoopProbe(LoopJob job, CheckPlan plan)
     private readonly Stopwatch sinceFirstStep = new();
     private readonly Stopwatch sinceLastStep = new();
     private readonly List<UpdateMeasurement> programPasses = [];
+    private readonly HashSet<(int Depth, int Ordinal)> readLoops = [];
     private int passesOfStep;
     private long step;
     private bool hasJustStepped;
@@ -48,7 +53,7 @@ internal sealed class LoopProbe(LoopJob job, CheckPlan plan)
         CheckedProcess.BeginLoop();
         // The rounding of 16 bits would hide the differences that the check looks for.
         Autocast.IsForcedOff.Value = true;
-        job.Position.FirstStream = plan.IsControl ? 1 : 0;
+        job.Position.FirstStream = plan.IsControl ? ControlStream : 0;
         return new LoopProbe(job, plan);
     }
 
@@ -91,6 +96,8 @@ internal sealed class LoopProbe(LoopJob job, CheckPlan plan)
         if (job.Group.Rank == 0) plan.ReportProgress();
         if (level is { Depth: 1, HasIterated: false }) BeginOutermostLoop();
         if (plan.LastStep is not null) return plan.Cuts.Contains(Describe(level));
+        bool isNewLoop = level.Kind != LoopKind.Epochs && readLoops.Add((level.Depth, level.Ordinal));
+        if (isNewLoop) Trace.DrawsFromSystemRandom |= SeededRandom.IsDrawnInIteration();
         bool cuts = DecideCut(level);
         if (cuts) Trace.Cuts.Add(Describe(level));
         return cuts;
@@ -174,16 +181,12 @@ internal sealed class LoopProbe(LoopJob job, CheckPlan plan)
     {
         foreach (LoopModel model in job.Models.All) DropoutSwitch.TurnOff(model.Module);
         foreach (nn.Module registered in job.Extra.Modules) DropoutSwitch.TurnOff(registered);
-        if (plan.LastStep is not null || UnguardedSaves.Find() is not { } save) return;
-        Trace.Obstacle = $"the loop calls {save} outside if (loop.IsMain), so the check would overwrite that file, and the ranks would "
-            + "collide on it: call loop.Save(path) instead, or put the call under if (loop.IsMain)";
-        Stop(lastStep: 0);
     }
 
     private bool DecideCut(LoopLevel level)
     {
         if (level.Index == 0) sinceLastStep.Restart();
-        if (!level.HasTrained) return sinceLastStep.Elapsed > Budget && !job.IsAccumulating;
+        if (!level.HasTrained) return sinceLastStep.Elapsed > EvaluationBudget && !job.IsAccumulating;
         if (level.Kind == LoopKind.Epochs || level.Parent is not { Kind: LoopKind.Epochs } epochs) return false;
 
         // An epoch ends only directly after a step, so that no gradients are half accumulated.
@@ -198,9 +201,11 @@ internal sealed class LoopProbe(LoopJob job, CheckPlan plan)
         if (job.Generation.Checkpoints?.Latest is not null) StopSaving();
         sinceFirstStep.Start();
         step = job.Generation.Steps + 1;
-        bool isOutOfTime = plan.LastStep is null && step > MinSteps && sinceFirstStep.Elapsed > Budget;
+        bool isOutOfTime = plan.LastStep is null && Array.Exists(Budgets, IsUsedUp);
         if (isOutOfTime || step > (plan.LastStep ?? MaxSteps)) Stop(lastStep: step - 1);
         if (job.Group.Rank == 0) plan.ReportProgress();
+
+        bool IsUsedUp((int Steps, double Seconds) budget) => step > budget.Steps && sinceFirstStep.Elapsed.TotalSeconds > budget.Seconds;
     }
 
     private UpdateMeasurement BeginUpdate(LoopOptimizer optimizer, StepOutcome outcome)
@@ -259,8 +264,7 @@ internal sealed class LoopProbe(LoopJob job, CheckPlan plan)
 
         // Any step may be the last one before the code that must not run.
         Trace.Obstacle = "the program steps outside the loop's Epochs, Steps and Batches, where it cannot resume: count the steps with "
-            + "loop.Steps(n), and instead of creating a second DistributedLoop, call loop.Add(model2, optimizer2) and "
-            + "loop.Step(loss2, optimizer: optimizer2)";
+            + "loop.Steps(n), and instead of creating a second DistributedLoop, call loop.Add(model2, optimizer2)";
         Stop(lastStep: step);
     }
 

@@ -1,5 +1,3 @@
-using System.Collections;
-using System.Diagnostics;
 using System.Reflection;
 using System.Reflection.Emit;
 using System.Runtime.CompilerServices;
@@ -25,42 +23,23 @@ internal sealed class ProgramCalls
     /// <summary>The methods and constructors, of the program and of its libraries.</summary>
     public IReadOnlySet<MethodBase> Methods => called;
 
-    /// <summary>Reads the whole program, from its entry point.</summary>
-    public static ProgramCalls ReadProgram(MethodBase entryPoint)
+    /// <summary>Reads a method, such as the entry point of the whole program.</summary>
+    public static ProgramCalls ReadMethod(MethodBase method)
     {
         var calls = new ProgramCalls();
-        calls.Call(entryPoint);
+        calls.Call(method);
         return calls;
     }
 
-    /// <summary>
-    /// Reads the code that runs on one rank's part of a batch: the body of the program's <c>foreach</c>, which must be on the stack, and
-    /// its datasets and transforms. The function of <c>loop.Batch</c> is left out, since it draws the whole batch on every rank.
-    /// </summary>
-    public static ProgramCalls ReadIteration()
+    /// <summary>Reads some instructions, such as the body of a loop.</summary>
+    /// <param name="body">The instructions.</param>
+    /// <param name="skipped">The methods whose own calls do not count.</param>
+    public static ProgramCalls ReadBlock(Instruction[] body, IEnumerable<MethodBase> skipped)
     {
         var calls = new ProgramCalls();
-        StackFrame[] frames =
-            Array.FindAll(new StackTrace().GetFrames(), static frame => frame.GetMethod() is { } method && IsProgram(method));
-        // The program's own iterators only pass the items on.
-        StackFrame? owner = Array.Find(frames, static frame => !frame.GetMethod()!.DeclaringType!.IsAssignableTo(typeof(IEnumerator)));
-        if (owner?.GetMethod() is not { } caller) return calls;
-
-        // A foreach is compiled to a try block, whose finally disposes the enumerator.
-        int offset = owner.GetILOffset();
-        ExceptionHandlingClause? block = caller.GetMethodBody()?.ExceptionHandlingClauses
-            .Where(clause => clause.Flags == ExceptionHandlingClauseOptions.Finally && Contains(clause, offset))
-            .MinBy(static clause => clause.TryLength);
-        Instruction[] body = [.. ReachableCode.ReadBody(caller).Where(instruction => block is null || Contains(block, instruction.Offset))];
-        MethodBase[] draws = [.. ListBatchFunctions(body)];
-        calls.called.UnionWith(draws);
+        calls.called.UnionWith(skipped);
         calls.Read(body);
-
-        IEnumerable<MethodInfo> declared = ListTypes(caller.Module.Assembly).SelectMany(static type => type.GetMethods(Declared));
-        foreach (MethodInfo method in declared.Where(IsCalledForSamples)) calls.Call(method);
         return calls;
-
-        static bool Contains(ExceptionHandlingClause clause, int at) => at >= clause.TryOffset && at < clause.TryOffset + clause.TryLength;
     }
 
     /// <summary>Returns whether a method belongs to the user's code, which is read.</summary>
@@ -70,20 +49,6 @@ internal sealed class ProgramCalls
         Assembly assembly = method.Module.Assembly;
         if (assembly.GetName().Name is "TorchVision" or "TorchAudio") return false;
         return assembly == Assembly.GetEntryAssembly() || ProgramCode.IsProgram(method);
-    }
-
-    private static bool IsCalledForSamples(MethodInfo method) =>
-        method.IsVirtual && method.Name.Split('.')[^1] is "GetTensor" or "get_Item" or "call" or "forward";
-
-    private static IEnumerable<MethodBase> ListBatchFunctions(Instruction[] body)
-    {
-        MethodBase? latest = null;
-        foreach (Instruction instruction in body)
-        {
-            if (instruction.Code == OpCodes.Ldftn) latest = instruction.Member as MethodBase;
-            bool isDraw = instruction.Member is { Name: nameof(DistributedLoop.Batch) } call && call.DeclaringType == IsMain.DeclaringType;
-            if (isDraw && latest is not null) yield return latest;
-        }
     }
 
     private static bool EndsFlow(Instruction instruction) =>
