@@ -88,7 +88,9 @@ internal sealed class LoopSteps
         if (stepsInEveryIteration && !hasIterationTrained && !job.HasEnded && LocalSteps.AreActive)
         {
             negotiator.CountSkippedStep();
-            foreach (int optimizer in steppedOptimizers.ToArray()) Step(loss: null, maxNorm: null, optimizer, weight: null);
+            isFirstCall = false;
+            if (job.Updates.TakesSteps) CountProgramStep();
+            else Array.ForEach([.. steppedOptimizers], optimizer => Step(loss: null, maxNorm: null, optimizer, weight: null));
         }
 
         job.Gradients.DiscardSetAside();
@@ -169,10 +171,8 @@ internal sealed class LoopSteps
     /// <summary>Counts a step that the program has taken itself. Under local SGD, the ranks may then synchronize. Collective.</summary>
     public void CountProgramStep()
     {
-        updates.IsFinishedByProgram = true;
         try
         {
-            steppedOptimizers.Add(LoopModels.AllOptimizers);
             var proposal = new LoopProposal(LoopOperation.Step, Subject: LoopModels.AllOptimizers);
             LocalSteps.CheckSupported();
             if (!LocalSteps.AreActive)
@@ -188,10 +188,6 @@ internal sealed class LoopSteps
         {
             HandleFailure(error);
         }
-        finally
-        {
-            updates.IsFinishedByProgram = false;
-        }
     }
 
     /// <summary>Takes part, without a loss, in a <c>Backward</c> or <c>Step</c> that only other ranks have called. Collective.</summary>
@@ -202,7 +198,7 @@ internal sealed class LoopSteps
         // The operation changes this rank's state, and makes the current loop a training loop, as the rank's own call would have.
         job.Generation.IsAtResumePoint = false;
         job.Position.RecordTraining();
-        job.Updates.DropStaleGradients();
+        if (!LocalSteps.AreActive) job.Updates.HandOver();
         if (selected.Operation == LoopOperation.Backward)
         {
             PrepareModels(loss: null, runsOnAllRanks: false);

@@ -31,9 +31,6 @@ internal sealed class LoopUpdates(LoopJob job, LoopStepChecks checks)
     /// <summary>Whether <c>Backward</c> has accumulated gradients on any rank since the last step.</summary>
     public bool HasAccumulated { get; set; }
 
-    /// <summary>Whether the program has taken the next step itself, so that <see cref="Run"/> only counts it.</summary>
-    public bool IsFinishedByProgram { get; set; }
-
     /// <summary>The timestamp at which the last step ended.</summary>
     public long LastStepEnd { get; private set; } = Stopwatch.GetTimestamp();
 
@@ -67,14 +64,17 @@ internal sealed class LoopUpdates(LoopJob job, LoopStepChecks checks)
         job.Gradients.Clear(except: []);
     }
 
-    /// <summary>Runs a step, and returns the mean loss of the global batch, or under local SGD this rank's. Collective.</summary>
+    /// <summary>
+    /// Runs a step, and returns the mean loss of the global batch, or under local SGD this rank's. If the program takes its steps itself,
+    /// the step is only counted. Collective.
+    /// </summary>
     /// <param name="loss">This rank's mean loss; null if it has none.</param>
     /// <param name="plan">This rank's part in the step.</param>
     public float Run(Tensor? loss, UpdatePlan plan)
     {
         using DisposeScope scope = NewDisposeScope();
         float meanLoss = 0;
-        if (IsFinishedByProgram) CountFinishedStep();
+        if (job.Updates.TakesSteps) CountFinishedStep();
         else meanLoss = job.Models.Optimizers.Count == 1 ? StepOnlyOptimizer(loss, plan) : StepSeveralOptimizers(loss, plan);
         State.Clock.Enter(StepPhase.Other);
         EndAccumulation();

@@ -29,6 +29,9 @@ internal sealed class ProgramUpdates(LoopJob job, LoopNegotiator negotiator, Loo
     /// <summary>Whether the program has ever run a backward pass of its own in the loop.</summary>
     public bool AreUsed { get; private set; }
 
+    /// <summary>Whether the latest step was the program's own, and not one of <c>Step</c>.</summary>
+    public bool TakesSteps { get; private set; }
+
     /// <summary>Whether the gradients are left over from a step, and only wait for the program's <c>zero_grad</c>.</summary>
     public bool AreGradientsStale { get; private set; }
 
@@ -128,6 +131,7 @@ internal sealed class ProgramUpdates(LoopJob job, LoopNegotiator negotiator, Loo
         job.Probe?.EndProgramStep();
         Forget();
         AreGradientsStale = true;
+        TakesSteps = true;
         job.Position.Current.HasProgramStepped = true;
         steps.CountProgramStep();
         Loss = null;
@@ -138,15 +142,10 @@ internal sealed class ProgramUpdates(LoopJob job, LoopNegotiator negotiator, Loo
     {
         if (!AreUsed) return;
         Settle();
-        DropStaleGradients();
-        Forget();
-    }
-
-    /// <summary>Clears the gradients of the program's last step, before the loop itself adds to them or applies them.</summary>
-    public void DropStaleGradients()
-    {
         if (AreGradientsStale) job.Gradients.Clear(except: []);
         AreGradientsStale = false;
+        TakesSteps = false;
+        Forget();
     }
 
     /// <summary>Called after a boundary, at which the loop itself may have changed the weights while gradients accumulate.</summary>

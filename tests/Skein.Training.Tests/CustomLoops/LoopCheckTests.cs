@@ -37,7 +37,6 @@ public sealed class LoopCheckTests : IDisposable
     [InlineData("sum")]
     [InlineData("rmse")]
     [InlineData("mask")]
-    [InlineData("own-backward")]
     public async Task A_loss_that_is_not_weighted_by_its_samples_differs_in_the_first_step(string variant)
     {
         LoopCheckResult result = await CheckAsync(2, options => Train(options, variant, registers: true));

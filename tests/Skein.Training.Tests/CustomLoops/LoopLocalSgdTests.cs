@@ -264,8 +264,10 @@ public sealed class LoopLocalSgdTests : IDisposable
         Assert.True((costs with { PassAllReduces = 48 }).Choose(maxLocalSteps: 16).IsLocal);
     }
 
-    [Fact]
-    public async Task Auto_changes_between_data_parallelism_and_local_steps()
+    [Theory]
+    [InlineData(false)]
+    [InlineData(true)]
+    public async Task Auto_changes_between_data_parallelism_and_local_steps(bool stepsItself)
     {
         using var truth = new Replicas(momentum: 0);
         for (int step = 0; step < Steps; step++)
@@ -279,8 +281,10 @@ public sealed class LoopLocalSgdTests : IDisposable
         float[][] values = await kit.RunAsync(2, options =>
         {
             using Sequential model = CreateModel();
-            using var loop = new DistributedLoop(model, CreateOptimizer(model, momentum: 0), null, options);
-            foreach (int step in loop.Steps(Steps)) loop.Step(Loss(model, loop.Batch(() => BatchOf(step))));
+            using SGD optimizer = CreateOptimizer(model, momentum: 0);
+            using var loop = new DistributedLoop(model, optimizer, null, options);
+            Func<Tensor, float> train = stepsItself ? loss => StepAlone(loss, optimizer) : loss => loop.Step(loss);
+            foreach (int step in loop.Steps(Steps)) train(Loss(model, loop.Batch(() => BatchOf(step))));
             return ValuesOf(model);
         });
 
@@ -289,19 +293,25 @@ public sealed class LoopLocalSgdTests : IDisposable
     }
 
     [Theory]
-    [InlineData(1)]
-    [InlineData(4)]
-    [InlineData(6)]
-    public async Task A_break_on_one_rank_leaves_one_model_whichever_method_auto_takes_next(int lastStep)
+    [InlineData(1, false)]
+    [InlineData(4, false)]
+    [InlineData(6, false)]
+    [InlineData(1, true)]
+    [InlineData(2, true)]
+    [InlineData(4, true)]
+    [InlineData(5, true)]
+    public async Task A_break_on_one_rank_leaves_one_model_whichever_method_auto_takes_next(int lastStep, bool stepsItself)
     {
         kit.Strategy = ReplayAuto;
         float[][] values = await kit.RunAsync(2, options =>
         {
             using Sequential model = CreateModel(hasBatchNorm: true);
-            using var loop = new DistributedLoop(model, CreateOptimizer(model), null, options);
+            using SGD optimizer = CreateOptimizer(model);
+            using var loop = new DistributedLoop(model, optimizer, null, options);
+            Func<Tensor, float> train = stepsItself ? loss => StepAlone(loss, optimizer) : loss => loop.Step(loss);
             foreach (int step in loop.Steps(Steps))
             {
-                loop.Step(Loss(model, loop.Batch(() => BatchOf(step))));
+                train(Loss(model, loop.Batch(() => BatchOf(step))));
                 if (step == lastStep && loop.IsMain) break;
             }
 
@@ -309,6 +319,38 @@ public sealed class LoopLocalSgdTests : IDisposable
         });
 
         Assert.Equal(values[0], values[1]);
+    }
+
+    [Theory]
+    [InlineData(-1, false)]
+    [InlineData(1, false)]
+    [InlineData(2, true)]
+    public async Task The_programs_own_steps_are_averaged_after_each_round(int skipped, bool isOnNetwork)
+    {
+        using var truth = new Replicas();
+        for (int step = 0; step < 6; step++)
+        {
+            truth.Step(step, skipsSecond: step == skipped);
+            if (step % 3 == 2) truth.Average();
+        }
+
+        kit.IsOnNetwork = isOnNetwork;
+        kit.Strategy = static group => new LocalSgd(group, new() { LocalSteps = 3 });
+        float[][] values = await kit.RunAsync(2, options =>
+        {
+            using Sequential model = CreateModel();
+            using SGD optimizer = CreateOptimizer(model);
+            using var loop = new DistributedLoop(model, optimizer, null, options);
+            foreach (int step in loop.Steps(6))
+            {
+                Tensor loss = Loss(model, loop.Batch(() => BatchOf(step)));
+                if (step != skipped || loop.IsMain) StepAlone(loss, optimizer);
+            }
+
+            return ValuesOf(model);
+        });
+
+        Assert.All(values, rank => AssertClose(truth.Values, rank));
     }
 
     [Fact]

@@ -16,8 +16,6 @@ public sealed class LoopMistakeTests : IDisposable
     [InlineData("uncombined", "has not combined their results")]
     [InlineData("main-metric", "rank 1 did not call Mean")]
     [InlineData("local-schedule", "learning rates differ")]
-    [InlineData("own-backward", "calls loss.backward() itself")]
-    [InlineData("own-clipping", "between Backward and Step")]
     [InlineData("local-weights", "trained with different weights")]
     [InlineData("other-data", "different values for a loader's first sample")]
     [InlineData("local-break", "only rank 1 left a loop")]
@@ -34,10 +32,7 @@ public sealed class LoopMistakeTests : IDisposable
             {
                 foreach (IList<Tensor> batch in habit == "unsplit" ? loader : loop.Batches(loader))
                 {
-                    if (habit == "own-backward") Loss(model, batch).backward();
-                    if (habit == "own-clipping") loop.Backward(Loss(model, batch));
-                    if (habit == "own-clipping") nn.utils.clip_grad_norm_(model.parameters(), 0.1);
-                    loop.Step(habit == "own-clipping" ? null : Loss(model, batch));
+                    loop.Step(Loss(model, batch));
                     if (habit == "local-weights" && loop.IsMain) Initialize(model, phase: 5);
                 }
 
@@ -59,7 +54,6 @@ public sealed class LoopMistakeTests : IDisposable
     [InlineData("other-batch-size", 0, "the ranks' loaders differ")]
     [InlineData("main-loop", 0, "not only if IsMain")]
     [InlineData("zipped", 0, "loop.Batches(first.Zip(second))")]
-    [InlineData("own-step", 0, "with loop.Step(loss)")]
     [InlineData("skipped", 3, "call Step with weight: 0")]
     public async Task A_loop_that_cannot_be_right_fails_on_every_rank_with_the_remedy(string habit, int zero, string remedy)
     {
@@ -78,8 +72,7 @@ public sealed class LoopMistakeTests : IDisposable
                     foreach (IList<Tensor> batch in loop.Batches(CreateLoader(habit == "other-batch-size" ? 4 + loop.Rank : 4)))
                     {
                         Tensor loss = Loss(model, batch);
-                        if (habit == "own-step") StepAlone(loss, optim.SGD(model.parameters(), 0.05));
-                        else if (habit != "skipped" || loop.IsMain) loop.Step(loss);
+                        if (habit != "skipped" || loop.IsMain) loop.Step(loss);
                     }
                 }
             }).Message;

@@ -136,55 +136,6 @@ public sealed class LoopOwnBackwardTests : IDisposable
     }
 
     [Fact]
-    public async Task Local_SGD_averages_the_models_that_the_ranks_train_alone()
-    {
-        const int Steps = 6, Interval = 3;
-        using Sequential first = CreateModel();
-        using Sequential second = CreateModel();
-        Sequential[] replicas = [first, second];
-        SGD[] optimizers = [.. replicas.Select(static replica => optim.SGD(replica.parameters(), 0.05))];
-        for (int step = 0; step < Steps; step++)
-        {
-            for (int rank = 0; rank < 2; rank++) StepAlone(Loss(replicas[rank], Rows(step + (4 * rank), 4)), optimizers[rank]);
-            if ((step + 1) % Interval != 0) continue;
-            using var noGradient = no_grad();
-            foreach ((Parameter a, Parameter b) in first.parameters().Zip(second.parameters())) b.copy_(a.add_(b).div_(2));
-        }
-
-        kit.Strategy = static group => new LocalSgd(group, new() { LocalSteps = Interval });
-        float[][] ranks = await kit.RunAsync(2, options =>
-        {
-            using Sequential model = CreateModel();
-            using var optimizer = optim.SGD(model.parameters(), 0.05);
-            using var loop = new DistributedLoop(model, optimizer, null, options);
-            foreach (int step in loop.Steps(Steps)) StepAlone(Loss(model, loop.Batch(() => Rows(step, 8))), optimizer);
-            return ValuesOf(model);
-        });
-
-        Assert.All(ranks, rank => AssertClose(ValuesOf(first), rank));
-    }
-
-    [Fact]
-    [Trait("Tier", "Full")]
-    public async Task Auto_leaves_data_parallelism_on_a_slow_link_and_still_trains_one_model()
-    {
-        kit.Strategy = static group => new AutoStrategy(group) { MeasureLink = static () => new(0.05, 1000) };
-        (float Before, float After, float[] Values)[] ranks = await kit.RunAsync(2, options =>
-        {
-            using Sequential model = CreateModel();
-            using var optimizer = optim.SGD(model.parameters(), 0.02);
-            float before = Loss(model, Rows(0, Samples)).ToSingle();
-            using var loop = new DistributedLoop(model, optimizer, null, options);
-            foreach (int step in loop.Steps(300)) StepAlone(Loss(model, loop.Batch(() => Rows(step % 16, 8))), optimizer);
-            return (before, Loss(model, Rows(0, Samples)).ToSingle(), ValuesOf(model));
-        });
-
-        Assert.Contains(kit.Lines, static line => line.Contains("auto chose local SGD", StringComparison.Ordinal));
-        Assert.Equal(ranks[0].Values, ranks[1].Values);
-        Assert.InRange(ranks[0].After, 0, ranks[0].Before / 4);
-    }
-
-    [Fact]
     public async Task Compressed_gradients_are_equal_on_all_ranks_and_near_the_exact_ones()
     {
         float[] expected = Train("clip", options: null);
@@ -258,6 +209,32 @@ public sealed class LoopOwnBackwardTests : IDisposable
 
         Assert.All(ranks, static rank => Assert.Contains("loop.Step(loss)", rank.Error));
         Assert.All(ranks, static rank => Assert.Equal(1, rank.Batches));
+    }
+
+    [Theory]
+    [InlineData(false, "between loop.Backward and loop.Step")]
+    [InlineData(true, "follows loop.Backward(loss)")]
+    public async Task Gradients_that_Backward_has_not_reduced_yet_must_stay_untouched(bool addsToThem, string cause)
+    {
+        string[] errors = await kit.RunAsync(2, options =>
+        {
+            using Sequential model = CreateModel();
+            using var loop = new DistributedLoop(model, optim.SGD(model.parameters(), 0.05), null, options);
+            // Through a delegate, which only shows at run time.
+            Action<nn.Module> clip = static module => nn.utils.clip_grad_norm_(module.parameters(), 0.1);
+            return Assert.Throws<NotSupportedException>(() =>
+            {
+                foreach (IList<Tensor> batch in loop.Batches(CreateLoader()))
+                {
+                    loop.Backward(Loss(model, batch));
+                    if (addsToThem) Loss(model, batch).backward();
+                    else clip(model);
+                    loop.Step();
+                }
+            }).Message;
+        });
+
+        Assert.All(errors, error => Assert.Contains(cause, error));
     }
 
     private static DataParallel CreateOverlapping(ProcessGroup group, CompressionOptions? compression = null) =>
