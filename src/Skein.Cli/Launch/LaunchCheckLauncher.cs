@@ -27,7 +27,6 @@ internal sealed class LaunchCheckLauncher : IDisposable
         NodeAddress.HostVariable, LaunchedStrategy.PrecisionVariable,
     ];
 
-    private static readonly string[] TemporaryFolderVariables = ["TMPDIR", "TMP", "TEMP"];
     private static readonly string[] OfCheckpoint = ["could not be saved", "can be resumed"];
     private static readonly string[] OfMemory = ["OutOfMemory", "out of memory", "DefaultCPUAllocator"];
 
@@ -191,7 +190,6 @@ internal sealed class LaunchCheckLauncher : IDisposable
         if (options.RunDirectory is not null) variables.Remove("SKEIN_RUN_DIR");
         // Processes whose writes are confined cannot open each other's memory.
         variables["SKEIN_TRANSPORT"] = "tcp";
-        foreach (string name in TemporaryFolderVariables) variables[name] = plan.Files!.Map(Path.GetTempPath());
         if (program is null or { IsStartedBySdk: true }) return variables;
 
         // Skein must move the program to its private folder before the first line, even if the project has turned Skein's hook off.

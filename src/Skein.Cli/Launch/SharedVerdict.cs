@@ -6,7 +6,6 @@ using Skein.Collectives.Primitives;
 using Skein.Collectives.Rendezvous;
 using Skein.Collectives.Stores;
 using Skein.Core;
-using Skein.Core.Runs;
 using Skein.Hosting.Launching;
 
 namespace Skein.Cli.Launch;
@@ -67,7 +66,12 @@ internal sealed class SharedVerdict(LaunchOptions options, AutomaticCheck check)
         if (options.Elastic is not null && NodeStore.Redis is { } redis) return await RedisStore.ConnectAsync(redis, job, ToHear, token);
         string host = options.RendezvousHost!;
         // Behind NAT, node 0 may not reach itself under the name that the others use.
-        if (options.NodeRank == 0) host = (await ListenAddress.FindAsync(host, withinHost: false, "--rendezvous", token)).Address.ToString();
+        if (options.NodeRank == 0)
+        {
+            ListenAddress here = await ListenAddress.FindAsync(host, withinHost: false, "--rendezvous", token);
+            host = here.Address.ToString();
+        }
+
         return await TcpStore.ConnectAsync(host, options.RendezvousPort, options.Secret!, ToHear, token);
     }
 

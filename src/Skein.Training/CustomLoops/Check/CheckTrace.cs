@@ -26,7 +26,7 @@ internal sealed class CheckTrace
     /// <summary>Whether a model has 16-bit weights, whose rounding hides small faults.</summary>
     public bool HasHalfWeights { get; set; }
 
-    /// <summary>Whether the ranks draw from a seeded <see cref="Random"/> for their parts of a batch, which no control run can vary.</summary>
+    /// <summary>Whether the ranks draw from a seeded <see cref="Random"/> for their samples, which no control run can vary.</summary>
     public bool DrawsFromSystemRandom { get; set; }
 
     /// <summary>Why the program cannot pass the check, with the remedy; null if it can.</summary>

@@ -65,6 +65,8 @@ internal static class CheckedProcess
         }
 
         Directory.SetCurrentDirectory(files.Map(Directory.GetCurrentDirectory()));
+        string temporary = files.Map(Path.GetTempPath());
+        Environment.SetEnvironmentVariable(OperatingSystem.IsWindows() ? "TMP" : "TMPDIR", temporary);
     }
 
     /// <summary>Ends a checked program that is about to train, unless it has created a loop.</summary>

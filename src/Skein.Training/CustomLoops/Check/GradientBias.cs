@@ -41,6 +41,8 @@ internal sealed class GradientBias
 
     private IEnumerable<string> Names => steps.SelectMany(static step => step[0].Gradients.Keys).Distinct();
 
+    private double SquaredNorm => field > 0 ? field : field = Names.Sum(name => SumProducts(name, 0, 0));
+
     // The t-value that chance exceeds about once in 100,000 tests.
     private double Threshold => 5 + (40.0 / steps.Length);
 
@@ -76,7 +78,8 @@ internal sealed class GradientBias
         return [.. steps.Select(step => step[run].Gradients.GetValueOrDefault(name) ?? new double[length])];
     }
 
-    private double SumProducts(string name, int first, int second) => ReadGradients(name, first).Zip(ReadGradients(name, second), Dot).Sum();
+    private double SumProducts(string name, int first, int second) =>
+        ReadGradients(name, first).Zip(ReadGradients(name, second), Dot).Sum();
 
     /// <summary>Returns the distance of a parameter's scale from 1, and its standard error.</summary>
     private (double Bias, double Error) TestScale(string name)
@@ -100,8 +103,6 @@ internal sealed class GradientBias
 
     // Such as the gradient of a bias before batch norm, which is mathematically zero.
     private bool IsOnlyRounding(string name) => SumProducts(name, 0, 0) <= 1e-8 * SquaredNorm;
-
-    private double SquaredNorm => field > 0 ? field : field = Names.Sum(name => SumProducts(name, 0, 0));
 
     private static (double Mean, double Error) Estimate(double[][] samples, double unit)
     {

@@ -99,8 +99,9 @@ internal sealed class LoopCheckRuns(int ranks, Func<CheckPlan, int, Task<RunFail
 
         if (FindObstacle(alone) is { } obstacle) return CannotJudge(obstacle);
 
-        CheckPlan saving = Repeat("ranks");
-        if (ComparesResume) saving = saving with { CheckpointFolder = createFolder("checkpoints"), SaveStep = ChooseSaveStep(alone.Updates) };
+        CheckPlan saving = ComparesResume
+            ? Repeat("ranks") with { CheckpointFolder = createFolder("checkpoints"), SaveStep = ChooseSaveStep(alone.Updates) }
+            : Repeat("ranks");
         (CheckTrace? together, failure) = await TraceAsync(saving, ranks).ConfigureAwait(false);
         if (together is null) return Report("ranks", OnRanks, failure with { IsOfProgram = failure.IsOfProgram && ranks > 1 });
 

@@ -11,6 +11,7 @@ namespace Skein.Training.CustomLoops.Check;
 internal sealed class UnguardedWrites(ProgramCalls calls)
 {
     private static readonly string[] Verbs = ["Save", "Write", "Append", "Create", "Delete", "Move", "Copy", "Replace", "Export", "Open"];
+    private static readonly string[] PathWords = ["path", "file", "location", "dir"];
     private static readonly string[] Harmless = ["OpenRead", "OpenText", "CreateDirectory"];
 
     // These return a folder that does not depend on the working folder.
@@ -42,7 +43,7 @@ internal sealed class UnguardedWrites(ProgramCalls calls)
     }
 
     private static bool IsPath(ParameterInfo parameter) => parameter.ParameterType == typeof(string)
-        && Array.Exists(["path", "file", "location", "dir"], word => $"{parameter.Name}".Contains(word, StringComparison.OrdinalIgnoreCase));
+        && Array.Exists(PathWords, word => $"{parameter.Name}".Contains(word, StringComparison.OrdinalIgnoreCase));
 
     private static string Describe(MethodBase method) =>
         method is ConstructorInfo ? $"new {method.DeclaringType!.Name}" : $"{method.DeclaringType!.Name}.{method.Name}";
