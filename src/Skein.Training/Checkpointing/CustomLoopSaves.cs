@@ -13,7 +13,7 @@ internal sealed record CustomLoopNote(
     [property: JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)] RateChange? LearningRates);
 
 /// <summary>
-/// Chooses the step numbers of a custom training loop's checkpoints, and warns if the loop resumes without its learning-rate schedule.
+/// Chooses the step numbers of a custom training loop's checkpoints, and reports a loop that resumes without its learning-rate schedule.
 /// </summary>
 /// <remarks>
 /// A resume loads the checkpoint with the highest step, and a step is written only once, so the steps must rise. But the position that a
@@ -54,7 +54,11 @@ internal sealed class CustomLoopSaves(Strategy strategy, IReadOnlyList<ProcessGr
         TrainingPosition given = index.Position with { TotalSteps = index.CustomLoop?.GivenSteps ?? index.Position.TotalSteps };
         stepOffset = index.Step - CompletedSteps;
         if (isInRunStorage) last = new SavePoint(given, index.Step, CompletedSteps);
-        strategy.StepCheck.RatesOf(optimizer).ExpectToContinue(index.CustomLoop?.LearningRates, WarnOfRestart);
+        strategy.LoopCheck.HasResumed = true;
+        RateChange? rates = index.CustomLoop?.LearningRates;
+        // A program may start a new schedule from another run's checkpoint on purpose.
+        bool wouldBeWrong = isInRunStorage && rates is { IsForNextStep: true };
+        strategy.StepCheck.RatesOf(optimizer).ExpectToContinue(rates, wouldBeWrong ? RefuseRestart : WarnOfRestart);
         return given;
     }
 
@@ -88,12 +92,18 @@ internal sealed class CustomLoopSaves(Strategy strategy, IReadOnlyList<ProcessGr
         return wasRenumbered ? previous.Step + 1 : given.TotalSteps;
     }
 
+    private static string DescribeRestart(RateChange change) =>
+        $"the learning rate was {Format(change.Saved)} at the checkpoint, but is back at its initial {Format(change.First)}, so the "
+        + "schedule has restarted and the run would differ from an uninterrupted one: after Load, step the scheduler up to the returned "
+        + "position, as in for (int epoch = 0; epoch < position.Epoch; epoch++) scheduler.step(), or use DistributedLoop, which resumes "
+        + "schedulers";
+
+    private static void RefuseRestart(RateChange change) => throw new InvalidOperationException(
+        $"{DescribeRestart(change)}; to restart it on purpose, load the checkpoint with ResumeFrom, and save to another folder");
+
     private void WarnOfRestart(RateChange change)
     {
-        if (!strategy.IsMain) return;
-        warn($"the learning rate was {Format(change.Saved)} at the checkpoint, but is back at its initial {Format(change.First)}, so the "
-            + "schedule has restarted and the run will differ from an uninterrupted one: after Load, step the scheduler up to the "
-            + "returned position, or use DistributedLoop, which resumes schedulers");
+        if (strategy.IsMain) warn(DescribeRestart(change));
     }
 
     /// <summary>A checkpoint: the position that the loop gave, its step in the storage, and the strategy's steps at that time.</summary>

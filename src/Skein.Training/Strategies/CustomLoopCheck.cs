@@ -22,6 +22,9 @@ internal sealed class CustomLoopCheck(Strategy strategy)
     // The number of calls of Strategy.PartOf.
     private int batches;
 
+    // Those of them that were made with autograd on.
+    private int trainingBatches;
+
     /// <summary>Called before any strategy attaches a model. <c>skein launch --check</c> uses it to end other kinds of training.</summary>
     public static Action? BeforeAttach { get; set; }
 
@@ -37,7 +40,14 @@ internal sealed class CustomLoopCheck(Strategy strategy)
     /// <summary>Describes how such a loop may use a model's weights outside the model's call, or returns null.</summary>
     public Func<nn.Module, string?>? FindWeightUse { get; set; }
 
-    public void OnBatch() => batches++;
+    /// <summary>Whether the loop has loaded a checkpoint, after which it may have no step left to take.</summary>
+    public bool HasResumed { get; set; }
+
+    public void OnBatch()
+    {
+        batches++;
+        if (is_grad_enabled()) trainingBatches++;
+    }
 
     /// <summary>Warns at the first step about launcher options that this kind of training ignores.</summary>
     public void OnStep(bool isCustom)
@@ -59,7 +69,7 @@ internal sealed class CustomLoopCheck(Strategy strategy)
     }
 
     /// <summary>Compares the ranks' final parameters. All ranks must call it.</summary>
-    /// <exception cref="InvalidOperationException">The ranks' parameters differ.</exception>
+    /// <exception cref="InvalidOperationException">The ranks' parameters differ, or a sharded model was not trained.</exception>
     public void OnComplete()
     {
         // Other strategies build one model from the ranks' parts or copies, so a comparison would show nothing.
@@ -67,6 +77,7 @@ internal sealed class CustomLoopCheck(Strategy strategy)
         bool areReplicas = strategy.Traits.HasReplicas && (sharesGradients || !hasStepped);
         if (strategy.WorldSize == 1 || !areReplicas)
         {
+            RefuseUntrainedShards();
             WarnIfNeverStepped();
             return;
         }
@@ -88,7 +99,10 @@ internal sealed class CustomLoopCheck(Strategy strategy)
         return hashes.All(rankHash => rankHash.SequenceEqual(hashes[0]));
     }
 
-    /// <summary>Warns about a loop that seems to have trained without the strategy. It needs no other rank.</summary>
+    /// <summary>
+    /// Warns about a loop that seems to have trained without the strategy. It needs no other rank, and so has no proof: the program may
+    /// only evaluate, or all-reduce its gradients itself.
+    /// </summary>
     public void WarnIfNeverStepped()
     {
         if (hasStepped || isChecked || (strategy.WorldSize == 1 && !strategy.ShardsParameters)) return;
@@ -105,6 +119,18 @@ internal sealed class CustomLoopCheck(Strategy strategy)
 
     /// <summary>Logs a warning about something that the main rank may not see.</summary>
     public void WarnOnThisRank(string message) => (Logger ?? LauncherEnvironment.CreateLogger()).LogWarning("{Message}", message);
+
+    /// <summary>Only <c>Step</c> gives shards their gradients, so a training that completes without it has changed no weight.</summary>
+    private void RefuseUntrainedShards()
+    {
+        if (hasStepped || HasResumed || !strategy.ShardsParameters) return;
+        bool meantToTrain = (trainingBatches > 1 && strategy.AttachedOptimizer is not null) || strategy.Trained.Any(HasGradient);
+        if (!meantToTrain) return;
+        isChecked = true;
+        throw new InvalidOperationException(
+            $"the sharded model is untrained, because the loop never called Step: {Remedy}; "
+            + "if the loop only evaluates, run it inside using (no_grad())");
+    }
 
     private static bool HasGradient(Parameter parameter)
     {

@@ -74,34 +74,50 @@ public sealed class CustomLoopSaveTests : IDisposable
     }
 
     [Theory]
-    [InlineData("restarted", true)]
-    [InlineData("replayed", false)]
-    [InlineData("computed", false)]
-    [InlineData("cyclic", false)]
-    [InlineData("lowered", false)]
-    public void Only_a_schedule_that_restarts_is_warned_about(string schedule, bool isWrong)
+    [InlineData("replayed")]
+    [InlineData("computed")]
+    [InlineData("cyclic")]
+    [InlineData("lowered")]
+    public void A_schedule_that_continues_is_accepted(string schedule)
     {
-        foreach (int epochs in (int[])[4, 6])
-        {
-            Train(new SingleProcess(), epochs, static done => new() { Epoch = done, TotalSteps = done }, (optimizer, start) =>
-            {
-                if (schedule is "restarted" or "replayed")
-                {
-                    optim.lr_scheduler.LRScheduler scheduler = optim.lr_scheduler.ExponentialLR(optimizer, 0.5);
-                    for (int epoch = 0; schedule == "replayed" && epoch < start; epoch++) scheduler.step();
-                    return (null, scheduler.step);
-                }
-
-                return (SetRate, null);
-
-                void SetRate(int epoch) => optimizer.ParamGroups.Single().LearningRate =
-                    Rate / (schedule == "computed" ? 1 + epoch : schedule == "cyclic" ? 1 + (epoch % 2) : epochs);
-            });
-        }
-
-        if (isWrong) Assert.Matches("learning rate was 0.03125 .* initial 0.5,.*DistributedLoop", Assert.Single(warnings));
-        else Assert.Empty(warnings);
+        TrainWithSchedule(schedule, epochs: 4);
+        TrainWithSchedule(schedule, epochs: 6);
+        Assert.Empty(warnings);
     }
+
+    [Fact]
+    public void A_scheduler_that_restarts_is_refused_and_the_repaired_program_resumes()
+    {
+        TrainWithSchedule("restarted", epochs: 4);
+        var error = Assert.Throws<InvalidOperationException>(() => TrainWithSchedule("restarted", epochs: 6));
+        Assert.Matches(@"0.03125 .* 0.5,.*scheduler.step\(\)", error.Message);
+        double sumOfRates = Enumerable.Range(0, 6).Sum(static epoch => Rate * Math.Pow(0.5, epoch));
+        Assert.Equal(-StepsPerEpoch * sumOfRates, TrainWithSchedule("replayed", epochs: 6));
+    }
+
+    [Fact]
+    public void A_first_warm_restart_at_the_checkpoint_is_only_warned_about()
+    {
+        TrainWithSchedule("cyclic", epochs: 2);
+        Assert.Equal(-StepsPerEpoch * 3 * Rate, TrainWithSchedule("cyclic", epochs: 4));
+        Assert.Single(warnings);
+    }
+
+    private double TrainWithSchedule(string schedule, int epochs) =>
+        Train(new SingleProcess(), epochs, static done => new() { Epoch = done, TotalSteps = done }, (optimizer, start) =>
+        {
+            if (schedule is "restarted" or "replayed")
+            {
+                optim.lr_scheduler.LRScheduler scheduler = optim.lr_scheduler.ExponentialLR(optimizer, 0.5);
+                for (int epoch = 0; schedule == "replayed" && epoch < start; epoch++) scheduler.step();
+                return (null, scheduler.step);
+            }
+
+            return (SetRate, null);
+
+            void SetRate(int epoch) => optimizer.ParamGroups.Single().LearningRate =
+                Rate / (schedule == "computed" ? 1 + epoch : schedule == "cyclic" ? 1 + (epoch % 2) : epochs);
+        }).Weight;
 
     private static Linear CreateModel()
     {

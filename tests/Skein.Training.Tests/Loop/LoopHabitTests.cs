@@ -6,7 +6,7 @@ using static TorchSharp.torch;
 
 namespace Skein.Training.Tests;
 
-/// <summary>Habits of custom loops that give a wrong model get one warning, and similar loops that are right get none.</summary>
+/// <summary>Habits of custom loops that give a wrong model are refused, or warned about where there is no proof.</summary>
 public sealed class LoopHabitTests
 {
     private const int Samples = 240;
@@ -23,9 +23,9 @@ public sealed class LoopHabitTests
     [InlineData("ddp", "tuples")]
     [InlineData("zero2", "rows")]
     [InlineData("local", "rows")]
-    public async Task Ranks_that_shuffle_differently_are_warned(string kind, string form)
+    public async Task Ranks_that_shuffle_differently_are_refused(string kind, string form)
     {
-        string[] warnings = await TrainAsync(kind, steps: 24, beforeForward: (strategy, _, step) =>
+        string[] reports = await TrainAsync(kind, steps: 24, beforeForward: (strategy, _, step) =>
         {
             long[] batch = Shuffle(seed: strategy.Rank, step);
             object part = form switch
@@ -38,7 +38,21 @@ public sealed class LoopHabitTests
             };
             Assert.NotNull(part);
         });
-        Assert.Matches("PartOf.*DistributedLoop", Assert.Single(warnings));
+        Assert.Matches("^error.*PartOf.*DistributedLoop", Assert.Single(reports));
+    }
+
+    [Theory]
+    [InlineData(2)]
+    [InlineData(3)]
+    public async Task A_few_samples_in_another_order_are_only_warned_about(int steps)
+    {
+        string[] reports = await TrainAsync("ddp", steps, beforeForward: static (strategy, _, step) =>
+        {
+            long[] batch = Shuffle(seed: 1, step);
+            if (strategy.Rank == 1 && step == 0) Array.Reverse(batch);
+            strategy.PartOf(batch);
+        });
+        Assert.Matches("^warning.*PartOf", Assert.Single(reports));
     }
 
     [Theory]
@@ -64,33 +78,35 @@ public sealed class LoopHabitTests
     }
 
     [Theory]
-    [InlineData("ddp", 0.05, true)]
-    [InlineData("overlap", 0.001, true)]
-    [InlineData("ddp", double.PositiveInfinity, false)]
-    [InlineData("ddp", 1000, false)]
-    [InlineData("local", 0.05, false)]
-    [InlineData("zero1", 0.05, true)]
-    [InlineData("zero2", 0.05, true)]
-    public async Task Clipping_the_norm_of_one_ranks_gradient_is_warned_about(string kind, double limit, bool isWrong)
+    [InlineData("ddp", 0.05, "error.*maxNorm: 0.05")]
+    [InlineData("overlap", 0.001, "error.*maxNorm: 0.001")]
+    [InlineData("ddp", double.PositiveInfinity, null)]
+    [InlineData("ddp", 1000, null)]
+    [InlineData("local", 0.05, null)]
+    [InlineData("zero1", 0.05, "warning.*maxNorm")]
+    [InlineData("zero2", 0.05, "warning.*maxNorm")]
+    public async Task Clipping_the_norm_of_one_ranks_gradient_is_reported(string kind, double limit, string? expected)
     {
-        string[] warnings = await TrainAsync(kind, step: (strategy, model, optimizer) =>
+        string[] reports = await TrainAsync(kind, step: (strategy, model, optimizer) =>
         {
             nn.utils.clip_grad_norm_(model.parameters(), limit);
             strategy.Step(optimizer);
         });
-        if (isWrong) Assert.Matches("clip_grad_norm_.*maxNorm.*DistributedLoop", Assert.Single(warnings));
-        else Assert.Empty(warnings);
+        if (expected is null) Assert.Empty(reports);
+        else Assert.Matches($"^{expected}", Assert.Single(reports));
     }
 
-    [Fact]
-    public async Task Clipping_the_values_of_one_ranks_gradient_is_warned_about()
+    [Theory]
+    [InlineData(0.01, "error.*maxValue: 0.01")]
+    [InlineData(1000, "warning.*maxValue")]
+    public async Task Clipping_the_values_of_one_ranks_gradient_is_refused_once_it_clips(double limit, string expected)
     {
-        string[] warnings = await TrainAsync("ddp", step: static (strategy, model, optimizer) =>
+        string[] reports = await TrainAsync("ddp", step: (strategy, model, optimizer) =>
         {
-            nn.utils.clip_grad_value_(model.parameters(), 0.01);
+            nn.utils.clip_grad_value_(model.parameters(), limit);
             strategy.Step(optimizer);
         });
-        Assert.Matches("clip_grad_value_.*maxValue", Assert.Single(warnings));
+        Assert.Matches($"^{expected}", Assert.Single(reports));
     }
 
     [Fact]
@@ -109,17 +125,17 @@ public sealed class LoopHabitTests
     [InlineData("zero2", 1, false, true)]
     [InlineData("zero2", 2, false, false)]
     [InlineData("zero2", 1, true, false)]
-    public async Task Weights_loaded_on_one_rank_after_Attach_are_warned_about(string kind, int loaders, bool attachesAgain, bool isWrong)
+    public async Task Weights_loaded_on_one_rank_after_Attach_are_refused(string kind, int loaders, bool attachesAgain, bool isWrong)
     {
-        string[] warnings = await TrainAsync(kind, steps: 2, completes: false, beforeForward: (strategy, model, step) =>
+        string[] reports = await TrainAsync(kind, steps: 2, completes: false, beforeForward: (strategy, model, step) =>
         {
             if (step > 0) return;
             using var noGradient = no_grad();
             if (strategy.Rank < loaders) model.parameters().First().fill_(0.01);
             if (attachesAgain) strategy.Attach(model);
         });
-        if (isWrong) Assert.Matches("load weights before.*DistributedLoop", Assert.Single(warnings));
-        else Assert.Empty(warnings);
+        if (isWrong) Assert.Matches("^error.*load weights before.*DistributedLoop", Assert.Single(reports));
+        else Assert.Empty(reports);
     }
 
     [Theory]
@@ -188,16 +204,28 @@ public sealed class LoopHabitTests
 
     private static Tensor Describe(long[] samples) => (tensor(samples, [samples.Length, 1]) + arange(3.0f)).sin();
 
+    /// <summary>Returns the warnings, and the error of rank 0.</summary>
     private static async Task<string[]> TrainAsync(
         string kind, int steps = Steps, bool completes = true, Action<Strategy, nn.Module, int>? beforeForward = null,
         Action<Strategy, nn.Module, optim.Optimizer>? step = null)
     {
         var logger = new RecordingLogger();
         step ??= static (strategy, _, optimizer) => strategy.Step(optimizer);
-        await RankThreads.Run(2, group =>
+        Exception?[] errors = await RankThreads.Run(2, group =>
         {
             using Strategy strategy = Strategies.Create(kind, group);
             strategy.LoopCheck.Logger = logger;
+            Exception? error = Record.Exception(() => Train(strategy));
+            // As when the process exits. Only rank 0 inspects its gradients.
+            if (error is not null && group.Rank == 0) group.Communicator.Fail(error);
+            return error;
+        });
+        IEnumerable<string> warnings = logger.Warnings.Select(static warning => $"warning: {warning}");
+        if (errors[0] is null) return errors[1] is null ? [.. warnings] : throw errors[1]!;
+        return [.. warnings, $"error: {Assert.IsType<InvalidOperationException>(errors[0]).Message}"];
+
+        void Train(Strategy strategy)
+        {
             using InMemoryDataset data = Models.Data();
             using nn.Module<Tensor, Tensor> model = Models.Mlp();
             using SGD optimizer = optim.SGD(model.parameters(), 0.1);
@@ -213,8 +241,6 @@ public sealed class LoopHabitTests
             }
 
             if (completes) strategy.Complete();
-            return true;
-        });
-        return logger.Warnings;
+        }
     }
 }

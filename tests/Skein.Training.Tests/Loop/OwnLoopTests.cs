@@ -86,9 +86,33 @@ public sealed class OwnLoopTests
             Strategy strategy = Strategies.Create(kind, group);
             strategy.LoopCheck.Logger = logger;
             Exception? error = Record.Exception(() => Loop(strategy, null, callsStep, stepsItself: true, completes));
-            return string.Concat([error?.Message, .. logger.Warnings]);
+            return completes ? error!.Message : string.Concat(logger.Warnings);
         });
         Assert.Contains("strategy.Step", messages[0], StringComparison.Ordinal);
+    }
+
+    [Theory]
+    [InlineData("zero1")]
+    [InlineData("zero2")]
+    [InlineData("zero3")]
+    public async Task A_sharded_loop_that_only_evaluates_may_complete(string kind)
+    {
+        Exception?[] errors = await RankThreads.Run(2, group =>
+        {
+            using Strategy strategy = Strategies.Create(kind, group);
+            strategy.LoopCheck.Logger = new RecordingLogger();
+            using InMemoryDataset data = Models.Data();
+            using nn.Module<Tensor, Tensor> model = Models.Mlp();
+            using optim.Optimizer optimizer = Sgd(model.parameters());
+            strategy.Attach(model, optimizer);
+            using (no_grad())
+            {
+                for (int pass = 0; pass < 3; pass++) model.call(strategy.PartOf(data.Features)).Dispose();
+            }
+
+            return Record.Exception(strategy.Complete);
+        });
+        Assert.All(errors, Assert.Null);
     }
 
     [Theory]

@@ -3,12 +3,15 @@ using static TorchSharp.torch;
 
 namespace Skein.Training.Strategies.LoopChecks;
 
+/// <summary>How sure a check is that a loop is wrong. Only a certain mistake ends the job.</summary>
+internal enum Evidence { None, Likely, Certain }
+
 /// <summary>
 /// Detects a custom loop whose ranks shuffle the same dataset differently. <c>Strategy.PartOf</c> returns a rank's slice of a global batch,
 /// so all ranks must pass it the same batch; otherwise their slices overlap. Thread-safe.
 /// </summary>
 /// <remarks>
-/// <see cref="Record"/> hashes each sample that is passed to <c>PartOf</c> in the first steps, and <see cref="FindDifferentOrders"/>
+/// <see cref="Record"/> hashes each sample that is passed to <c>PartOf</c> in the first steps, and <see cref="Compare"/>
 /// compares this rank's sequence of hashes with rank 0's. Unequal sequences prove nothing, so it counts two things:
 /// <list type="bullet">
 /// <item>A sample has <em>moved</em> if rank 0 has it at another place. If rank 0 has a, b, c, then c, b, a has two moved samples.</item>
@@ -29,8 +32,9 @@ internal sealed class BatchOrderCheck(Strategy strategy)
     private const int MaxSamplesPerCall = 8192;
 
     // The orders differ if at least MinMoved samples have moved, and MovedPerRepeat for each repeat. Sampling with replacement passes both
-    // limits in about one of 100,000 comparisons.
+    // limits in about one of 100,000 comparisons, and with CertainMoved in fewer than one of a billion.
     private const int MinMoved = 24;
+    private const int CertainMoved = 48;
     private const int MovedPerRepeat = 8;
 
     // In the broadcast, each batch has a header: the three fields of its CallSite, and its number of samples.
@@ -46,14 +50,13 @@ internal sealed class BatchOrderCheck(Strategy strategy)
     private readonly int[] recorded = new int[MaxCallsPerStep];
     private int steps;
     private int calls;
-    private bool isDone;
 
     /// <summary>Records a batch of the coming step. It does not communicate, because one rank may call <c>PartOf</c> alone.</summary>
     public void Record(Func<ulong[]> hashSamples)
     {
         lock (gate)
         {
-            if (isDone || steps >= LastStep || strategy.WorldSize == 1 || !is_grad_enabled()) return;
+            if (steps >= LastStep || strategy.WorldSize == 1 || !is_grad_enabled()) return;
             int call = calls++;
             if (call >= MaxCallsPerStep) return;
             ulong[] hashes = recorded[call] < MaxSamplesPerCall ? hashSamples() : [];
@@ -82,29 +85,28 @@ internal sealed class BatchOrderCheck(Strategy strategy)
         }
     }
 
-    /// <summary>Returns whether some rank's order differs from rank 0's; true at most once. Collective.</summary>
-    public bool FindDifferentOrders()
+    /// <summary>Returns the evidence that some rank's order differs from rank 0's. Collective.</summary>
+    public Evidence Compare()
     {
-        if (isDone) return false;
         Dictionary<CallSite, double[]> rank0Batches = BroadcastBatches();
-        if (rank0Batches.Count == 0) return false;
+        if (rank0Batches.Count == 0) return Evidence.None;
         // A second epoch repeats the samples, which would hide the evidence. So the first 1, 2, 4, … steps are each compared.
-        bool differs = Enumerable.Range(0, int.Log2(LastStep) + 1).Any(power => DiffersFrom(rank0Batches, firstSteps: 1 << power));
-        Span<double> differing = [differs ? 1 : 0];
-        strategy.Sum(differing);
-        isDone = differing[0] > 0;
-        return isDone;
+        int moved = Enumerable.Range(0, int.Log2(LastStep) + 1).Max(power => CountMoved(rank0Batches, firstSteps: 1 << power));
+        Span<double> ranks = [moved >= CertainMoved ? 1 : 0, moved >= MinMoved ? 1 : 0];
+        strategy.Sum(ranks);
+        if (ranks[0] > 0) return Evidence.Certain;
+        return ranks[1] > 0 ? Evidence.Likely : Evidence.None;
     }
 
     private static int CountRepeats(double[] samples) => samples.Length - samples.Distinct().Count();
 
     /// <summary>
-    /// Compares the first steps. A step may call <c>PartOf</c> several times, as for features and labels, so the steps' first calls form
-    /// one sequence, their second calls another, and so on.
+    /// Counts the moved samples of the first steps, unless repeats explain them. A step may call <c>PartOf</c> several times, as for
+    /// features and labels, so the steps' first calls form one sequence, their second calls another, and so on.
     /// </summary>
-    private bool DiffersFrom(Dictionary<CallSite, double[]> rank0Batches, int firstSteps)
+    private int CountMoved(Dictionary<CallSite, double[]> rank0Batches, int firstSteps)
     {
-        bool differs = false;
+        int mostMoved = 0;
         IEnumerable<CallSite> common = batches.Keys
             .Where(site => site.Step < firstSteps && rank0Batches.GetValueOrDefault(site)?.Length == batches[site].Length);
         foreach (IGrouping<int, CallSite> call in common.GroupBy(static site => site.Call))
@@ -113,13 +115,13 @@ internal sealed class BatchOrderCheck(Strategy strategy)
             double[] ofRank0 = [.. call.SelectMany(site => rank0Batches[site])];
             int repeats = CountRepeats(local) + CountRepeats(ofRank0);
             // The ranks have the same samples in this call, so another call's order means something else, such as the partners of mixup.
-            if (repeats < local.Length && local.AsSpan().SequenceEqual(ofRank0)) return false;
+            if (repeats < local.Length && local.AsSpan().SequenceEqual(ofRank0)) return 0;
             HashSet<double> known = [.. ofRank0];
             int moved = local.Where((sample, index) => sample != ofRank0[index] && known.Contains(sample)).Count();
-            differs |= moved >= Math.Max(MinMoved, MovedPerRepeat * repeats);
+            if (moved >= MovedPerRepeat * repeats) mostMoved = Math.Max(mostMoved, moved);
         }
 
-        return differs;
+        return mostMoved;
     }
 
     /// <summary>Returns rank 0's batches on every rank. Collective.</summary>

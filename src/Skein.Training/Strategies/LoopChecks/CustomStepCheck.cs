@@ -5,8 +5,9 @@ using static TorchSharp.torch;
 namespace Skein.Training.Strategies.LoopChecks;
 
 /// <summary>
-/// Warns about mistakes in a custom training loop that silently give a wrong model. <c>Strategy.Step</c> calls <see cref="BeforeStep"/> and
-/// <see cref="AfterStep"/>. To stay cheap, each check runs only in a few steps:
+/// Finds mistakes in a custom training loop that would silently give a wrong model. It throws an <see cref="InvalidOperationException"/>
+/// where it has proof, and otherwise warns. <c>Strategy.Step</c> calls <see cref="BeforeStep"/> and <see cref="AfterStep"/>. To stay cheap,
+/// each check runs only in a few steps:
 /// <list type="bullet">
 /// <item>Unequal parameters on the ranks: in the first step after the model is attached.</item>
 /// <item>Gradient clipping before the all-reduce: in the first eight steps, and then at powers of two.</item>
@@ -16,11 +17,18 @@ namespace Skein.Training.Strategies.LoopChecks;
 internal sealed class CustomStepCheck(Strategy strategy)
 {
     private const int FirstSteps = 8;
+    private const string ByValue = nameof(nn.utils.clip_grad_value_);
+    private const string ByNorm = nameof(nn.utils.clip_grad_norm_);
+
+    private const string DifferentOrders = "different batches to PartOf, so an epoch repeats some samples and misses others; a shuffling "
+        + "DataLoader ignores manual_seed: shuffle with a generator that has the same seed on every rank, as in "
+        + "randperm(count, generator: shuffling), or let DistributedLoop iterate the loader";
 
     private readonly ConditionalWeakTable<optim.Optimizer, RateHistory> rates = [];
     private readonly LocalClippingCheck clipping = new();
     private bool isNewlyAttached;
-    private bool hasFoundClipping;
+    private bool callsClipByValue;
+    private Evidence ofDifferentOrders;
 
     // The hash of the parameters before the running step; null unless the ranks must compare it after the step.
     private ulong? parameterHash;
@@ -50,7 +58,7 @@ internal sealed class CustomStepCheck(Strategy strategy)
         isNewlyAttached = false;
         long step = CompletedSteps + 1;
         bool isDue = step <= FirstSteps || long.IsPow2(step);
-        if (isDue && !hasFoundClipping && SynchronizesEveryStep && strategy.IsMain) CheckClipping();
+        if (isDue && SynchronizesEveryStep && strategy.IsMain) CheckClipping();
     }
 
     /// <summary>Compares the ranks after a step. Collective.</summary>
@@ -61,7 +69,8 @@ internal sealed class CustomStepCheck(Strategy strategy)
         try
         {
             if (parameterHash is { } hash) CompareReplicas(hash);
-            if (CompletedSteps <= BatchOrderCheck.LastStep && long.IsPow2(CompletedSteps) && ComparesAfterSteps) CompareBatches();
+            bool isDue = CompletedSteps <= BatchOrderCheck.LastStep && long.IsPow2(CompletedSteps);
+            if (isDue && ComparesAfterSteps) CompareBatches(isLast: CompletedSteps == BatchOrderCheck.LastStep);
         }
         catch (SkeinException error) when (error is PeerLostException or CollectiveTimeoutException)
         {
@@ -80,7 +89,8 @@ internal sealed class CustomStepCheck(Strategy strategy)
         // The ranks of backup workers, parameter servers and push gossip need not end together, so they cannot run a collective here.
         if (strategy is not GroupStrategy { JointRanks: > 1 }) return;
         bool hasCompared = ComparesAfterSteps && (CompletedSteps is 0 or >= BatchOrderCheck.LastStep || long.IsPow2(CompletedSteps));
-        if (!hasCompared) CompareBatches();
+        if (!hasCompared) CompareBatches(isLast: true);
+        else WarnOfLikelyOrders();
     }
 
     private ulong? HashReplica(nn.Module model)
@@ -94,46 +104,57 @@ internal sealed class CustomStepCheck(Strategy strategy)
     private void CompareReplicas(ulong hash)
     {
         if (strategy.LoopCheck.IsEqualOnAllRanks(hash)) return;
-        strategy.LoopCheck.Warn(
+        throw new InvalidOperationException(
             "the ranks' parameters differed before the first step after Attach, so they do not train one model: load weights before "
             + "attaching the model or creating a DistributedLoop, or on every rank, and do not call optimizer.step() besides "
             + "strategy.Step");
     }
 
-    private void CompareBatches()
+    private void CompareBatches(bool isLast)
     {
-        if (!Batches.FindDifferentOrders()) return;
-        strategy.LoopCheck.Warn(
-            "the ranks pass different batches to PartOf, so an epoch repeats some samples and misses others; a shuffling DataLoader "
-            + "ignores manual_seed: shuffle with a generator that has the same seed on every rank, or let DistributedLoop iterate the "
-            + "loader");
+        ofDifferentOrders = Batches.Compare();
+        if (ofDifferentOrders == Evidence.Certain) throw new InvalidOperationException($"the ranks pass {DifferentOrders}");
+        // Until the last comparison, more batches may still bring the proof.
+        if (isLast) WarnOfLikelyOrders();
     }
 
+    private void WarnOfLikelyOrders()
+    {
+        if (ofDifferentOrders == Evidence.Likely) strategy.LoopCheck.Warn($"the ranks seem to pass {DifferentOrders}");
+        ofDifferentOrders = Evidence.None;
+    }
+
+    /// <summary>
+    /// Refuses gradients that show local clipping. A call in the loop's code proves nothing by itself, because it may only measure the
+    /// norm, or never reach its limit.
+    /// </summary>
     private void CheckClipping()
     {
-        if (DescribeClipping() is not (string finding, string argument)) return;
-        hasFoundClipping = true;
-        strategy.LoopCheck.Warn(
-            $"{finding} before Step has synchronized them, so the update differs from one process's: remove that call and pass "
-            + $"{argument} to Step, or clip through DistributedLoop");
-    }
-
-    /// <summary>Returns the evidence of local clipping, and the argument of <c>Step</c> to use instead; null if there is none.</summary>
-    private (string Finding, string Argument)? DescribeClipping()
-    {
-        const string ByValue = nameof(nn.utils.clip_grad_value_);
-        const string ByNorm = nameof(nn.utils.clip_grad_norm_);
-        // Calls are found by inspecting the loop's code, once. Clipping by norm also shows in the gradients, unless they are sharded.
         bool isFirst = CompletedSteps == 0;
-        if (isFirst && LocalClippingCheck.IsCalledBeforeStep(ByValue)) return ($"the loop calls {ByValue} on the gradients", "maxValue");
-        if (strategy.Layout.OptimizesPieces)
+        if (isFirst) callsClipByValue = LocalClippingCheck.IsCalledBeforeStep(ByValue);
+        bool hasWholeGradients = !strategy.Layout.OptimizesPieces;
+        if (hasWholeGradients && callsClipByValue && LocalClippingCheck.FindValueLimit(strategy.Trained) is { } value)
         {
-            bool clips = isFirst && LocalClippingCheck.IsCalledBeforeStep(ByNorm);
-            return clips ? ($"the loop calls {ByNorm} on the gradients", "maxNorm") : null;
+            throw new InvalidOperationException(DescribeClipping($"clips each rank's gradients with {ByValue}", "maxValue", value));
         }
 
-        if (clipping.FindNormLimit(strategy.Trained) is not { } limit) return null;
-        string norm = limit.ToString(CultureInfo.InvariantCulture);
-        return ($"the loop seems to clip each rank's gradients to the norm {norm}, as {ByNorm} does,", "maxNorm");
+        if (hasWholeGradients && clipping.FindNormLimit(strategy.Trained) is { } norm)
+        {
+            throw new InvalidOperationException(DescribeClipping($"clips each rank's gradients, as {ByNorm} does,", "maxNorm", norm));
+        }
+
+        if (!isFirst) return;
+        if (callsClipByValue)
+        {
+            strategy.LoopCheck.Warn(DescribeClipping($"calls {ByValue} on the gradients", "maxValue"));
+        }
+        else if (!hasWholeGradients && LocalClippingCheck.IsCalledBeforeStep(ByNorm))
+        {
+            strategy.LoopCheck.Warn(DescribeClipping($"calls {ByNorm} on the gradients", "maxNorm"));
+        }
     }
+
+    private static string DescribeClipping(string finding, string argument, double? limit = null) =>
+        $"the loop {finding} before Step has synchronized them, so the update differs from one process's: remove that call and write "
+        + $"strategy.Step(optimizer, {argument}: {limit?.ToString(CultureInfo.InvariantCulture) ?? "limit"}), or use DistributedLoop";
 }

@@ -11,8 +11,8 @@ namespace Skein.Training.Strategies.LoopChecks;
 /// <summary>Finds a custom loop that clips gradients before <c>Step</c> has synchronized them. It needs no other rank.</summary>
 /// <remarks>
 /// Clipping by norm shows in the values: different gradients have the same round norm, such as 1.0, and none has a larger one. This ignores
-/// a call that only measures the norm. Sharded gradients and clipping by value leave no such trace, so the IL of the calling method is
-/// searched for the call instead.
+/// a call that only measures the norm. Sharded gradients leave no such trace, and a round largest element may be chance, so for them and
+/// for clipping by value the IL of the calling method is searched for the call.
 /// </remarks>
 internal sealed class LocalClippingCheck
 {
@@ -46,8 +46,7 @@ internal sealed class LocalClippingCheck
         if (Measure(parameters) is not { Norm: > 0 and < double.PositiveInfinity } measured) return null;
         gradients.Add(measured);
         double largest = gradients.Max(static gradient => gradient.Norm);
-        // A limit that a person has chosen has at most two significant digits.
-        double limit = double.Parse(largest.ToString("G2", CultureInfo.InvariantCulture), CultureInfo.InvariantCulture);
+        double limit = RoundToLimit(largest);
         double margin = (Tolerance * limit) + Epsilon;
         if (largest > limit + margin || limit < MinLimit) return null;
         double[] sums = [.. gradients.Where(gradient => gradient.Norm >= limit - margin).Select(static gradient => gradient.AbsoluteSum)];
@@ -56,11 +55,32 @@ internal sealed class LocalClippingCheck
         return varies ? limit : null;
     }
 
+    /// <summary>Returns the largest absolute value in this rank's gradient if it is exactly a round number; otherwise null.</summary>
+    public static double? FindValueLimit(IReadOnlyList<Parameter> parameters)
+    {
+        using DisposeScope scope = NewDisposeScope();
+        double largest = ListGradients(parameters)
+            .Where(static gradient => !gradient.is_sparse && gradient.is_floating_point() && gradient.numel() > 0)
+            .Select(static gradient => gradient.abs().max().ReadNumber())
+            .DefaultIfEmpty()
+            .Max();
+        if (largest is not (> 0 and < double.PositiveInfinity)) return null;
+        double limit = RoundToLimit(largest);
+        return (float)limit == (float)largest ? limit : null;
+    }
+
+    // A limit that a person has chosen has at most two significant digits.
+    private static double RoundToLimit(double value) =>
+        double.Parse(value.ToString("G2", CultureInfo.InvariantCulture), CultureInfo.InvariantCulture);
+
+    private static Tensor[] ListGradients(IReadOnlyList<Parameter> parameters) =>
+        [.. parameters.Where(static weight => !weight.IsInvalid).Select(static weight => weight.grad).OfType<Tensor>()];
+
     private static (double Norm, double AbsoluteSum)? Measure(IReadOnlyList<Parameter> parameters)
     {
         using DisposeScope scope = NewDisposeScope();
         using var noGradient = no_grad();
-        Tensor[] present = [.. parameters.Where(static weight => !weight.IsInvalid).Select(static weight => weight.grad).OfType<Tensor>()];
+        Tensor[] present = ListGradients(parameters);
         if (present.Any(static gradient => gradient.is_sparse || !gradient.is_floating_point())) return null;
         double squaredNorm = Gradients.SquaredNorm(present.Select(static gradient => ((Tensor?)gradient, 1.0)));
         // One tensor shows that the gradient varies, and the host then waits only once more for a GPU.

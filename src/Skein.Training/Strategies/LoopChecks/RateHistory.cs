@@ -1,3 +1,4 @@
+using System.Text.Json.Serialization;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
@@ -6,7 +7,11 @@ namespace Skein.Training.Strategies.LoopChecks;
 /// <summary>The learning rates of an optimizer's groups, as recorded in a checkpoint if its schedule has changed them.</summary>
 /// <param name="First">The rates of the process's first step.</param>
 /// <param name="Saved">The rates when it saved a checkpoint.</param>
-internal sealed record RateChange(double[] First, double[] Saved);
+/// <param name="IsForNextStep">
+/// Whether the scheduler had already set <paramref name="Saved"/> for the next step. If not, that step may be a first warm restart.
+/// </param>
+internal sealed record RateChange(
+    double[] First, double[] Saved, [property: JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingDefault)] bool IsForNextStep = false);
 
 /// <summary>
 /// Detects a custom loop whose learning-rate scheduler restarts from its beginning after a resume. Suppose that a run began with the rate
@@ -23,7 +28,7 @@ internal sealed class RateHistory
     private double[] latestRates = [];
     // Whether the schedule has returned to its first rates by itself, as warm restarts do.
     private bool isCyclic;
-    // The checkpoint's rates and the warning to give, between a resume and the next step.
+    // The checkpoint's rates and the report to make, between a resume and the next step.
     private (RateChange Change, Action<RateChange> Report)? pendingCheck;
 
     /// <summary>
@@ -48,8 +53,9 @@ internal sealed class RateHistory
         if (firstRates is null || rates.SequenceEqual(firstRates) || !rates.Concat(firstRates).All(double.IsFinite)) return null;
         // If the rates are still those of the last step, the scheduler has yet to run, and a cyclic one may rightly return to the first
         // rates.
-        bool mayBeginCycle = isCyclic && rates.SequenceEqual(latestRates);
-        return mayBeginCycle ? null : new RateChange(firstRates, rates);
+        bool hasScheduled = !rates.SequenceEqual(latestRates);
+        bool mayBeginCycle = isCyclic && !hasScheduled;
+        return mayBeginCycle ? null : new RateChange(firstRates, rates, IsForNextStep: hasScheduled && !isCyclic);
     }
 
     private static double[] Read(optim.Optimizer optimizer) =>
