@@ -15,8 +15,11 @@ internal sealed partial class FlagRewriter(IEnumerable<OptionProperty> propertie
     private const string Command =
         $@"(?<![^\s(])(?:skein|dotnet|docker|srun|sbatch|mpirun|kubectl) (?=[a-z-])(?:{Quoted}|, with |(?![,;:.] )[^)\n])*";
 
+    // A message may pass two boundaries, so a flag that already follows its property stays.
     private const string Flag =
-        @"(?<![^\s(])(?<verb>(?:[Pp]ass|[Uu]se|as in|with the option) )?(?<flag>--[a-z][a-z0-9-]*)(?![\w/\\=-]|\.\w| to skein )";
+        @"(?<![^\s(])(?<!the property [\w.]+ or )(?<verb>(?:[Pp]ass|[Uu]se|as in|with the option) )?"
+        + @"(?<flag>--[a-z][a-z0-9-]*)(?![\w/\\=-]|\.\w| to skein )";
+
     private const string Value = $@"(?<value>{Quoted}|[.,](?=[,;) ]|$)|(?!--|\(|pass |use |skein )[^\s;)]*[^\s;),.:])";
 
     // The words that follow flags in messages without being their values, except verbs that end in s or ed.

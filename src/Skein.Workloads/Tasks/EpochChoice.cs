@@ -18,8 +18,8 @@ internal sealed class EpochChoice : IValidationMetric
     private readonly Target target;
     private readonly OutputSample sample;
     private readonly double minimumChange;
-    private readonly int[]? parts;
     private readonly float[] outputs;
+    private int[]? parts;
 
     // For each part, the error of the other parts: the least so far, that of the model that the fit keeps, and the latest.
     private readonly float[] min = Unmeasured(), ofKept = Unmeasured(), latest = Unmeasured();
@@ -47,7 +47,13 @@ internal sealed class EpochChoice : IValidationMetric
         set
         {
             ReadOnlySpan<float> saved = MemoryMarshal.Cast<byte, float>(value.AsSpan());
-            if (saved.Length != Saved.Sum(static part => part.Length)) return;
+            if (saved.Length != Saved.Sum(static part => part.Length))
+            {
+                // Without the outputs of the earlier epochs, the later ones would stand in for a better model that the fit has kept.
+                parts = null;
+                return;
+            }
+
             foreach (float[] part in Saved)
             {
                 saved[..part.Length].CopyTo(part);

@@ -32,6 +32,7 @@ public sealed class LibraryMessageTests : IDisposable
     [InlineData("pass --decimal , or --missing \"\"", "set DecimalMark = \",\" or Missing = \"\"")]
     [InlineData("run skein train a.csv --target y; remove --seed", "run skein train a.csv --target y; remove Seed")]
     [InlineData("/data/--seed and --seed.csv lack --nodes 2", "/data/--seed and --seed.csv lack --nodes 2")]
+    [InlineData("with the property TextEncoding or --encoding (such as", "with the property TextEncoding or --encoding (such as")]
     public void Only_flags_are_reworded(string message, string expected) => Assert.Equal(expected, JobBoundary.OfSpec.Reword(message));
 
     [Fact]

@@ -5,6 +5,9 @@ using Skein.Data;
 using Skein.Data.Prediction;
 using Skein.Data.Preprocessing;
 using Skein.Data.Storage;
+using Skein.Jobs.Resolving;
+using Skein.Jobs.Workers;
+using Skein.Workloads.Tasks;
 
 namespace Skein.Cli.Tests;
 
@@ -144,6 +147,22 @@ public sealed class HonestScoreTests : IDisposable
         Assert.Contains("resume with the same", errors[^1], StringComparison.Ordinal);
 
         IEnumerable<double> Noise() => Enumerable.Range(0, 8).Select(_ => random.NextDouble());
+    }
+
+    // Early releases saved no outputs of their epochs, and the later epochs alone would misjudge the kept model.
+    [Fact]
+    public async Task A_checkpoint_without_the_outputs_of_its_epochs_is_scored_by_the_kept_model()
+    {
+        string[] rows = [.. Enumerable.Range(0, 200).Select(static row => $"c,{row % 7},{row % 2}")];
+        await File.WriteAllLinesAsync(Data, ["customer_id,a,y", .. rows], TestContext.Current.CancellationToken);
+        PreparedJob prepared = JobResolver.PrepareData(JobResolver.Validate(Job with { Model = "linear" }));
+        using TaskData data = (await WorkerData.LoadAsync(prepared, TestContext.Current.CancellationToken)).Data!;
+        EpochChoice choice = EpochChoice.For(data)!;
+        Assert.True(choice.IsCrossFitted);
+
+        choice.State = null;
+
+        Assert.False(choice.IsCrossFitted);
     }
 
     [Fact]
