@@ -9,7 +9,10 @@ using static TorchSharp.torch;
 
 namespace Skein.Benchmarks;
 
-/// <summary>The time of a <see cref="DistributedLoop"/>'s steps, in turn with a <see cref="Trainer"/>'s and a plain loop's.</summary>
+/// <summary>
+/// The time of a <see cref="DistributedLoop"/>'s steps, by <c>Step</c> and by the program's own optimizer, in turn with a
+/// <see cref="Trainer"/>'s and a plain loop's.
+/// </summary>
 internal static class DistributedLoopBenchmark
 {
     private const string WorkerName = "distributed-loop-worker";
@@ -39,6 +42,10 @@ internal static class DistributedLoopBenchmark
                 string ofPlain = ranks == 1 ? $"; over the plain loop {Compare(rounds, static round => round.Plain)}" : "";
                 Console.WriteLine(
                     $"width {width}, {ranks} ranks: {milliseconds:f2} ms; over Trainer {Compare(rounds, static r => r.Trainer)}{ofPlain}");
+                double own = Statistics.Median(rounds.Select(static round => round.Own).ToList()) * 1000 / steps;
+                double overPlain = Statistics.Median(rounds.Select(static round => round.Own / round.Plain).ToList());
+                string ownOfPlain = ranks == 1 ? $"; over the plain loop {overPlain:f3}" : "";
+                Console.WriteLine($"  with its own backward and step: {own:f2} ms{ownOfPlain}");
             }
         }
     }
@@ -69,10 +76,11 @@ internal static class DistributedLoopBenchmark
         for (int round = -3; round < work.Rounds; round++)
         {
             double looped = MeasuredRanks.SlowestOf(group, RunLoop);
+            double own = MeasuredRanks.SlowestOf(group, () => RunPlain(ofLoop, loopOptimizer, loop.Batches(loader)));
             TimeSpan trained = (await trainer.FitAsync(Dataset.Of(loader), 1, cancellationToken)).WallTime;
             long start = Stopwatch.GetTimestamp();
-            if (group.WorldSize == 1) RunPlain();
-            if (round >= 0) rounds.Add(new Round(looped, trained.TotalSeconds, Stopwatch.GetElapsedTime(start).TotalSeconds));
+            if (group.WorldSize == 1) RunPlain(plain, plainOptimizer, loader);
+            if (round >= 0) rounds.Add(new Round(looped, own, trained.TotalSeconds, Stopwatch.GetElapsedTime(start).TotalSeconds));
         }
 
         if (loop.IsMain) await File.WriteAllTextAsync(output, JsonSerializer.Serialize(rounds), cancellationToken);
@@ -85,16 +93,16 @@ internal static class DistributedLoopBenchmark
                 loop.Step(Loss(ofLoop, batch));
             }
         }
+    }
 
-        void RunPlain()
+    private static void RunPlain(Sequential model, optim.Optimizer optimizer, IEnumerable<IList<Tensor>> batches)
+    {
+        foreach (IList<Tensor> batch in batches)
         {
-            foreach (IList<Tensor> batch in loader)
-            {
-                using var scope = NewDisposeScope();
-                plainOptimizer.zero_grad();
-                Loss(plain, batch).backward();
-                plainOptimizer.step();
-            }
+            using var scope = NewDisposeScope();
+            optimizer.zero_grad();
+            Loss(model, batch).backward();
+            optimizer.step();
         }
     }
 
@@ -106,5 +114,5 @@ internal static class DistributedLoopBenchmark
     private sealed record Work(int Width, int Steps, int Rounds);
 
     /// <summary>The seconds of one epoch.</summary>
-    private sealed record Round(double Loop, double Trainer, double Plain);
+    private sealed record Round(double Loop, double Own, double Trainer, double Plain);
 }

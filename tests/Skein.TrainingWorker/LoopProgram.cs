@@ -11,10 +11,15 @@ namespace Skein.TrainingWorker;
 /// <summary>A synchronous program with a <see cref="DistributedLoop"/>, which takes all its settings from the launcher.</summary>
 internal static class LoopProgram
 {
-    /// <param name="mode">"run"; "wait" to slow down until a signal comes; or "die" to kill rank 1 once, in an evaluation.</param>
+    /// <param name="mode">
+    /// "run"; "wait" to slow down until a signal comes; or "die" to kill rank 1 once, in an evaluation. After "own-", the program keeps its
+    /// own backward pass and step.
+    /// </param>
     /// <param name="directory">Receives the model.</param>
     public static void Run(string mode, string directory)
     {
+        bool stepsItself = mode.StartsWith("own-", StringComparison.Ordinal);
+        mode = mode.Split('-')[^1];
         random.manual_seed(1);
         Tensor x = randn(400, 4), y = x.square().sum(1, keepdim: true);
         using var loader = utils.data.DataLoader(utils.data.TensorDataset(x, y), 9, shuffle: true);
@@ -34,7 +39,18 @@ internal static class LoopProgram
                 if ((epoch, index) == (0, 0)) Console.WriteLine($"common {common} noise {rand(1).item<float>()}");
                 if (mode == "wait" && (epoch, index) == (1, 3)) Console.WriteLine("waiting");
                 if (mode == "wait" && epoch > 0 && index >= 3) Task.Delay(100).Wait();
-                loop.Step(nn.functional.mse_loss(model.call(batch[0]), batch[1]));
+                Tensor loss = nn.functional.mse_loss(model.call(batch[0]), batch[1]);
+                if (stepsItself)
+                {
+                    optimizer.zero_grad();
+                    loss.backward();
+                    optimizer.step();
+                }
+                else
+                {
+                    loop.Step(loss);
+                }
+
                 loop.Log("count", ++steps);
                 scheduler.step();
             }

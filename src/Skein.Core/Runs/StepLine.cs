@@ -33,6 +33,7 @@ internal sealed class StepLine
         {
             if (!Fields.TryGetValue(value.Name, out int field)) continue;
             values[field] = value.Value;
+            HasLoss |= value.Name == "loss";
             if (value.Name == "own_loss" && double.IsFinite(value.Max)) PeakOwnLoss = (value.Max, line.Step);
             if (value.Name == "learning_rate" && double.IsFinite(value.Min)) LearningRates = (value.Min, value.Max);
         }
@@ -57,6 +58,7 @@ internal sealed class StepLine
 
             Steps += steps;
             IsExact &= line.IsExact;
+            HasLoss |= line.HasLoss;
             OwnLossIsFinite &= line.OwnLossIsFinite;
             LearningRates = (Math.Min(LearningRates.Min, line.LearningRates.Min), Math.Max(LearningRates.Max, line.LearningRates.Max));
             if (line.PeakOwnLoss.Loss > PeakOwnLoss.Loss) PeakOwnLoss = line.PeakOwnLoss;
@@ -89,7 +91,10 @@ internal sealed class StepLine
     /// <summary>The range of the learning rate.</summary>
     public (double Min, double Max) LearningRates { get; }
 
-    /// <summary>The loss over all ranks; null if it was NaN or infinite.</summary>
+    /// <summary>Whether a loss was recorded. A program that runs its own backward pass need not report one.</summary>
+    public bool HasLoss { get; }
+
+    /// <summary>The loss over all ranks; null if it was NaN or infinite, or was not recorded.</summary>
     public double? Loss => OrNull(0);
 
     /// <summary>The loss of this rank's samples; null if it had none.</summary>

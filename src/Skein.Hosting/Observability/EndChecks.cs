@@ -90,7 +90,7 @@ internal static partial class EndChecks
         (int Rank, StepLine Line)[] lines =
         [
             .. run.Steps.SelectMany(static rank => rank.Value.Select(step => (Rank: rank.Key, Line: step)))
-                .Where(static entry => entry.Line.Loss is null || !entry.Line.OwnLossIsFinite),
+                .Where(static entry => entry.Line is { HasLoss: true, Loss: null } || !entry.Line.OwnLossIsFinite),
         ];
         // The ranks' own lines cover only the end of a long run.
         IEnumerable<long> ofWholeRun = run.Losses.Where(static point => double.IsNaN(point.Value)).Select(static point => point.Step);

@@ -14,8 +14,8 @@ namespace Skein.Hosting.Observability;
 /// loops record no norms. A skipped comparison is listed in <c>skipped_checks</c>, and changes neither the verdict nor the exit code.
 /// Ranks record the norm every 100th step, and on the CPU every 10th of the first 1,000. <c>own_gradient_loss</c> is the loss of that
 /// gradient, and <c>model_part</c> numbers a mesh's stage and shard.
-/// A <c>DistributedLoop</c> is checked only if it has one optimizer and does not accumulate gradients. The check assumes that all ranks
-/// train on similar data, so a table that is sorted, for example by class, must be shuffled for it.
+/// A <c>DistributedLoop</c> is checked only if its <c>Step</c> has one optimizer and no accumulated gradients. The check assumes that all
+/// ranks train on similar data, so a table that is sorted, for example by class, must be shuffled for it.
 /// </remarks>
 internal sealed class GradientCheck
 {

@@ -62,6 +62,7 @@ internal sealed class LoopRecords(FitState fit, LoopPosition position, LoggedMet
     {
         state.Position = state.Position.Next(sizes.Global);
         if (loss is { } known) fit.Tally.Add(new StepOutcome(known, Stop: false), Math.Max(1, sizes.Global));
+        else fit.Tally.AddSamples(sizes.Global);
         StepPhases phases = fit.Clock.ReadAndReset();
         double rate = optimizer.ParamGroups.First().LearningRate;
         TimeSpan computing = phases.Forward + phases.Backward + phases.Optimizer;

@@ -53,6 +53,9 @@ internal sealed class FitTally(Strategy strategy, bool isSum)
         samples += globalSize;
     }
 
+    /// <summary>Records a step whose loss is unknown.</summary>
+    public void AddSamples(int globalSize) => samples += globalSize;
+
     /// <summary>
     /// Returns the loss history and the epoch's sums, for a checkpoint or an elastic recovery. The shapes are the same after every step.
     /// </summary>

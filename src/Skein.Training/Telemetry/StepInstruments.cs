@@ -53,7 +53,8 @@ internal sealed class StepInstruments
 
     public void Add(in StepInfo step)
     {
-        RunGauges.Current.Set(new(step.Loss, step.LearningRate, step.GradientNorm, step.ConsensusDistance, step.TimesPlanned));
+        double? loss = step.LacksLoss ? null : step.Loss;
+        RunGauges.Current.Set(new(loss, step.LearningRate, step.GradientNorm, step.ConsensusDistance, step.TimesPlanned));
         lock (gate)
         {
             samples += step.Samples;

@@ -109,6 +109,17 @@ public sealed class WindowsTests(Wine wine) : IClassFixture<Wine>, IDisposable
         TrainingResult.AssertSameLosses(runs[0].Losses(), runs[1].Losses());
     }
 
+    // The hooks for a program's own backward pass depend on the layouts of Microsoft's compiler.
+    [Fact]
+    [Trait("Smoke", "Wine")]
+    public async Task LibTorch_calls_the_hooks_of_a_backward_pass()
+    {
+        JsonElement patches = Last(await OnWindowsAsync("doctor --json")).GetProperty("patches");
+
+        JsonElement hooks = patches.EnumerateArray().Single(static patch => patch.GetProperty("name").GetString() == "autograd-hooks");
+        Assert.Equal("ok", hooks.GetProperty("status").GetString());
+    }
+
     [Fact]
     public async Task A_job_with_a_node_on_each_system_ends_with_the_losses_of_one_process()
     {

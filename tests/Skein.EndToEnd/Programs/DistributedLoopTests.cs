@@ -10,24 +10,28 @@ public sealed class DistributedLoopTests : IDisposable
 
     public void Dispose() => Directory.Delete(directory, recursive: true);
 
-    [Fact]
+    [Theory]
+    [InlineData("")]
+    [InlineData("own-")]
     [Trait("Platform", "Unix")]
-    public async Task A_loop_that_is_stopped_and_resumed_and_then_loses_a_worker_ends_with_the_same_bits()
+    public async Task A_loop_that_is_stopped_and_resumed_and_then_loses_a_worker_ends_with_the_same_bits(string port)
     {
         string[] options = ["--elastic", "2:2", "--run-dir", Path.Combine(directory, "run"), "--checkpoint-every", "1000"];
-        await using (SkeinProcess job = SkeinProcess.Start(Launch(options, "wait")))
+        await using (SkeinProcess job = SkeinProcess.Start(Launch(options, $"{port}wait")))
         {
             await job.WaitForLinesAsync(2, static line => line.Contains("waiting", StringComparison.Ordinal));
             job.Signal(SkeinProcess.Terminate);
             Assert.Equal(75, await job.ExitAsync());
         }
 
-        var resumed = await SkeinProcess.RunAsync(Launch([.. options, "--resume"], "die"));
-        var whole = await SkeinProcess.RunAsync(Launch([], "run"));
+        var resumed = await SkeinProcess.RunAsync(Launch([.. options, "--resume"], $"{port}die"));
+        var whole = await SkeinProcess.RunAsync(Launch([], $"{port}run"));
+        var diagnosis = await SkeinProcess.RunAsync("diagnose", Path.Combine(directory, "run"));
 
         Assert.True((resumed.ExitCode, whole.ExitCode) == (0, 0), string.Join('\n', [.. resumed.Errors, .. whole.Errors]));
         Assert.Contains(resumed.Errors, static line => line.Contains("resumed from", StringComparison.Ordinal));
         Assert.Contains(resumed.Errors, static line => line.Contains("continues on 2 ranks from step", StringComparison.Ordinal));
+        Assert.DoesNotContain(diagnosis.Output, static line => line.Contains("non-finite-loss", StringComparison.Ordinal));
         Assert.Equal(Assert.Single(ReadValues(whole.Output, "result")), Assert.Single(ReadValues(resumed.Output, "result")));
     }
 

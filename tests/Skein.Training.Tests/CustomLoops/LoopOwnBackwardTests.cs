@@ -18,7 +18,6 @@ public sealed class LoopOwnBackwardTests : IDisposable
     public void Dispose() => kit.Dispose();
 
     [Fact]
-    [Trait("Smoke", "Wine")]
     public void LibTorch_reports_each_gradient_and_then_the_end_of_the_pass()
     {
         using Sequential model = CreateModel();

@@ -2,7 +2,8 @@
 // Two processes:  dotnet tool restore && dotnet build -c Release
 //                 dotnet skein launch -n 2 -- dotnet bin/Release/net10.0/SkeinTrain.dll
 // Both commands use the same global batches, so they train the same model. Without any change here, skein launch also takes
-// --strategy sharded, --run-dir run --checkpoint-every 100, --resume and --elastic 1:2.
+// --strategy auto, --run-dir run --checkpoint-every 100, --resume and --elastic 1:2. For --strategy sharded, replace zero_grad,
+// backward and step with loop.Step(loss).
 // Spirals.cs shows how to train the model with any strategy of the skein command instead.
 using Skein.Training;
 using static TorchSharp.torch;
@@ -22,7 +23,9 @@ foreach (int epoch in loop.Epochs(Epochs))                // a resumed job start
     {
         using var scope = NewDisposeScope();
         var loss = nn.functional.cross_entropy(model.call(batch[0]), batch[1]);
-        loop.Step(loss);                                  // backward, exchange, update and zero_grad
+        optimizer.zero_grad();
+        loss.backward();                                  // every rank now holds the whole batch's gradient
+        optimizer.step();
     }
 }
 
