@@ -21,6 +21,9 @@ public sealed class ExtraState
     private readonly SortedDictionary<string, Func<IEnumerable<StateTensor>>> entries = new(StringComparer.Ordinal);
     private readonly SortedDictionary<string, nn.Module> modules = new(StringComparer.Ordinal);
 
+    // The variables that are saved as bytes, whose number varies.
+    private readonly Dictionary<string, ProgramVariable> encoded = [];
+
     internal ExtraState() => Local = new RankLocalState(entries);
 
     /// <summary>The state that the trainer has just restored, for entries that are registered before the next step.</summary>
@@ -37,7 +40,9 @@ public sealed class ExtraState
 
     /// <summary>Registers variables under their own names, as in <c>Register(() => bestLoss, () => patience)</c>.</summary>
     /// <param name="variables">
-    /// Each names a local variable, a field or a property: a double, float, int, long or bool, or an array of those with a fixed length.
+    /// Each names a local variable, a field or a property. It holds a number, a string, a tensor, a module, a generator, a
+    /// <see cref="Random"/> or a scheduler; or an array, list, queue, dictionary, tuple or object of your own with such values, except
+    /// modules. A tensor may be null or reassigned, and a restore assigns a new one. An array of numbers must keep its length.
     /// </param>
     /// <exception cref="ArgumentException">A lambda does more than name such a variable, or two variables have the same name.</exception>
     public void Register(params Expression<Func<object?>>[] variables)
@@ -51,11 +56,9 @@ public sealed class ExtraState
 
         foreach (ProgramVariable variable in parsed)
         {
-            Add(variable.Name, () =>
-            {
-                StateTensor state = StateTensor.Whole(Kind, tensor(variable.ReadNumbers()), variable.Name);
-                return [state with { Restored = () => variable.WriteNumbers(state.Value.data<double>().ToArray()) }];
-            });
+            if (variable.Read() is nn.Module module) Register(variable.Name, module);
+            else if (variable.IsNumeric) Add(variable.Name, () => [CopyNumbers(variable)]);
+            else Add(variable.Name, () => [Hold(tensor(StoredValue.Encode(variable.Read())), variable.Name, variable)], variable);
         }
     }
 
@@ -107,17 +110,39 @@ public sealed class ExtraState
     /// <param name="strategy">The strategy, whose rank selects the copy of a value that differs between the ranks.</param>
     /// <param name="saved">The state that is about to be restored into the views; null when saving.</param>
     internal IEnumerable<StateTensor> State(Strategy strategy, TrainingState? saved) =>
-        saved is null ? Local.ListForSave(strategy) : Local.ListForRestore(strategy, saved);
+        saved is null ? Local.ListForSave(strategy) : Local.ListForRestore(strategy, saved).Select(part => Resize(part, saved));
 
-    private void Add(string name, Func<IEnumerable<StateTensor>> parts)
+    private void Add(string name, Func<IEnumerable<StateTensor>> parts, ProgramVariable? encodedVariable = null)
     {
         ArgumentException.ThrowIfNullOrWhiteSpace(name);
         entries[name] = parts;
         modules.Remove(name);
+        encoded.Remove(name);
+        if (encodedVariable is not null) encoded[name] = encodedVariable;
         if (Restored is not var (saved, strategy)) return;
-        StateTensor[] targets = [.. Local.ListForRestore(strategy, saved, name)];
+        StateTensor[] targets = [.. Local.ListForRestore(strategy, saved, name).Select(part => Resize(part, saved))];
         saved.Restore(targets);
         foreach (StateTensor target in targets) target.Value.Dispose();
+    }
+
+    // Gives an encoded variable's tensor the size of the saved one.
+    private StateTensor Resize(StateTensor part, TrainingState saved)
+    {
+        // The copy of one rank has a prefix, and a variable's name has no dot.
+        bool isCopy = part.Parameter.StartsWith("copy-", StringComparison.Ordinal);
+        string name = isCopy ? part.Parameter.Split('.', 2)[^1] : part.Parameter;
+        if (!encoded.TryGetValue(name, out ProgramVariable? variable) || saved[part.Name] is not [var stored, ..]) return part;
+        part.Value.Dispose();
+        return Hold(empty([.. stored.Placement.Slice.Shape], uint8), part.Parameter, variable);
+    }
+
+    private static StateTensor Hold(Tensor bytes, string name, ProgramVariable variable) =>
+        StateTensor.Whole(Kind, bytes, name) with { Restored = () => variable.WriteBytes(bytes.bytes.ToArray()) };
+
+    private static StateTensor CopyNumbers(ProgramVariable variable)
+    {
+        StateTensor state = StateTensor.Whole(Kind, tensor(variable.ReadNumbers()), variable.Name);
+        return state with { Restored = () => variable.WriteNumbers(state.Value.data<double>().ToArray()) };
     }
 
     private static StateTensor View(string name, Tensor value) => value.IsInvalid

@@ -59,7 +59,6 @@ internal sealed class LoopStepChecks(LoopJob job, LoopNegotiator negotiator)
     /// <summary>Refuses an optimizer whose learning-rate schedule or parameter groups a resume would not restore.</summary>
     public void CheckResumable(LoopOptimizer optimizer)
     {
-        job.Review.BeforeUpdate(optimizer);
         if (optimizer.HasNewGroup && job.Generation.IsRestorable)
         {
             Refuse("a parameter group was added during training, and a resume would lack it: add it before the first loop, frozen");

@@ -18,19 +18,6 @@ internal static class ProgramCode
     public static bool IsProgram(MemberInfo member) =>
         member.Module.Assembly != typeof(ProgramCode).Assembly && UsesTorchSharp.GetValue(member.Module.Assembly, FindTorchSharp).Value;
 
-    /// <summary>Returns the methods, fields and types that a method names, in their order; none if it cannot be read.</summary>
-    public static MemberInfo[] ListMembers(MethodBase method)
-    {
-        try
-        {
-            return [.. CompiledCode.ListMembers(method).Select(static entry => entry.Member)];
-        }
-        catch (Exception error) when (CompiledCode.IsUnreadable(error))
-        {
-            return [];
-        }
-    }
-
     private static StrongBox<bool> FindTorchSharp(Assembly assembly)
     {
         string? name = typeof(Tensor).Assembly.GetName().Name;

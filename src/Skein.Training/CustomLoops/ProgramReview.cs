@@ -1,23 +1,55 @@
+using System.Reflection;
+using Skein.Training.CustomLoops.Review;
+using Skein.Training.Loop;
+
 namespace Skein.Training.CustomLoops;
 
-/// <summary>Reads the compiled program of a <see cref="DistributedLoop"/> for mistakes that leave no trace at run time.</summary>
+/// <summary>
+/// Reads the compiled program of a <see cref="DistributedLoop"/> for mistakes that leave no trace at run time, and refuses it before it
+/// trains. Every rank reads the same code, and so comes to the same result without communication.
+/// </summary>
 internal sealed class ProgramReview(LoopJob job)
 {
-    private const int InspectedCalls = 8;
-
-    private int inspectedCalls;
+    private bool isDone;
 
     /// <summary>Called with the program on the stack, before an outermost loop attaches the models or restores their state.</summary>
-    public void BeginOutermostLoop() => _ = job;
+    public void BeginOutermostLoop() => ReviewOnce();
 
     /// <summary>Called with the program on the stack, at each of its calls of <c>Step</c> and <c>Backward</c>.</summary>
-    public void BeginStep()
+    public void BeginStep() => ReviewOnce();
+
+    /// <summary>Returns a message for each mistake; none if the code cannot be read.</summary>
+    /// <param name="callers">The program's methods on the stack, from the innermost.</param>
+    /// <param name="registeredNames">The names in the loop's extra state.</param>
+    /// <param name="isRestorable">Whether the job is elastic, or saves checkpoints.</param>
+    /// <param name="isDistributed">Whether the job has several ranks.</param>
+    public static string[] FindMistakes(
+        MethodBase[] callers, IReadOnlyCollection<string> registeredNames, bool isRestorable, bool isDistributed)
     {
-        if (inspectedCalls == InspectedCalls || job.Group.Rank > 0) return;
-        inspectedCalls++;
-        LeftoverCalls.WarnOfCaller(job.Warn);
+        try
+        {
+            using ReviewedProgram? program = ReviewedProgram.Read(callers, registeredNames);
+            if (program is null) return [];
+            var optimizers = new UnknownOptimizers(program);
+            List<string> mistakes = [.. new LeftoverCalls(program).FindMistakes(isDistributed), .. optimizers.FindIgnored()];
+            if (mistakes.Count == 0) mistakes.AddRange(optimizers.FindStepped(isRestorable, isDistributed));
+            if (isRestorable) mistakes.AddRange(new CarriedVariables(program).FindMistakes());
+            return [.. mistakes.Distinct()];
+        }
+        catch (SystemException error) when (error is not OutOfMemoryException)
+        {
+            // Other compilers and obfuscators emit code that the review does not expect, which must not keep a program from training.
+            return [];
+        }
     }
 
-    /// <summary>Called before each step of an optimizer, by <c>Step</c> or by the program itself.</summary>
-    public void BeforeUpdate(LoopOptimizer optimizer) => optimizer.Schedule.WarnIfRestarted(job.Warn);
+    private void ReviewOnce()
+    {
+        if (isDone) return;
+        isDone = true;
+        // The check saves checkpoints even for a job that has none.
+        bool isRestorable = job.Generation.IsRestorable && job.Probe is null;
+        string[] mistakes = FindMistakes(ProgramCode.ListCallers(), job.Extra.Names, isRestorable, job.Group.WorldSize > 1);
+        if (mistakes.Length > 0) job.Fail(StopExit.Refuse($"error: {string.Join($"{Environment.NewLine}error: ", mistakes)}"));
+    }
 }

@@ -8,6 +8,15 @@ internal readonly record struct Instruction(int Offset, OpCode Code, MemberInfo?
 {
     /// <summary>The index of the local variable that it loads or stores; otherwise null.</summary>
     public int? Local { get; init; }
+
+    /// <summary>The index of the argument that it loads or stores, where <c>this</c> is the first; otherwise null.</summary>
+    public int? Argument { get; init; }
+
+    /// <summary>The 32-bit integer that it loads; otherwise null.</summary>
+    public int? Constant { get; init; }
+
+    /// <summary>The offsets that a <c>switch</c> jumps to; otherwise null.</summary>
+    public int[]? Cases { get; init; }
 }
 
 /// <summary>Reads the intermediate language of methods.</summary>
@@ -33,8 +42,16 @@ internal static class CompiledCode
         for (int at = 0; at < code.Length;)
         {
             OpCode instruction = Instructions[code[at] == OpCodes.Prefix1.Value ? (short)((code[at] << 8) | code[at + 1]) : code[at]];
-            var found = new Instruction(at, instruction) { Local = ReadLocal(instruction, code, at + instruction.Size) };
+            var found = new Instruction(at, instruction);
             at += instruction.Size;
+            found = instruction.Name!.Split('.') switch
+            {
+                ["ldloc" or "ldloca" or "stloc", ..] => found with { Local = ReadVariable(instruction, code, at) },
+                ["ldarg" or "ldarga" or "starg", ..] => found with { Argument = ReadVariable(instruction, code, at) },
+                ["ldc", "i4", ..] => found with { Constant = ReadConstant(instruction, code, at) },
+                _ => found,
+            };
+
             OperandType operand = instruction.OperandType;
             yield return operand switch
             {
@@ -42,6 +59,7 @@ internal static class CompiledCode
                     found with { Member = method.Module.ResolveMember(BitConverter.ToInt32(code, at), typeArguments, methodArguments) },
                 OperandType.ShortInlineBrTarget => found with { Target = at + 1 + (sbyte)code[at] },
                 OperandType.InlineBrTarget => found with { Target = at + 4 + BitConverter.ToInt32(code, at) },
+                OperandType.InlineSwitch => found with { Cases = ReadCases(code, at) },
                 _ => found,
             };
 
@@ -57,15 +75,27 @@ internal static class CompiledCode
         }
     }
 
-    private static int? ReadLocal(OpCode instruction, byte[] code, int operand)
+    private static int ReadVariable(OpCode instruction, byte[] code, int operand) => instruction.OperandType switch
     {
-        if (instruction.Name!.Split('.')[0] is not ("ldloc" or "ldloca" or "stloc")) return null;
-        return instruction.OperandType switch
-        {
-            OperandType.ShortInlineVar => code[operand],
-            OperandType.InlineVar => BitConverter.ToUInt16(code, operand),
-            // The first four variables have their own instructions, such as ldloc.3.
-            _ => instruction.Name[^1] - '0',
-        };
+        OperandType.ShortInlineVar => code[operand],
+        OperandType.InlineVar => BitConverter.ToUInt16(code, operand),
+        // The first four variables have their own instructions, such as ldloc.3.
+        _ => instruction.Name![^1] - '0',
+    };
+
+    private static int ReadConstant(OpCode instruction, byte[] code, int operand) => instruction.OperandType switch
+    {
+        OperandType.ShortInlineI => (sbyte)code[operand],
+        OperandType.InlineI => BitConverter.ToInt32(code, operand),
+        // The numbers from -1 to 8 have consecutive instructions.
+        _ => instruction.Value - OpCodes.Ldc_I4_0.Value,
+    };
+
+    private static int[] ReadCases(byte[] code, int operand)
+    {
+        var cases = new int[BitConverter.ToInt32(code, operand)];
+        int next = operand + 4 + (4 * cases.Length);
+        for (int i = 0; i < cases.Length; i++) cases[i] = next + BitConverter.ToInt32(code, operand + 4 + (4 * i));
+        return cases;
     }
 }

@@ -179,30 +179,6 @@ public sealed class LoopGradientTests : IDisposable
     }
 
     [Fact]
-    public async Task The_calls_that_a_port_has_left_behind_are_named()
-    {
-        await kit.RunAsync(1, options =>
-        {
-            using Sequential model = CreateModel();
-            using var forgotten = optim.SGD(LayerOf(model, 3).parameters(), 0.01);
-            using var loop = new DistributedLoop(model, optim.SGD(LayerOf(model, 0).parameters(), 0.01), null, options);
-            foreach (IList<Tensor> batch in loop.Batches(CreateLoader()))
-            {
-                nn.utils.clip_grad_norm_(model.parameters(), 0.1);
-                loop.Step(Loss(model, batch));
-                forgotten.step();
-            }
-
-            return 0;
-        });
-
-        Assert.Collection(
-            kit.Warnings,
-            static line => Assert.Contains("clip_grad_norm_ clips nothing", line),
-            static line => Assert.Contains("loop.Add(model, optimizer)", line));
-    }
-
-    [Fact]
     public async Task A_branch_that_trains_without_the_loop_is_no_leftover()
     {
         float[] expected = Train(null);

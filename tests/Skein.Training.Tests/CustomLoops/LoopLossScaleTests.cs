@@ -151,6 +151,8 @@ public sealed class LoopLossScaleTests : IDisposable
 
     private async Task<float[]> TrainAsync(int ranks, string style, MixedPrecision? precision, int steps = Steps, bool dies = false)
     {
+        // Several ranks refuse a program that contains this call.
+        Action<nn.Module>? clip = style == "clips itself" ? static model => nn.utils.clip_grad_norm_(model.parameters(), MaxNorm) : null;
         float[][] results = await kit.RunAsync(ranks, options =>
         {
             using Sequential model = CreateModel();
@@ -180,7 +182,7 @@ public sealed class LoopLossScaleTests : IDisposable
                 Tensor loss = Loss(model, [x, y]);
                 if (style is not ("clips itself" or "two steps")) return loop.Step(loss, MaxNorm);
                 loop.Backward(loss);
-                if (style == "clips itself") nn.utils.clip_grad_norm_(model.parameters(), MaxNorm);
+                clip?.Invoke(model);
                 foreach (optim.Optimizer optimizer in optimizers) loop.Step(optimizer: optimizer);
                 return (float)loop.Mean(loss.item<float>());
             }

@@ -50,7 +50,6 @@ public sealed class LoopOwnBackwardTests : IDisposable
     [InlineData("mask", false)]
     [InlineData("accumulate", false)]
     [InlineData("accumulate", true)]
-    [InlineData("new-optimizer", true)]
     [InlineData("batch-norm", false)]
     [InlineData("batch-norm", true)]
     [InlineData("dice", true)]
@@ -68,6 +67,42 @@ public sealed class LoopOwnBackwardTests : IDisposable
         AssertClose(expected, ranks[0]);
         Assert.All(ranks, rank => Assert.Equal(ranks[0], rank));
         Assert.Empty(kit.Warnings);
+    }
+
+    [Fact]
+    public async Task A_later_optimizer_with_an_unfrozen_parameter_trains_like_one_process()
+    {
+        float[] expected = Unfreeze(options: null);
+
+        kit.Strategy = static group => CreateOverlapping(group);
+        float[][] ranks = await kit.RunAsync(3, Unfreeze);
+
+        AssertClose(expected, ranks[0]);
+        Assert.All(ranks, rank => Assert.Equal(ranks[0], rank));
+        Assert.Empty(kit.Warnings);
+
+        static float[] Unfreeze(DistributedLoopOptions? options)
+        {
+            using Sequential model = CreateModel();
+            Parameter[] weights = [.. model.parameters()];
+            weights[0].requires_grad = false;
+            using var optimizer = optim.SGD(weights[1..], 0.05, momentum: 0.5);
+            using DistributedLoop? loop = options is null ? null : new DistributedLoop(model, optimizer, null, options);
+            foreach (int epoch in loop?.Epochs(Epochs) ?? Enumerable.Range(0, Epochs))
+            {
+                if (epoch == 1) weights[0].requires_grad = true;
+                using var later = optim.Adagrad(weights, 0.01, initial_accumulator_value: 1);
+                foreach (IList<Tensor> batch in loop?.Batches(CreateLoader()) ?? CreateLoader())
+                {
+                    Loss(model, batch).backward();
+                    if (epoch == 1) later.step();
+                    else optimizer.step();
+                    model.zero_grad();
+                }
+            }
+
+            return ValuesOf(model);
+        }
     }
 
     [Fact]
@@ -215,12 +250,12 @@ public sealed class LoopOwnBackwardTests : IDisposable
     [InlineData(true, "follows loop.Backward(loss)")]
     public async Task Gradients_that_Backward_has_not_reduced_yet_must_stay_untouched(bool addsToThem, string cause)
     {
+        // A delegate from outside the program shows only at run time.
+        Action<nn.Module> clip = static module => nn.utils.clip_grad_norm_(module.parameters(), 0.1);
         string[] errors = await kit.RunAsync(2, options =>
         {
             using Sequential model = CreateModel();
             using var loop = new DistributedLoop(model, optim.SGD(model.parameters(), 0.05), null, options);
-            // Through a delegate, which only shows at run time.
-            Action<nn.Module> clip = static module => nn.utils.clip_grad_norm_(module.parameters(), 0.1);
             return Assert.Throws<NotSupportedException>(() =>
             {
                 foreach (IList<Tensor> batch in loop.Batches(CreateLoader()))
@@ -245,16 +280,12 @@ public sealed class LoopOwnBackwardTests : IDisposable
     private static float[] Train(string habit, DistributedLoopOptions? options, Action<DistributedLoop, int, long>? beforeBatch = null)
     {
         using Sequential model = CreateModel(hasBatchNorm: habit == "batch-norm");
-        Parameter[] weights = [.. model.parameters()];
-        if (habit == "new-optimizer") weights[0].requires_grad = false;
-        using var optimizer = optim.SGD(habit == "new-optimizer" ? weights[1..] : weights, 0.05, momentum: 0.5);
+        using var optimizer = optim.SGD(model.parameters(), 0.05, momentum: 0.5);
         using DistributedLoop? loop = options is null ? null : new DistributedLoop(model, optimizer, null, options);
         // Without Skein, batch norm cannot train on one sample.
         int batchSize = habit == "batch-norm" ? 11 : BatchSize;
         foreach (int epoch in loop?.Epochs(Epochs) ?? Enumerable.Range(0, Epochs))
         {
-            if (habit == "new-optimizer" && epoch == 1) weights[0].requires_grad = true;
-            using var later = optim.Adagrad(weights, 0.01, initial_accumulator_value: 1);
             foreach (IList<Tensor> batch in loop?.Batches(CreateLoader(batchSize)) ?? CreateLoader(batchSize))
             {
                 Tensor inputs = loop?.Gather(batch[0]) ?? batch[0];
@@ -266,7 +297,6 @@ public sealed class LoopOwnBackwardTests : IDisposable
                 if (habit == "accumulate" && !isLastOfStep) continue;
                 ChangeGradients(habit, model, batch);
                 if (habit == "manual") MoveWeights(model, -0.05);
-                else if (habit == "new-optimizer" && epoch == 1) later.step();
                 else optimizer.step();
                 if (habit == "clip") optimizer.zero_grad();
                 else model.zero_grad();

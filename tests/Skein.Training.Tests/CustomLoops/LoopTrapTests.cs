@@ -15,28 +15,30 @@ public sealed class LoopTrapTests : IDisposable
     public void Dispose() => kit.Dispose();
 
     [Theory]
-    [InlineData("epoch", false)]
-    [InlineData("step", false)]
-    [InlineData("after-step", false)]
-    [InlineData("halving", false)]
-    [InlineData("counter-after-step", true)]
-    [InlineData("epoch-counter", true)]
-    public async Task A_hand_set_rate_is_named_only_if_it_starts_again(string source, bool restarts)
+    [InlineData("epoch")]
+    [InlineData("step")]
+    [InlineData("after-step")]
+    [InlineData("halving")]
+    [InlineData("counter-after-step")]
+    [InlineData("epoch-counter")]
+    public async Task A_hand_set_rate_continues_after_a_resume(string source)
     {
+        float[][] expected = await kit.RunAsync(1, options => Train(options, dies: false));
+
         kit.Checkpoints = kit.SaveEvery(1, resumes: true);
         await kit.RunAsync(1, options => Train(options, dies: true));
-        await kit.RunAsync(1, options => Train(options, dies: false));
 
-        Assert.Equal(restarts ? 1 : 0, kit.Warnings.Length);
-        Assert.All(kit.Warnings, static line => Assert.Contains("changes the learning rate itself", line));
+        Assert.Equal(expected, await kit.RunAsync(1, options => Train(options, dies: false)));
+        Assert.Empty(kit.Warnings);
 
-        int Train(DistributedLoopOptions options, bool dies)
+        float[] Train(DistributedLoopOptions options, bool dies)
         {
             using Sequential model = CreateModel();
             using var optimizer = optim.SGD(model.parameters(), 0.1);
             using var loop = new DistributedLoop(model, optimizer, null, options);
             var group = optimizer.ParamGroups.First();
             int counter = 0;
+            loop.ExtraState.Register(() => counter);
             foreach (int epoch in loop.Epochs(5))
             {
                 if (source == "epoch") group.LearningRate = 0.1 / (1 + epoch);
@@ -53,34 +55,7 @@ public sealed class LoopTrapTests : IDisposable
                 if (source == "halving") group.LearningRate *= 0.5;
             }
 
-            return 0;
-        }
-    }
-
-    [Theory]
-    [InlineData(2)]
-    [InlineData(4)]
-    public async Task An_unregistered_scheduler_is_named_before_and_after_its_first_decay(int savedSteps)
-    {
-        kit.Checkpoints = kit.SaveEvery(1, resumes: true);
-        await kit.RunAsync(1, options => Train(options, savedSteps));
-        await kit.RunAsync(1, options => Train(options, steps: 9));
-
-        Assert.Contains("pass the scheduler to the loop", Assert.Single(kit.Warnings));
-
-        static int Train(DistributedLoopOptions options, int steps)
-        {
-            using Sequential model = CreateModel();
-            using var optimizer = optim.SGD(model.parameters(), 0.1);
-            var scheduler = optim.lr_scheduler.StepLR(optimizer, 3, 0.5);
-            using var loop = new DistributedLoop(model, optimizer, null, options);
-            foreach (int step in loop.Steps(steps))
-            {
-                loop.Step(model.call(loop.Batch(() => Features[step..(step + 4)])).mean());
-                scheduler.step();
-            }
-
-            return 0;
+            return ValuesOf(model);
         }
     }
 

@@ -1,0 +1,155 @@
+using System.Reflection;
+using Skein.Training.Callbacks;
+using static TorchSharp.torch;
+using LRScheduler = TorchSharp.torch.optim.lr_scheduler.LRScheduler;
+
+namespace Skein.Training.CustomLoops.Review;
+
+/// <summary>
+/// Finds the state that a resume would lose. A slot is <em>carried</em> if one iteration of a resumable loop writes a value that is still
+/// read after the next iteration has begun. That is a mistake if the slot is not restored, and its value has an <see cref="Influence"/>.
+/// </summary>
+/// <remarks>Wherever the code leaves a doubt, the slot counts as harmless.</remarks>
+internal sealed class CarriedVariables(ReviewedProgram program)
+{
+    /// <summary>Returns a message for each variable.</summary>
+    public IEnumerable<string> FindMistakes()
+    {
+        HashSet<Slot> reported = [];
+        foreach (SourceLoop loop in program.ResumableLoops)
+        {
+            foreach (Slot slot in program.Graph.Slots.Where(slot => MayBeLost(slot, loop)))
+            {
+                if (FindLoss(slot, loop) is not var (write, effect)) continue;
+                if (SourceVariable.Find(program, slot, loop) is not { } variable || !StoredValue.CanStore(variable.Slot.Type)) continue;
+                if (reported.Add(variable.Slot)) yield return Describe(variable, write, effect, loop);
+            }
+        }
+    }
+
+    private bool MayBeLost(Slot slot, SourceLoop loop)
+    {
+        if (loop.Contains(slot.Origin) || !slot.Writes.Exists(write => loop.Contains(write.Operation))) return false;
+        if (!StoredValue.CanStore(slot.Type) || program.Setup.IsRestored(slot)) return false;
+        if (!slot.IsContents) return true;
+
+        Instance owner = slot.Owner!;
+        // A Random without a seed draws new numbers after a resume, as it should.
+        if (owner.Is<Random>()) return owner.Origin is { Called: ConstructorInfo, Operands.Length: 1 };
+        // An object from outside may be a part of the model.
+        return program.Setup.IsComplete && (owner.IsNew || (owner.Origin is null && owner.Is<LRScheduler>()));
+    }
+
+    // Returns a write whose value a resume would lose, and an effect that depends on it.
+    private (Write Write, Operation Effect)? FindLoss(Slot slot, SourceLoop loop)
+    {
+        bool Overwrites(Operation operation) => operation.Writes.Exists(write => write.Slot == slot && write.Kind != WriteKind.Update);
+
+        HashSet<Operation> exposed = Operation.Walk(loop.Starts, operation => Overwrites(operation) || operation == slot.Origin);
+        List<Operation> uses = slot.Readers.FindAll(use => exposed.Contains(use) && !MayReadOnlyLatest(slot, use));
+        if (uses.Count == 0) return null;
+        foreach (Write write in slot.Writes.Where(write => loop.Contains(write.Operation) && !IsAmbiguous(write)))
+        {
+            HashSet<Operation> later = Operation.Walk(write.Operation.Next, operation => Overwrites(operation) || operation == loop.Head);
+            if (!later.Contains(loop.Head) || IsRecomputed(write, loop)) continue;
+            IEnumerable<Operation> staleUses = uses.Where(use => !later.Contains(use) || !MayShareCondition(write, use, loop));
+            if (new Influence(program.Setup).FindEffect(staleUses) is { } effect) return (write, effect);
+        }
+
+        return null;
+    }
+
+    // The operation changes one of several objects.
+    private static bool IsAmbiguous(Write write) =>
+        write.Slot.IsContents && write.Operation.Writes.Exists(other => other.Slot != write.Slot && other.Slot.IsContents);
+
+    // Appending reads no older entry, and nor does history[^1], which is compiled to history[history.Count - 1].
+    private static bool MayReadOnlyLatest(Slot slot, Operation use)
+    {
+        if (!slot.IsContents || !slot.Owner!.IsContainer) return false;
+        if (use.Writes.Exists(write => write.Slot == slot)) return true;
+        if (use.Called?.Name != "get_Item") return use.Called?.Name is "get_Count" or "Last" or "LastOrDefault";
+        return use.Operands[^1] is not [{ Verb: "sub", Operands: [_, [{ Instruction.Constant: > 1 }]] }];
+    }
+
+    // Whether a resumed program computes the value again by itself, or has no use for the old one.
+    private static bool IsRecomputed(Write write, SourceLoop loop)
+    {
+        if (write.Kind == WriteKind.Update) return false;
+        var value = new Dependencies(loop, write.Sources, followsConditions: false);
+        if (value.UsesClock) return true;
+        Dependencies[] conditions = [.. loop.ListConditions(write.Operation).Select(branch => new Dependencies(loop, [branch]))];
+        // As in mask ??= CreateMask().
+        bool isCache = !write.Slot.Type.IsValueType && !value.Reads(write.Slot) && conditions.Any(condition => condition.Reads(write.Slot));
+        if (isCache) return true;
+
+        // A resumed program passes if (epoch >= 10) again, but not if (epoch == 10).
+        return value.FindVariation() != Variation.Data && conditions.All(static condition => condition.FindVariation() switch
+        {
+            Variation.None => true,
+            Variation.Index => condition.UsesOrder,
+            _ => false,
+        });
+    }
+
+    // Whether a use may run only in the iterations in which the write has run before it, as when both test epoch % 5.
+    private static bool MayShareCondition(Write write, Operation use, SourceLoop loop)
+    {
+        if (write.Kind == WriteKind.Update || new Dependencies(loop, write.Sources).Reads(write.Slot)) return false;
+        var written = new Dependencies(loop, loop.ListConditions(write.Operation));
+        if (written.FindVariation() == Variation.None) return true;
+        return !written.Reads(write.Slot) && new Dependencies(loop, loop.ListConditions(use)).FindVariation() != Variation.None;
+    }
+
+    private string Describe(SourceVariable variable, Write write, Operation effect, SourceLoop loop)
+    {
+        string subject = $"{variable.Description} ({program.Source.Locate(write.Operation)})";
+        string name = variable.Name;
+        string registration = $"after its declaration, add loop.ExtraState.Register(() => {name});";
+        Instance? changed = write.Slot.IsContents ? write.Slot.Owner : null;
+        if (changed?.Is<LRScheduler>() == true)
+        {
+            return $"the scheduler {subject} is unknown to the loop, so a resume would restart its schedule: pass it with its optimizer, "
+                + $"as in new DistributedLoop(model, optimizer, {name}), or {registration}";
+        }
+
+        // A resume within an epoch repeats the draws at that epoch's start, so restoring the generator would give other numbers.
+        bool isRandom = changed is not null && (changed.Is<Random>() || changed.Is<Generator>());
+        if (isRandom && PrecedesInnerLoop(write.Operation, loop))
+        {
+            return $"{subject} would repeat its random numbers after a resume: create it inside the loop from the epoch, as in "
+                + $"var {name} = new {changed!.Type.Name}({(changed.Is<Random>() ? "epoch" : "(ulong)epoch")}); and if it shuffles, let it "
+                + "shuffle a new copy of the samples";
+        }
+
+        // Other variables may refer to a tensor that lives through all loops, so it is restored in place.
+        bool isLasting = changed is not null && !program.Loops.Exists(outer => outer.Contains(changed.Origin));
+        if (isLasting && variable.Slot.Type.IsAssignableTo(typeof(Tensor)))
+        {
+            registration = $"after its declaration, add loop.ExtraState.Register(\"{name}\", {name});";
+        }
+        else if (changed is null && write.Slot.Type.IsAssignableTo(typeof(nn.Module)))
+        {
+            registration = $"create it once, replace the assignment by {name}.load_state_dict(model.state_dict()); and {registration}";
+        }
+
+        return $"{subject} is carried from one iteration to the next, and {DescribeEffect(effect)} ({program.Source.Locate(effect)}) "
+            + $"depends on it, but a resume would reset it: {registration}";
+    }
+
+    private bool PrecedesInnerLoop(Operation operation, SourceLoop loop)
+    {
+        List<SourceLoop> innerLoops = program.ResumableLoops.FindAll(inner => inner != loop && loop.Contains(inner.Head));
+        HashSet<Operation> later = Operation.Walk(operation.Next, next => next == loop.Head);
+        return innerLoops.Exists(inner => !inner.Contains(operation) && later.Contains(inner.Head));
+    }
+
+    private static string DescribeEffect(Operation effect)
+    {
+        string name = effect.Called!.Name;
+        if (effect.Called.DeclaringType == typeof(DistributedLoop)) return $"loop.{name}";
+        if (effect.IsSchedulerStep) return "the scheduler's step";
+        if (effect.IsOptimizerStep) return "the optimizer's step";
+        return name == "set_LearningRate" ? "the learning rate" : $"the call of {name}";
+    }
+}

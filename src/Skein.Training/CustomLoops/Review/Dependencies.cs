@@ -1,0 +1,74 @@
+using System.Diagnostics;
+
+namespace Skein.Training.CustomLoops.Review;
+
+/// <summary>What can make a value differ between the iterations of a loop.</summary>
+internal enum Variation
+{
+    None,
+
+    /// <summary>Only the epoch or the step, which a resume restores.</summary>
+    Index,
+
+    /// <summary>The data, the model, random numbers, or an earlier iteration.</summary>
+    Data,
+}
+
+/// <summary>The operations inside a loop on which some values depend, through data or through conditions: a backward slice.</summary>
+internal sealed class Dependencies
+{
+    private readonly SourceLoop loop;
+
+    public Dependencies(SourceLoop loop, IEnumerable<Operation> results, bool followsConditions = true)
+    {
+        this.loop = loop;
+        var pending = new Stack<Operation>(results);
+        while (pending.TryPop(out Operation? operation))
+        {
+            if (!loop.Contains(operation) || !Operations.Add(operation)) continue;
+            // A new tuple or object has no inputs, but its fields get the operands.
+            IEnumerable<Operation> inputs = operation.Inputs;
+            if (operation.Called?.IsConstructor == true) inputs = operation.Operands.SelectMany(static operand => operand);
+            foreach (Operation input in inputs) pending.Push(input);
+            foreach (Write write in operation.Reads.SelectMany(static slot => slot.Writes).Where(write => loop.Contains(write.Operation)))
+            {
+                foreach (Operation source in write.Sources) pending.Push(source);
+            }
+
+            foreach (Operation condition in followsConditions ? loop.ListConditions(operation) : []) pending.Push(condition);
+        }
+    }
+
+    public HashSet<Operation> Operations { get; } = [];
+
+    public bool UsesClock => Operations.Any(static operation => operation.Called?.DeclaringType is { } type
+        && (type == typeof(Stopwatch) || type == typeof(DateTime) || type == typeof(DateTimeOffset) || type == typeof(Environment)));
+
+    /// <summary>Whether a value is compared by size, rather than only for equality.</summary>
+    public bool UsesOrder => Operations.Any(static operation =>
+        operation.Verb is "blt" or "ble" or "bgt" or "bge" or "clt" || operation.Instruction.Code.Name == "cgt");
+
+    public bool Reads(Slot slot) => slot.Readers.Exists(Operations.Contains);
+
+    public Variation FindVariation()
+    {
+        if (Operations.Any(IsData)) return Variation.Data;
+        bool usesItem = Operations.Any(IsItem);
+        if (usesItem && loop.Kind == LoopKind.Batches) return Variation.Data;
+        if (Operations.SelectMany(static operation => operation.Reads).Distinct().Any(DependsOnItself)) return Variation.Data;
+        return usesItem ? Variation.Index : Variation.None;
+    }
+
+    private static bool IsData(Operation operation)
+    {
+        Type? type = operation.Called?.DeclaringType;
+        bool isProperty = operation.Called?.Name is "get_IsMain" or "get_Rank" or "get_WorldSize" or "get_training";
+        return !isProperty && (operation.CallsTorch || type == typeof(Random) || type == typeof(DistributedLoop));
+    }
+
+    private bool IsItem(Operation operation) =>
+        operation.Called?.Name == "get_Current" && operation.ListObjects(0).Exists(source => source.LoopCall == loop.Call);
+
+    private bool DependsOnItself(Slot slot) =>
+        slot.Writes.Exists(write => loop.Contains(write.Operation) && new Dependencies(loop, write.Sources).Reads(slot));
+}

@@ -1,0 +1,496 @@
+using System.Diagnostics;
+using TorchSharp;
+using TorchSharp.Modules;
+using static Skein.Training.Tests.ProgramParts;
+using static TorchSharp.torch;
+
+namespace Skein.Training.Tests;
+
+/// <summary>Ports that are right on several ranks and after a resume, so the review must accept them.</summary>
+internal static class RightPrograms
+{
+    public static void Printed_sums_and_counters()
+    {
+        var (model, _, loop) = SetUp();
+        int steps = 0;
+        double running = 0;
+        var watch = Stopwatch.StartNew();
+        foreach (int epoch in loop.Epochs(10))
+        {
+            foreach (IList<Tensor> batch in loop.Batches(Loader))
+            {
+                running += loop.Step(Loss(model, batch));
+                if (double.IsNaN(running)) throw new InvalidOperationException("diverged");
+                if (++steps % 100 != 0) continue;
+                if (loop.IsMain) Console.WriteLine($"{epoch} {steps}: {running / 100} after {watch.Elapsed}");
+                loop.Log("running", running);
+                running = 0;
+            }
+        }
+    }
+
+    public static void Printed_tensor_sum_and_history()
+    {
+        var (model, _, loop) = SetUp();
+        List<double> history = [];
+        foreach (int epoch in loop.Epochs(10))
+        {
+            Tensor total = zeros(1);
+            foreach (IList<Tensor> batch in loop.Batches(Loader))
+            {
+                Tensor loss = Loss(model, batch);
+                loop.Step(loss);
+                total.add_(loss.detach());
+            }
+
+            history.Add(total.ToDouble());
+        }
+
+        File.WriteAllText("history.csv", string.Join(',', history));
+        tensor(history.ToArray()).save("history.dat");
+        loop.Save("model.bin");
+    }
+
+    public static void Best_loss_that_is_only_printed()
+    {
+        var (model, optimizer, loop) = SetUp();
+        double best = double.MaxValue;
+        foreach (int epoch in loop.Epochs(10))
+        {
+            Train(loop, model, optimizer);
+            best = Math.Min(best, Validate(loop, model));
+        }
+
+        Console.WriteLine(best);
+        loop.Save("model.bin");
+    }
+
+    public static void Registered_best_loss()
+    {
+        var (model, optimizer, loop) = SetUp();
+        double best = double.MaxValue;
+        loop.ExtraState.Register(() => best);
+        foreach (int epoch in loop.Epochs(10))
+        {
+            Train(loop, model, optimizer);
+            double loss = Validate(loop, model);
+            if (loss >= best) continue;
+            best = loss;
+            loop.Save("best.bin");
+        }
+    }
+
+    public static void Counter_registered_with_delegates()
+    {
+        var (model, _, loop) = SetUp();
+        int count = 0;
+        loop.ExtraState.Register("updates", () => count, value => count = (int)value);
+        foreach (IList<Tensor> batch in loop.Batches(Loader))
+        {
+            loop.Step(Loss(model, batch) * count++);
+        }
+    }
+
+    public static void Registered_tracker()
+    {
+        var (model, optimizer, loop) = SetUp();
+        var stopper = new EarlyStopping(3);
+        loop.ExtraState.Register(() => stopper);
+        foreach (int epoch in loop.Epochs(10))
+        {
+            Train(loop, model, optimizer);
+            if (stopper.ShouldStop(Validate(loop, model))) break;
+        }
+    }
+
+    public static void Validation_sum_for_a_plateau_scheduler()
+    {
+        Sequential model = CreateModel();
+        using Adam optimizer = optim.Adam(model.parameters());
+        var scheduler = optim.lr_scheduler.ReduceLROnPlateau(optimizer);
+        using var loop = new DistributedLoop(model, optimizer, scheduler);
+        foreach (int epoch in loop.Epochs(10))
+        {
+            Console.WriteLine(Train(loop, model, optimizer));
+            scheduler.step(Validate(loop, model));
+        }
+    }
+
+    public static void Sum_that_is_reset_after_its_use()
+    {
+        var (model, optimizer, loop) = SetUp();
+        double sum = 0;
+        foreach (int epoch in loop.Epochs(10))
+        {
+            Train(loop, model, optimizer);
+            foreach (IList<Tensor> batch in loop.Batches(Loader)) sum += Loss(model, batch).ToDouble();
+            if (loop.Sum(sum) < 0.1) break;
+            sum = 0;
+        }
+    }
+
+    public static void One_meter_for_training_and_validation()
+    {
+        var (model, _, loop) = SetUp();
+        var meter = new Meter();
+        foreach (int epoch in loop.Epochs(10))
+        {
+            meter.Reset();
+            foreach (IList<Tensor> batch in loop.Batches(Loader)) meter.Add(loop.Step(Loss(model, batch)));
+            Console.WriteLine(meter.Mean);
+            meter.Reset();
+            foreach (IList<Tensor> batch in loop.Batches(Loader)) meter.Add(Loss(model, batch).ToDouble());
+            if (loop.Mean(meter.Mean) < 0.1) break;
+        }
+    }
+
+    public static void One_helper_for_training_and_validation()
+    {
+        var (model, _, loop) = SetUp();
+        foreach (int epoch in loop.Epochs(10))
+        {
+            Console.WriteLine(Run(trains: true));
+            if (Run(trains: false) < 0.1) break;
+        }
+
+        double Run(bool trains)
+        {
+            double sum = 0;
+            foreach (IList<Tensor> batch in loop.Batches(Loader))
+            {
+                Tensor loss = Loss(model, batch);
+                if (trains && !loss.isnan().item<bool>()) loop.Step(loss);
+                sum += loss.ToDouble();
+            }
+
+            return loop.Sum(sum);
+        }
+    }
+
+    public static void Metrics_in_a_tuple_and_a_dictionary()
+    {
+        var (model, optimizer, loop) = SetUp();
+        Dictionary<string, double> metrics = [];
+        foreach (int epoch in loop.Epochs(10))
+        {
+            (double training, double validation) = RunEpoch();
+            metrics["training"] = training;
+            metrics["validation"] = validation;
+            if (validation < 0.1 || metrics["validation"] > 100) break;
+        }
+
+        (double, double) RunEpoch() => (Train(loop, model, optimizer), Validate(loop, model));
+    }
+
+    public static void Latest_entry_of_a_history()
+    {
+        var (model, optimizer, loop) = SetUp();
+        List<double> history = [];
+        foreach (int epoch in loop.Epochs(10))
+        {
+            Train(loop, model, optimizer);
+            history.Add(Validate(loop, model));
+            if (history[^1] < 0.1) break;
+        }
+    }
+
+    public static void Values_from_the_index()
+    {
+        var (model, optimizer, loop) = SetUp();
+        double rate = 0.1, weight = 0;
+        int last = 0;
+        foreach (int epoch in loop.Epochs(10))
+        {
+            if (epoch >= 5) weight = 0.5;
+            rate = 0.1 * Math.Pow(0.9, epoch);
+            foreach (var group in optimizer.ParamGroups) group.LearningRate = rate;
+            foreach (IList<Tensor> batch in loop.Batches(Loader))
+            {
+                loop.Step(Loss(model, batch) * weight);
+            }
+
+            last = epoch;
+        }
+
+        loop.Save($"model-{last}.bin");
+    }
+
+    public static void Accumulation_by_the_batch_index()
+    {
+        var (model, optimizer, loop) = SetUp();
+        foreach ((int index, IList<Tensor> batch) in loop.Batches(Loader).Index())
+        {
+            Loss(model, batch).backward();
+            if (index % 4 != 3) continue;
+            optimizer.step();
+            optimizer.zero_grad();
+        }
+    }
+
+    public static void Last_loss_of_an_epoch()
+    {
+        var (model, _, loop) = SetUp();
+        float last = 0;
+        foreach (int epoch in loop.Epochs(10))
+        {
+            foreach (IList<Tensor> batch in loop.Batches(Loader)) last = loop.Step(Loss(model, batch));
+            if (last < 0.1) break;
+        }
+    }
+
+    public static void Validation_in_every_fifth_epoch()
+    {
+        var (model, optimizer, loop) = SetUp();
+        double loss = 0;
+        foreach (int epoch in loop.Epochs(10))
+        {
+            Train(loop, model, optimizer);
+            if (epoch % 5 == 0) loss = Validate(loop, model);
+            if (epoch % 5 == 0 && loss < 0.1) loop.Save("good.bin");
+        }
+    }
+
+    public static void Counter_that_decides_on_printed_samples()
+    {
+        var (model, _, loop) = SetUp();
+        int count = 0;
+        foreach (IList<Tensor> batch in loop.Batches(Loader))
+        {
+            loop.Step(Loss(model, batch));
+            if (count++ % 50 != 0) continue;
+            model.eval();
+            using (no_grad()) Console.WriteLine(Loss(model).ToDouble());
+            model.train();
+        }
+    }
+
+    public static void Saves_by_the_clock()
+    {
+        var (model, _, loop) = SetUp();
+        var watch = Stopwatch.StartNew();
+        long saved = 0;
+        foreach (int step in loop.Steps(1000))
+        {
+            loop.Step(Loss(model));
+            if (watch.ElapsedMilliseconds - saved < 60_000) continue;
+            saved = watch.ElapsedMilliseconds;
+            loop.Save("latest.bin");
+        }
+    }
+
+    public static void Cached_mask()
+    {
+        var (model, _, loop) = SetUp();
+        Tensor? mask = null;
+        foreach (IList<Tensor> batch in loop.Batches(Loader))
+        {
+            mask ??= ones(4, 4).tril();
+            loop.Step(model.call(batch[0].matmul(mask)).mean());
+        }
+    }
+
+    public static void Reused_buffers()
+    {
+        var (model, _, loop) = SetUp();
+        Tensor noise = empty(8, 4);
+        float[] values = new float[32];
+        foreach (int step in loop.Steps(1000))
+        {
+            noise.normal_();
+            for (int i = 0; i < values.Length; i++) values[i] = step + i;
+            loop.Step(model.call(noise + tensor(values).view(8, 4)).mean());
+        }
+    }
+
+    public static void Random_numbers_that_need_no_state()
+    {
+        var (model, _, loop) = SetUp();
+        var unseeded = new Random();
+        foreach (int epoch in loop.Epochs(10))
+        {
+            var seeded = new Random(epoch);
+            int[] order = [.. Enumerable.Range(0, 32)];
+            seeded.Shuffle(order);
+            foreach (int[] rows in loop.Batches(order.Chunk(8))) loop.Step(Loss(model) * rows[0] * unseeded.NextDouble());
+        }
+    }
+
+    public static void Registered_average_model()
+    {
+        var (model, _, loop) = SetUp();
+        Sequential average = CreateModel();
+        loop.ExtraState.Register("ema", average);
+        foreach (IList<Tensor> batch in loop.Batches(Loader))
+        {
+            loop.Step(Loss(model, batch));
+            UpdateAverage(average, model);
+        }
+
+        loop.Save("average.bin", average);
+    }
+
+    public static void Weights_that_are_pulled_to_a_fixed_model()
+    {
+        var (model, _, loop) = SetUp();
+        Sequential anchor = CreateModel();
+        foreach (IList<Tensor> batch in loop.Batches(Loader))
+        {
+            loop.Step(Loss(model, batch));
+            UpdateAverage(model, anchor);
+            foreach (Parameter weights in model.parameters()) weights.clamp_(-1, 1);
+        }
+    }
+
+    public static void Copy_for_evaluation()
+    {
+        var (model, optimizer, loop) = SetUp();
+        Sequential copy = CreateModel();
+        foreach (int epoch in loop.Epochs(10))
+        {
+            Train(loop, model, optimizer);
+            copy.load_state_dict(model.state_dict());
+            if (Validate(loop, copy) < 0.1) break;
+        }
+    }
+
+    public static void Own_backward_with_clipping_and_a_mask()
+    {
+        var (model, optimizer, loop) = SetUp();
+        foreach (IList<Tensor> batch in loop.Batches(Loader))
+        {
+            optimizer.zero_grad();
+            Loss(model, batch).backward();
+            nn.utils.clip_grad_norm_(model.parameters(), 1);
+            foreach (Parameter weights in model.parameters()) weights.grad!.mul_(weights.ne(0));
+            optimizer.step();
+        }
+    }
+
+    public static void Branch_without_the_shortcut(bool usesStep)
+    {
+        var (model, optimizer, loop) = SetUp();
+        foreach (IList<Tensor> batch in loop.Batches(Loader))
+        {
+            if (usesStep)
+            {
+                loop.Step(Loss(model, batch));
+                continue;
+            }
+
+            optimizer.zero_grad();
+            Loss(model, batch).backward();
+            nn.utils.clip_grad_value_(model.parameters(), 1);
+            optimizer.step();
+        }
+    }
+
+    public static void Leftover_zero_grad()
+    {
+        var (model, optimizer, loop) = SetUp();
+        foreach (IList<Tensor> batch in loop.Batches(Loader))
+        {
+            optimizer.zero_grad();
+            foreach (Parameter weights in model.parameters()) weights.grad?.zero_();
+            loop.Step(Loss(model, batch));
+        }
+    }
+
+    public static void Adversarial_inputs_with_their_own_optimizer()
+    {
+        var (model, _, loop) = SetUp();
+        foreach (IList<Tensor> batch in loop.Batches(Loader))
+        {
+            Parameter change = nn.Parameter(zeros_like(batch[0]));
+            using SGD attack = optim.SGD([change], 0.1);
+            (-model.call(batch[0] + change).mean()).backward();
+            attack.step();
+            loop.Step(model.call(batch[0] + change.grad!.sign()).mean());
+        }
+    }
+
+    public static void Pretraining_without_the_loop()
+    {
+        Sequential model = CreateModel();
+        using SGD first = optim.SGD(model.parameters(), 0.1);
+        for (int i = 0; i < 10; i++)
+        {
+            Loss(model).backward();
+            first.step();
+        }
+
+        using var loop = new DistributedLoop(model, optim.Adam(model.parameters()));
+        foreach (IList<Tensor> batch in loop.Batches(Loader))
+        {
+            loop.Step(Loss(model, batch));
+        }
+    }
+
+    public static void Optimizer_chosen_by_an_option(bool usesAdam)
+    {
+        Sequential model = CreateModel();
+        optim.Optimizer optimizer = optim.SGD(model.parameters(), 0.1);
+        if (usesAdam) optimizer = optim.Adam(model.parameters());
+        var scheduler = usesAdam ? null : optim.lr_scheduler.StepLR(optimizer, 2);
+        using var loop = new DistributedLoop(model, optimizer, scheduler);
+        foreach (int epoch in loop.Epochs(10))
+        {
+            Train(loop, model, optimizer);
+            scheduler?.step();
+        }
+    }
+
+    public static void Later_optimizer_in_the_same_variable()
+    {
+        var (model, optimizer, loop) = SetUp();
+        foreach (int epoch in loop.Epochs(10)) Train(loop, model, optimizer);
+        optimizer = optim.SGD(model.parameters(), 0.1);
+        Loss(model).backward();
+        optimizer.step();
+    }
+
+    public static void Training_sum_that_stops_only_a_diverged_run()
+    {
+        var (model, optimizer, loop) = SetUp();
+        foreach (int epoch in loop.Epochs(10))
+        {
+            if (double.IsNaN(Train(loop, model, optimizer))) break;
+        }
+    }
+
+    public static void Gan_with_both_models()
+    {
+        Sequential model = CreateModel(), critic = CreateModel();
+        using Adam optimizer = optim.Adam(model.parameters()), ofCritic = optim.Adam(critic.parameters());
+        using var loop = new DistributedLoop(model, optimizer);
+        loop.Add(critic, ofCritic);
+        foreach (IList<Tensor> batch in loop.Batches(Loader))
+        {
+            ofCritic.zero_grad();
+            Loss(critic, batch).backward();
+            ofCritic.step();
+            optimizer.zero_grad();
+            Loss(model, batch).backward();
+            optimizer.step();
+        }
+    }
+
+    public static async Task Async_epochs()
+    {
+        var (model, optimizer, loop) = SetUp();
+        foreach (int epoch in loop.Epochs(10))
+        {
+            double loss = 0;
+            await Task.Yield();
+            Train(loop, model, optimizer);
+            loss += await ValidateAsync();
+            await Task.Yield();
+            if (loss < 0.1) break;
+        }
+
+        async Task<double> ValidateAsync()
+        {
+            await Task.Yield();
+            return Validate(loop, model);
+        }
+    }
+}

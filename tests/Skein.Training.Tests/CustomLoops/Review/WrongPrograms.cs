@@ -1,0 +1,492 @@
+using System.ComponentModel;
+using TorchSharp;
+using TorchSharp.Modules;
+using static Skein.Training.Tests.ProgramParts;
+using static TorchSharp.torch;
+
+namespace Skein.Training.Tests;
+
+/// <summary>Ports with one mistake each. The description is the part of the refusal that identifies it.</summary>
+internal static class WrongPrograms
+{
+    private static int globalStep;
+
+    [Description("'best'")]
+    public static void Best_loss()
+    {
+        var (model, optimizer, loop) = SetUp();
+        double best = double.MaxValue;
+        foreach (int epoch in loop.Epochs(10))
+        {
+            Train(loop, model, optimizer);
+            double loss = Validate(loop, model);
+            if (loss >= best) continue;
+            best = loss;
+            loop.Save("best.bin");
+        }
+    }
+
+    [Description("'patience'")]
+    public static void Patience_beside_a_registered_best_loss()
+    {
+        var (model, optimizer, loop) = SetUp();
+        double best = double.MaxValue;
+        int patience = 0;
+        loop.ExtraState.Register(() => best);
+        foreach (int epoch in loop.Epochs(10))
+        {
+            Train(loop, model, optimizer);
+            double loss = Validate(loop, model);
+            patience = loss < best ? 0 : patience + 1;
+            best = Math.Min(best, loss);
+            if (patience > 3) return;
+        }
+    }
+
+    [Description("'best'")]
+    public static void Nullable_best_loss_in_a_closure()
+    {
+        var (model, optimizer, loop) = SetUp();
+        double? best = null;
+        Action<double> report = loss =>
+        {
+            if (loss >= best) return;
+            best = loss;
+            if (loop.IsMain) model.save("best.bin");
+        };
+        foreach (int epoch in loop.Epochs(10))
+        {
+            Train(loop, model, optimizer);
+            report(Validate(loop, model));
+        }
+    }
+
+    [Description("'count'")]
+    public static void Counter_for_accumulation()
+    {
+        var (model, optimizer, loop) = SetUp();
+        int count = 0;
+        foreach (IList<Tensor> batch in loop.Batches(Loader))
+        {
+            Loss(model, batch).backward();
+            if (++count % 4 == 0) optimizer.step();
+        }
+    }
+
+    [Description("'updates'")]
+    public static void Counter_for_warm_up_in_a_local_function()
+    {
+        var (model, optimizer, loop) = SetUp();
+        long updates = 0;
+        foreach (IList<Tensor> batch in loop.Batches(Loader))
+        {
+            WarmUp();
+            loop.Step(Loss(model, batch));
+        }
+
+        void WarmUp() => optimizer.ParamGroups.First().LearningRate = Math.Min(1, ++updates / 100.0);
+    }
+
+    [Description("'updates'")]
+    public static void Counter_passed_by_reference()
+    {
+        var (model, _, loop) = SetUp();
+        int updates = 0;
+        foreach (int epoch in loop.Epochs(10)) RunEpoch(loop, model, ref updates);
+
+        static void RunEpoch(DistributedLoop loop, Sequential model, ref int done)
+        {
+            foreach (IList<Tensor> batch in loop.Batches(Loader)) loop.Step(Loss(model, batch) * done++);
+        }
+    }
+
+    [Description("'globalStep'")]
+    public static void Static_counter()
+    {
+        var (model, _, loop) = SetUp();
+        foreach (IList<Tensor> batch in loop.Batches(Loader))
+        {
+            loop.Step(Loss(model, batch));
+            if (++globalStep % 100 == 0) loop.Save("latest.bin");
+        }
+    }
+
+    [Description("'weight'")]
+    public static void Weight_that_changes_in_one_epoch()
+    {
+        var (model, _, loop) = SetUp();
+        double weight = 0;
+        foreach (int epoch in loop.Epochs(10))
+        {
+            if (epoch == 5) weight = 0.5;
+            foreach (IList<Tensor> batch in loop.Batches(Loader))
+            {
+                loop.Step(Loss(model, batch) * weight);
+            }
+        }
+    }
+
+    [Description("'state'")]
+    public static void Recurrent_state()
+    {
+        LSTM model = nn.LSTM(4, 4);
+        using var loop = new DistributedLoop(model, optim.Adam(model.parameters()));
+        foreach (int epoch in loop.Epochs(10))
+        {
+            (Tensor, Tensor)? state = null;
+            foreach (IList<Tensor> batch in loop.Batches(Loader))
+            {
+                (Tensor output, Tensor hidden, Tensor cell) = model.call(batch[0], state);
+                state = (hidden.detach(), cell.detach());
+                loop.Step(output.mean());
+            }
+        }
+    }
+
+    [Description("'average'")]
+    public static void Average_model()
+    {
+        var (model, _, loop) = SetUp();
+        Sequential average = CreateModel();
+        foreach (IList<Tensor> batch in loop.Batches(Loader))
+        {
+            loop.Step(Loss(model, batch));
+            UpdateAverage(average, model);
+        }
+
+        if (loop.IsMain) average.save("average.bin");
+    }
+
+    [Description("'shadow'")]
+    public static void Average_weights_in_an_object()
+    {
+        var (model, _, loop) = SetUp();
+        var shadow = new ShadowWeights(model);
+        foreach (IList<Tensor> batch in loop.Batches(Loader))
+        {
+            loop.Step(Loss(model, batch));
+            shadow.Update();
+        }
+
+        shadow.Apply();
+    }
+
+    [Description("Register(\"center\", center)")]
+    public static void Tensor_that_is_updated_in_place()
+    {
+        var (model, _, loop) = SetUp();
+        Tensor center = zeros(1);
+        foreach (IList<Tensor> batch in loop.Batches(Loader))
+        {
+            Tensor output = model.call(batch[0]);
+            loop.Step((output - center).square().mean());
+            center.mul_(0.9).add_(output.detach().mean() * 0.1);
+        }
+    }
+
+    [Description("'target'")]
+    public static void Target_network()
+    {
+        var (model, _, loop) = SetUp();
+        Sequential target = CreateModel();
+        foreach (int step in loop.Steps(1000))
+        {
+            if (step % 100 == 0) target.load_state_dict(model.state_dict());
+            loop.Step(Loss(model) - Loss(target));
+        }
+    }
+
+    [Description("'bestWeights'")]
+    public static void Best_weights_in_memory()
+    {
+        var (model, optimizer, loop) = SetUp();
+        double best = double.MaxValue;
+        Dictionary<string, Tensor>? bestWeights = null;
+        loop.ExtraState.Register(() => best);
+        foreach (int epoch in loop.Epochs(10))
+        {
+            Train(loop, model, optimizer);
+            double loss = Validate(loop, model);
+            if (loss < best) bestWeights = model.state_dict().ToDictionary(entry => entry.Key, entry => entry.Value.clone());
+            best = Math.Min(best, loss);
+        }
+
+        model.load_state_dict(bestWeights!);
+    }
+
+    [Description("optimizer, scheduler)")]
+    public static void Scheduler_that_the_loop_lacks()
+    {
+        var (model, optimizer, loop) = SetUp();
+        var scheduler = optim.lr_scheduler.StepLR(optimizer, 2);
+        foreach (int epoch in loop.Epochs(10))
+        {
+            Train(loop, model, optimizer);
+            scheduler.step();
+        }
+    }
+
+    [Description("Register(() => sampler)")]
+    public static void Seeded_random_batches()
+    {
+        var (model, _, loop) = SetUp();
+        var sampler = new Random(1);
+        foreach (int step in loop.Steps(1000))
+        {
+            Tensor rows = loop.Batch(() => arange(8) + sampler.Next(100));
+            loop.Step(model.call(rows).mean());
+        }
+    }
+
+    [Description("new Random(epoch)")]
+    public static void Seeded_shuffle()
+    {
+        var (model, _, loop) = SetUp();
+        var shuffler = new Random(1);
+        foreach (int epoch in loop.Epochs(10))
+        {
+            int[] order = [.. Enumerable.Range(0, 32).OrderBy(_ => shuffler.Next())];
+            foreach (int[] rows in loop.Batches(order.Chunk(8))) loop.Step(model.call(tensor(rows)).mean());
+        }
+    }
+
+    [Description("'noise'")]
+    public static void Noise_generator()
+    {
+        var (model, _, loop) = SetUp();
+        using var noise = new Generator(1);
+        foreach (int step in loop.Steps(1000))
+        {
+            loop.Step(model.call(randn([8, 4], generator: noise)).mean());
+        }
+    }
+
+    [Description("'stopper'")]
+    public static void Tracker_object()
+    {
+        var (model, optimizer, loop) = SetUp();
+        var stopper = new EarlyStopping(3);
+        foreach (int epoch in loop.Epochs(10))
+        {
+            Train(loop, model, optimizer);
+            if (stopper.ShouldStop(Validate(loop, model))) break;
+        }
+    }
+
+    [Description("'history'")]
+    public static void History_that_decides()
+    {
+        var (model, optimizer, loop) = SetUp();
+        List<double> history = [];
+        foreach (int epoch in loop.Epochs(10))
+        {
+            Train(loop, model, optimizer);
+            history.Add(Validate(loop, model));
+            if (history[^1] > history.Min() * 1.1) break;
+        }
+    }
+
+    [Description("'total'")]
+    public static void Training_sum_for_a_plateau_scheduler()
+    {
+        var (model, optimizer, loop) = SetUp();
+        var scheduler = optim.lr_scheduler.ReduceLROnPlateau(optimizer);
+        loop.ExtraState.Register(() => scheduler);
+        foreach (int epoch in loop.Epochs(10)) scheduler.step(Train(loop, model, optimizer));
+    }
+
+    [Description("'best'")]
+    public static async Task Best_loss_in_an_async_method()
+    {
+        var (model, optimizer, loop) = SetUp();
+        double best = double.MaxValue;
+        foreach (int epoch in loop.Epochs(10))
+        {
+            await Task.Yield();
+            Train(loop, model, optimizer);
+            await Task.Yield();
+            double loss = Validate(loop, model);
+            if (loss >= best) continue;
+            best = loss;
+            loop.Save("best.bin");
+        }
+    }
+
+    [Description("'best'")]
+    public static void Best_loss_over_an_iterator()
+    {
+        var (model, optimizer, loop) = SetUp();
+        double best = double.MaxValue;
+        foreach (double loss in RunEpochs())
+        {
+            if (loss < best) loop.Save("best.bin");
+            best = Math.Min(best, loss);
+        }
+
+        IEnumerable<double> RunEpochs()
+        {
+            foreach (int epoch in loop.Epochs(10))
+            {
+                Train(loop, model, optimizer);
+                yield return Validate(loop, model);
+            }
+        }
+    }
+
+    [Description("'count'")]
+    public static void Counter_in_an_iterator()
+    {
+        var (model, _, loop) = SetUp();
+        foreach (float loss in RunSteps()) Console.WriteLine(loss);
+
+        IEnumerable<float> RunSteps()
+        {
+            int count = 0;
+            foreach (IList<Tensor> batch in loop.Batches(Loader)) yield return loop.Step(Loss(model, batch) / ++count);
+        }
+    }
+
+    [Description("'bestLoss'")]
+    public static void Field_of_a_trainer_class()
+    {
+        new Experiment().Run();
+    }
+
+    [Description("a resume would lose its state")]
+    public static void Replaced_optimizer_with_own_steps()
+    {
+        var (model, optimizer, loop) = SetUp();
+        foreach (int epoch in loop.Epochs(10))
+        {
+            if (epoch == 2) optimizer = optim.SGD(model.parameters(), 0.1);
+            Train(loop, model, optimizer);
+        }
+    }
+
+    [Description("each rank would train its own")]
+    public static void Gan_without_its_critic()
+    {
+        Sequential model = CreateModel(), critic = CreateModel();
+        using Adam optimizer = optim.Adam(model.parameters()), ofCritic = optim.Adam(critic.parameters());
+        using var loop = new DistributedLoop(model, optimizer);
+        foreach (IList<Tensor> batch in loop.Batches(Loader))
+        {
+            ofCritic.zero_grad();
+            Loss(critic, batch).backward();
+            ofCritic.step();
+            optimizer.zero_grad();
+            Loss(model, batch).backward();
+            optimizer.step();
+        }
+    }
+
+    [Description("clip_grad_norm_")]
+    public static void Shortcut_with_clipping()
+    {
+        var (model, _, loop) = SetUp();
+        foreach (IList<Tensor> batch in loop.Batches(Loader))
+        {
+            nn.utils.clip_grad_norm_(model.parameters(), 1);
+            loop.Step(Loss(model, batch));
+        }
+    }
+
+    [Description("clip_grad_value_")]
+    public static void Shortcut_with_clipping_in_a_helper()
+    {
+        var (model, _, loop) = SetUp();
+        foreach (IList<Tensor> batch in loop.Batches(Loader))
+        {
+            Clip(model);
+            loop.Step(Loss(model, batch));
+        }
+
+        static void Clip(nn.Module model) => nn.utils.clip_grad_value_(model.parameters(), 1);
+    }
+
+    [Description(".grad (")]
+    public static void Shortcut_with_a_gradient_mask()
+    {
+        var (model, _, loop) = SetUp();
+        foreach (IList<Tensor> batch in loop.Batches(Loader))
+        {
+            foreach ((_, Parameter weights) in model.named_parameters()) weights.grad?.mul_(weights.ne(0));
+            loop.Step(Loss(model, batch));
+        }
+    }
+
+    [Description("optimizer.step() (")]
+    public static void Shortcut_with_a_leftover_step()
+    {
+        var (model, optimizer, loop) = SetUp();
+        foreach (IList<Tensor> batch in loop.Batches(Loader))
+        {
+            loop.Step(Loss(model, batch));
+            optimizer.step();
+        }
+    }
+
+    [Description("clip_grad_norm_")]
+    public static void Clipping_of_one_ranks_gradients()
+    {
+        var (model, _, loop) = SetUp();
+        foreach (IList<Tensor> batch in loop.Batches(Loader))
+        {
+            loop.Backward(Loss(model, batch));
+            nn.utils.clip_grad_norm_(model.parameters(), 1);
+            loop.Step();
+        }
+    }
+
+    [Description("loop.Step does not know")]
+    public static void Shortcut_with_a_replaced_optimizer()
+    {
+        var (model, optimizer, loop) = SetUp();
+        foreach (int epoch in loop.Epochs(10))
+        {
+            if (epoch == 2) optimizer = optim.SGD(model.parameters(), 0.1);
+            optimizer.zero_grad();
+            foreach (IList<Tensor> batch in loop.Batches(Loader))
+            {
+                loop.Step(Loss(model, batch));
+            }
+        }
+    }
+
+    [Description("loop.Step does not know")]
+    public static void Shortcut_without_the_critic()
+    {
+        Sequential model = CreateModel(), critic = CreateModel();
+        using Adam optimizer = optim.Adam(model.parameters()), ofCritic = optim.Adam(critic.parameters());
+        using var loop = new DistributedLoop(model, optimizer);
+        foreach (IList<Tensor> batch in loop.Batches(Loader))
+        {
+            loop.Step(Loss(critic, batch));
+            loop.Step(Loss(model, batch));
+        }
+    }
+
+    private sealed class Experiment
+    {
+        private readonly Sequential model = CreateModel();
+        private double bestLoss = double.MaxValue;
+
+        public void Run()
+        {
+            using Adam optimizer = optim.Adam(model.parameters());
+            using var loop = new DistributedLoop(model, optimizer);
+            foreach (int epoch in loop.Epochs(10))
+            {
+                Train(loop, model, optimizer);
+                if (HasImproved(Validate(loop, model))) loop.Save("best.bin");
+            }
+        }
+
+        private bool HasImproved(double loss)
+        {
+            if (loss >= bestLoss) return false;
+            bestLoss = loss;
+            return true;
+        }
+    }
+}
