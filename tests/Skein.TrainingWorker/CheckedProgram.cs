@@ -15,6 +15,9 @@ internal static class CheckedProgram
         using var loader = utils.data.DataLoader(utils.data.TensorDataset(x, y), 12);
         using var model = nn.Linear(6, 1);
         using var optimizer = optim.SGD(model.parameters(), 0.01);
+        // The check must get past training that precedes the loop.
+        model.call(x).sum().backward();
+        optimizer.zero_grad();
         using var loop = new DistributedLoop(model, optimizer);
         foreach (int epoch in loop.Epochs(3))
         {

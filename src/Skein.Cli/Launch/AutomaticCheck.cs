@@ -111,8 +111,9 @@ internal sealed class AutomaticCheck
         }
 
         foreach (string line in launcher.Explanation) Messages.Inform(line);
-        Messages.Report(result.Message, Core.FailureCause.Job);
-        foreach (string line in LaunchCheck.ListCauses(result)) Messages.Inform(line);
+        string[] lines = LaunchCheck.Explain(result);
+        Messages.Report($"error: {lines[0]}", Core.FailureCause.Job);
+        foreach (string line in lines.Skip(1)) Messages.Inform(line);
         Messages.Inform($"Nothing was trained. If the difference is intended, pass {Skip.Name}.");
         parsed.Print(result, []);
         return CommandLine.Found;

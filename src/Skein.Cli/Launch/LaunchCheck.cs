@@ -33,8 +33,8 @@ internal static class LaunchCheck
             + "add 1 to those of the loop, which count from 0");
 
         using var launcher = new LaunchCheckLauncher(options, program, cancellationToken);
-        // Nothing could stop a program without Skein before it has trained, and has replaced its model.
-        LoopCheckResult result = program is not null && !File.Exists(program.TrainingLibrary)
+        // Nothing would stop a program without a loop before it has trained to its end.
+        LoopCheckResult result = program is not null && program.IdentifyLoopBuild() is null
             ? LoopCheckRuns.CannotJudge(CheckedProcess.NoLoop)
             : await new LoopCheckRuns(options.ProcessesPerNode, launcher.StartAsync).RunAsync();
 
@@ -45,7 +45,7 @@ internal static class LaunchCheck
             result = result with { Message = $"{result.Message.TrimEnd('.')}; but the program may still be wrong: see {warnings} above." };
         }
 
-        string[] lines = [result.Message, .. ListCauses(result)];
+        string[] lines = Explain(result);
         if (parsed.GetValue(CommonOptions.Json)) Array.ForEach(lines, Messages.Inform);
         parsed.Print(result, lines);
         return result.Verdict switch
@@ -69,15 +69,18 @@ internal static class LaunchCheck
         static UsageException Conflict(string name) => new($"{name} cannot be combined with {Option.Name}: remove one of the two");
     }
 
-    /// <summary>Returns the lines that name the causes of a result, each with the line to write.</summary>
-    public static IEnumerable<string> ListCauses(LoopCheckResult result)
+    /// <summary>Returns a result's message, and then its causes, each with the line to write.</summary>
+    public static string[] Explain(LoopCheckResult result)
     {
-        if (result.Causes.Count > 0 && result.Differs is null) yield return "What to do:";
-        else if (result.Causes.Count > 1) yield return "The usual causes:";
-        foreach (CheckCause cause in result.Causes)
+        if (result.Causes is []) return [result.Message];
+        if (result.Causes is [var only]) return [$"{result.Message} {only.Cause}", $"    {only.Code}"];
+        string heading = result switch
         {
-            yield return $"- {cause.Cause}";
-            yield return $"    {cause.Code}";
-        }
+            { Differs: null } => "What to do:",
+            { Differs: "ranks", Step: not null } => "The usual causes, most often a loss that is no plain mean:",
+            _ => "The usual causes:",
+        };
+        IEnumerable<string> causes = result.Causes.SelectMany(static cause => (string[])[$"- {cause.Cause}", $"    {cause.Code}"]);
+        return [$"{result.Message} {heading}", .. causes];
     }
 }

@@ -190,6 +190,8 @@ internal sealed class LaunchCheckLauncher : IDisposable
         if (options.RunDirectory is not null) variables.Remove("SKEIN_RUN_DIR");
         // Processes whose writes are confined cannot open each other's memory.
         variables["SKEIN_TRANSPORT"] = "tcp";
+        // Nor could they delete the runtime's pipes for debuggers, which are in the real temporary folder.
+        variables["DOTNET_EnableDiagnostics"] = "0";
         if (program is null or { IsStartedBySdk: true }) return variables;
 
         // Skein must move the program to its private folder before the first line, even if the project has turned Skein's hook off.

@@ -1,5 +1,4 @@
 using System.Reflection;
-using System.Runtime.InteropServices;
 using Skein.Core.Files;
 using Skein.Core.Platform.Linux;
 using Skein.Training.Strategies;
@@ -8,17 +7,11 @@ using static TorchSharp.torch;
 namespace Skein.Training.CustomLoops.Check;
 
 /// <summary>
-/// Prepares a checked process, before the program's first line: keeps it away from the user's files, makes its runs comparable, and keeps
-/// it from training without a <see cref="DistributedLoop"/>.
+/// Prepares a checked process, before the program's first line: keeps it away from the user's files, and makes its runs comparable.
 /// </summary>
 internal static class CheckedProcess
 {
-    public const string NoLoop = "the program trains without a DistributedLoop, and only such a loop can be checked: create one before the "
-        + "first backward pass";
-
-    // Gradients are off until the program creates a loop, also after an await. Any other training thus fails in its first backward pass.
-    private static readonly AsyncLocal<bool> IsProgramThread =
-        new(static change => set_grad_enabled(LoopCount > 0 || !change.CurrentValue));
+    public const string NoLoop = "the program trains without a DistributedLoop, and only such a loop can be checked";
 
     private static int loopCount;
 
@@ -37,18 +30,11 @@ internal static class CheckedProcess
         if (random.initial_seed() is < 0 or > uint.MaxValue) DeviceGenerator.SeedAll(uint.MaxValue - Rank);
 
         CustomLoopCheck.BeforeAttach = RequireLoop;
-        IsProgramThread.Value = true;
-        AppDomain.CurrentDomain.FirstChanceException += static (_, thrown) =>
-        {
-            bool lacksGraph = thrown.Exception is ExternalException { Message: var text }
-                && text.Contains("does not require grad", StringComparison.Ordinal);
-            if (lacksGraph) RequireLoop();
-        };
     }
 
     public static void BeginLoop()
     {
-        if (CheckPlan.OfProcess is not null && Interlocked.Increment(ref loopCount) == 1) set_grad_enabled(true);
+        if (CheckPlan.OfProcess is not null) Interlocked.Increment(ref loopCount);
     }
 
     private static void EnterPrivateFiles(CheckPlan plan, PrivateFiles files)
@@ -69,7 +55,10 @@ internal static class CheckedProcess
         Environment.SetEnvironmentVariable(OperatingSystem.IsWindows() ? "TMP" : "TMPDIR", temporary);
     }
 
-    /// <summary>Ends a checked program that is about to train, unless it has created a loop.</summary>
+    /// <summary>
+    /// Ends a checked program that attaches a strategy without a loop, as a <see cref="Trainer"/> does, which could save to a bucket. Plain
+    /// TorchSharp code may train before the loop, as for a teacher model.
+    /// </summary>
     private static void RequireLoop()
     {
         if (LoopCount == 0 && CheckPlan.OfProcess is { } plan) Refuse(plan, NoLoop);
