@@ -123,7 +123,7 @@ internal sealed class AutomaticCheck
     {
         Guid checker = typeof(LoopCheckRuns).Module.ModuleVersionId;
         string? strategy = options.Environment.GetValueOrDefault(LaunchedStrategy.Variable);
-        object?[] facts = [checker, build, options.Arguments, program.WorkingFolder, strategy, Ranks, IsRestorable];
+        object?[] facts = [checker, build, options.Arguments, program.LaunchSettings, program.WorkingFolder, strategy, Ranks, IsRestorable];
         return Convert.ToHexStringLower(SHA256.HashData(JsonSerializer.SerializeToUtf8Bytes(facts)));
     }
 }

@@ -18,6 +18,9 @@ internal sealed record CompiledProgram(string Assembly, int FirstArgument)
     /// <summary>Whether the command is <c>dotnet run</c>, which starts it as a second process.</summary>
     public bool IsStartedBySdk { get; init; }
 
+    /// <summary>The text of the launch settings of <c>dotnet run</c>, which may hold further arguments; null if there are none.</summary>
+    public string? LaunchSettings { get; init; }
+
     /// <summary>The path of the program's own copy of <c>Skein.Training</c>.</summary>
     public string TrainingLibrary => FindLibrary(TrainingName);
 

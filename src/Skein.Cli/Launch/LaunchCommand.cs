@@ -90,7 +90,9 @@ internal static class LaunchCommand
         if (onlyChecks) return await LaunchCheck.RunAsync(parsed, options, program, cancellationToken);
 
         var check = AutomaticCheck.Find(parsed, options, program);
-        if (check is not null && options.Nodes > 1) return await RunOnCheckedNodesAsync(parsed, options, check, cancellationToken);
+        // A node that a scheduler replaces must answer SIGTERM as its launcher does, also during the check.
+        bool isNode = options.Nodes > 1 || options.WaitForNodes is not null;
+        if (check is not null && isNode) return await RunOnCheckedNodesAsync(parsed, options, check, cancellationToken);
         int code = check is null ? ExitCodes.Done : await check.RunAsync(cancellationToken);
         return code != ExitCodes.Done ? code : await LaunchStorage.RunAsync(options, staged => RunAsync(parsed, staged, cancellationToken));
     }

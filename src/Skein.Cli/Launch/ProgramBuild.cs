@@ -27,13 +27,19 @@ internal static class ProgramBuild
         string folder = built["RunWorkingDirectory"] is { Length: > 0 } given
             ? Path.TrimEndingDirectorySeparator(Path.GetFullPath(given, projectFolder))
             : Directory.GetCurrentDirectory();
+        string? settings = run.UsesLaunchProfile ? ReadLaunchSettings(project, projectFolder) : null;
 
         // The SDK costs every rank a second, so it is left out unless it has something to add.
         bool hasOwnArguments = built["RunArguments"] != "" && built["RunArguments"] != $"exec \"{assembly}\"";
         bool needsSdk = run.RunOptions.Count > 0 || hasOwnArguments || built["SelfContained"] == "true" || !File.Exists(assembly)
-            || folder != Directory.GetCurrentDirectory() || (run.UsesLaunchProfile && HasLaunchProfile(project));
+            || folder != Directory.GetCurrentDirectory() || settings is not null;
         string[] host = needsSdk ? ListRunWords(run, project) : ["exec", assembly];
-        var program = new CompiledProgram(assembly, host.Length) { WorkingFolder = folder, IsStartedBySdk = needsSdk };
+        var program = new CompiledProgram(assembly, host.Length)
+        {
+            WorkingFolder = folder,
+            IsStartedBySdk = needsSdk,
+            LaunchSettings = settings,
+        };
         return (options with { Arguments = [.. host, .. run.Arguments] }, File.Exists(assembly) ? program : null);
     }
 
@@ -44,11 +50,14 @@ internal static class ProgramBuild
         return ["run", "--no-build", kind, project, .. run.BuildOptions, .. run.RunOptions, .. profile, "--"];
     }
 
-    private static bool HasLaunchProfile(string project)
+    private static string? ReadLaunchSettings(string project, string folder)
     {
-        string folder = Path.GetDirectoryName(Path.GetFullPath(project))!;
-        return File.Exists(Path.ChangeExtension(project, ".run.json"))
-            || Array.Exists(["Properties", "My Project"], name => File.Exists(Path.Combine(folder, name, "launchSettings.json")));
+        const string Name = "launchSettings.json";
+        string[] places =
+        [
+            Path.Combine(folder, "Properties", Name), Path.Combine(folder, "My Project", Name), Path.ChangeExtension(project, ".run.json"),
+        ];
+        return Array.Find(places, File.Exists) is { } file ? File.ReadAllText(file) : null;
     }
 
     /// <summary>Returns the <see cref="Properties"/>. Under <c>--no-build</c>, MSBuild gets no target, and only evaluates them.</summary>

@@ -47,6 +47,7 @@ internal sealed class SharedVerdict(LaunchOptions options, AutomaticCheck check)
 
     private async Task<int> AgreeAsync(string job, CancellationToken cancellationToken)
     {
+        if (options.Nodes == 1) return await check.RunAsync(cancellationToken);
         using var interruption = new Interruption(cancellationToken: cancellationToken);
         CancellationToken token = interruption.Token;
         try
