@@ -6,32 +6,44 @@ using LRScheduler = TorchSharp.torch.optim.lr_scheduler.LRScheduler;
 namespace Skein.Training;
 
 /// <summary>
-/// Distributes an existing TorchSharp training loop. The program keeps its model, its loader, its mean loss and its loops, and then runs
-/// alone, on many ranks, sharded, with local SGD, with checkpoints or elastically, as the options of <c>skein launch</c> say. Not
-/// thread-safe.
+/// Distributes an existing TorchSharp training loop. The program keeps its model, its loader, its loops and its own
+/// <c>zero_grad</c>, <c>backward</c> and <c>step</c>. It then runs alone, on many ranks, with local SGD, with checkpoints or elastically,
+/// as the options of <c>skein launch</c> say. Not thread-safe.
 /// </summary>
 /// <example>
 /// <code>
 /// using var loop = new DistributedLoop(model, optimizer, scheduler);
 /// foreach (int epoch in loop.Epochs(10))
 /// {
-///     foreach (var batch in loop.Batches(loader)) loop.Step(nn.functional.mse_loss(model.call(batch[0]), batch[1]));
+///     foreach (var batch in loop.Batches(loader))
+///     {
+///         Tensor loss = nn.functional.mse_loss(model.call(batch[0]), batch[1]);
+///         optimizer.zero_grad();
+///         loss.backward();
+///         optimizer.step();
+///     }
 ///     scheduler.step();
 /// }
-/// if (loop.IsMain) model.save("model.bin");
+/// loop.Save("model.bin");
 /// </code>
 /// </example>
 /// <remarks>
+/// When <c>loss.backward()</c> returns, every rank holds the gradient of the whole batch, as under PyTorch's DDP. The loss must be a mean
+/// over this rank's samples. Pass any other loss through <see cref="Sum(Tensor)"/> or <see cref="Mean(Tensor, double?)"/>, or compute it
+/// over the rows of <see cref="Gather(Tensor)"/>. Sharding and float16 need <see cref="Step"/> in place of the three lines.
+/// <para>
 /// When the program's first <c>foreach</c> over this object starts, all ranks get the weights of rank 0, or those of a checkpoint.
 /// Checkpoints are saved between iterations. If they are on, Ctrl-C and SIGTERM save one and throw <see cref="TrainingCanceledException"/>,
 /// which ends the process with 130 or 75 unless the program catches it.
+/// </para>
 /// <para>
 /// Each iteration seeds LibTorch's generator from the program's <c>manual_seed</c> and the position. The ranks draw the same numbers until
 /// they have their parts of a batch, and then different ones.
 /// </para>
 /// <para>
-/// When an elastic job loses a rank, the rest of the iteration has no effect: <see cref="Step"/> changes nothing, metrics are NaN and
-/// <see cref="IsMain"/> is false. The loops then go back to the last state that has survived, and repeat the iterations since.
+/// When an elastic job loses a rank, the rest of the iteration has no effect: steps change nothing, metrics are estimates from this rank's
+/// samples, and <see cref="IsMain"/> is false. The loops then go back to the last state that has survived, and repeat the iterations since.
+/// If the program has left its outermost loop meanwhile, the process ends, and resumes when the launcher has started it again.
 /// </para>
 /// </remarks>
 public sealed class DistributedLoop : IDisposable
@@ -39,8 +51,9 @@ public sealed class DistributedLoop : IDisposable
     // This rank's connection to the job, with the models and the position in the program's loops.
     private readonly LoopJob job;
 
-    // These implement the public methods: Step and Backward, the loops, the splitting of batches, and the metrics and saved models.
+    // These implement the public methods: Step and its loss, the loops, the splitting of batches, and the metrics and saved models.
     private readonly LoopSteps steps;
+    private readonly RoundLosses losses;
     private readonly LoopIterations iterations;
     private readonly LoopBatches batches;
     private readonly LoopResults results;
@@ -64,14 +77,16 @@ public sealed class DistributedLoop : IDisposable
         steps = new LoopSteps(job, negotiator, recovery);
         job.Backward = new ProgramBackward(job, negotiator);
         job.Updates = new ProgramUpdates(job, negotiator, steps);
+        losses = new RoundLosses(job, negotiator);
         results = new LoopResults(job, negotiator, recovery);
         saves = new LoopSaves(job, negotiator, recovery);
         // If only other ranks call an operation, such as Step or Mean, this rank "shadows" it: it joins the collectives without data.
         negotiator.ShadowOperation = steps.ShadowOperation;
+        negotiator.ShadowOperation += losses.ShadowOperation;
         negotiator.ShadowOperation += results.ShadowOperation;
         negotiator.ShadowOperation += saves.ShadowOperation;
         negotiator.JoinCommittedStep = steps.JoinCommittedStep;
-        iterations = new LoopIterations(job, negotiator, recovery, steps);
+        iterations = new LoopIterations(job, negotiator, recovery, steps, results.Checks);
         batches = new LoopBatches(job, negotiator, recovery, iterations, results);
         job.Models.BatchNorm = new LoopBatchNorm(job, negotiator);
         Add(model, optimizer, scheduler);
@@ -92,6 +107,13 @@ public sealed class DistributedLoop : IDisposable
     /// restored with the model.
     /// </summary>
     public ExtraState ExtraState => job.Extra;
+
+    /// <inheritdoc cref="ResultChecks.Program"/>
+    internal ProgramResults Program
+    {
+        get => results.Checks.Program;
+        set => results.Checks.Program = value;
+    }
 
     /// <summary>Adds another model, such as a GAN's discriminator, or another optimizer of a model. All are saved together.</summary>
     /// <param name="model">The model.</param>
@@ -136,7 +158,10 @@ public sealed class DistributedLoop : IDisposable
     /// The same on every rank. Its batch size is global. If it shuffles, the order follows its seed, or else <c>manual_seed</c>, and
     /// changes with every pass that trains.
     /// </param>
-    /// <remarks>If a batch has fewer samples than there are ranks, the others get one sample that has no weight, or skip it.</remarks>
+    /// <remarks>
+    /// If a batch has fewer samples than there are ranks, the others get one sample that has no weight, or skip it. If the program uses
+    /// none of <c>Mean</c>, <c>Sum</c>, <c>Gather</c> and <see cref="Rank"/>, every rank gets the whole batches of an evaluation.
+    /// </remarks>
     /// <exception cref="InvalidOperationException">The ranks' loaders differ in their samples or batch size.</exception>
     /// <exception cref="NotSupportedException">The loader's sampler is endless, or draws samples from a generator of its own.</exception>
     public IEnumerable<TBatch> Batches<TSample, TBatch>(DataLoader<TSample, TBatch> loader)
@@ -167,8 +192,8 @@ public sealed class DistributedLoop : IDisposable
     }
 
     /// <summary>
-    /// Replaces <c>loss.backward()</c> where gradients accumulate: adds the gradient of a micro-batch's loss to those of the next
-    /// <see cref="Step"/>. As in one process, the gradients are summed.
+    /// Adds the gradient of a micro-batch's loss to those of the next <see cref="Step"/>, without reducing it over the ranks yet. As in one
+    /// process, the gradients are summed.
     /// </summary>
     /// <param name="loss">The mean loss over this rank's samples.</param>
     /// <param name="weight">The number of terms in that mean, such as tokens, 0 or more; null for the number of samples.</param>
@@ -179,9 +204,9 @@ public sealed class DistributedLoop : IDisposable
     }
 
     /// <summary>
-    /// Runs the backward pass, averages the gradients over the ranks, clips them, updates the parameters and clears the gradients. If a
-    /// rank skips the call, the step is that of the other ranks' samples. Under local SGD, a loop that calls <see cref="Backward"/> must
-    /// not skip it.
+    /// Replaces the program's <c>zero_grad</c>, <c>backward</c> and <c>step</c>, and also works with sharding and float16. It runs the
+    /// backward pass, averages the gradients over the ranks, clips them, updates the parameters and clears the gradients. If a rank skips
+    /// the call, the step is that of the other ranks' samples. Under local SGD, a loop that calls <see cref="Backward"/> must not skip it.
     /// </summary>
     /// <param name="loss">The mean loss over this rank's samples; null to apply only the gradients of <see cref="Backward"/>.</param>
     /// <param name="maxNorm">The norm to clip each optimizer's gradient to, like <c>clip_grad_norm_</c>, above 0; or null.</param>
@@ -190,13 +215,17 @@ public sealed class DistributedLoop : IDisposable
     /// <c>Step</c> follows without a loss.
     /// </param>
     /// <param name="weight">The number of terms in the mean, such as tokens, 0 or more; null for the number of samples.</param>
-    /// <returns>The mean loss over the global batch, the same on every rank. Under local SGD, it is this rank's loss.</returns>
+    /// <returns>
+    /// The mean loss over the global batch, the same on every rank. Under local SGD, it is the mean over all ranks' steps of the last
+    /// round, and changes when a round ends or a loop begins.
+    /// </returns>
     /// <exception cref="ArgumentException">The optimizer is not one of the loop's.</exception>
     /// <exception cref="InvalidOperationException">The ranks are in different steps, or the model has become NaN or infinite.</exception>
     public float Step(Tensor? loss = null, double? maxNorm = null, optim.Optimizer? optimizer = null, double? weight = null)
     {
         if (maxNorm <= 0 || maxNorm is double.NaN) throw new ArgumentOutOfRangeException(nameof(maxNorm), maxNorm, "it must be above 0");
-        return steps.Step(loss, maxNorm, optimizer is null ? LoopModels.AllOptimizers : job.Models.IndexOf(optimizer), weight);
+        int index = optimizer is null ? LoopModels.AllOptimizers : job.Models.IndexOf(optimizer);
+        return losses.Run(() => steps.Step(loss, maxNorm, index, weight), index, weight);
     }
 
     /// <summary>
@@ -206,23 +235,59 @@ public sealed class DistributedLoop : IDisposable
     /// <param name="value">A mean over this rank's samples, such as a loss or an accuracy.</param>
     public double Mean(double value) => results.Mean(value);
 
+    /// <summary>
+    /// Returns the weighted mean of a tensor over the ranks, with a gradient if the tensor has one. So
+    /// <c>loss = loop.Mean(loss, weight: tokens)</c> turns a mean over this rank's tokens into the loss of the whole batch. Call it on
+    /// every rank.
+    /// </summary>
+    /// <param name="value">A mean over this rank's terms, with one element. It may be NaN if the weight is 0.</param>
+    /// <param name="weight">The number of those terms, such as tokens or the sum of a mask, 0 or more; null for the samples.</param>
+    /// <returns>A tensor of the same shape and on the same device. It is NaN if all weights are 0.</returns>
+    /// <remarks>
+    /// With batch norm or ZeRO stage 3, a rank with weight 0 runs its backward pass too. A division by 0 in the program would then make the
+    /// gradients NaN, so divide by <c>mask.sum().clamp_min(1)</c>. A loss with <c>ignore_index</c> needs no such change.
+    /// </remarks>
+    /// <exception cref="ArgumentException">The tensor does not have one element, or the weight is negative or not finite.</exception>
+    public Tensor Mean(Tensor value, double? weight = null)
+    {
+        CheckIsScalar(value, "mean");
+        LoopStepChecks.CheckArguments(loss: null, weight);
+        return results.Reduce(value, weight, isSum: false);
+    }
+
     /// <summary>Returns the sum of a value over the ranks. Call it on every rank.</summary>
     /// <param name="value">A sum over this rank's samples, such as the number of correct predictions.</param>
     public double Sum(double value) => results.Sum(value);
 
     /// <summary>
-    /// Returns the rows of all ranks in rank order, without gradients; within a batch, that is the batch's order. Call it on every rank.
+    /// Returns the sum of a tensor over the ranks, with a gradient if the tensor has one. So <c>loss = loop.Sum(loss)</c> turns a sum over
+    /// this rank's samples into the loss of the whole batch. Call it on every rank.
     /// </summary>
-    /// <param name="rows">This rank's rows, [n, …], such as predictions. The other dimensions must be the same on every rank.</param>
-    public Tensor Gather(Tensor rows) => Gather(rows, gradient: false);
+    /// <param name="value">A sum over this rank's samples, with one element.</param>
+    /// <returns>A tensor of the same shape and on the same device.</returns>
+    /// <exception cref="ArgumentException">The tensor does not have one element.</exception>
+    public Tensor Sum(Tensor value)
+    {
+        CheckIsScalar(value, "sum");
+        return results.Reduce(value, weight: null, isSum: true);
+    }
 
     /// <summary>
-    /// Returns the rows of all ranks in rank order; within a batch, that is the batch's order. Call it on every rank. A loss over gathered
-    /// outputs and labels, such as a Dice or contrastive loss, gives <see cref="Step"/> the gradient of one process.
+    /// Returns the rows of all ranks in the data's order, with a gradient if they have one. A loss over gathered outputs and labels, such
+    /// as a Dice or contrastive loss, thus trains as in one process. Call it on every rank.
     /// </summary>
-    /// <param name="rows">This rank's rows, [n, …], such as outputs. The other dimensions must be the same on every rank.</param>
-    /// <param name="gradient">Whether gradients flow back to each rank's rows. Every rank must then run the backward pass.</param>
-    /// <exception cref="InvalidOperationException">The ranks' rows differ in size, or a rank is missing from the gradient.</exception>
+    /// <param name="rows">
+    /// This rank's rows, [n, …], of the current batch or of a whole pass over <c>Batches</c>. The other dimensions must be the same on
+    /// every rank. The rows of a pass must be the same number for each sample, or else they are returned in rank order.
+    /// </param>
+    /// <remarks>If the loss depends on the result, no rank may skip the backward pass.</remarks>
+    /// <exception cref="InvalidOperationException">The ranks' rows differ in size.</exception>
+    public Tensor Gather(Tensor rows) => Gather(rows, gradient: true);
+
+    /// <summary>Like <see cref="Gather(Tensor)"/>, but can leave out the gradient.</summary>
+    /// <param name="rows">This rank's rows.</param>
+    /// <param name="gradient">Whether a gradient flows back to rows that have one.</param>
+    /// <inheritdoc cref="Gather(Tensor)" path="/exception"/>
     public Tensor Gather(Tensor rows, bool gradient)
     {
         ArgumentNullException.ThrowIfNull(rows);
@@ -234,8 +299,12 @@ public sealed class DistributedLoop : IDisposable
     /// Records a metric in the run directory's <c>metrics.jsonl</c>, for the dashboard and TensorBoard, which show the main rank's value.
     /// It belongs to the current iteration's step or, after an epoch's training, to its last step. A step keeps each name's latest value.
     /// </summary>
-    /// <param name="name">The metric's name, of at most 128 characters. A built-in name such as <c>loss</c> gets <c>custom_</c>.</param>
-    /// <param name="value">The value, which is not combined over the ranks: use <see cref="Mean"/> or <see cref="Sum"/> for that.</param>
+    /// <remarks>
+    /// The loop does not see the loss of the program's own <c>backward()</c>. To record it as the step's loss, call
+    /// <c>loop.Log("loss", loss.ToDouble())</c> after that line, inside the batch's iteration.
+    /// </remarks>
+    /// <param name="name">The metric's name, of at most 128 characters. Any other built-in name gets the prefix <c>custom_</c>.</param>
+    /// <param name="value">The value, which is not combined over the ranks: use <c>Mean</c> or <c>Sum</c> for that.</param>
     /// <exception cref="ArgumentException">The name is empty or too long, or has a control character.</exception>
     /// <exception cref="InvalidOperationException">The step already has 256 metrics.</exception>
     public void Log(string name, double value)
@@ -270,8 +339,17 @@ public sealed class DistributedLoop : IDisposable
         {
             if (job.HasEnded || LoopJob.IsExceptionInFlight) return;
             job.Updates.Settle();
-            results.Finish();
             saves.Finish();
+            results.Checks.Finish();
         }
+    }
+
+    private static void CheckIsScalar(Tensor value, string reduction)
+    {
+        ArgumentNullException.ThrowIfNull(value);
+        if (value.numel() == 1) return;
+        throw new ArgumentException(
+            $"the tensor has the shape [{string.Join(", ", value.shape)}], but must have one element: pass its {reduction}(), or for each "
+            + $"element's {reduction} over the ranks, use loop.Gather(value.unsqueeze(0)).{reduction}([0])", nameof(value));
     }
 }

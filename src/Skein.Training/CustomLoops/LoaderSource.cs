@@ -81,6 +81,8 @@ internal sealed class LoaderSource<TSample, TBatch>(LoopBatches batches, DataLoa
         return enumerator.Current;
     }
 
+    protected override double EstimateSamples(LoopLevel level, LoopPass seen) => sampler?.Length ?? 0;
+
     private IEnumerable<TBatch> CreateLocalLoader(long[] indices)
     {
         if (loader is IterableDataLoader { dataset: TensorDataset tensors })

@@ -11,12 +11,15 @@ namespace Skein.Training.CustomLoops;
 /// The exception is an evaluation (a pass without gradients) that adds up its metrics itself, and combines the ranks' sums only at the end.
 /// It would count the dummy sample, so an idle rank skips the iteration instead.
 /// </para>
+/// <para>
+/// If the program never combines the ranks' results, every rank gets an evaluation's batches <em>whole</em>. Should such a pass train after
+/// all, its first step is still right, because every rank computes the gradient of the whole batch. The later batches are then split.
+/// </para>
 /// </remarks>
 internal abstract class LoopBatchSource<TBatch>(LoopBatches batches) : LoopSource<TBatch>
 {
     private readonly long reductionsBefore = batches.Results.ReductionCount;
-    private long localSamples;
-    private bool hadDummy;
+    private readonly LoopPass pass = new();
 
     protected LoopBatches Batches => batches;
 
@@ -29,25 +32,36 @@ internal abstract class LoopBatchSource<TBatch>(LoopBatches batches) : LoopSourc
     public sealed override bool TryRead(LoopLevel level, out TBatch item)
     {
         TensorGarbage.CollectIfAccumulated();
+        bool isWhole = IsBatchWhole(level);
         (int start, BatchSizes sizes) = batches.Split(BeginBatch(level));
-        batches.SetCurrentBatch(level, sizes);
-        localSamples += sizes.Local;
+        batches.SetCurrentBatch(level, sizes, isWhole);
+        if (isWhole)
+        {
+            pass.AddWhole(Job.Generation, sizes.Global);
+            // The ranks must arrive at the same metrics, even if the evaluation draws random numbers.
+            Job.Position.SeedCommon(0);
+            item = Read(0, sizes with { Local = sizes.Global });
+            return true;
+        }
+
         bool hasIdleRanks = sizes.Global < Job.Group.WorldSize;
         bool skipsIdleRanks = hasIdleRanks && MaySkipIdleRanks(level);
-        hadDummy |= hasIdleRanks && !skipsIdleRanks;
+        pass.AddPart(Job.Generation, sizes, givesDummies: hasIdleRanks && !skipsIdleRanks);
         bool isSkipped = skipsIdleRanks && sizes.Local == 0;
         item = isSkipped ? default! : Read(start, sizes);
         return !isSkipped;
     }
 
-    /// <summary>
-    /// Ends the pass. Tells <see cref="LoopResults"/> whether it was an evaluation whose results the program has yet to combine.
-    /// </summary>
+    /// <summary>Ends the pass, which the program's next metrics describe.</summary>
     public override void Complete(LoopLevel level)
     {
-        bool isEvaluation = !level.HasTrained && level.HasIterated && level.Index != LoopPosition.AfterBreak;
-        bool isUnreduced = isEvaluation && !HasReducedDuringPass;
-        batches.Results.EndPass(localSamples, hadDummy && isUnreduced, isUnreduced);
+        bool isLeft = level.Index == LoopPosition.AfterBreak;
+        pass.HasTrained = level.HasTrained;
+        pass.HasReduced = HasReducedDuringPass;
+        pass.ExpectedSamples = pass.GlobalSamples;
+        if (Job.IsRecovering && !isLeft) pass.ExpectedSamples = EstimateSamples(level, pass);
+        if (!isLeft) batches.Results.Checks.EndPass(pass);
+        batches.Results.EndPass(pass);
     }
 
     /// <summary>Returns the number of samples in the current global batch. Collective.</summary>
@@ -55,6 +69,19 @@ internal abstract class LoopBatchSource<TBatch>(LoopBatches batches) : LoopSourc
 
     /// <summary>Reads this rank's samples of the current global batch, or one dummy sample.</summary>
     protected abstract TBatch Read(int start, BatchSizes sizes);
+
+    /// <summary>Returns the number of samples in all batches, of which a recovery has let the program see only some.</summary>
+    protected virtual double EstimateSamples(LoopLevel level, LoopPass seen) =>
+        (double)seen.GlobalSamples / Math.Max(1, seen.Parts.Count) * (level.Length ?? seen.Parts.Count);
+
+    private bool IsBatchWhole(LoopLevel level)
+    {
+        if (level.HasTrained || Job.Group.WorldSize == 1) return false;
+        // A restarted rank repeats alone an evaluation that the others have finished.
+        if (level.Depth == 1 && batches.IsBehind) return true;
+        bool seemsEvaluation = pass.Parts.Count > 0 ? pass.IsWhole : Job.Models.AreEvaluating || batches.FollowsTraining(level);
+        return seemsEvaluation && batches.Results.Checks.Program.IgnoresRanks;
+    }
 
     // No rank may skip an iteration that has collectives: training steps, calls of Mean, Sum or Gather, or a sharded model's forward pass.
     // In the first iteration nothing has trained yet, so only the models' eval mode reveals an evaluation.

@@ -25,6 +25,16 @@ internal sealed class LoopBatches(
 
     public BatchComparison Comparison { get; } = new(job, negotiator);
 
+    /// <summary>Whether this rank has been restored, and has crossed the latest boundary without the ranks that are further on.</summary>
+    public bool IsBehind => negotiator is { CanNegotiate: true, MayLag: true, IsUnanimous: false };
+
+    /// <summary>Returns whether a loop stands where evaluations do: after the training of an epoch, of a step or of the program.</summary>
+    public bool FollowsTraining(LoopLevel level) => level.Parent! switch
+    {
+        { Kind: LoopKind.Program } => iterations.HasTrainedCountedLoop,
+        var parent => parent.TrainedInnerLoops.Count > 0 || (parent.HasTrained && parent.BatchSizes is not null),
+    };
+
     public IEnumerable<TBatch> Enumerate<TSample, TBatch>(DataLoader<TSample, TBatch> loader) =>
         iterations.Run(LoopKind.Batches, () => new LoaderSource<TSample, TBatch>(this, loader));
 
@@ -53,7 +63,7 @@ internal sealed class LoopBatches(
         if (level.Index == 0 && dimension is null) ReportAssumedDimension(batch);
 
         (int start, BatchSizes sizes) = Split(BatchParts.Count(batch, dimension ?? 0));
-        SetCurrentBatch(level, sizes);
+        SetCurrentBatch(level, sizes, isWhole: false);
         return Slice(batch, dimension ?? 0, start, sizes);
     }
 
@@ -81,10 +91,10 @@ internal sealed class LoopBatches(
     }
 
     /// <summary>Records the sizes of the batch that the next losses and metrics belong to.</summary>
-    public void SetCurrentBatch(LoopLevel level, BatchSizes sizes)
+    public void SetCurrentBatch(LoopLevel level, BatchSizes sizes, bool isWhole)
     {
         level.BatchSizes = sizes;
-        results.BeginBatch();
+        results.BeginBatch(isWhole);
     }
 
     /// <summary>Warns if a resumed process draws the run's first batch again, followed by a different batch.</summary>

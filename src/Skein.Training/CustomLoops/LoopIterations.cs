@@ -24,10 +24,13 @@ namespace Skein.Training.CustomLoops;
 /// <item>The <em>resume point</em> is the latest boundary from which the program could resume.</item>
 /// </list>
 /// </remarks>
-internal sealed class LoopIterations(LoopJob job, LoopNegotiator negotiator, LoopRecovery recovery, LoopSteps steps)
+internal sealed class LoopIterations(LoopJob job, LoopNegotiator negotiator, LoopRecovery recovery, LoopSteps steps, ResultChecks checks)
 {
     private readonly LoopPosition position = job.Position;
     private readonly LoopBoundaries boundaries = new(job, negotiator, steps);
+
+    /// <summary>Whether an outermost loop over epochs or steps has trained and ended.</summary>
+    public bool HasTrainedCountedLoop { get; private set; }
 
     /// <summary>Enumerates one of the program's loops. Collective.</summary>
     public IEnumerable<T> Run<T>(LoopKind kind, Func<LoopSource<T>> createSource)
@@ -35,6 +38,7 @@ internal sealed class LoopIterations(LoopJob job, LoopNegotiator negotiator, Loo
         job.Updates.Settle();
         if (position.Current.Depth == 0) job.Review.BeginOutermostLoop();
         recovery.EnsureAttached();
+        checks.FailIfRefused();
         using IDisposable? noAutocast = job.Precision.BeginLoop();
         LoopLevel level = position.EnterLoop(kind);
         // A fast-forward skips a loop that had ended before the save, and jumps ahead in the loop that contains the target.
@@ -57,6 +61,8 @@ internal sealed class LoopIterations(LoopJob job, LoopNegotiator negotiator, Loo
         {
             while (CrossBoundary(level, source))
             {
+                checks.BeginIteration(level);
+                long stepsBefore = job.Generation.Steps;
                 if (BeginIteration(level, source, out T item))
                 {
                     using IDisposable? autocast = job.Precision.BeginBody(kind);
@@ -64,6 +70,7 @@ internal sealed class LoopIterations(LoopJob job, LoopNegotiator negotiator, Loo
                 }
 
                 job.Updates.Settle();
+                checks.EndIteration(level, hasStepped: job.Generation.Steps != stepsBefore);
                 steps.EndIteration(level);
                 level.Advance();
             }
@@ -152,6 +159,13 @@ internal sealed class LoopIterations(LoopJob job, LoopNegotiator negotiator, Loo
     {
         job.Updates.Settle();
         job.Gradients.DiscardSetAside();
+        // The program has decided by estimates or by steps without effect, and nothing can lead it back into its outermost loop.
+        bool mayHaveTrained = level.HasTrained || level.Kind != LoopKind.Batches;
+        if (job.IsRecovering && level.Depth == 1 && mayHaveTrained)
+        {
+            LoopRestart.Fail(job, "the program has left its loop in an iteration that must be repeated");
+        }
+
         // During a recovery, an inner loop does nothing here, because the enclosing loop rewinds and repeats it.
         while (!job.IsRecovering || level.Depth == 1)
         {
@@ -183,7 +197,7 @@ internal sealed class LoopIterations(LoopJob job, LoopNegotiator negotiator, Loo
         {
             string ranks = negotiator.FormatRanks(static proposal => proposal.Operation == LoopOperation.Break);
             job.Warn($"only {ranks} left a loop, and the others follow: to stop where one process would, decide by a value from "
-                + (job.LocalSteps.AreActive ? "Mean or Sum" : "Step, Mean or Sum"));
+                + "Step, Mean or Sum");
         }
 
         // Under local SGD, the other ranks have taken further steps, and have stepped their schedulers.
@@ -224,6 +238,7 @@ internal sealed class LoopIterations(LoopJob job, LoopNegotiator negotiator, Loo
     private void ExitLoop(LoopLevel level)
     {
         if (job.HasEnded) return;
+        HasTrainedCountedLoop |= level is { Depth: 1, HasTrained: true, Kind: not LoopKind.Batches };
         job.Probe?.ExitLoop(level);
         job.Updates.ExitLoop(level);
         job.Generation.IsAtResumePoint = false;

@@ -19,6 +19,12 @@ internal static class DifferentiableCollectives
     /// </summary>
     public static bool AwaitsBackward => awaited > 0;
 
+    /// <summary>Announces a collective that the next backward pass may reach.</summary>
+    public static void HoldBuckets() => awaited++;
+
+    /// <summary>Records that the backward pass has reached an announced collective.</summary>
+    public static void ReleaseBuckets() => awaited = Math.Max(0, awaited - 1);
+
     /// <summary>Forgets the collectives that no backward pass has reached.</summary>
     public static void EndStep() => awaited = 0;
 
@@ -64,15 +70,14 @@ internal static class DifferentiableCollectives
     /// <param name="group">The ranks.</param>
     /// <param name="rows">This rank's.</param>
     /// <param name="counts">Every rank's number of rows.</param>
-    /// <param name="readWeight">Returns the weight for <see cref="SumGradient"/> during the backward pass; null for 1.</param>
-    public static Tensor GatherRows(ProcessGroup group, Tensor rows, long[] counts, Func<double>? readWeight = null)
+    public static Tensor GatherRows(ProcessGroup group, Tensor rows, long[] counts)
     {
         if (!IsInGraph(rows)) return UnevenRows.Gather(group, rows, counts);
 
         // As a sum of tensors that are zero outside a rank's own rows, the gather needs no backward function of its own.
         using DisposeScope scope = NewDisposeScope();
         Tensor placed = cat([Zeros(counts[..group.Rank].Sum()), rows, Zeros(counts[(group.Rank + 1)..].Sum())]);
-        return Sum(group, placed, readWeight).MoveToOuterDisposeScope();
+        return Sum(group, placed).MoveToOuterDisposeScope();
 
         Tensor Zeros(long count) => zeros([count, .. rows.shape[1..]], rows.dtype, rows.device);
     }
@@ -93,10 +98,17 @@ internal static class DifferentiableCollectives
         return weight > 0 ? total.div_(weight) : total;
     }
 
+    /// <summary>Sums a gradient over a group, so that a gradient penalty can differentiate the sum. Collective.</summary>
+    /// <param name="group">The ranks.</param>
+    /// <param name="gradient">This rank's gradient.</param>
+    /// <param name="readWeight">Returns the factor that this rank's parameters' gradients are going to get; null for 1.</param>
+    public static Tensor AllReduceGradient(ProcessGroup group, Tensor gradient, Func<double>? readWeight) =>
+        SumGradient(gradient, readWeight?.Invoke() ?? 1, part => Sum(group, part, readWeight));
+
     private static Tensor Sum(ProcessGroup group, Tensor part, Func<double>? readWeight = null)
     {
         Tensor sum = SumOverRanks.apply(part, new Summation(group, readWeight));
-        if (sum.requires_grad) awaited++;
+        if (sum.requires_grad) HoldBuckets();
         return sum;
     }
 
@@ -116,12 +128,11 @@ internal static class DifferentiableCollectives
 
         public override List<Tensor> backward(autograd.AutogradContext ctx, Tensor grad_output)
         {
-            awaited = Math.Max(0, awaited - 1);
+            ReleaseBuckets();
             try
             {
                 (ProcessGroup group, Func<double>? readWeight) = (Summation)ctx.get_data(nameof(Summation));
-                // Through the function again, so that a gradient penalty can differentiate this pass.
-                return [SumGradient(grad_output, readWeight?.Invoke() ?? 1, part => Sum(group, part, readWeight)), null!];
+                return [AllReduceGradient(group, grad_output, readWeight), null!];
             }
             catch (Exception error)
             {

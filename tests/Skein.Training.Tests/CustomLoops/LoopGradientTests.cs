@@ -33,7 +33,7 @@ public sealed class LoopGradientTests : IDisposable
             List<float> own = [];
             foreach (IList<Tensor> batch in loop.Batches(CreateLoader()))
             {
-                Tensor loss = ComputeLoss(model, batch, rows => loop.Gather(rows, gradient: true));
+                Tensor loss = ComputeLoss(model, batch, loop.Gather);
                 if (kind == "accumulated") loop.Backward(loss);
                 float stepped = loop.Step(kind == "accumulated" ? null : loss);
                 own.Add(kind == "accumulated" ? loss.ToSingle() : stepped);
@@ -58,31 +58,7 @@ public sealed class LoopGradientTests : IDisposable
     }
 
     [Theory]
-    [InlineData("loss", 1)]
-    [InlineData("metric", 0)]
-    [InlineData("detached", 0)]
-    public async Task A_gather_without_a_gradient_warns_only_if_the_loss_needed_one(string use, int warnings)
-    {
-        await kit.RunAsync(2, options =>
-        {
-            using Sequential model = CreateModel();
-            using var loop = new DistributedLoop(model, optim.SGD(model.parameters(), 0.05), null, options);
-            foreach (IList<Tensor> batch in loop.Batches(CreateLoader()))
-            {
-                Tensor outputs = model.call(batch[0]);
-                Tensor all = loop.Gather(use == "detached" ? outputs.detach() : outputs);
-                loop.Step(outputs.square().mean() + (use == "metric" ? all.sum().ToSingle() : all.sum()));
-            }
-
-            return 0;
-        });
-
-        Assert.Equal(warnings, kit.Warnings.Length);
-        Assert.All(kit.Warnings, static line => Assert.Contains("loop.Gather(rows, gradient: true)", line));
-    }
-
-    [Theory]
-    [InlineData(false, "gradient: true")]
+    [InlineData(false, "call loop.Gather(rows)")]
     [InlineData(true, "call Step with weight: 0")]
     public async Task A_gathered_loss_that_cannot_train_fails_on_every_rank_with_the_remedy(bool gradient, string remedy)
     {
@@ -92,10 +68,10 @@ public sealed class LoopGradientTests : IDisposable
             using var loop = new DistributedLoop(model, optim.SGD(model.parameters(), 0.05), null, options);
             return Assert.Throws<InvalidOperationException>(() =>
             {
-                foreach (IList<Tensor> batch in loop.Batches(CreateLoader()))
+                foreach ((int index, IList<Tensor> batch) in loop.Batches(CreateLoader()).Index())
                 {
                     Tensor loss = loop.Gather(model.call(batch[0]), gradient).sum();
-                    if (loop.IsMain || !gradient) loop.Step(loss);
+                    if (loop.IsMain || !gradient || index == 0) loop.Step(loss);
                 }
             }).Message;
         });

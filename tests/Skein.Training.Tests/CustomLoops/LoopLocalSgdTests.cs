@@ -27,7 +27,6 @@ public sealed class LoopLocalSgdTests : IDisposable
     [InlineData("saved", true)]
     [InlineData("skipped", true)]
     [InlineData("skipped", false)]
-    [InlineData("main-metric", true)]
     public async Task The_ranks_step_alone_and_average_at_rounds_and_at_the_edges_of_loops(string habit, bool isOnNetwork)
     {
         using var truth = new Replicas();
@@ -49,11 +48,10 @@ public sealed class LoopLocalSgdTests : IDisposable
                 Tensor loss = Loss(model, loop.Batch(() => BatchOf(step)));
                 if (habit == "skipped" && step is 0 or 2 or 4 && !loop.IsMain) continue;
                 if (habit == "accumulated") loop.Backward(loss);
-                float stepped = loop.Step(habit == "accumulated" ? null : loss);
-                losses.Add(habit == "accumulated" ? loss.ToSingle() : stepped);
+                loop.Step(habit == "accumulated" ? null : loss);
+                losses.Add(loss.ToSingle());
                 if (step == 3 && habit == "evaluated") loop.Sum(loop.Batches(CreateLoader()).Count());
                 if (step == 3 && habit == "saved") loop.Save(Path.Combine(kit.Folder, "model.bin"));
-                if (step == 3 && habit == "main-metric" && loop.IsMain) loop.Mean(1);
             }
 
             return (losses.ToArray(), ValuesOf(model));
@@ -63,7 +61,30 @@ public sealed class LoopLocalSgdTests : IDisposable
         Assert.Equal(ranks[0].Values, ranks[1].Values);
         AssertClose(truth.Losses[0], ranks[0].Losses);
         AssertClose(truth.Losses[1], ranks[1].Losses);
-        Assert.Equal(habit == "main-metric" ? 1 : 0, kit.Warnings.Length);
+        Assert.Empty(kit.Warnings);
+    }
+
+    [Fact]
+    public async Task Step_returns_the_mean_loss_of_the_last_round_on_every_rank()
+    {
+        using var truth = new Replicas();
+        for (int step = 0; step < Steps; step++)
+        {
+            truth.Step(step);
+            if (step % LocalSteps == LocalSteps - 1) truth.Average();
+        }
+
+        float[][] ranks = await kit.RunAsync(2, options =>
+        {
+            using Sequential model = CreateModel();
+            using var loop = new DistributedLoop(model, CreateOptimizer(model), null, options);
+            return loop.Steps(Steps).Select(step => loop.Step(Loss(model, loop.Batch(() => BatchOf(step))))).ToArray();
+        });
+
+        // The loop's first step counts as a round.
+        Range[] rounds = [0..1, 0..1, 1..3, 1..3, 1..3, 3..6, 3..6, 3..6];
+        AssertClose(rounds.Select(round => truth.Losses.SelectMany(losses => losses[round]).Average()), ranks[0]);
+        Assert.Equal(ranks[0], ranks[1]);
     }
 
     [Fact]

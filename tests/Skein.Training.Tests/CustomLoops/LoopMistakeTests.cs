@@ -14,7 +14,6 @@ public sealed class LoopMistakeTests : IDisposable
     [Theory]
     [InlineData("unsplit", "each rank trains on a whole batch")]
     [InlineData("uncombined", "has not combined their results")]
-    [InlineData("main-metric", "rank 1 did not call Mean")]
     [InlineData("local-schedule", "learning rates differ")]
     [InlineData("local-weights", "trained with different weights")]
     [InlineData("other-data", "different values for a loader's first sample")]
@@ -37,7 +36,6 @@ public sealed class LoopMistakeTests : IDisposable
                 }
 
                 if (habit == "uncombined") _ = loop.Batches(loader).Count();
-                if (habit == "main-metric" && loop.IsMain) loop.Mean(1);
                 if (habit != "local-schedule" || loop.IsMain) scheduler.step();
                 if (habit == "local-break" && loop.Rank == 1) break;
             }

@@ -19,7 +19,6 @@ public sealed class LoopNetworkTests : IDisposable
     [InlineData("weight")]
     [InlineData("break")]
     [InlineData("save")]
-    [InlineData("gather")]
     public async Task A_rank_that_does_something_else_changes_the_step_as_it_would_on_one_host(string habit)
     {
         using Sequential expected = CreateModel();
@@ -49,7 +48,6 @@ public sealed class LoopNetworkTests : IDisposable
                 if (unusual == "save") loop.Save(Path.Combine(kit.Folder, "model.bin"));
                 own.Add(loop.Step(loss, maxNorm: 2, weight: unusual == "weight" ? 0 : null));
                 schedule.step();
-                if (unusual == "gather") loop.Gather(Features);
                 if (habit == "break" && step == Unusual - 1 && loop.Rank == 2) break;
             }
 

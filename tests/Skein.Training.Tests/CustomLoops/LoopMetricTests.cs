@@ -1,0 +1,184 @@
+using Skein.Collectives;
+using Skein.Training.CustomLoops;
+using TorchSharp;
+using TorchSharp.Modules;
+using static Skein.Training.Tests.LoopKit;
+using static TorchSharp.torch;
+
+namespace Skein.Training.Tests;
+
+/// <summary>The metrics of a <see cref="DistributedLoop"/> are those of one process, or the program is stopped.</summary>
+public sealed class LoopMetricTests : IDisposable
+{
+    private const int Epochs = 4;
+
+    private readonly LoopKit kit = new();
+
+    public void Dispose() => kit.Dispose();
+
+    [Fact]
+    public void A_program_is_known_by_the_members_that_it_refers_to() =>
+        Assert.Equal(new ProgramResults(Combines: true, ReadsRank: true), ProgramResults.Read([typeof(LoopMetricTests).Assembly]));
+
+    [Theory]
+    [InlineData(0)]
+    [InlineData(3)]
+    public async Task A_program_that_combines_nothing_evaluates_all_samples_on_every_rank(int zero)
+    {
+        List<float> expected = Train(options: null, combines: false);
+
+        kit.Zero = zero;
+        List<float>[] ranks = await kit.RunAsync(3, options => Train(options, combines: false));
+
+        Assert.All(ranks, rank => AssertClose(expected, rank));
+        Assert.Empty(kit.Warnings);
+    }
+
+    [Fact]
+    public async Task A_pass_that_only_looks_like_an_evaluation_trains_like_one_process()
+    {
+        using Sequential expected = CreateModel();
+        using var alone = optim.SGD(expected.parameters(), 0.05);
+        foreach (IList<Tensor> batch in CreateLoader()) StepAlone(Loss(expected, batch), alone);
+
+        float[][] ranks = await kit.RunAsync(3, options =>
+        {
+            using Sequential model = CreateModel();
+            using var optimizer = optim.SGD(model.parameters(), 0.05);
+            using var loop = new DistributedLoop(model, optimizer, null, options) { Program = default };
+            model.eval();
+            foreach (IList<Tensor> batch in loop.Batches(CreateLoader())) StepAlone(Loss(model, batch), optimizer);
+            return ValuesOf(model);
+        });
+
+        Assert.All(ranks, rank => AssertClose(ValuesOf(expected), rank));
+    }
+
+    [Theory]
+    [InlineData("uncombined", 0, "correct = loop.Sum(correct)")]
+    [InlineData("main-in-epoch", 0, "ranks 1")]
+    [InlineData("main-in-step", 0, "outside if (loop.IsMain)")]
+    [InlineData("dummy", 3, "total += loop.Sum(value)")]
+    public async Task A_wrong_metric_stops_every_rank_with_the_line_to_write(string habit, int zero, string remedy)
+    {
+        kit.Zero = zero;
+        string[] errors = await kit.RunAsync(3, options =>
+        {
+            using Sequential model = CreateModel();
+            using var loop = new DistributedLoop(model, optim.SGD(model.parameters(), 0.05), null, options);
+            loop.Program = new(Combines: true, ReadsRank: false);
+            return Assert.ThrowsAny<SystemException>(() =>
+            {
+                foreach (int epoch in loop.Epochs(2))
+                {
+                    foreach (IList<Tensor> batch in loop.Batches(CreateLoader()))
+                    {
+                        float loss = loop.Step(Loss(model, batch));
+                        if (habit == "main-in-step" && loop.IsMain) loop.Mean(loss);
+                    }
+
+                    int batches = loop.Batches(CreateLoader()).Count();
+                    if (habit == "dummy" || (habit == "main-in-epoch" && loop.IsMain)) loop.Sum(batches);
+                }
+            }).Message;
+        });
+
+        Assert.All(errors, error => Assert.Contains(remedy, error));
+    }
+
+    [Fact]
+    public async Task A_wrong_metric_after_the_training_fails_the_job_only_once_the_model_is_saved()
+    {
+        string path = Path.Combine(kit.Folder, "model.bin");
+        await kit.RunAsync(2, options => Assert.Throws<NotSupportedException>(() =>
+        {
+            using Sequential model = CreateModel();
+            using var loop = new DistributedLoop(model, optim.SGD(model.parameters(), 0.05), null, options);
+            foreach (IList<Tensor> batch in loop.Batches(CreateLoader())) loop.Step(Loss(model, batch));
+            if (loop.IsMain) loop.Mean(1);
+            if (loop.IsMain) loop.Save(path);
+        }));
+
+        Assert.True(File.Exists(path));
+    }
+
+    [Fact]
+    public async Task A_rank_that_has_had_only_a_dummy_adds_nothing_to_a_sum()
+    {
+        double[] counts = await kit.RunAsync(3, options =>
+        {
+            using Sequential model = CreateModel();
+            using var loop = new DistributedLoop(model, optim.SGD(model.parameters(), 0.05), null, options);
+            return loop.Sum(loop.Batches([Features[..2]], dimension: 0).Sum(static batch => batch.shape[0]));
+        });
+
+        Assert.Equal([2, 2, 2], counts);
+    }
+
+    // The survivors of an interrupted epoch leave the loop, as if its validation loss had not improved.
+    [Theory]
+    [InlineData("epoch", 0)]
+    [InlineData("epoch", 1)]
+    [InlineData("test", 1)]
+    [Trait("Tier", "Full")]
+    public async Task A_lost_rank_changes_neither_an_early_stop_nor_a_final_metric(string place, int victim)
+    {
+        List<float> expected = Train(options: null, combines: true);
+
+        (kit.Elastic, kit.Restarts, kit.Checkpoints) = (new ElasticSize(3, 3), true, kit.SaveEvery(1000));
+        List<float>[] ranks = await kit.RunAsync(3, options =>
+        {
+            try
+            {
+                return Train(options, combines: true, options.Group is { Restarts: 0 } own ? (place, own.Rank == victim) : default);
+            }
+            catch (InvalidOperationException error) when (error.Message.Contains("must start again", StringComparison.Ordinal))
+            {
+                throw new ThreadJob.Death();
+            }
+        });
+
+        Assert.All(ranks, rank => AssertClose(expected[^1..], rank[^1..]));
+    }
+
+    /// <summary>Returns each epoch's validation loss, and then the test loss. Without options, it trains without Skein.</summary>
+    /// <param name="options">The loop's options.</param>
+    /// <param name="combines">Whether the program adds up the ranks' sums.</param>
+    /// <param name="loss">The evaluation in which a rank is lost, and whether it is this one.</param>
+    private static List<float> Train(DistributedLoopOptions? options, bool combines, (string? Place, bool IsVictim) loss = default)
+    {
+        using Sequential model = CreateModel();
+        using var optimizer = optim.SGD(model.parameters(), 0.02);
+        using DistributedLoop? loop = options is null ? null : new(model, optimizer, null, options) { Program = new(combines, false) };
+        List<float> losses = [];
+        foreach (int epoch in loop?.Epochs(Epochs) ?? Enumerable.Range(0, Epochs))
+        {
+            foreach (IList<Tensor> batch in loop?.Batches(CreateLoader()) ?? CreateLoader())
+            {
+                if (loop is null) StepAlone(Loss(model, batch), optimizer);
+                else loop.Step(Loss(model, batch));
+            }
+
+            bool isInterrupted = epoch == 1 && loss.Place == "epoch";
+            losses.Add(Evaluate(dies: isInterrupted && loss.IsVictim));
+            Assert.True(float.IsFinite(losses[^1]));
+            if (isInterrupted) break;
+        }
+
+        losses.Add(Evaluate(dies: loss is ("test", true)));
+        return losses;
+
+        float Evaluate(bool dies)
+        {
+            double sum = 0;
+            foreach ((int index, IList<Tensor> batch) in (loop?.Batches(CreateLoader(7)) ?? CreateLoader(7)).Index())
+            {
+                if (dies && index == 1) throw new ThreadJob.Death();
+                using var noGradient = no_grad();
+                sum += Loss(model, batch).ToDouble() * batch[0].shape[0];
+            }
+
+            return (float)(combines ? loop?.Sum(sum) ?? sum : sum) / Samples;
+        }
+    }
+}
