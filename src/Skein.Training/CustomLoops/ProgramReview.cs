@@ -1,4 +1,5 @@
 using System.Reflection;
+using Skein.Training.CustomLoops.Check;
 using Skein.Training.CustomLoops.Review;
 using Skein.Training.Loop;
 
@@ -47,8 +48,9 @@ internal sealed class ProgramReview(LoopJob job)
     {
         if (isDone) return;
         isDone = true;
-        // The check saves checkpoints even for a job that has none.
-        bool isRestorable = job.Generation.IsRestorable && job.Probe is null;
+        // The check's own tests need programs that lose a variable, to see that the comparison of the runs finds it.
+        bool isTestOfCheck = job.Probe is not null && CheckPlan.OfProcess is null;
+        bool isRestorable = job.Generation.IsRestorable && !isTestOfCheck;
         string[] mistakes = FindMistakes(ProgramCode.ListCallers(), job.Extra.Names, isRestorable, job.Group.WorldSize > 1);
         if (mistakes.Length > 0) job.Fail(StopExit.Refuse($"error: {string.Join($"{Environment.NewLine}error: ", mistakes)}"));
     }

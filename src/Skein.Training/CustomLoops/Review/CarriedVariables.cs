@@ -21,8 +21,17 @@ internal sealed class CarriedVariables(ReviewedProgram program)
             foreach (Slot slot in program.Graph.Slots.Where(slot => MayBeLost(slot, loop)))
             {
                 if (FindLoss(slot, loop) is not var (write, effect)) continue;
-                if (SourceVariable.Find(program, slot, loop) is not { } variable || !StoredValue.CanStore(variable.Slot.Type)) continue;
-                if (reported.Add(variable.Slot)) yield return Describe(variable, write, effect, loop);
+                if (SourceVariable.Find(program, slot, loop) is { } variable && StoredValue.CanStore(variable.Slot.Type))
+                {
+                    if (reported.Add(variable.Slot)) yield return Describe(variable, write, effect, loop);
+                }
+                else if (IsFieldOfPlainObject(slot) && reported.Add(slot.Owner!.Contents))
+                {
+                    // The program reaches the object only through an interface, as in a list of callbacks.
+                    string type = slot.Owner.Type.Name;
+                    yield return $"{DescribeLoss($"'{type}.{slot.Name}'", write, effect)}: keep the object in a variable, as in "
+                        + $"{type} tracker = new(...); and add loop.ExtraState.Register(() => tracker);";
+                }
             }
         }
     }
@@ -39,6 +48,9 @@ internal sealed class CarriedVariables(ReviewedProgram program)
         // An object from outside may be a part of the model.
         return program.Setup.IsComplete && (owner.IsNew || (owner.Origin is null && owner.Is<LRScheduler>()));
     }
+
+    private static bool IsFieldOfPlainObject(Slot slot) => slot is { Name: not null, Owner: { IsNew: true } owner }
+        && !owner.Is<nn.Module>() && !slot.Type.IsAssignableTo(typeof(nn.Module)) && StoredValue.CanStore(owner.Type);
 
     // Returns a write whose value a resume would lose, and an effect that depends on it.
     private (Write Write, Operation Effect)? FindLoss(Slot slot, SourceLoop loop)
@@ -133,9 +145,12 @@ internal sealed class CarriedVariables(ReviewedProgram program)
             registration = $"create it once, replace the assignment by {name}.load_state_dict(model.state_dict()); and {registration}";
         }
 
-        return $"{subject} is carried from one iteration to the next, and {DescribeEffect(effect)} ({program.Source.Locate(effect)}) "
-            + $"depends on it, but a resume would reset it: {registration}";
+        return $"{DescribeLoss(variable.Description, write, effect)}: {registration}";
     }
+
+    private string DescribeLoss(string variable, Write write, Operation effect) =>
+        $"{variable} ({program.Source.Locate(write.Operation)}) is carried from one iteration to the next, and {DescribeEffect(effect)} "
+        + $"({program.Source.Locate(effect)}) depends on it, but a resume would reset it";
 
     private bool PrecedesInnerLoop(Operation operation, SourceLoop loop)
     {

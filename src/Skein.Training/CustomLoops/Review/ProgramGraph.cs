@@ -176,6 +176,9 @@ internal sealed class ProgramGraph
         List<Slot> slots = [];
         foreach (Instance owner in operation.ListObjects(0))
         {
+            // A virtual call passes all its receivers to each override.
+            bool isOfOtherClass = owner.Origin?.Verb == "newobj" && !type.IsGenericType && !owner.Type.IsAssignableTo(type);
+            if (isOfOtherClass) continue;
             // The object may stand for its parts, as a module does for the tuples of named_parameters.
             bool isPart = LibraryCalls.IsTuple(type) && !LibraryCalls.IsTuple(owner.Type);
             if (!isPart) slots.Add(owner.GetField(field.Name, field.FieldType));

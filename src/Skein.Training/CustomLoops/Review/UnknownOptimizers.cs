@@ -18,7 +18,7 @@ internal sealed class UnknownOptimizers(ReviewedProgram program)
             if (!Operation.CanPrecede(optimizer.Origin, steps)) continue;
             if (!Replaces(optimizer) && !program.Loops.Exists(loop => IsUsedIn(loop, optimizer))) continue;
             yield return $"loop.Step does not know the optimizer that is created at {program.Source.Locate(optimizer.Origin!)}, and would "
-                + $"never step it: {LeftoverCalls.OwnLines}, or {Addition}";
+                + $"never step it: {LeftoverCalls.OwnLines} or {Addition}, and choose it with loop.Step(loss, optimizer: optimizer)";
         }
     }
 

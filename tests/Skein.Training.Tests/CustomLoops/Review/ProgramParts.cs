@@ -52,7 +52,17 @@ internal static class ProgramParts
         foreach ((Parameter old, Parameter latest) in average.parameters().Zip(model.parameters())) old.mul_(0.99).add_(latest * 0.01);
     }
 
-    internal sealed class EarlyStopping(int patience)
+    internal interface IStopRule
+    {
+        bool ShouldStop(double loss);
+    }
+
+    internal sealed class LowLoss : IStopRule
+    {
+        public bool ShouldStop(double loss) => loss < 0.1;
+    }
+
+    internal sealed class EarlyStopping(int patience) : IStopRule
     {
         private double best = double.MaxValue;
 

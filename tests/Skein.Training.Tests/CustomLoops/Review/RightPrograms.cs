@@ -457,6 +457,20 @@ internal static class RightPrograms
         }
     }
 
+    public static void Registered_tracker_in_a_list_of_rules()
+    {
+        var (model, optimizer, loop) = SetUp();
+        EarlyStopping tracker = new(3);
+        loop.ExtraState.Register(() => tracker);
+        List<IStopRule> rules = [new LowLoss(), tracker];
+        foreach (int epoch in loop.Epochs(10))
+        {
+            Train(loop, model, optimizer);
+            double loss = Validate(loop, model);
+            if (rules.Exists(rule => rule.ShouldStop(loss))) break;
+        }
+    }
+
     public static void Gan_with_both_models()
     {
         Sequential model = CreateModel(), critic = CreateModel();

@@ -1,5 +1,4 @@
 using System.ComponentModel;
-using TorchSharp;
 using TorchSharp.Modules;
 using static Skein.Training.Tests.ProgramParts;
 using static TorchSharp.torch;
@@ -270,6 +269,19 @@ internal static class WrongPrograms
         {
             Train(loop, model, optimizer);
             if (stopper.ShouldStop(Validate(loop, model))) break;
+        }
+    }
+
+    [Description("EarlyStopping tracker = new")]
+    public static void Tracker_in_a_list_of_rules()
+    {
+        var (model, optimizer, loop) = SetUp();
+        List<IStopRule> rules = [new LowLoss(), new EarlyStopping(3)];
+        foreach (int epoch in loop.Epochs(10))
+        {
+            Train(loop, model, optimizer);
+            double loss = Validate(loop, model);
+            if (rules.Exists(rule => rule.ShouldStop(loss))) break;
         }
     }
 
