@@ -71,7 +71,7 @@ internal static class LoopProgram
     }
 
     /// <summary>Trains like a program that knows only one GPU, and prints where its tensors were, and its losses.</summary>
-    public static async Task RunOnAsync(Device device)
+    public static async Task RunOnAsync(Device device, bool stepsItself)
     {
         random.manual_seed(1);
         Tensor x = randn(40, 4), y = x.square().sum(1, keepdim: true);
@@ -88,8 +88,22 @@ internal static class LoopProgram
                 await MoveToNewThread();
                 using var scope = NewDisposeScope();
                 Tensor targets = batch[1] + ones(1).to(anyOfType);
-                float loss = loop.Step(nn.functional.mse_loss(model.call(batch[0]), targets), maxNorm: 1);
-                Console.WriteLine(loop.IsMain ? $"loss {loss}" : $"rank {loop.Rank} uses {targets.device}");
+                Tensor loss = nn.functional.mse_loss(model.call(batch[0]), targets);
+                float mean;
+                if (stepsItself)
+                {
+                    optimizer.zero_grad();
+                    loss.backward();
+                    nn.utils.clip_grad_norm_(model.parameters(), 1);
+                    optimizer.step();
+                    mean = (float)loop.Mean(loss.ToDouble());
+                }
+                else
+                {
+                    mean = loop.Step(loss, maxNorm: 1);
+                }
+
+                Console.WriteLine(loop.IsMain ? $"loss {mean}" : $"rank {loop.Rank} uses {targets.device}");
             }
         }
     }

@@ -15,9 +15,9 @@ if (args is ["launched", string launchedMode])
     return 0;
 }
 
-if (args is ["loop-on", string device])
+if (args is ["loop-on" or "own-steps-on", string device])
 {
-    await LoopProgram.RunOnAsync(TorchSharp.torch.device(device));
+    await LoopProgram.RunOnAsync(TorchSharp.torch.device(device), stepsItself: args[0] == "own-steps-on");
     return 0;
 }
 

@@ -1,3 +1,4 @@
+using Skein.Training.Loop;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
@@ -30,18 +31,20 @@ internal sealed class LoopGradients(LoopJob job)
     public void BeginIteration() => earlierOptimizers.Clear();
 
     /// <summary>
-    /// Called after a step of all optimizers, before their gradients are cleared. Warns if two losses of one iteration reach first some
-    /// optimizers, and then those and others. So do a GAN's, whose generator's loss must not train the discriminator.
+    /// Called after a step of all optimizers, before their gradients are cleared. Refuses two losses of one iteration that reach first
+    /// some optimizers, and then those and others. So do a GAN's, whose generator's loss must not train the discriminator.
     /// </summary>
-    public void WarnIfAdversarial()
+    public void RefuseIfAdversarial()
     {
         if (job.Generation.Steps > InspectedSteps || job.Generation.Strategy.ShardsParameters) return;
         HashSet<LoopOptimizer> reached = [.. job.Models.Optimizers.Where(HasAny)];
         bool isNested = reached.IsProperSupersetOf(earlierOptimizers) || reached.IsProperSubsetOf(earlierOptimizers);
         if (isNested && reached.Count > 0 && earlierOptimizers.Count > 0)
         {
-            job.Warn("a Step without an optimizer steps all of them, so one model trains on two losses of an iteration, which is wrong for "
-                + "a GAN: name the optimizer of each loss, as in loop.Step(generatorLoss, optimizer: generatorOptimizer)");
+            job.Fail(StopExit.Refuse(
+                "a Step without an optimizer steps all of them, so one model trains on two losses of an iteration, which is wrong for a "
+                + "GAN: keep each loss's own backward() and step(), or name its optimizer, as in "
+                + "loop.Step(generatorLoss, optimizer: generatorOptimizer)"));
         }
 
         earlierOptimizers = reached;

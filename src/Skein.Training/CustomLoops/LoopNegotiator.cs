@@ -29,6 +29,9 @@ internal sealed class LoopNegotiator(LoopJob job)
     private long skippedSteps;
     private bool isInHook;
 
+    // The hash of the learning rates that all ranks last had; null before the first comparison.
+    private long? agreedRatesHash;
+
     // The negotiation of the step to which this rank has committed.
     private Task? background;
 
@@ -125,6 +128,8 @@ internal sealed class LoopNegotiator(LoopJob job)
         MergeRequests();
         if (!IsUnanimous) CheckAbsentRanks();
 
+        // A restore has replaced the rates, and a new rank does not know the earlier ones.
+        if (Selected.Operation == LoopOperation.AwaitFastForward || Selected.MayLag) agreedRatesHash = null;
         bool isStep = Selected.Operation == LoopOperation.Step;
         bool isCommonPoint = IsUnanimous
             && Selected.Operation is LoopOperation.ProgramBackward or LoopOperation.NextIteration or LoopOperation.EndLoop;
@@ -338,12 +343,23 @@ internal sealed class LoopNegotiator(LoopJob job)
             if (IsParticipant(proposal) && (source < 0 || proposal.SkippedSteps < proposals[source].SkippedSteps)) source = rank;
         }
 
-        if (!ratesDiffer) return;
+        if (!ratesDiffer)
+        {
+            agreedRatesHash = proposals[0].LearningRatesHash;
+            return;
+        }
+
+        // A program may step its scheduler only on the main rank. Any other difference comes from each rank's own metric.
+        bool haveOthersChanged = agreedRatesHash is { } agreed && proposals.Skip(1).Any(proposal => proposal.LearningRatesHash != agreed);
+        if (haveOthersChanged && !hasAnyRankSkipped)
+        {
+            Fail($"the ranks' learning rates differ after step {job.Generation.Steps}, because each follows its own part of the data: "
+                + "derive the rate from a value that all ranks share, as in scheduler.step(loop.Mean(loss))");
+        }
+
         job.Models.BroadcastSchedules(Group, source);
+        agreedRatesHash = proposals[source].LearningRatesHash;
         // If this rank is shadowing the current step, that skip has yet to affect its schedule.
         skippedSteps -= proposals[job.Group.Rank].SkippedSteps;
-        if (hasAnyRankSkipped) return;
-        job.Warn("the ranks' learning rates differ, so all take those of rank 0: step the scheduler on every rank, and give it a metric "
-            + "from Mean or Sum");
     }
 }

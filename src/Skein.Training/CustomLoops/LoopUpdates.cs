@@ -140,7 +140,7 @@ internal sealed class LoopUpdates(LoopJob job, LoopStepChecks checks)
 
         // 3. Step.
         (LossStep firstStep, float meanLoss) = StepOptimizers(optimizers, loss, plan);
-        if (others.Length == 0) job.Gradients.WarnIfAdversarial();
+        if (others.Length == 0) job.Gradients.RefuseIfAdversarial();
         foreach (LoopOptimizer optimizer in others.Except(accumulating)) job.Gradients.SetAside(optimizer);
         job.Gradients.Clear(except: accumulating);
 

@@ -21,9 +21,10 @@ public sealed class FederatedProgramTests : IDisposable
     public void Dispose() => federation.Dispose();
 
     [Theory]
-    [InlineData(false, "start.bin")]
-    [InlineData(true, "start.safetensors")]
-    public async Task Three_sites_with_full_batches_equal_gradient_descent_on_the_pooled_rows(bool isSecure, string file)
+    [InlineData(false, "start.bin", false)]
+    [InlineData(true, "start.safetensors", false)]
+    [InlineData(false, "start.bin", true)]
+    public async Task Three_sites_with_full_batches_equal_gradient_descent_on_the_pooled_rows(bool isSecure, string file, bool stepItself)
     {
         Sequential pooled = CreateModel();
         var job = new CoordinatorJob { Weights = federation.Save(pooled, file), Rounds = 4, MinimumClients = 3 };
@@ -32,7 +33,11 @@ public sealed class FederatedProgramTests : IDisposable
         for (int step = 0; step < 4; step++) StepAlone(pooled, optimizer, Features, Labels);
 
         // Each site starts with other weights, and asks for another number of epochs.
-        float[][] sites = await federation.RunSitesAsync(static (options, site) => TrainSite(options, CreateModel(phase: site + 1), site));
+        float[][] sites = await federation.RunSitesAsync((options, site) =>
+        {
+            Sequential model = CreateModel(phase: site + 1);
+            return stepItself ? TrainSiteWithOwnSteps(options, model, site) : TrainSite(options, model, site);
+        });
 
         TrainSummary summary = (await server).Summary;
         AssertClose(ValuesOf(pooled), sites[0]);

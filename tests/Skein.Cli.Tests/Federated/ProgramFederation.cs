@@ -62,6 +62,24 @@ internal sealed class ProgramFederation : IDisposable
         return ValuesOf(model);
     }
 
+    /// <summary>Like <see cref="TrainSite"/>, with the program's own backward pass and step.</summary>
+    public static float[] TrainSiteWithOwnSteps(DistributedLoopOptions options, Sequential model, int site)
+    {
+        using var optimizer = optim.SGD(model.parameters(), 0.05);
+        using var loop = new DistributedLoop(model, optimizer, options: options);
+        foreach (int _ in loop.Epochs(3))
+        {
+            foreach (IList<Tensor> batch in loop.Batches(CreateLoader(site)))
+            {
+                optimizer.zero_grad();
+                nn.functional.mse_loss(model.call(batch[0]), batch[1]).backward();
+                optimizer.step();
+            }
+        }
+
+        return ValuesOf(model);
+    }
+
     public static float[] ValuesOf(nn.Module model) =>
         [.. model.state_dict().Values.SelectMany(static value => value.to(float32).data<float>())];
 

@@ -34,6 +34,18 @@ public sealed class GpuLoopTests : IDisposable
     }
 
     [Theory]
+    [InlineData("host")]
+    [InlineData("nccl", Traits = ["Smoke", "Gpu"])]
+    public async Task A_programs_own_backward_pass_on_GPUs_gives_the_losses_of_Step_on_the_CPU(string backend)
+    {
+        string[] onCpu = await LaunchAsync("-n", "2", "--", "dotnet", Worker, "loop-on", "cpu");
+        string[] onGpus = await LaunchAsync("-n", "2", "--backend", backend, "--", "dotnet", Worker, "own-steps-on", "cuda");
+
+        Assert.Equal(8, ReadLosses(onCpu).Length);
+        Assert.Equal(ReadLosses(onCpu), ReadLosses(onGpus), static (cpu, gpu) => Math.Abs(cpu - gpu) < 1e-3 * cpu);
+    }
+
+    [Theory]
     [InlineData("loop-on cuda", Traits = ["Smoke", "Gpu"])]
     [InlineData("trainer-on-gpu")]
     [Trait("Platform", "Linux")]

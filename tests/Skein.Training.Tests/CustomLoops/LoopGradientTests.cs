@@ -130,11 +130,11 @@ public sealed class LoopGradientTests : IDisposable
     }
 
     [Theory]
-    [InlineData(true, 1)]
-    [InlineData(false, 0)]
-    public async Task Two_losses_that_step_all_optimizers_are_named_only_if_one_reaches_the_others_model(bool isGan, int warnings)
+    [InlineData(true)]
+    [InlineData(false)]
+    public async Task Two_losses_that_step_all_optimizers_are_refused_only_if_one_reaches_the_others_model(bool isGan)
     {
-        await kit.RunAsync(2, options =>
+        Exception? error = await Record.ExceptionAsync(() => kit.RunAsync(1, options =>
         {
             using Sequential generator = CreateModel();
             using Linear critic = Initialize(nn.Linear(1, 1));
@@ -148,10 +148,10 @@ public sealed class LoopGradientTests : IDisposable
             }
 
             return 0;
-        });
+        }));
 
-        Assert.Equal(warnings, kit.Warnings.Length);
-        Assert.All(kit.Warnings, static line => Assert.Contains("optimizer: generatorOptimizer", line));
+        if (isGan) Assert.Contains("optimizer: generatorOptimizer", Assert.IsType<NotSupportedException>(error).Message);
+        else Assert.Null(error);
     }
 
     [Fact]

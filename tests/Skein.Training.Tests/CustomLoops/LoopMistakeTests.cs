@@ -14,7 +14,6 @@ public sealed class LoopMistakeTests : IDisposable
     [Theory]
     [InlineData("unsplit", "each rank trains on a whole batch")]
     [InlineData("uncombined", "has not combined their results")]
-    [InlineData("local-schedule", "learning rates differ")]
     [InlineData("local-weights", "trained with different weights")]
     [InlineData("other-data", "different values for a loader's first sample")]
     [InlineData("local-break", "only rank 1 left a loop")]
@@ -36,7 +35,7 @@ public sealed class LoopMistakeTests : IDisposable
                 }
 
                 if (habit == "uncombined") _ = loop.Batches(loader).Count();
-                if (habit != "local-schedule" || loop.IsMain) scheduler.step();
+                scheduler.step();
                 if (habit == "local-break" && loop.Rank == 1) break;
             }
 

@@ -271,6 +271,84 @@ public sealed class LoopOwnBackwardTests : IDisposable
         Assert.All(errors, error => Assert.Contains(cause, error));
     }
 
+    [Fact]
+    public async Task A_scheduler_that_only_the_main_rank_steps_applies_to_all()
+    {
+        using Sequential expected = CreateModel();
+        using var alone = optim.SGD(expected.parameters(), 0.05);
+        for (int step = 0; step < 4; step++)
+        {
+            alone.ParamGroups.First().LearningRate = 0.05 * Math.Pow(0.5, step);
+            StepAlone(Loss(expected, Rows(step, 8)), alone);
+        }
+
+        float[][] ranks = await kit.RunAsync(2, options =>
+        {
+            using Sequential model = CreateModel();
+            using var optimizer = optim.SGD(model.parameters(), 0.05);
+            var scheduler = optim.lr_scheduler.ExponentialLR(optimizer, 0.5);
+            using var loop = new DistributedLoop(model, optimizer, scheduler, options);
+            foreach (int step in loop.Steps(4))
+            {
+                StepAlone(Loss(model, loop.Batch(() => Rows(step, 8))), optimizer);
+                if (loop.IsMain) scheduler.step();
+            }
+
+            return ValuesOf(model);
+        });
+
+        Assert.All(ranks, rank => AssertClose(ValuesOf(expected), rank));
+        Assert.Empty(kit.Warnings);
+    }
+
+    [Fact]
+    public async Task A_rate_that_follows_each_ranks_own_loss_is_an_error()
+    {
+        string[] errors = await kit.RunAsync(2, options =>
+        {
+            using Sequential model = CreateModel();
+            using var optimizer = optim.SGD(model.parameters(), 0.05);
+            using var loop = new DistributedLoop(model, optimizer, null, options);
+            return Assert.Throws<InvalidOperationException>(() =>
+            {
+                foreach (int step in loop.Steps(4))
+                {
+                    float loss = StepAlone(Loss(model, loop.Batch(() => Rows(step, 8))), optimizer);
+                    optimizer.ParamGroups.First().LearningRate = 0.01 * loss;
+                }
+            }).Message;
+        });
+
+        Assert.All(errors, static error => Assert.Contains("scheduler.step(loop.Mean(loss))", error));
+    }
+
+    [Fact]
+    [Trait("Tier", "Full")]
+    public async Task The_used_rows_of_a_large_embedding_table_cross_a_network_with_their_weights()
+    {
+        float[] expected = TrainTable(options: null);
+
+        kit.IsOnNetwork = true;
+        kit.Strategy = static group => new DataParallel(group, new() { SendsUsedRows = true });
+        float[][] ranks = await kit.RunAsync(3, TrainTable);
+
+        Assert.All(ranks, rank => AssertClose(expected, rank));
+
+        static float[] TrainTable(DistributedLoopOptions? options)
+        {
+            using Embedding table = Initialize(nn.Embedding(1 << 14, 64));
+            using var optimizer = optim.SGD(table.parameters(), 10);
+            using DistributedLoop? loop = options is null ? null : new DistributedLoop(table, optimizer, null, options);
+            foreach (int step in loop?.Steps(2) ?? Enumerable.Range(0, 2))
+            {
+                Tensor rows = arange(step, step + 7);
+                StepAlone(table.call(loop?.Batch(() => rows) ?? rows).square().mean(), optimizer);
+            }
+
+            return [.. table.weight!.narrow(0, 0, 9).data<float>()];
+        }
+    }
+
     private static DataParallel CreateOverlapping(ProcessGroup group, CompressionOptions? compression = null) =>
         new(group, new() { Overlap = true, BucketBytes = 16, FirstBucketBytes = 16, Compression = compression });
 
