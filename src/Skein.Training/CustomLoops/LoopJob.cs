@@ -219,7 +219,7 @@ internal sealed class LoopJob(DistributedLoopOptions options) : IDisposable
         supervisor?.DisposeAsync().AsTask().Block();
         supervisor = null;
         signals?.Dispose();
-        Backward.Release();
+        Backward.Dispose();
         Precision.Dispose();
     }
 

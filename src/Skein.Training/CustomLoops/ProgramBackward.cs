@@ -19,7 +19,7 @@ namespace Skein.Training.CustomLoops;
 /// The loss is never seen, so each rank's gradient is weighted after the pass. Under local SGD a pass does not communicate. The hooks must
 /// not throw, so an error is thrown by the program's next <c>optimizer.step()</c>, or at its next call of the loop.
 /// </remarks>
-internal sealed class ProgramBackward(LoopJob job, LoopNegotiator negotiator)
+internal sealed class ProgramBackward(LoopJob job, LoopNegotiator negotiator) : IDisposable
 {
     private const string UseStep = "replace zero_grad(), loss.backward() and optimizer.step() with loop.Step(loss), pass the limit of "
         + "clip_grad_norm_ as its maxNorm, and accumulate gradients with loop.Backward(loss)";
@@ -43,7 +43,7 @@ internal sealed class ProgramBackward(LoopJob job, LoopNegotiator negotiator)
     /// <summary>Installs the hooks for a new generation, once its models are attached.</summary>
     public void Attach()
     {
-        Release();
+        hooks?.Dispose();
         hooks = new AutogradHooks(EndPass);
         foreach (LoopModel model in job.Models.All)
         {
@@ -51,7 +51,7 @@ internal sealed class ProgramBackward(LoopJob job, LoopNegotiator negotiator)
         }
     }
 
-    public void Release() => hooks?.Dispose();
+    public void Dispose() => hooks?.Dispose();
 
     /// <summary>
     /// Returns the factor that the reduction will give this rank's gradient. Collectives inside the pass mix the ranks' gradients before

@@ -1,5 +1,4 @@
 using Skein.Training.Optimizers;
-using Skein.Training.Strategies.DataParallelism;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
