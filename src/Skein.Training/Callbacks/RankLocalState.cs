@@ -41,6 +41,21 @@ internal sealed class RankLocalState(IReadOnlyDictionary<string, Func<IEnumerabl
     // The local tensors that were not restored exactly, until a warning has named them.
     private readonly SortedSet<string> inexactNames = new(StringComparer.Ordinal);
 
+    // The local values that were saved by another number of ranks, with that number.
+    private readonly SortedDictionary<string, int> savedWorldSizes = new(StringComparer.Ordinal);
+
+    /// <summary>Whether a registered value could choose the program's batches, as a generator or a counter can.</summary>
+    public bool MayChooseBatches
+    {
+        get
+        {
+            using TorchSharp.DisposeScope scope = NewDisposeScope();
+            return ListParts().Any(part => !IsOfModule(part.Parameter) && IsWhole(part.Value.to(float64)));
+
+            static bool IsWhole(Tensor numbers) => numbers.frac().eq(0).all().item<bool>();
+        }
+    }
+
     /// <summary>Returns a checksum of the tensors that have so far been equal on all ranks.</summary>
     public uint ComputeChecksum() => (uint)HashTensors().Values.Aggregate(0UL, static (sum, hash) => sum + (hash ?? 0));
 
@@ -72,6 +87,18 @@ internal sealed class RankLocalState(IReadOnlyDictionary<string, Func<IEnumerabl
 
         resizedNames.ExceptWith(inexactNames);
         WarnIfInexact(strategy, warn);
+    }
+
+    /// <summary>Refuses a restored state whose local values belong to another number of ranks.</summary>
+    public void CheckWorldSize(Action<string> refuse)
+    {
+        if (savedWorldSizes.Count == 0) return;
+        int saved = savedWorldSizes.Values.First();
+        refuse($"each of its {saved} ranks had its own value of {string.Join(", ", savedWorldSizes.Keys.Take(MaxNames))}, which cannot be "
+            + $"divided among another number of ranks: resume on {saved} ranks, or pass only values to ExtraState.Register that are the "
+            + "same on every rank, such as a total of the results of loop.Sum or loop.Mean");
+        inexactNames.ExceptWith(savedWorldSizes.Keys);
+        savedWorldSizes.Clear();
     }
 
     /// <summary>Names the local tensors that a restore could not give back exactly.</summary>
@@ -121,6 +148,9 @@ internal sealed class RankLocalState(IReadOnlyDictionary<string, Func<IEnumerabl
         localNames.Add(part.Parameter);
         bool isExact = copies.Length == strategy.WorldSize && copies[0].WorldSize == strategy.WorldSize;
         if (!isExact) inexactNames.Add(part.Parameter);
+        // Any copy of a module or of a generator, whose state is bytes, serves as well as another.
+        bool isInterchangeable = IsOfModule(part.Parameter) || part.Value.dtype == ScalarType.Byte;
+        if (copies[0].WorldSize != strategy.WorldSize && !isInterchangeable) savedWorldSizes[part.Parameter] = copies[0].WorldSize;
         // A sum must not be counted twice, but another rank's module is better than an untrained one.
         if (strategy.Rank >= copies.Length && !IsOfModule(part.Parameter)) return part;
         SavedCopy copy = copies[strategy.Rank % copies.Length];

@@ -9,6 +9,7 @@ namespace Skein.Training.CustomLoops;
 /// <item>Negotiates with the other ranks, unless this iteration's step has shown that they are in sync and have nothing to do.</item>
 /// <item>Compares the ranks' weights. Under local SGD, it averages them instead, at the start and the end of every loop.</item>
 /// <item>Captures an elastic job's rollback snapshot, saves a checkpoint, and handles requests to stop or resize, if those are due.</item>
+/// <item>At the end of an outermost loop, always saves a checkpoint if those are on, and gathers sharded models.</item>
 /// </list>
 /// </summary>
 /// <remarks>
@@ -35,14 +36,49 @@ internal sealed class LoopBoundaries(LoopJob job, LoopNegotiator negotiator, Loo
         bool isResumable = Generation.IsRestorable && level.IsResumable && !job.Position.IsFastForwarding;
         if (level.Kind == LoopKind.Epochs && level.Index != LoopPosition.AfterBreak) Generation.Records?.BeginEpoch((int)level.Index);
 
+        job.Data.Record(level);
+        Generation.WarnIfGradientsWereLost();
+        replicas.RecordLocalSteps();
+
         if (!TryNegotiate(level, hasNext, isMajor, isResumable) || job.Position.IsFastForwarding) return;
+        job.MayMainBeWriting = false;
         CompareExtraState();
-        if (!job.LocalSteps.HaveDiverged) SynchronizeReplicas(level, isMajor);
-        if (!hasNext && level.HasTrained) CompleteTraining(level);
+        if (!job.LocalSteps.HaveDiverged) SynchronizeReplicas(level);
+        if (!hasNext && level.HasTrained) CompleteWeights(level);
         else if (isMajor) job.LocalSteps.Average();
 
-        // Nothing is saved during gradient accumulation, because a saved state would lose the accumulated gradients.
-        if (!Generation.IsRestorable || AnyRankHasGradients()) return;
+        if (Generation.IsRestorable) SaveIfPossible(level, hasNext, isMajor, isResumable);
+        if (!hasNext && level.Depth == 1 && !job.MustRegroup) job.WholeModels.EndOutermostLoop(level);
+    }
+
+    /// <summary>Ends a loop that has trained, after all ranks have left it with <c>break</c>. Collective.</summary>
+    public void CompleteTraining(LoopLevel level)
+    {
+        CompleteWeights(level);
+        if (level.Depth > 1) return;
+        // A check repeats the decision to stop after its resume.
+        if (job.Checkpoints is not null && job.Probe is null)
+        {
+            // The negotiation of a break has compared neither the weights nor the registered values.
+            replicas.Unify();
+            job.Extra.Local.Compare(job.Group, Generation.Strategy, job.Warn);
+            bool areAllWithoutGradients = ValueCollectives.AllTrue(job.Group, !job.IsAccumulating);
+            SaveFinishedTraining(lacksGradients: !areAllWithoutGradients);
+        }
+
+        job.WholeModels.EndOutermostLoop(level);
+    }
+
+    private void SaveIfPossible(LoopLevel level, bool hasNext, bool isMajor, bool isResumable)
+    {
+        // A state that is saved during gradient accumulation loses the accumulated gradients. But no better boundary may follow the end of
+        // an outermost loop.
+        if (AnyRankHasGradients())
+        {
+            if (!hasNext && level is { Depth: 1, HasTrained: true }) SaveFinishedTraining(lacksGradients: true);
+            return;
+        }
+
         bool isCancelled = negotiator.Requests.HasFlag(ControlRequests.Cancel);
         // A boundary inside an evaluation is not resumable. But the evaluation may outlast the grace period of a stop signal, so a stop
         // saves the last resume point at once, provided that the weights have not changed since.
@@ -50,8 +86,15 @@ internal sealed class LoopBoundaries(LoopJob job, LoopNegotiator negotiator, Loo
         else if (isCancelled && Generation.WeightsMatchResumePoint) Generation.SaveAndHandleRequests(hasRequests: true);
     }
 
+    private void SaveFinishedTraining(bool lacksGradients)
+    {
+        Generation.UpdateResumePoint(lacksGradients);
+        Generation.Snapshots?.Capture(job.Position.LogicalTime, waits: true);
+        Generation.SaveFinishedTraining();
+    }
+
     /// <summary>Gives all ranks the same model after a loop that has trained, and checks the final weights. Collective.</summary>
-    public void CompleteTraining(LoopLevel level)
+    private void CompleteWeights(LoopLevel level)
     {
         job.Gradients.WarnIfNeverStepped();
         bool isAveraged = job.LocalSteps.HaveDiverged;
@@ -71,9 +114,9 @@ internal sealed class LoopBoundaries(LoopJob job, LoopNegotiator negotiator, Loo
         if (differ) job.Extra.Local.Compare(job.Group, Generation.Strategy, job.Warn);
     }
 
-    private void SynchronizeReplicas(LoopLevel level, bool isMajor)
+    private void SynchronizeReplicas(LoopLevel level)
     {
-        replicas.Synchronize(level, isMajor);
+        replicas.Synchronize(level);
         job.LocalSteps.AcceptWeights();
     }
 
@@ -93,7 +136,9 @@ internal sealed class LoopBoundaries(LoopJob job, LoopNegotiator negotiator, Loo
             bool hasWork = Generation.IsRestorable && (isMajor || IsWorkDue);
             // Looking for gradients visits every parameter, so it is skipped if a step has just cleared them and no work is due.
             bool hasGradients = (hasWork || (isResumable && !steps.HasSteppedAll)) && job.IsAccumulating;
-            if (isResumable && !hasGradients) Generation.UpdateResumePoint();
+            // The main rank may be lost before it has written an epoch's files. An elastic job must then repeat the end of that epoch.
+            bool awaitsMainRank = job.IsElastic && level is { Kind: LoopKind.Epochs, HasIterated: true } && Generation.HasState;
+            if (isResumable && !hasGradients && !awaitsMainRank) Generation.UpdateResumePoint();
 
             // The usual case costs no communication: this iteration's step has already negotiated, and nothing is due. A rank that has
             // skipped the step always negotiates here, which matches the other ranks' negotiation of that step. Under local SGD,
@@ -138,6 +183,6 @@ internal sealed class LoopBoundaries(LoopJob job, LoopNegotiator negotiator, Loo
         if (!allowsCheckpoint && !isUrgent) return;
         Generation.SaveAndHandleRequests(hasRequests: negotiator.Requests != ControlRequests.None);
         negotiator.Requests = ControlRequests.None;
-        if (endsOutermostLoop && allowsCheckpoint && !job.MustRegroup) Generation.SaveFinal();
+        if (endsOutermostLoop && allowsCheckpoint && !job.MustRegroup) Generation.SaveFinishedTraining();
     }
 }

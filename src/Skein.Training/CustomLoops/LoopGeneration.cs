@@ -33,9 +33,11 @@ namespace Skein.Training.CustomLoops;
 internal sealed class LoopGeneration(
     LoopJob job, ProcessGroup group, Func<ProcessGroup, Strategy> createStrategy, TaskCompletionSource<LoopGeneration> started) : IFit
 {
-    // The names of the resume point's two tensors in a saved state.
+    // The names of the resume point's tensors in a saved state.
     private const string PositionKind = StateKinds.Loop;
     private const string SchedulesKind = $"{StateKinds.Loop}.schedules";
+    private const string DataKind = $"{StateKinds.Loop}.data";
+    private const string UnsavedGradientsKind = $"{StateKinds.Loop}.unsaved-gradients";
 
     private readonly TaskCompletionSource<bool> ended = new(TaskCreationOptions.RunContinuationsAsynchronously);
     private Supervision supervision = null!;
@@ -45,6 +47,9 @@ internal sealed class LoopGeneration(
 
     // The step count when a checkpoint was last considered.
     private long savedSteps;
+
+    // The restored step, if the program had accumulated gradients after it, which the saved state lacks.
+    private long? stepWithLostGradients;
 
     // Whether the job ends with this generation.
     private bool isLast = true;
@@ -71,6 +76,12 @@ internal sealed class LoopGeneration(
 
     /// <summary>Whether the state may ever be restored, and so needs resume points: the job is elastic, or saves checkpoints.</summary>
     public bool IsRestorable => job.IsElastic || job.Checkpoints is not null;
+
+    /// <summary>Whether every rank has started from the top of the program, and has restored a checkpoint.</summary>
+    public bool IsResumedByAll { get; private set; }
+
+    /// <summary>Whether the latest step is known to be in a checkpoint, after <see cref="SaveFinishedTraining"/>.</summary>
+    public bool IsSaved => trainerState!.Checkpoints.SavedStep == Steps;
 
     /// <summary>Whether no update has changed the weights since the resume point.</summary>
     public bool WeightsMatchResumePoint { get; set; }
@@ -126,8 +137,13 @@ internal sealed class LoopGeneration(
         job.Models.WatchOptimizers();
         job.Updates.BeginGeneration();
         job.Backward.Attach();
+        bool areAllNew = !job.IsElastic || ValueCollectives.AllTrue(group, !job.HasRegrouped);
+        if (!areAllNew) WarnIfMainWasWriting();
+        IsResumedByAll = areAllNew && trainerState.Resumed is not null;
         if (trainerState.Resumed is { } saved) RestoreLoop(saved);
-        else StartWithoutState();
+        else StartWithoutState(areAllNew);
+        job.Data.BeginGeneration();
+        if (job.Position.IsTargetAfterFirstLoop) job.WholeModels.TryGather();
 
         // The callbacks for checkpoints and membership changes are those of a trainer, and so need a trainer's view of a fit.
         var tally = new FitTally(Strategy, isSum: false);
@@ -160,9 +176,10 @@ internal sealed class LoopGeneration(
     }
 
     /// <summary>Makes the current iteration boundary the resume point.</summary>
-    public void UpdateResumePoint()
+    /// <param name="lacksGradients">Whether the models hold accumulated gradients, which are not saved.</param>
+    public void UpdateResumePoint(bool lacksGradients = false)
     {
-        resumePoint = new ResumePoint(job.Position.ToNumbers(), job.Models.SaveSchedules());
+        resumePoint = new ResumePoint(job.Position.ToNumbers(), job.Models.SaveSchedules(), job.Data.ToNumbers(), lacksGradients);
         WeightsMatchResumePoint = true;
         IsAtResumePoint = true;
     }
@@ -183,10 +200,21 @@ internal sealed class LoopGeneration(
         job.Pause();
     }
 
-    /// <summary>Saves the last step of an outermost loop if the job saves by steps, and waits for the storage. Collective.</summary>
-    public void SaveFinal()
+    /// <summary>Saves the resume point at the end of an outermost loop, and waits for the storage. Collective.</summary>
+    public void SaveFinishedTraining()
     {
-        if (Steps > 0) trainerState!.Checkpoints.SaveFinal(State!);
+        // A check resumes from the one checkpoint that it has asked for.
+        if (job.Probe is not null) SaveFinal();
+        else if (Steps > 0) trainerState!.Checkpoints.SaveFinishedLoop(State!);
+    }
+
+    /// <summary>Warns if the program has stepped after a restore that lacked its accumulated gradients.</summary>
+    public void WarnIfGradientsWereLost()
+    {
+        if (stepWithLostGradients is not { } step || Steps == step) return;
+        stepWithLostGradients = null;
+        job.Warn($"the restored step {step} ended a loop during gradient accumulation, so the next step lacks those micro-batches: for an "
+            + "exact resume, also step after the last batch of each loop");
     }
 
     /// <summary>Ends the generation, and returns control to the supervisor.</summary>
@@ -268,7 +296,11 @@ internal sealed class LoopGeneration(
         IEnumerable<StateTensor> learned = job.Models.ListAddedState(saved);
         if (saved is not null || resumePoint is null) return learned;
         long[] schedules = Array.ConvertAll(resumePoint.Schedules, BitConverter.DoubleToInt64Bits);
-        return [.. learned, StateTensor.OfNumbers(PositionKind, resumePoint.Position), StateTensor.OfNumbers(SchedulesKind, schedules)];
+        List<StateTensor> parts =
+            [.. learned, StateTensor.OfNumbers(PositionKind, resumePoint.Position), StateTensor.OfNumbers(SchedulesKind, schedules)];
+        if (resumePoint.Data.Length > 0) parts.Add(StateTensor.OfNumbers(DataKind, resumePoint.Data));
+        if (resumePoint.LacksGradients) parts.Add(StateTensor.OfNumbers(UnsavedGradientsKind, [1]));
+        return parts;
     }
 
     /// <summary>Restores the learning-rate schedules, and makes the saved position the target of the fast-forward.</summary>
@@ -283,22 +315,40 @@ internal sealed class LoopGeneration(
         }
 
         double[] schedules = Array.ConvertAll(saved.Numbers(SchedulesKind), BitConverter.Int64BitsToDouble);
-        job.Models.Restore(schedules, job.Warn);
+        job.Models.Restore(schedules, job.Warn, job.RefuseResume);
         job.Position.SetTarget(position);
-        resumePoint = new ResumePoint(position, schedules);
+        resumePoint = new ResumePoint(position, schedules, saved.Numbers(DataKind), saved.Numbers(UnsavedGradientsKind).Length > 0);
+        job.Data.Restore(resumePoint.Data);
+        stepWithLostGradients = resumePoint.LacksGradients ? Steps : null;
         WeightsMatchResumePoint = true;
     }
 
     /// <summary>Starts from step 0, with rank 0's seed on all ranks. Collective.</summary>
-    private void StartWithoutState()
+    /// <param name="areAllNew">Whether no rank has been part of an earlier generation.</param>
+    private void StartWithoutState(bool areAllNew)
     {
         job.Models.CheckWeightsPresent();
         // If the program has already trained, its generator has been reseeded, so only the recorded seed is the original.
         long localSeed = job.Position.LogicalTime > 0 ? job.Position.Seed : random.initial_seed();
         job.Position.Seed = Strategy.Others.BroadcastFromFirst(localSeed);
         job.Position.SetTarget([]);
-        if (!job.IsElastic || !job.IsLateJoiner) return;
-        job.Warn(GenerationLog.LostState);
+        // A rank that has survived without a state shows that nothing was trained yet.
+        if (job.IsElastic && job.IsLateJoiner && areAllNew) job.Warn(GenerationLog.LostState);
+    }
+
+    /// <summary>The survivors cannot repeat the main rank's code between two loops, which they have passed already. Collective.</summary>
+    private void WarnIfMainWasWriting()
+    {
+        bool[] isTrueOnAnyRank = ValueCollectives.AnyTrue(group, [job.WasMain, job.MayMainBeWriting]);
+        job.MayMainBeWriting = false;
+        if (isTrueOnAnyRank is not [false, true]) return;
+        job.Warn($"the main rank was lost after the loop that ended with step {Steps}, so a file that it was to write under if "
+            + "(loop.IsMain) may be missing or incomplete: call loop.Save(path) on every rank, which another rank then completes");
+    }
+
+    private void SaveFinal()
+    {
+        if (Steps > 0) trainerState!.Checkpoints.SaveFinal(State!);
     }
 
     private void SaveAndCancel()
@@ -310,5 +360,5 @@ internal sealed class LoopGeneration(
             $"training was cancelled after step {Steps}", report, trainerState!.Checkpoints.SavedStep, cancellationToken));
     }
 
-    private sealed record ResumePoint(long[] Position, double[] Schedules);
+    private sealed record ResumePoint(long[] Position, double[] Schedules, long[] Data, bool LacksGradients);
 }

@@ -68,6 +68,10 @@ internal sealed class LoopJob(DistributedLoopOptions options) : IDisposable
 
     public LoopLocalSteps LocalSteps => field ??= new(this);
 
+    public LoopData Data => field ??= new(this);
+
+    public WholeModels WholeModels => field ??= new(this);
+
     /// <summary>The program's metrics that have not been recorded with a step yet.</summary>
     public LoggedMetrics Metrics { get; } = new();
 
@@ -95,6 +99,9 @@ internal sealed class LoopJob(DistributedLoopOptions options) : IDisposable
     /// <summary>Whether this process replaces a failed process, or the job has had an earlier generation.</summary>
     public bool IsLateJoiner => groupOptions.Restarts > 0 || Group.Generation > 0;
 
+    /// <summary>Whether this process has been part of an earlier generation.</summary>
+    public bool HasRegrouped { get; private set; }
+
     /// <summary>Whether the generation is over, so that <see cref="Regroup"/> must be called at the next iteration boundary.</summary>
     public bool MustRegroup { get; private set; }
 
@@ -107,7 +114,20 @@ internal sealed class LoopJob(DistributedLoopOptions options) : IDisposable
     public bool IsRecovering => MustRegroup || IsUnwinding;
 
     /// <inheritdoc cref="DistributedLoop.IsMain"/>
-    public bool IsMain => Group.Rank == 0 && Probe is null && !IsRecovering;
+    public bool IsMain
+    {
+        get
+        {
+            MayMainBeWriting |= Position.Current.Depth == 0 && Generation.Steps > 0;
+            return Group.Rank == 0 && Probe is null && !IsRecovering && !Position.IsFastForwarding;
+        }
+    }
+
+    /// <summary>Whether the program has asked for the main rank after a loop, and the ranks have not met at a boundary since.</summary>
+    public bool MayMainBeWriting { get; set; }
+
+    /// <summary>Whether this process was rank 0 of the previous generation.</summary>
+    public bool WasMain { get; private set; }
 
     public bool HasEnded { get; private set; }
 
@@ -158,6 +178,23 @@ internal sealed class LoopJob(DistributedLoopOptions options) : IDisposable
     /// <summary>Writes a note on the main rank, once.</summary>
     public void Inform(string message) => WriteOnce($"note: {message}");
 
+    /// <summary>
+    /// Ends a job whose checkpoint does not fit the program. Naming a checkpoint is the way to accept the difference, and then this only
+    /// warns. So it does in a check, which reports the difference itself.
+    /// </summary>
+    public void RefuseResume(string problem)
+    {
+        if (Checkpoints is not { ResumeFrom: null } checkpoints || Probe is not null)
+        {
+            Warn(problem);
+            return;
+        }
+
+        Fail(StopExit.Refuse(
+            $"cannot resume from {checkpoints.Storage.Name}: {problem}. To start a new run, choose another --run-dir. To continue from "
+            + $"the checkpoint anyway, name it in {nameof(CheckpointOptions)}.{nameof(CheckpointOptions.ResumeFrom)}"));
+    }
+
     /// <summary>Handles a failed collective. An elastic job regroups after losing a rank; any other failure ends the job.</summary>
     public void HandleFailure(SkeinException error)
     {
@@ -179,8 +216,10 @@ internal sealed class LoopJob(DistributedLoopOptions options) : IDisposable
     public void Regroup()
     {
         nextGeneration = new(TaskCreationOptions.RunContinuationsAsynchronously);
+        WasMain = Group.Rank == 0;
         Generation.End(peerLoss, isLast: false);
         WaitForGeneration();
+        HasRegrouped = true;
         MustRegroup = false;
         IsUnwinding = true;
     }

@@ -35,6 +35,15 @@ internal sealed class LoopLevel(LoopLevel? parent, LoopKind kind)
     /// <summary>A checksum of the data and its order, which shows whether a resume continues the same pass.</summary>
     public long Fingerprint { get; set; }
 
+    /// <summary>A summary of the values in the loop's data; null if they are unknown.</summary>
+    public DataSummary? Content { get; set; }
+
+    /// <summary>Identifies the loop's data.</summary>
+    public DataMark Data => new(Fingerprint, Content);
+
+    /// <summary>The boundary that follows the current iteration in a replay (see <see cref="LoopData"/>); otherwise null.</summary>
+    public (long Index, long Samples)? JumpsTo { get; set; }
+
     /// <summary>The expected number of iterations; null if that is unknown.</summary>
     public long? Length { get; set; }
 
@@ -70,7 +79,12 @@ internal sealed class LoopLevel(LoopLevel? parent, LoopKind kind)
     private bool IsOutsideSteps => parent is null || (parent.Kind is LoopKind.Program or LoopKind.Epochs && parent.IsOutsideSteps);
 
     /// <summary>Moves to the next iteration.</summary>
-    public void Advance() => MoveTo(Index + 1, Samples + (BatchSizes?.Global ?? 0));
+    public void Advance()
+    {
+        (long index, long samples) = JumpsTo ?? (Index + 1, Samples + (BatchSizes?.Global ?? 0));
+        JumpsTo = null;
+        MoveTo(index, samples);
+    }
 
     public void MoveTo(long index, long samples)
     {

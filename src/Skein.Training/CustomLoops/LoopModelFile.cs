@@ -41,7 +41,8 @@ internal static class LoopModelFile
         Write(module, path, module.state_dict().Select(static entry => (entry.Key, entry.Value)));
     }
 
-    private static void Write(nn.Module module, string path, IEnumerable<(string Name, Tensor Value)> state)
+    /// <summary>Writes a module with the given values.</summary>
+    public static void Write(nn.Module module, string path, IEnumerable<(string Name, Tensor Value)> state)
     {
         if (path.EndsWith(".safetensors", StringComparison.OrdinalIgnoreCase)) SafeTensors.Write(path, state);
         else DurableFile.Write(path, file => WriteTorchSharp(file, module, state));

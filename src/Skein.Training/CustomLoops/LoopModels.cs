@@ -123,7 +123,10 @@ internal sealed class LoopModels
     /// <summary>
     /// Completes a restore after the tensors have been loaded: notifies the strategies, and restores the schedules. Collective.
     /// </summary>
-    public void Restore(ReadOnlySpan<double> schedules, Action<string> warn)
+    /// <param name="schedules">The result of <see cref="SaveSchedules"/>.</param>
+    /// <param name="warn">Receives a warning.</param>
+    /// <param name="refuse">Receives the reason why the schedules cannot be restored. If it returns, they start again.</param>
+    public void Restore(ReadOnlySpan<double> schedules, Action<string> warn, Action<string> refuse)
     {
         using (no_grad())
         {
@@ -133,7 +136,8 @@ internal sealed class LoopModels
         foreach (LoopModel model in models) model.LacksWeights = false;
         if (schedules.Length != optimizers.Sum(static optimizer => optimizer.Schedule.SavedLength))
         {
-            warn("the checkpoint has other schedulers or parameter groups than the program, so the learning rates start again");
+            refuse("the checkpoint has other schedulers or parameter groups than the program, so the learning rates start again: pass "
+                + "the same optimizers and schedulers to new DistributedLoop and to Add as when it was saved");
             return;
         }
 

@@ -52,8 +52,14 @@ internal sealed class LoopPosition
     /// <summary>Whether a state has been restored, and the program has yet to reach the target.</summary>
     public bool IsFastForwarding => target is not null;
 
-    /// <summary>Whether the target is directly in the program's first loop, so that no program code runs on the way there.</summary>
+    /// <summary>Whether the target is directly in the program's first loop, so that the program reaches it without running code.</summary>
     public bool IsTargetInFirstLoop => target is [{ Ordinal: 0 }];
+
+    /// <summary>Whether the program passes the code after an outermost loop on its way to the target.</summary>
+    public bool IsTargetAfterFirstLoop => target is [{ Ordinal: > 0 }, ..];
+
+    /// <summary>The iteration of the target's loop to replay if that loop has ended (see <see cref="LoopData"/>); or null.</summary>
+    public long? ReplayedIteration { get; set; }
 
     /// <summary>
     /// The saved checksum of the data of the target's innermost loop, which shows whether a resume continues the same pass.
@@ -126,6 +132,7 @@ internal sealed class LoopPosition
     public void SetTarget(ReadOnlySpan<long> numbers)
     {
         target = null;
+        ReplayedIteration = null;
         if (numbers.IsEmpty) return;
         Seed = numbers[0];
         targetTime = numbers[1];
@@ -171,12 +178,19 @@ internal sealed class LoopPosition
     /// <summary>Returns whether this loop had finished training before the state was saved, so that it can be skipped.</summary>
     public bool IsAlreadyTrained(LoopLevel level) => FindSavedSibling(level)?.TrainedSiblings.Contains(level.Ordinal) == true;
 
-    /// <summary>Moves a loop that <see cref="LeadsToTarget"/> to its saved iteration.</summary>
+    /// <summary>Moves a loop that <see cref="LeadsToTarget"/> to its saved iteration, or first to the one to replay.</summary>
     public void MoveToTarget(LoopLevel level)
     {
         SavedLevel saved = FindSavedSibling(level)!;
         level.MoveTo(saved.Index, saved.Samples);
         level.HasTrained = saved.HasTrained;
+        level.JumpsTo = null;
+
+        // A loop over batches shows its data at any position, except after a break.
+        bool hidesData = level.Kind != LoopKind.Batches || saved.Index == AfterBreak;
+        if (!hidesData || target!.Length > 1 || ReplayedIteration is not { } iteration) return;
+        level.JumpsTo = (saved.Index, saved.Samples);
+        level.MoveTo(iteration, samples: 0);
     }
 
     private static long Mix(long hash, long value) => (long)new SplitMix64(hash, value).State;

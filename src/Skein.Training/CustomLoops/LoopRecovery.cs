@@ -76,14 +76,17 @@ internal sealed class LoopRecovery(LoopJob job, LoopNegotiator negotiator)
     }
 
     /// <summary>
-    /// Recovers while the program is leaving its outermost loop with <c>break</c>, and so cannot repeat that loop. Collective.
+    /// Recovers while the program is leaving its outermost loop with <c>break</c>, and so cannot repeat that loop. Ends the process if the
+    /// recovery would undo steps. Collective.
     /// </summary>
     public void RecoverDuringBreak()
     {
+        bool losesSteps = position.Current.HasTrained && job.Generation.Snapshots?.Steps != job.Generation.Steps;
+        if (losesSteps) LoopRestart.Fail(job, "the program has left its loop after steps that must be repeated");
+
         if (job.MustRegroup) Regroup();
         RestoreWithoutRewinding(restoresTime: true);
         job.IsUnwinding = false;
-        job.Warn($"the program has left its loop during a recovery, so training ends at step {job.Generation.Steps}");
     }
 
     /// <summary>
@@ -93,36 +96,28 @@ internal sealed class LoopRecovery(LoopJob job, LoopNegotiator negotiator)
     /// <exception cref="InvalidDataException">The program's loops differ from those of the program that saved the state.</exception>
     public bool TryEndFastForward(LoopLevel level, bool hasNext)
     {
-        if (position.HasMissedTarget(level))
-        {
-            job.Fail(new InvalidDataException(
-                $"the program has not reached the loop in which step {job.Generation.Steps} was saved: resume with the same loops, and "
-                + "do not let a variable that is missing from ExtraState decide whether one runs"));
-        }
+        if (job.Data.ContinueReplay(level, hasNext)) return false;
+        if (position.HasMissedTarget(level)) FailWithMissedTarget();
 
         // A loop that does not contain the target, such as an evaluation on the way, runs as usual.
         if (!position.LeadsToTarget(level)) return true;
         if (hasNext && !position.HoldsTarget(level)) return false;
-        // A resume in the middle of a pass over the data is exact only if the samples have the same order as before.
         bool isWithinPass = position.HoldsTarget(level) && level.Index is > 0 and < LoopPosition.AfterBreak;
-        if (isWithinPass && position.TargetFingerprint != level.Fingerprint)
+        if (isWithinPass && level.Kind == LoopKind.Batches) job.Data.CheckResumedPass(level);
+
+        EndFastForward(restoresTime: true, leavesLoops: !hasNext && level.Depth == 1);
+        if (level.Index == LoopPosition.AfterBreak && job.Generation.IsResumedByAll)
         {
-            job.Warn("the data or its order differs from that of the saved pass, so the rest of it may repeat some samples and miss "
-                + "others: keep the data, and shuffle with a DataLoader, or shuffle a copy of the samples with torch's own generator");
+            job.Inform($"the program had left this loop with break after step {job.Generation.Steps}, so the loop trains no further");
         }
 
-        EndFastForward(restoresTime: true);
         return true;
     }
 
-    // An unregistered counter that decides when to step or to stop would silently change the model, and no check can detect it.
-    // Even after the last iteration, the program may still save a model that it has averaged.
-    private void ReportUnrestoredVariables()
-    {
-        string exceptions = job.Extra.Names.Count == 0 ? "" : $", except {string.Join(", ", job.Extra.Names)}";
-        job.Inform($"the program's own variables are not restored{exceptions}: register every counter, sum or best value that "
-            + "training depends on, as in loop.ExtraState.Register(() => count)");
-    }
+    /// <summary>Ends the job, because the program has gone past the target.</summary>
+    public void FailWithMissedTarget() => job.Fail(new InvalidDataException(
+        $"the program has not reached the loop in which step {job.Generation.Steps} was saved: resume with the same loops, and do not let "
+        + "a variable that is missing from ExtraState decide whether one runs"));
 
     /// <summary>
     /// Returns whether a loop contains the target and may jump to it. An evaluation that has begun may not, because its partial sums are in
@@ -164,20 +159,22 @@ internal sealed class LoopRecovery(LoopJob job, LoopNegotiator negotiator)
         // The program may have stepped its schedulers since the state was saved, and will not repeat those steps.
         double[][] schedules = [.. job.Models.Optimizers.Select(static optimizer => optimizer.Schedule.Read())];
         Attach();
-        if (position.IsFastForwarding) EndFastForward(restoresTime);
+        if (position.IsFastForwarding) EndFastForward(restoresTime, leavesLoops: true);
         foreach ((LoopOptimizer optimizer, double[] values) in job.Models.Optimizers.Zip(schedules)) optimizer.Schedule.Write(values);
     }
 
     /// <summary>Waits until all ranks are at the target, restores the state again, and starts the callbacks. Collective.</summary>
     /// <param name="restoresTime">Whether the count of crossed boundaries, by which ranks compare their progress, is restored too.</param>
-    private void EndFastForward(bool restoresTime)
+    /// <param name="leavesLoops">Whether this rank may run code outside all loops before its next step.</param>
+    private void EndFastForward(bool restoresTime, bool leavesLoops)
     {
         negotiator.Negotiate(LoopOperation.AwaitFastForward);
-        // No program code runs on the way to a target in the program's first loop.
-        if (!position.IsTargetInFirstLoop) job.Generation.RestoreAgain();
+        if (!position.IsTargetInFirstLoop || job.Data.HasReplayed) job.Generation.RestoreAgain();
+        job.WholeModels.EndFastForward(leavesLoops);
         position.EndFastForward(restoresTime);
         job.Generation.Start();
-        ReportUnrestoredVariables();
+        // An elastic job is meant to continue on any number of ranks.
+        if (!job.IsElastic) job.Extra.Local.CheckWorldSize(job.RefuseResume);
         job.Extra.Local.WarnIfInexact(job.Generation.Strategy, job.Warn);
     }
 }

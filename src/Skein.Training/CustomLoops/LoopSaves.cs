@@ -1,3 +1,4 @@
+using TorchSharp;
 using static TorchSharp.torch;
 
 namespace Skein.Training.CustomLoops;
@@ -8,6 +9,9 @@ namespace Skein.Training.CustomLoops;
 /// </summary>
 internal sealed class LoopSaves(LoopJob job, LoopNegotiator negotiator, LoopRecovery recovery)
 {
+    // The value of a proposal to save the mean of the ranks' weights.
+    private const double OfMean = 1;
+
     /// <summary>Writes one of the loop's models, a part of one, or a registered module to a file, from one rank.</summary>
     public void Save(string path, nn.Module model)
     {
@@ -18,11 +22,18 @@ internal sealed class LoopSaves(LoopJob job, LoopNegotiator negotiator, LoopReco
         {
             recovery.EnsureAttached();
             if (!negotiator.CanNegotiate) return;
+            if (job.Position.IsFastForwarding)
+            {
+                WarnIfMissing(path);
+                return;
+            }
+
             try
             {
                 if (index >= 0 && AreParametersSharded) SaveSharded(path, index);
                 else if (job.LocalSteps.HaveDiverged) SaveAverage(path, model, index);
                 else SaveUnsharded(path, model, index);
+                job.WholeModels.RecordSave(index);
                 return;
             }
             catch (SkeinException error)
@@ -36,6 +47,8 @@ internal sealed class LoopSaves(LoopJob job, LoopNegotiator negotiator, LoopReco
     /// <summary>Waits for the other ranks, which may still need this rank to save the model, and completes the job.</summary>
     public void Finish()
     {
+        // Otherwise the job would succeed without having written its model.
+        if (job.Position.IsFastForwarding && !job.IsRecovering) recovery.FailWithMissedTarget();
         try
         {
             if (job.Generation.State is not null && !job.IsRecovering && negotiator.Negotiate(LoopOperation.Finish)) CompleteRecords();
@@ -54,11 +67,19 @@ internal sealed class LoopSaves(LoopJob job, LoopNegotiator negotiator, LoopReco
     public void ShadowOperation(LoopProposal selected)
     {
         bool savesLoopModel = selected is { Operation: LoopOperation.Save, Subject: >= 0 };
-        if (selected.Operation == LoopOperation.Save && job.LocalSteps.HaveDiverged) WarnOfLocalSave();
-        if (savesLoopModel && AreParametersSharded) GatherAndWriteModel(selected.Subject, null);
+        if (selected is { Operation: LoopOperation.Save, Value: OfMean }) AverageAndWrite(ListModules()[selected.Subject], null);
+        else if (savesLoopModel && AreParametersSharded) GatherAndWriteModel(selected.Subject, null);
     }
 
-    private bool AreParametersSharded => job.Generation.Strategy.Layout.ForwardIsCollective;
+    private bool AreParametersSharded => job.WholeModels.AreSharded;
+
+    // An earlier process has passed this call, with the weights of that time. The program may have moved the file since.
+    private void WarnIfMissing(string path)
+    {
+        if (File.Exists(path)) return;
+        job.Warn($"{path} does not exist, and is not written now: its Save comes before the restored step {job.Generation.Steps}, so the "
+            + "weights that belong there are gone. Copy the file from the earlier attempt, or train again in another --run-dir");
+    }
 
     // The main rank writes before it negotiates, so that the file exists when any rank returns, even if the other ranks have exited.
     private void SaveUnsharded(string path, nn.Module model, int index)
@@ -89,23 +110,46 @@ internal sealed class LoopSaves(LoopJob job, LoopNegotiator negotiator, LoopReco
     // Between two synchronizations of local SGD.
     private void SaveAverage(string path, nn.Module model, int index)
     {
-        bool isSelected = negotiator.Negotiate(new LoopProposal(LoopOperation.Save, index));
-        if (isSelected && negotiator.IsUnanimous)
+        var proposal = new LoopProposal(LoopOperation.Save, Subject: Array.IndexOf(ListModules(), model), Value: OfMean);
+        if (!negotiator.Negotiate(proposal)) return;
+        if (!negotiator.IsUnanimous)
         {
-            job.LocalSteps.Average();
-            SaveUnsharded(path, model, index);
+            // The other ranks have already taken further steps, so their weights must stay as they are.
+            AverageAndWrite(model, job.Group.Rank == FindFirstParticipant() ? path : null);
             return;
         }
 
-        // The other ranks have already taken further steps. The last average could be a whole round old, or even the untrained model.
-        WarnOfLocalSave();
-        int writer = isSelected ? FindFirstParticipant() : 0;
-        if (job.Group.Rank == writer) WriteFile(path, model, index);
+        job.LocalSteps.Average();
+        SaveUnsharded(path, model, index);
     }
 
-    private void WarnOfLocalSave() => job.Warn(
-        "under local SGD, only some ranks have called Save between two steps, so the file has one rank's weights instead of the average: "
-        + "call Save on every rank, and decide by a value from Mean or Sum");
+    /// <summary>Writes the mean of the ranks' copies of a module, without changing them. Collective.</summary>
+    private void AverageAndWrite(nn.Module module, string? path)
+    {
+        using DisposeScope scope = NewDisposeScope();
+        List<(string Name, Tensor Value)> state = [];
+        foreach ((string name, Tensor value) in module.state_dict())
+        {
+            state.Add((name, value.is_floating_point() ? AllReduceMean(value) : value));
+        }
+
+        if (path is not null) LoopModelFile.Write(module, path, state);
+    }
+
+    private Tensor AllReduceMean(Tensor value)
+    {
+        ScalarType type = value.dtype == ScalarType.Float64 ? ScalarType.Float64 : ScalarType.Float32;
+        Tensor mean = value.detach().to(type, CPU, copy: true).contiguous();
+        negotiator.Group.AllReduce(mean, ReduceOperation.Average);
+        return mean.to(value.dtype);
+    }
+
+    /// <summary>Lists every module that the program can save, in the same order on all ranks.</summary>
+    private nn.Module[] ListModules()
+    {
+        nn.Module[] models = [.. job.Models.All.Select(static model => model.Module)];
+        return [.. models, .. job.Extra.Modules, .. models.SelectMany(static model => model.modules())];
+    }
 
     private void SaveSharded(string path, int model)
     {
@@ -125,6 +169,9 @@ internal sealed class LoopSaves(LoopJob job, LoopNegotiator negotiator, LoopReco
     {
         job.Generation.Checkpoints?.Complete();
         bool isModelDisposed = Array.Exists(job.Models.All[0].Parameters, static parameter => parameter.IsInvalid);
-        if (negotiator.IsUnanimous && !isModelDisposed) job.Generation.Records?.End(FitEnd.Epochs);
+        if (!negotiator.IsUnanimous || isModelDisposed) return;
+        job.Generation.Records?.End(FitEnd.Epochs);
+        // A program that steps outside the loop's enumerations has not ended a loop since.
+        job.WholeModels.Gather();
     }
 }

@@ -23,7 +23,10 @@ internal sealed class RollbackSnapshots(TrainerState state, StateMirror? mirror)
     private TrainingPosition copyPosition;
 
     /// <summary>Whether no snapshot has been captured since the ranks last regrouped.</summary>
-    public bool IsEmpty { get; private set; } = true;
+    public bool IsEmpty => Steps is null;
+
+    /// <summary>The step count of the latest snapshot; null if there is none.</summary>
+    public long? Steps { get; private set; }
 
     /// <summary>Whether this rank's timing calls for a new local copy, which it then requests from all ranks.</summary>
     public bool IsCopyDue => mirror is null && copies.IsDue;
@@ -41,7 +44,7 @@ internal sealed class RollbackSnapshots(TrainerState state, StateMirror? mirror)
     /// </param>
     public void Capture(long logicalTime, bool waits)
     {
-        IsEmpty = false;
+        Steps = state.Position.TotalSteps;
         if (mirror is not null)
         {
             mirror.Snapshot(logicalTime, state.Snapshot);

@@ -19,8 +19,14 @@ internal static class MissingWeights
     public static string DescribeSharded(string name) =>
         $"the parameter '{name}' {IsShardedText}: invoke modules with call() rather than forward(), and read or modify parameters inside "
         + "a ShardedDataParallel.GatherParameters() scope. For a penalty on the weights, use stage 2, or set ShardedOptions.Units = "
-        + "(_, _) => false and compute the penalty after the model's call. With a DistributedLoop, save the model with loop.Save(path), or "
-        + "use --zero 2";
+        + "(_, _) => false and compute the penalty after the model's call. To save the model, call loop.Save(path) with a "
+        + "DistributedLoop, and with a Trainer pass trainer.Strategy.FullState(model) to SafeTensors.Write on every rank. Or use --zero 2";
+
+    /// <summary>Returns the message for any use of a parameter after training, if the whole model does not fit in memory.</summary>
+    /// <param name="name">The parameter.</param>
+    /// <param name="location">Says where the weights are, or how to get them.</param>
+    public static string DescribeTooLarge(string name, string location) =>
+        $"the parameter '{name}' {IsShardedText}, because the whole model does not fit in a rank's memory: {location}";
 
     /// <summary>Returns the message for a parameter whose strategy has been disposed.</summary>
     public static string DescribeLost(string name) =>

@@ -88,29 +88,34 @@ public sealed class LoopLocalSgdTests : IDisposable
     }
 
     [Fact]
-    public async Task A_save_on_the_main_rank_within_a_round_writes_its_latest_weights_and_says_so()
+    public async Task A_save_on_the_main_rank_within_a_round_writes_the_mean_and_leaves_the_training_alone()
     {
-        using var truth = new Replicas();
-        for (int step = 0; step < LocalSteps; step++) truth.Step(step);
-        truth.Average();
-        truth.Step(LocalSteps);
-
         string path = Path.Combine(kit.Folder, "model.bin");
-        await kit.RunAsync(2, options =>
+        List<float[]>[] undisturbed = await kit.RunAsync(2, options => Train(options, saves: false));
+        List<float[]>[] weights = await kit.RunAsync(2, options => Train(options, saves: true));
+
+        // The other rank learns of the call where it next negotiates.
+        float[] saved = ValuesOf(CreateModel().load(path));
+        float[] ofOtherRank = [.. saved.Zip(weights[0][LocalSteps], static (mean, own) => (2 * mean) - own)];
+        Assert.Contains(
+            weights[1].Skip(LocalSteps), step => step.Zip(ofOtherRank).All(static pair => Math.Abs(pair.First - pair.Second) < 1e-6));
+        Assert.Equal(undisturbed[0], weights[0]);
+        Assert.Empty(kit.Warnings);
+
+        List<float[]> Train(DistributedLoopOptions options, bool saves)
         {
             using Sequential model = CreateModel();
             using var loop = new DistributedLoop(model, CreateOptimizer(model), null, options);
+            List<float[]> history = [];
             foreach (int step in loop.Steps(Steps))
             {
                 loop.Step(Loss(model, loop.Batch(() => BatchOf(step))));
-                if (step == LocalSteps && loop.IsMain) loop.Save(path);
+                history.Add(ValuesOf(model));
+                if (saves && step == LocalSteps && loop.IsMain) loop.Save(path);
             }
 
-            return 0;
-        });
-
-        AssertClose(truth.Values, ValuesOf(CreateModel().load(path)));
-        Assert.Contains("one rank's weights instead of the average", Assert.Single(kit.Warnings));
+            return history;
+        }
     }
 
     // How far the other rank gets depends on where it next negotiates.

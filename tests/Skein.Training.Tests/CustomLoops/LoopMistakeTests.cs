@@ -14,7 +14,6 @@ public sealed class LoopMistakeTests : IDisposable
     [Theory]
     [InlineData("unsplit", "each rank trains on a whole batch")]
     [InlineData("uncombined", "has not combined their results")]
-    [InlineData("local-weights", "trained with different weights")]
     [InlineData("other-data", "different values for a loader's first sample")]
     [InlineData("local-break", "only rank 1 left a loop")]
     public async Task A_habit_that_changes_the_result_gets_one_warning_and_the_replicas_stay_equal(string habit, string warning)
@@ -31,7 +30,6 @@ public sealed class LoopMistakeTests : IDisposable
                 foreach (IList<Tensor> batch in habit == "unsplit" ? loader : loop.Batches(loader))
                 {
                     loop.Step(Loss(model, batch));
-                    if (habit == "local-weights" && loop.IsMain) Initialize(model, phase: 5);
                 }
 
                 if (habit == "uncombined") _ = loop.Batches(loader).Count();
@@ -51,6 +49,7 @@ public sealed class LoopMistakeTests : IDisposable
     [InlineData("other-batch-size", 0, "the ranks' loaders differ")]
     [InlineData("main-loop", 0, "not only if IsMain")]
     [InlineData("zipped", 0, "loop.Batches(first.Zip(second))")]
+    [InlineData("local-weights", 0, "trained with different weights")]
     [InlineData("skipped", 3, "call Step with weight: 0")]
     public async Task A_loop_that_cannot_be_right_fails_on_every_rank_with_the_remedy(string habit, int zero, string remedy)
     {
@@ -70,6 +69,7 @@ public sealed class LoopMistakeTests : IDisposable
                     {
                         Tensor loss = Loss(model, batch);
                         if (habit != "skipped" || loop.IsMain) loop.Step(loss);
+                        if (habit == "local-weights" && loop.IsMain) Initialize(model, phase: 5);
                     }
                 }
             }).Message;
@@ -114,14 +114,13 @@ public sealed class LoopMistakeTests : IDisposable
     }
 
     [Fact]
-    public async Task A_resume_names_the_only_variables_that_it_restores()
+    public async Task A_resume_restores_a_registered_counter()
     {
         kit.Checkpoints = kit.SaveEvery(2, resumes: true);
         await kit.RunAsync(1, options => Train(options, epochs: 1));
         int[] counted = await kit.RunAsync(1, options => Train(options, epochs: 2));
 
         Assert.Equal([8], counted);
-        Assert.Single(kit.Lines, static line => line.Contains("not restored, except steps:", StringComparison.Ordinal));
 
         static int Train(DistributedLoopOptions options, int epochs)
         {
@@ -143,13 +142,14 @@ public sealed class LoopMistakeTests : IDisposable
     }
 
     [Fact]
-    public async Task A_resume_names_a_reader_that_has_another_order()
+    public async Task A_resume_refuses_a_reader_that_has_another_order()
     {
         kit.Checkpoints = kit.SaveEvery(2, resumes: true);
         await kit.RunAsync(1, options => Train(options, Features.split(5)[..3]));
-        await kit.RunAsync(1, options => Train(options, Features.flip(0).split(5)));
+        var error = await Assert.ThrowsAsync<NotSupportedException>(
+            () => kit.RunAsync(1, options => Train(options, Features.flip(0).split(5))));
 
-        Assert.Contains("differs from that of the saved pass", Assert.Single(kit.Warnings));
+        Assert.Contains("differs from that of the pass", error.Message);
 
         static int Train(DistributedLoopOptions options, Tensor[] batches)
         {

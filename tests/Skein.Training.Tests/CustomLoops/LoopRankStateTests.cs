@@ -29,19 +29,29 @@ public sealed class LoopRankStateTests : IDisposable
         Assert.Equal(45, resumed[0][0]);
         Assert.Equal(expected, resumed);
         Assert.Empty(kit.Warnings);
-        Assert.Single(kit.Lines, static line => line.Contains("not restored, except", StringComparison.Ordinal));
     }
 
     [Theory]
-    [InlineData(2, 3, 5)]
-    [InlineData(2, 1, 5)]
+    [InlineData(3)]
+    [InlineData(1)]
+    public async Task Another_world_size_is_refused_by_the_names_of_the_local_values(int ranks)
+    {
+        kit.Checkpoints = kit.SaveEvery(2, resumes: true);
+        await kit.RunAsync(2, options => Train(options, batchSize: 5, steps: 4));
+        string[] errors =
+            await kit.RunAsync(ranks, options => Assert.Throws<NotSupportedException>(() => Train(options, batchSize: 5, steps: 9)).Message);
+
+        Assert.All(errors, static error => Assert.Contains("own value of carried, seen,", error));
+    }
+
+    [Theory]
     [InlineData(1, 2, 5)]
     [InlineData(2, 3, 6)]
     public async Task Another_world_size_names_the_sum_but_not_the_counter(int before, int after, int batchSize)
     {
         kit.Checkpoints = kit.SaveEvery(2, resumes: true);
-        await kit.RunAsync(before, options => Train(options, batchSize, steps: 4, carriesRows: before > 1 && batchSize == 5));
-        double[][] resumed = await kit.RunAsync(after, options => Train(options, batchSize, steps: 9, before > 1 && batchSize == 5));
+        await kit.RunAsync(before, options => Train(options, batchSize, steps: 4, carriesRows: false));
+        double[][] resumed = await kit.RunAsync(after, options => Train(options, batchSize, steps: 9, carriesRows: false));
 
         Assert.Contains(kit.Warnings, static line => line.Contains("seen", StringComparison.Ordinal));
         Assert.DoesNotContain(kit.Warnings, static line => line.Contains("taken", StringComparison.Ordinal));

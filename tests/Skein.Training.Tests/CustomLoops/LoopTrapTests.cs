@@ -59,24 +59,6 @@ public sealed class LoopTrapTests : IDisposable
         }
     }
 
-    [Fact]
-    public async Task A_resume_after_the_last_iteration_says_that_variables_are_not_restored()
-    {
-        kit.Checkpoints = kit.SaveEvery(2, resumes: true);
-        await kit.RunAsync(1, Train);
-        await kit.RunAsync(1, Train);
-
-        Assert.Single(kit.Lines, static line => line.Contains("variables are not restored", StringComparison.Ordinal));
-
-        static int Train(DistributedLoopOptions options)
-        {
-            using Sequential model = CreateModel();
-            using var loop = new DistributedLoop(model, optim.SGD(model.parameters(), 0.05), null, options);
-            foreach (IList<Tensor> batch in loop.Batches(CreateLoader())) loop.Step(Loss(model, batch));
-            return 0;
-        }
-    }
-
     [Theory]
     [InlineData(false, 0)]
     [InlineData(false, 3)]

@@ -29,6 +29,28 @@ public sealed class LaunchedTrainerTests
             [.. await new Script(job).RunAsync(), .. await new Script(job) { HasFactory = true }.RunAsync()];
     }
 
+    [Fact]
+    public async Task A_model_that_the_launcher_has_sharded_is_whole_after_each_fit()
+    {
+        float[] expected = await TrainAsync(null);
+
+        float[][] actual = await LaunchAsync(2, null, Sharded, TrainAsync);
+
+        Assert.All(actual, weights => Models.AssertClose(expected, weights, 1e-4, 1e-5));
+
+        static async Task<float[]> TrainAsync(LaunchedJob? job)
+        {
+            using InMemoryDataset data = Models.Data(8 * StepsPerEpoch);
+            using nn.Module<Tensor, Tensor> model = Models.Mlp();
+            var trainer = new Trainer(model, optim.SGD(model.parameters(), 0.1), Models.CrossEntropy) { Launcher = job, BatchSize = 8 };
+            await trainer.FitAsync(data, epochs: 1);
+            if (trainer.IsMain) LoopKit.Initialize(model, phase: 3);
+            await trainer.FitAsync(data, epochs: 1);
+            await trainer.EvaluateAsync(data);
+            return LoopKit.ValuesOf(model);
+        }
+    }
+
     // The first fit has steps 1 to 8, and the second 9 to 16.
     [Theory]
     [InlineData(0, 3, false, false)]

@@ -22,6 +22,9 @@ internal sealed class CheckpointCallback(TrainerState state) : ITrainerCallback
 {
     private CheckpointOptions? coordinatorOptions;
 
+    // The step of the checkpoint that only the end of a custom loop has caused, and that no option has asked for.
+    private long? loopEndStep;
+
     /// <summary>The effective settings; null for no checkpoints.</summary>
     public CheckpointOptions? Options { get => (coordinatorOptions ??= CoordinatorCheckpoints.Find(state.Strategy, field)) ?? field; set; }
 
@@ -185,6 +188,21 @@ internal sealed class CheckpointCallback(TrainerState state) : ITrainerCallback
         SavedStep = Current.StoredStep == state.Position.TotalSteps ? state.Position.TotalSteps : null;
     }
 
+    /// <summary>
+    /// Saves the last step of a custom training loop, and waits for the storage. A program may end a loop after every epoch, so each such
+    /// checkpoint replaces the previous one, unless the job saves by step count. Collective.
+    /// </summary>
+    public void SaveFinishedLoop(FitState fit)
+    {
+        if (Current is null) return;
+        bool isUnrequested = Options!.EverySteps is null && !Current.HasSaved(state.Position);
+        Save(fit);
+        SaveFinal(fit);
+        if (!isUnrequested || SavedStep is null || Current.IsLatestNonFinite) return;
+        if (loopEndStep is { } replaced && state.Strategy.IsMain) Delete(replaced);
+        loopEndStep = SavedStep;
+    }
+
     /// <summary>Saves the state after the last fit, unless that fit already did. Collective.</summary>
     public void SaveBetweenFits()
     {
@@ -214,6 +232,19 @@ internal sealed class CheckpointCallback(TrainerState state) : ITrainerCallback
         // A logical AND over all ranks. Without a process group, only the first rank saves.
         return fit.Strategy.Others.Groups
             .Aggregate(Current.HasOutlastedInterval, static (all, group) => ValueCollectives.AllTrue(group, all));
+    }
+
+    private void Delete(long step)
+    {
+        try
+        {
+            var folder = new CheckpointFolder(Options!.Storage);
+            if (folder.IsCompleted(step)) folder.Delete(step);
+        }
+        catch (Exception error) when (error is IOException or UnauthorizedAccessException)
+        {
+            Options!.Warn($"the checkpoint of step {step} could not be deleted: {error.Message}");
+        }
     }
 
     private string? FindRollbackAdvice()

@@ -19,10 +19,12 @@ public sealed partial class ShardedDataParallel
     protected override StepOutcome Step(TrainingStep step)
     {
         ArgumentNullException.ThrowIfNull(step);
-        if (units.Any(static unit => unit.IsPinned))
+        if (IsInGatherScope)
         {
             throw new InvalidOperationException($"dispose the result of {nameof(GatherParameters)}() before running a training step");
         }
+
+        UnpinWholeModel();
 
         // The program cannot call zero_grad during a step, so the detection of that call is suspended.
         StepOutcome outcome;

@@ -40,8 +40,8 @@ namespace Skein.Training;
 /// </remarks>
 public sealed partial class ShardedDataParallel : GroupStrategy, IModelLayout, IDeclaresTraits
 {
-    // This file shards the model. The class's other files run a step (Step), give access to the shards (Layout), and handle parameters that
-    // are used outside their module (OutsideUse).
+    // This file shards the model. The class's other files run a step (Step), give access to the shards (Layout), handle parameters that
+    // are used outside their module (OutsideUse), and gather the model after training (WholeModel).
 
     // From this unit size on, returning freed memory to the operating system is worth the time that allocating it again takes.
     private const long LargeUnitBytes = 16 << 20;
@@ -90,6 +90,8 @@ public sealed partial class ShardedDataParallel : GroupStrategy, IModelLayout, I
 
     internal ZeroStage Stage => options.Stage;
 
+    private bool IsInGatherScope { get; set; }
+
     private bool IsStage3 => options.Stage == ZeroStage.Parameters;
 
     /// <summary>
@@ -133,17 +135,15 @@ public sealed partial class ShardedDataParallel : GroupStrategy, IModelLayout, I
     public IDisposable GatherParameters()
     {
         if (model is null) throw new InvalidOperationException("no model is attached; call Attach first");
-        if (units.Any(static unit => unit.IsPinned))
+        if (IsInGatherScope)
         {
             throw new InvalidOperationException(
                 $"the parameters are already gathered: dispose the result of the previous {nameof(GatherParameters)}() call first");
         }
 
-        using var noGradient = no_grad();
-        foreach (ShardedUnit unit in units) unit.Unshard();
-        ConfirmCollectives();
-        foreach (ShardedUnit unit in units) unit.IsPinned = true;
-        return new GatherScope(Group, units);
+        PinUnits();
+        IsInGatherScope = true;
+        return new GatherScope(this);
     }
 
     /// <summary>
@@ -179,13 +179,15 @@ public sealed partial class ShardedDataParallel : GroupStrategy, IModelLayout, I
         if (disposing)
         {
             passes?.Dispose();
+            Func<string, string> describeLost = describeTooLarge ?? MissingWeights.DescribeLost;
+            foreach (ShardedUnit unit in units) unit.ExplainMissing(describeLost);
             foreach (ShardedUnit unit in units) unit.Dispose();
             units.Clear();
             removeGuards?.Invoke();
             // The values are gone with the shards, so any later call of the model throws an error that says so.
-            if (IsStage3 && model is not null && !isAbandoned)
+            if (IsStage3 && model is not null && !isAbandoned && !IsWhole)
             {
-                MissingWeights.Guard(model, static _ => true, MissingWeights.IsSharded, MissingWeights.DescribeLost);
+                MissingWeights.Guard(model, static _ => true, MissingWeights.IsSharded, describeLost);
             }
         }
 
@@ -254,7 +256,7 @@ public sealed partial class ShardedDataParallel : GroupStrategy, IModelLayout, I
         {
             Replicas.Check(Group, model!);
             Tensor[] unsharded =
-                [.. parameterUnits.Where(static entry => !entry.Unit.FreesParameters).Select(static entry => entry.Parameter)];
+                [.. parameterUnits.Where(entry => IsWhole || !entry.Unit.FreesParameters).Select(static entry => entry.Parameter)];
             Replicas.Unify(Group, [.. unsharded, .. model!.buffers()]);
         }
 
@@ -268,20 +270,37 @@ public sealed partial class ShardedDataParallel : GroupStrategy, IModelLayout, I
     /// <summary>
     /// Ends <see cref="GatherParameters"/>: broadcasts rank 0's parameters, copies them to the shards, and reshards the units.
     /// </summary>
-    private sealed class GatherScope(ProcessGroup group, IReadOnlyList<ShardedUnit> units) : IDisposable
+    private void EndGatherScope()
     {
+        IsInGatherScope = false;
+        using var noGradient = no_grad();
+        Tensor[] gathered = [.. units.SelectMany(static unit => unit.Parameters, static (_, entry) => entry.Parameter)];
+        if (WorldSize > 1 && gathered.Length > 0) Replicas.Unify(Group, gathered);
+        foreach (ShardedUnit unit in units)
+        {
+            unit.CopyParametersToShard();
+            unit.IsPinned = IsWhole;
+            unit.Reshard();
+        }
+    }
+
+    private void PinUnits()
+    {
+        using var noGradient = no_grad();
+        foreach (ShardedUnit unit in units) unit.Unshard();
+        ConfirmCollectives();
+        foreach (ShardedUnit unit in units) unit.IsPinned = true;
+    }
+
+    private sealed class GatherScope(ShardedDataParallel strategy) : IDisposable
+    {
+        private bool isDisposed;
+
         public void Dispose()
         {
-            using var noGradient = no_grad();
-            IEnumerable<Tensor> pinned = units.Where(static unit => unit.IsPinned)
-                .SelectMany(static unit => unit.Parameters, static (_, entry) => entry.Parameter);
-            if (group.WorldSize > 1) Replicas.Unify(group, [.. pinned]);
-            foreach (ShardedUnit unit in units.Where(static unit => unit.IsPinned))
-            {
-                unit.CopyParametersToShard();
-                unit.IsPinned = false;
-                unit.Reshard();
-            }
+            if (isDisposed) return;
+            isDisposed = true;
+            strategy.EndGatherScope();
         }
     }
 }

@@ -240,6 +240,9 @@ internal sealed class ShardedUnit : IDisposable
         if (!IsUnsharded) placeholders!.CheckNothingWritten();
     }
 
+    /// <inheritdoc cref="UnitPlaceholders.Explain"/>
+    public void ExplainMissing(Func<string, string> describe) => placeholders?.Explain(describe);
+
     /// <inheritdoc cref="UnitPlaceholders.Fill"/>
     public void FillPlaceholders(float value, int? parameter = null) => placeholders?.Fill(value, parameter);
 
@@ -256,11 +259,11 @@ internal sealed class ShardedUnit : IDisposable
         isAbandoned = true;
     }
 
-    /// <summary>Frees the buffer. The parameters keep copies of their values, or in stage 3 their placeholders.</summary>
+    /// <summary>Frees the buffer. The parameters keep copies of their values, or their placeholders if they are sharded.</summary>
     public void Dispose()
     {
         pendingAllGather?.Abandon();
-        if (placeholders is null || isAbandoned) DetachParameters();
+        if (placeholders is null || isAbandoned || IsPinned) DetachParameters();
         else placeholders.InstallPermanently();
         Shard.Dispose();
         localSlice.Dispose();

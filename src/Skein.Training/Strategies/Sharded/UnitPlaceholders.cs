@@ -48,14 +48,20 @@ internal sealed class UnitPlaceholders(IReadOnlyList<NamedParameter> entries, bo
         if (countsWrites && ReadAsNaN) checkedVersion = ParameterData.CountWrites(parameters);
     }
 
-    /// <summary>
-    /// Installs the placeholders for good, when the strategy is disposed. Their error then says that the values are lost.
-    /// </summary>
+    /// <summary>Sets the error for any use of a parameter, given its name.</summary>
+    public void Explain(Func<string, string> describe)
+    {
+        foreach ((NamedParameter entry, Tensor placeholder) in entries.Zip(locked ?? []))
+        {
+            LockedTensor.ChangeMessage(placeholder, describe(entry.Name));
+        }
+    }
+
+    /// <summary>Installs the placeholders for good, when the strategy is disposed.</summary>
     public void InstallPermanently()
     {
-        foreach (((string name, Tensor parameter), Tensor placeholder) in entries.Zip(locked ?? nanPlaceholders))
+        foreach ((Tensor parameter, Tensor placeholder) in parameters.Zip(locked ?? nanPlaceholders))
         {
-            if (CanLock) LockedTensor.ChangeMessage(placeholder, MissingWeights.DescribeLost(name));
             if (!parameter.IsInvalid) ParameterData.Exchange([parameter], [placeholder]);
         }
     }
