@@ -48,7 +48,7 @@ internal sealed class OptimizerBinding(optim.Optimizer? optimizer, Func<Optimize
     {
         if (factory is not null || !strategy.ShardsParameters) return;
         optim.Optimizer given = Current!;
-        strategy.RepeatedParameters.Run(given, model);
+        strategy.RepeatedParameters.Bind(given, model);
         unshardedGroups ??= OptimizerParameters.ListGroups(given);
         shardingFactory ??= ReferenceEquals(given, strategy.AttachedOptimizer) ? _ => given : OptimizerParameters.Move(given, model);
     }
@@ -99,7 +99,7 @@ internal sealed class OptimizerBinding(optim.Optimizer? optimizer, Func<Optimize
         Current ??= factory!(fromStrategy!);
         foreach ((optim.ILearningRateController group, double rate) in Current.ParamGroups.Zip(earlierRates)) group.LearningRate = rate;
         earlierRates = [];
-        strategy.RepeatedParameters.Run(Current, model);
+        strategy.RepeatedParameters.Bind(Current, model);
         IReadOnlyList<Parameter> optimized = fromStrategy is null ? trained : [.. fromStrategy];
         if (fromStrategy is not null && !isNew)
         {

@@ -11,6 +11,9 @@ namespace Skein.Training.Optimizers;
 /// Reads and writes what one of TorchSharp's optimizers, or one derived from them, remembers of each parameter, by the parameters' names:
 /// the public members of its <c>State</c>. Settings such as the learning rate are the program's.
 /// </summary>
+/// <remarks>
+/// TorchSharp keeps a state for each object through which it lists a tied weight. The second one's fields are named like <c>exp_avg@2</c>.
+/// </remarks>
 internal static class OptimizerState
 {
     /// <summary>Returns the parts that this rank has, placed as the parameters are.</summary>
@@ -34,26 +37,29 @@ internal static class OptimizerState
         foreach (ParameterHolder holder in holders) byParameter[holder.Parameter] = holder;
         return helper.parameters().Zip(helper.state_dict().State)
             .Where(entry => byParameter.ContainsKey(entry.First))
-            .SelectMany(entry => Of(byParameter[entry.First], entry.Second, taken));
+            .DistinctBy(static entry => entry.Second)
+            .GroupBy(static entry => entry.First, static entry => entry.Second, ModelParameters.Identity)
+            .SelectMany(states => states.SelectMany((state, repeat) => Of(byParameter[states.Key], state, repeat, taken)));
     }
 
-    private static IEnumerable<StateTensor> Of(ParameterHolder holder, TorchState state, IReadOnlySet<string>? taken)
+    private static IEnumerable<StateTensor> Of(ParameterHolder holder, TorchState state, int repeat, IReadOnlySet<string>? taken)
     {
         foreach (FieldInfo field in state.GetType().GetFields(BindingFlags.Instance | BindingFlags.Public))
         {
-            string kind = $"optimizer.{field.Name}";
-            IEnumerable<StateTensor> parts = field.FieldType == typeof(Tensor) ? Tensors(holder, state, field, kind, taken)
+            string name = repeat == 0 ? field.Name : $"{field.Name}@{repeat + 1}";
+            string kind = $"optimizer.{name}";
+            bool isTaken = taken?.Contains(name) == true;
+            IEnumerable<StateTensor> parts = field.FieldType == typeof(Tensor) ? Tensors(holder, state, field, kind, isTaken)
                 : field.FieldType == typeof(long) || field.FieldType == typeof(double) ? Numbers(holder, state, field, kind)
                 : [];
             foreach (StateTensor part in parts) yield return part;
         }
     }
 
-    private static IEnumerable<StateTensor> Tensors(
-        ParameterHolder holder, TorchState state, FieldInfo field, string kind, IReadOnlySet<string>? taken)
+    private static IEnumerable<StateTensor> Tensors(ParameterHolder holder, TorchState state, FieldInfo field, string kind, bool isTaken)
     {
         var present = (Tensor?)field.GetValue(state);
-        if (present is null && taken?.Contains(field.Name) != true) return [];
+        if (present is null && !isTaken) return [];
         Tensor values = present ?? zeros_like(holder.Parameter, requires_grad: false).DetachFromDisposeScope();
         return values.numel() == holder.Parameter.numel()
             ? holder.Parts(kind, values).Select(part => present is null ? part with { Restored = Take } : part)

@@ -10,16 +10,16 @@ namespace Skein.Training.Strategies;
 internal static class OptimizerParameters
 {
     /// <summary>
-    /// Removes duplicate and disposed parameters from an optimizer, so that a step updates each one once. TorchSharp lists a tied parameter
-    /// once for each layer. Storing lists also saves the walk over the module tree that TorchSharp would make in every step.
+    /// Returns an optimizer's parameters, each once, and removes the disposed ones from it. The optimizer keeps its repeats. Storing lists
+    /// saves the walk over the module tree that TorchSharp would make in every step.
     /// </summary>
-    /// <returns>The optimizer's parameters.</returns>
     public static IReadOnlySet<Parameter> Distinct(optim.Optimizer optimizer)
     {
         var seen = new HashSet<Parameter>(ModelParameters.Identity);
         foreach (ParamGroup group in optimizer.ParamGroups.OfType<ParamGroup>())
         {
-            group.Parameters = [.. group.Parameters.Where(parameter => !parameter.IsInvalid && seen.Add(parameter))];
+            group.Parameters = [.. group.Parameters.Where(static parameter => !parameter.IsInvalid)];
+            seen.UnionWith(group.Parameters);
         }
 
         return seen;
@@ -100,12 +100,9 @@ internal static class OptimizerParameters
         };
     }
 
-    /// <summary>Lists the distinct parameters of each group, for <see cref="Reset"/>.</summary>
+    /// <summary>Lists the parameters of each group, for <see cref="Reset"/>.</summary>
     public static Parameter[][] ListGroups(optim.Optimizer optimizer) =>
-    [
-        .. optimizer.ParamGroups.OfType<ParamGroup>()
-            .Select(static group => group.Parameters.Distinct<Parameter>(ModelParameters.Identity).ToArray()),
-    ];
+        [.. optimizer.ParamGroups.OfType<ParamGroup>().Select(static group => group.Parameters.ToArray())];
 
     /// <summary>Undoes <see cref="Move"/>, while the shards exist: gives each group its earlier parameters, with new state.</summary>
     public static void Reset(optim.Optimizer optimizer, IReadOnlyList<Parameter[]> earlier)

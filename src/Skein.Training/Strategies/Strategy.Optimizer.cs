@@ -12,7 +12,7 @@ public abstract partial class Strategy
     /// <summary>Refuses optimizers that would give another result under this strategy than in one process.</summary>
     internal OptimizerCheck OptimizerCheck => field ??= new(this);
 
-    /// <summary>Warns about parameters that are in several groups of an optimizer.</summary>
+    /// <summary>Handles the parameters that an optimizer lists repeatedly.</summary>
     internal RepeatedParameterCheck RepeatedParameters => field ??= new(this);
 
     /// <summary>

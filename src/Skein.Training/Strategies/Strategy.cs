@@ -147,7 +147,7 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
     {
         ArgumentNullException.ThrowIfNull(optimizer);
         ArgumentNullException.ThrowIfNull(model);
-        RepeatedParameters.Run(optimizer, model);
+        RepeatedParameters.BeforeAttach(optimizer, model);
         // The optimizer's groups must be recorded now, because attaching replaces the parameters with shards.
         Func<OptimizedParameters, optim.Optimizer>? redirect = ShardsParameters ? OptimizerParameters.Move(optimizer, model) : null;
         Attach(model);

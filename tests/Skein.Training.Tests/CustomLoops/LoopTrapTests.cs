@@ -64,14 +64,14 @@ public sealed class LoopTrapTests : IDisposable
     [InlineData(false, 3)]
     [InlineData(true, 0)]
     [InlineData(true, 3)]
-    public async Task Tied_weights_are_named_until_the_advice_makes_both_programs_agree(bool followsAdvice, int zero)
+    public async Task A_tied_weight_is_updated_as_often_as_in_the_unported_program(bool listsOnce, int zero)
     {
         kit.Zero = zero;
         var logger = new RecordingLogger();
-        float[][] values = await kit.RunAsync(1, options =>
+        Task<float[][]> training = kit.RunAsync(1, options =>
         {
             using Sequential model = CreateTiedModel();
-            var optimizer = optim.SGD(followsAdvice ? FollowAdvice(model) : model.parameters(), 0.1);
+            var optimizer = optim.SGD(ListParameters(model), 0.1);
             using var loop = new DistributedLoop(model, optimizer, null, new() { Group = options.Group, Strategy = CreateStrategy });
             foreach (int _ in loop.Steps(2)) loop.Step(model.call(arange(4)).square().mean());
             return kit.SaveValues(loop, CreateTiedModel());
@@ -84,15 +84,22 @@ public sealed class LoopTrapTests : IDisposable
             }
         });
 
+        if (zero > 0 && !listsOnce)
+        {
+            Exception error = await Assert.ThrowsAnyAsync<Exception>(() => training);
+            Assert.Contains("p.name != \"second.weight\"", Assert.IsType<NotSupportedException>(error.GetBaseException()).Message);
+            return;
+        }
+
+        float[][] values = await training;
         using Sequential plain = CreateTiedModel();
-        using var plainOptimizer = optim.SGD(FollowAdvice(plain), 0.1);
+        using var plainOptimizer = optim.SGD(ListParameters(plain), 0.1);
         for (int step = 0; step < 2; step++) StepAlone(plain.call(arange(4)).square().mean(), plainOptimizer);
         AssertClose(ValuesOf(plain), values[0]);
-        Assert.Equal(followsAdvice ? 0 : 1, logger.Warnings.Length);
-        Assert.All(logger.Warnings, static line => Assert.Contains("p.name != \"second.weight\"", line));
+        Assert.Empty(logger.Warnings);
 
-        static IEnumerable<Parameter> FollowAdvice(Sequential model) =>
-            model.named_parameters().Where(static p => p.name != "second.weight").Select(static p => p.parameter);
+        IEnumerable<Parameter> ListParameters(Sequential model) =>
+            model.named_parameters().Where(p => !listsOnce || p.name != "second.weight").Select(static p => p.parameter);
 
         static Sequential CreateTiedModel()
         {

@@ -139,14 +139,11 @@ public sealed class LoopHabitTests
     }
 
     [Theory]
-    [InlineData("ddp", "attach")]
-    [InlineData("ddp", "step")]
     [InlineData("ddp", "trainer")]
     [InlineData("ddp", "factory")]
-    [InlineData("zero2", "attach")]
     [InlineData("zero2", "trainer")]
     [InlineData("zero2", "factory")]
-    public async Task A_parameter_in_two_groups_is_named(string kind, string use)
+    public async Task A_trainer_names_a_parameter_in_two_groups(string kind, string use)
     {
         var logger = new RecordingLogger();
         await RankThreads.Run(2, async group =>
@@ -156,18 +153,10 @@ public sealed class LoopHabitTests
             using nn.Module<Tensor, Tensor> model = Models.Mlp();
             using InMemoryDataset data = Models.Data();
             using SGD optimizer = CreateGroups(model.named_parameters());
-            if (use is "trainer" or "factory")
-            {
-                Trainer trainer = use == "trainer"
-                    ? new(model, optimizer, Models.CrossEntropy) { Strategy = strategy }
-                    : new(model, CreateOverShards, Models.CrossEntropy) { Strategy = strategy };
-                return (await trainer.FitAsync(data)).Steps > 0;
-            }
-
-            if (use == "attach") strategy.Attach(model, optimizer);
-            else strategy.Attach(model);
-            Models.CrossEntropy(model.call(data.Features), data.Labels).backward();
-            return strategy.Step(optimizer);
+            Trainer trainer = use == "trainer"
+                ? new(model, optimizer, Models.CrossEntropy) { Strategy = strategy }
+                : new(model, CreateOverShards, Models.CrossEntropy) { Strategy = strategy };
+            return (await trainer.FitAsync(data)).Steps > 0;
         });
         Assert.Contains("has '4.bias' in several parameter groups", Assert.Single(logger.Warnings), StringComparison.Ordinal);
 

@@ -5,9 +5,9 @@ using static TorchSharp.torch;
 namespace Skein.Training.Strategies.Optimizers;
 
 /// <summary>
-/// Warns about parameters in several groups of an optimizer, which PyTorch refuses and TorchSharp updates once for each group. It must run
-/// before anything removes the repeats. A repeat within one group is only a weight that layers share, which is named only to a program that
-/// has been ported to a <see cref="DistributedLoop"/>, and so expects the result of its original loop. It does not communicate.
+/// Handles a parameter that an optimizer lists repeatedly, as <c>model.parameters()</c> lists a tied weight once for each layer.
+/// TorchSharp updates it each time. A custom training loop keeps that, so that a ported program has the result of its original, and is
+/// refused where the strategy cannot. A <see cref="Trainer"/> updates it once, as PyTorch does. It does not communicate.
 /// </summary>
 internal sealed class RepeatedParameterCheck(Strategy strategy)
 {
@@ -15,42 +15,73 @@ internal sealed class RepeatedParameterCheck(Strategy strategy)
 
     // The number of groups that each optimizer had when it was last checked.
     private readonly ConditionalWeakTable<optim.Optimizer, StrongBox<int>> checkedGroups = [];
-    private readonly HashSet<Parameter> reported = new(ModelParameters.Identity);
 
-    public void Run(optim.Optimizer optimizer, nn.Module model)
+    // For the optimizers that have lost their repeats to sharding, before it was known whether a trainer or a custom loop steps them.
+    private readonly ConditionalWeakTable<optim.Optimizer, string> refusals = [];
+
+    private bool CanRepeat => !strategy.ShardsParameters && strategy is not IServedModel;
+
+    /// <summary>Prepares an optimizer that is attached with its model.</summary>
+    public void BeforeAttach(optim.Optimizer optimizer, nn.Module model)
     {
-        ParamGroup[] groups = [.. optimizer.ParamGroups.OfType<ParamGroup>()];
-        StrongBox<int> lastCount = checkedGroups.GetOrCreateValue(optimizer);
-        if (groups.Length == lastCount.Value) return;
-        lastCount.Value = groups.Length;
-        if (strategy.LoopCheck.IsOfDistributedLoop) WarnOfTiedWeights(groups, model);
-
-        var seen = new HashSet<Parameter>(ModelParameters.Identity);
-        List<Parameter> repeated = [];
-        foreach (ParamGroup group in groups)
-        {
-            Parameter[] members = [.. group.Parameters.Where(static parameter => !parameter.IsInvalid)];
-            repeated.AddRange(members.Where(parameter => seen.Contains(parameter) && reported.Add(parameter)));
-            seen.UnionWith(members);
-        }
-
-        if (repeated.Count > 0) Warn(repeated, model);
+        if (!strategy.ShardsParameters) return;
+        if (DescribeRefusal(optimizer, model) is { } refusal) refusals.AddOrUpdate(optimizer, refusal);
+        RemoveRepeats(optimizer, model);
     }
 
-    private void WarnOfTiedWeights(ParamGroup[] groups, nn.Module model)
+    /// <summary>Prepares the optimizer of a trainer or a <see cref="DistributedLoop"/>.</summary>
+    /// <exception cref="NotSupportedException">The strategy cannot repeat an update of the loop.</exception>
+    public void Bind(optim.Optimizer optimizer, nn.Module model)
     {
-        Parameter[] tied = [.. groups.SelectMany(static group => ListRepeats(group.Parameters, static parameter => parameter))];
-        if (tied.Length == 0) return;
+        bool isLoop = strategy.LoopCheck.IsOfDistributedLoop;
+        if (isLoop) Run(optimizer, model);
+        // A loop that has passed may still repeat frozen parameters.
+        if (!isLoop || !CanRepeat) RemoveRepeats(optimizer, model);
+    }
+
+    /// <summary>Checks the optimizer of a custom training loop.</summary>
+    /// <exception cref="NotSupportedException">The strategy cannot repeat an update.</exception>
+    public void Run(optim.Optimizer optimizer, nn.Module model)
+    {
+        if (CanRepeat) return;
+        int groups = optimizer.ParamGroups.Count();
+        StrongBox<int> lastCount = checkedGroups.GetOrCreateValue(optimizer);
+        if (groups == lastCount.Value) return;
+        string? refusal = refusals.TryGetValue(optimizer, out string? earlier) ? earlier : DescribeRefusal(optimizer, model);
+        if (refusal is not null) throw new NotSupportedException(refusal);
+        lastCount.Value = groups;
+    }
+
+    private void RemoveRepeats(optim.Optimizer optimizer, nn.Module model)
+    {
+        var seen = new HashSet<Parameter>(ModelParameters.Identity);
+        List<Parameter> inSeveralGroups = [];
+        foreach (ParamGroup group in optimizer.ParamGroups.OfType<ParamGroup>())
+        {
+            Parameter[] members = [.. group.Parameters];
+            inSeveralGroups.AddRange(members.Where(parameter => !parameter.IsInvalid && seen.Contains(parameter)));
+            // Disposed parameters stay, for the trainer to report.
+            group.Parameters = [.. members.Where(parameter => parameter.IsInvalid || seen.Add(parameter))];
+        }
+
+        if (inSeveralGroups.Count > 0) Warn(inSeveralGroups, model);
+    }
+
+    /// <summary>Returns the error for a strategy that cannot repeat an update; null if the optimizer has no repeats.</summary>
+    private string? DescribeRefusal(optim.Optimizer optimizer, nn.Module model)
+    {
+        IEnumerable<Parameter> listed = optimizer.ParamGroups.OfType<ParamGroup>().SelectMany(static group => group.Parameters);
+        Parameter[] repeated = [.. ListRepeats(listed, static parameter => parameter)];
+        if (repeated.Length == 0) return null;
+
         // Two layers may wrap one tensor in different objects, which Distinct() would not recognize.
         var aliases = ListRepeats(model.named_parameters(), static entry => entry.parameter);
         string filter = string.Join(" && ", aliases.Select(static entry => $"p.name != \"{entry.name}\""));
-        string source = filter.Length == 0
-            ? "model.parameters()"
-            : $"model.named_parameters().Where(p => {filter}).Select(p => p.parameter)";
-        strategy.LoopCheck.Warn(
-            $"the optimizer lists a tied weight repeatedly: {FormatNames(tied, model)}. Skein updates it once in a step, as PyTorch does, "
-            + "but plain TorchSharp updates it each time, so the results differ: for the same result in both, create the optimizer from "
-            + source);
+        string remedy = filter.Length == 0
+            ? "list each parameter once"
+            : $"create the optimizer from model.named_parameters().Where(p => {filter}).Select(p => p.parameter)";
+        return $"the optimizer lists {FormatNames(repeated, model)} repeatedly, and TorchSharp updates it each time, but "
+            + $"{strategy.GetType().Name} can update it only once in a step, as PyTorch does: {remedy}, or use {nameof(DataParallel)}";
     }
 
     private static IEnumerable<T> ListRepeats<T>(IEnumerable<T> items, Func<T, Parameter> select)
