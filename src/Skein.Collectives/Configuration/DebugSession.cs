@@ -1,45 +1,33 @@
 using System.Diagnostics;
 using System.Globalization;
+using Skein.Collectives.Primitives;
 using Skein.Collectives.Rendezvous;
 
 namespace Skein.Collectives.Configuration;
 
-/// <summary>
-/// A job that is being debugged, as <c>SKEIN_DEBUG_RANK</c> declares. A rank at a breakpoint looks like a frozen one, and cannot announce
-/// that it is not, so every process of the job sets its timeouts and its failure detection aside from the start.
-/// </summary>
+/// <summary>The settings of a job in <see cref="DebugMode"/>.</summary>
 /// <param name="WaitingRank">The rank that waits for a debugger before the program's first line; null for none.</param>
 internal sealed record DebugSession(int? WaitingRank)
 {
-    public const string Variable = "SKEIN_DEBUG_RANK";
-
     /// <summary>The start of the line in which a rank prints its process ID.</summary>
     public const string Announcement = "skein: debug rank ";
-
-    /// <summary>The variable that marks the runs of the launcher's check, which nobody attends.</summary>
-    public const string CheckVariable = "SKEIN_LOOP_CHECK";
 
     private const string AnyRank = "any";
 
     private static readonly TimeSpan PollInterval = TimeSpan.FromMilliseconds(100);
 
-    /// <summary>Replaces every timeout. Twice as many milliseconds still fit an <see cref="int"/>.</summary>
-    public static TimeSpan Timeout { get; } = TimeSpan.FromDays(7);
-
-    /// <summary>Whether this process belongs to such a job.</summary>
-    public static bool IsActive { get; } = IsDeclared(Environment.GetEnvironmentVariable);
-
     /// <summary>Returns the session that the variables declare; null if there is none.</summary>
     /// <exception cref="RendezvousException">The variable is malformed.</exception>
     public static DebugSession? Read(Func<string, string?> variable)
     {
-        if (!IsDeclared(variable)) return null;
-        string text = variable(Variable)!;
+        if (!DebugMode.IsDeclared(variable)) return null;
+        string text = variable(DebugMode.Variable)!;
         if (text == AnyRank) return new DebugSession(WaitingRank: null);
         return int.TryParse(text, NumberStyles.None, CultureInfo.InvariantCulture, out int rank)
             ? new DebugSession(rank)
             : throw new RendezvousException(
-                $"{Variable} is '{text}': it must be the rank that waits for a debugger, such as 0, or {AnyRank} for no rank to wait");
+                $"{DebugMode.Variable} is '{text}': it must be the rank that waits for a debugger, such as 0, or {AnyRank} for no rank "
+                + "to wait");
     }
 
     /// <summary>If this process is a rank to debug, prints its ID. If it is the <see cref="WaitingRank"/>, waits for a debugger.</summary>
@@ -54,9 +42,6 @@ internal sealed record DebugSession(int? WaitingRank)
         string process = $"{Announcement}{rank} in process {Environment.ProcessId} on {Environment.MachineName}";
         Console.Error.WriteLine(waits ? $"{process}: it waits until a .NET debugger attaches" : process);
         long start = Stopwatch.GetTimestamp();
-        while (waits && !Debugger.IsAttached && Stopwatch.GetElapsedTime(start) < Timeout) Task.Delay(PollInterval).Wait();
+        while (waits && !Debugger.IsAttached && Stopwatch.GetElapsedTime(start) < DebugMode.Timeout) Task.Delay(PollInterval).Wait();
     }
-
-    private static bool IsDeclared(Func<string, string?> variable) =>
-        variable(Variable) is { Length: > 0 } && string.IsNullOrEmpty(variable(CheckVariable));
 }

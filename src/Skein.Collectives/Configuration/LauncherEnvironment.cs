@@ -173,7 +173,7 @@ public static class LauncherEnvironment
     /// <exception cref="RendezvousException">It is not a number of seconds in range, or the rank is malformed.</exception>
     public static TimeSpan? ReadTimeout(Func<string, string?>? variable = null)
     {
-        if (DebugSession.Read(Wrap(variable)) is not null) return DebugSession.Timeout;
+        if (DebugSession.Read(Wrap(variable)) is not null) return DebugMode.Timeout;
         if (Wrap(variable)("SKEIN_TIMEOUT_SECONDS") is not { } text) return null;
         return double.TryParse(text, NumberStyles.Float, CultureInfo.InvariantCulture, out var seconds)
             && seconds is > 0 and <= MaximumTimeoutSeconds

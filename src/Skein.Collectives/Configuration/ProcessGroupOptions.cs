@@ -1,7 +1,6 @@
 using System.Text;
 using Microsoft.Extensions.Logging;
 using Microsoft.Extensions.Logging.Abstractions;
-using Skein.Collectives.Configuration;
 using Skein.Collectives.Primitives;
 using Skein.Collectives.Rendezvous;
 using Skein.Core.Files;
@@ -95,7 +94,7 @@ public sealed record ProcessGroupOptions
     public bool Encryption { get; init; }
 
     /// <summary>The timeout for any blocking operation. Default 300 seconds; always a week if <c>SKEIN_DEBUG_RANK</c> is set.</summary>
-    public TimeSpan Timeout { get => DebugSession.IsActive ? DebugSession.Timeout : field; init; } = TimeSpan.FromSeconds(300);
+    public TimeSpan Timeout { get => DebugMode.IsActive ? DebugMode.Timeout : field; init; } = TimeSpan.FromSeconds(300);
 
     /// <summary>The transport between ranks.</summary>
     public TransportKind Transport { get; init; } = TransportKind.Auto;

@@ -1,7 +1,7 @@
 using System.Diagnostics;
 using System.Net;
 using System.Net.Sockets;
-using Skein.Collectives.Configuration;
+using Skein.Collectives.Primitives;
 using Skein.Collectives.Rendezvous;
 using Skein.Core;
 using Skein.Core.Platform;
@@ -110,7 +110,7 @@ internal static class AuthenticatedConnection
     internal static void Watch(Socket socket, byte purpose)
     {
         // A rank at a breakpoint does not read.
-        if (DebugSession.IsActive) return;
+        if (DebugMode.IsActive) return;
         if (purpose is ConnectionPurpose.Store or ConnectionPurpose.Lifeline) SystemSockets.Current.LimitUnacknowledged(socket, 25_000);
     }
 

@@ -1,6 +1,6 @@
 using System.Collections.Concurrent;
 using System.Text;
-using Skein.Collectives.Configuration;
+using Skein.Collectives.Primitives;
 using Skein.Collectives.Rendezvous;
 
 namespace Skein.Collectives.Membership;
@@ -63,7 +63,7 @@ internal sealed class Heartbeat : IAsyncDisposable
         MinPollInterval = TimeSpan.FromSeconds(Math.Min(processes / BeatsPerSecond, SilenceTimeout.TotalSeconds / MinBeatsPerSilence));
         Interval = new[] { ShortestInterval, SilenceTimeout / 20, MinPollInterval }.Max();
         // A rank at a breakpoint sends no heartbeats. Its launcher still reports if it exits.
-        if (DebugSession.IsActive) SilenceTimeout = DebugSession.Timeout;
+        if (DebugMode.IsActive) SilenceTimeout = DebugMode.Timeout;
         ThreadPool.GetMinThreads(out int threads, out int ports);
         ThreadPool.SetMinThreads(Math.Max(threads, MinThreads), ports);
         beating = BeatAsync(process);
@@ -153,7 +153,7 @@ internal sealed class Heartbeat : IAsyncDisposable
         {
             // The first heartbeat has no gap before it, but must not announce a deadline shorter than the interval.
             TimeSpan gap = clock.GetElapsedTime(last);
-            TimeSpan promised = DebugSession.IsActive
+            TimeSpan promised = DebugMode.IsActive
                 ? SilenceTimeout
                 : AdaptiveTimeout.Of(clock).RecordHeartbeat(gap > Interval ? gap : Interval, SilenceTimeout);
             last = clock.GetTimestamp();

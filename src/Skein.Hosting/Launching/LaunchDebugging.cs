@@ -1,5 +1,6 @@
 using Skein.Collectives;
 using Skein.Collectives.Configuration;
+using Skein.Collectives.Primitives;
 using Skein.Core.Runs;
 
 namespace Skein.Hosting.Launching;
@@ -15,14 +16,14 @@ internal static class LaunchDebugging
         if (!options.UsesConsole)
         {
             // Nobody would see the process ID of a rank that waits.
-            return options with { Environment = new Dictionary<string, string>(options.Environment) { [DebugSession.Variable] = "" } };
+            return options with { Environment = new Dictionary<string, string>(options.Environment) { [DebugMode.Variable] = "" } };
         }
 
         int ranks = options.Nodes * options.ProcessesPerNode;
         if (session.WaitingRank >= ranks)
         {
             throw new LaunchException(
-                $"{DebugSession.Variable} is {session.WaitingRank}, but the job's ranks are 0 to {ranks - 1}: choose one, or unset it");
+                $"{DebugMode.Variable} is {session.WaitingRank}, but the job's ranks are 0 to {ranks - 1}: choose one, or unset it");
         }
 
         return options with { Hangs = null };

@@ -1,8 +1,8 @@
 using Microsoft.Extensions.Logging;
 using Microsoft.Extensions.Logging.Abstractions;
 using Skein.Collectives;
-using Skein.Collectives.Configuration;
 using Skein.Collectives.Connections;
+using Skein.Collectives.Primitives;
 using Skein.Collectives.Recording;
 using Skein.Collectives.Rendezvous;
 using Skein.Core;
@@ -170,7 +170,7 @@ internal sealed record LaunchOptions
 
     /// <summary>Whether the user sees the workers' output as it comes, and so can answer a prompt or attach a debugger.</summary>
     internal bool UsesConsole =>
-        Output != LaunchOutput.None && Show is null && string.IsNullOrEmpty(Environment.GetValueOrDefault(DebugSession.CheckVariable));
+        Output != LaunchOutput.None && Show is null && string.IsNullOrEmpty(Environment.GetValueOrDefault(DebugMode.CheckVariable));
 
     internal NodeAddress Node => new(AdvertisedHost, Ports);
 }

@@ -1,5 +1,5 @@
 using Microsoft.Extensions.Logging;
-using Skein.Collectives.Configuration;
+using Skein.Collectives.Primitives;
 using Skein.Collectives.Rendezvous;
 using Skein.Collectives.Stores;
 
@@ -35,7 +35,7 @@ internal sealed record CoordinatorOptions
     public TimeSpan ServerHeartbeatTimeout { get; init; } = TimeSpan.FromSeconds(4);
 
     /// <summary>How long a worker may miss heartbeats before it is declared lost. Heartbeats are sent every second.</summary>
-    public TimeSpan WorkerHeartbeatTimeout { get; init; } = DebugSession.IsActive ? DebugSession.Timeout : TimeSpan.FromSeconds(15);
+    public TimeSpan WorkerHeartbeatTimeout { get; init; } = DebugMode.IsActive ? DebugMode.Timeout : TimeSpan.FromSeconds(15);
 
     /// <summary>The roster through which launchers report exited workers and servers. Default: a private in-process store.</summary>
     public JobRoster Roster { get; init; } = new(new InProcessStore(), "job");

@@ -115,7 +115,7 @@ public sealed partial class TrainingCheckpoints : IDisposable
     /// <summary>Loads the model and optimizer from <see cref="CheckpointOptions.ResumeFrom"/> or the latest intact checkpoint.</summary>
     /// <remarks>
     /// Learning rates and schedulers are not restored: step a scheduler up to the returned position, or use <c>DistributedLoop</c>. The
-    /// next step warns if the schedule has evidently restarted.
+    /// next step throws or warns if the schedule has restarted.
     /// </remarks>
     /// <param name="model">The model, attached to the strategy.</param>
     /// <param name="optimizer">The optimizer of <see cref="Strategy.OptimizedParameters"/>.</param>
