@@ -18,6 +18,9 @@ internal sealed class BatchComparison(LoopJob job, LoopNegotiator negotiator)
     // Well above the rounding of float32, and far below the difference between two samples.
     private const double RoundingTolerance = 1e-5;
 
+    // An augmentation such as a flip changes a sample only in some of its reads.
+    private const int RepeatedReads = 16;
+
     private readonly ConditionalWeakTable<object, FirstSample> firstSamples = [];
 
     // The generation of the latest comparison, and the first in which this process's batches were accepted.
@@ -40,7 +43,7 @@ internal sealed class BatchComparison(LoopJob job, LoopNegotiator negotiator)
         if (!TryBegin()) return;
         Outcome outcome = Compare([batchCount ?? 0], BatchParts.ComputeChecksum(batch), BatchParts.ComputeFieldChecksum(batch));
         const string remedy = "call manual_seed before creating the data and the model, give any System.Random a seed, do not shuffle by "
-            + "Guid, pass a DataLoader itself to Batches, and draw inside Batch's function";
+            + "Guid, pass a DataLoader to Batches, and draw inside Batch's function";
         bool isRounding = outcome == Outcome.OtherBatches && AreEqualUpToRounding(BatchParts.Summarize(batch));
         if (outcome is Outcome.OtherBatches or Outcome.OtherSize && !isRounding)
         {
@@ -53,7 +56,7 @@ internal sealed class BatchComparison(LoopJob job, LoopNegotiator negotiator)
         job.Warn($"the fields of a batch's samples differ between the ranks, so they may repeat some samples and miss others: {remedy}");
     }
 
-    /// <summary>Ends the job if the ranks' loaders differ, and warns if their first samples do. Collective.</summary>
+    /// <summary>Ends the job if the ranks' loaders or their data differ. Differing augmentations only get a warning. Collective.</summary>
     /// <param name="dataset">The loader's dataset.</param>
     /// <param name="order">A checksum of the order of the samples.</param>
     /// <param name="sizes">The number of samples, the batch size, and anything else that decides the number of batches.</param>
@@ -71,9 +74,16 @@ internal sealed class BatchComparison(LoopJob job, LoopNegotiator negotiator)
         }
 
         if (outcome != Outcome.OtherSample || AreEqualUpToRounding(sample.Summary)) return;
-        job.Warn("the ranks read different values for a loader's first sample, so the result depends on their number and a resume differs: "
-            + "call manual_seed before creating or splitting the data, and draw with torch's own generator, not with a System.Random as "
-            + "TorchVision's RandomRotation does");
+        sample.IsRandom ??= Enumerable.Range(0, RepeatedReads).Any(_ => ReadFirstSample(dataset).Checksum != sample.Checksum);
+        if (!IsTrueOnAnyRank(sample.IsRandom.Value))
+        {
+            job.Fail(new InvalidDataException(
+                "the ranks read different values for a loader's first sample, so each would train or evaluate on other data: call "
+                + "torch.manual_seed(1) before creating or splitting the data, give any System.Random a seed, and sort a list of files"));
+        }
+
+        job.Warn("a loader's samples are random, and the ranks draw different numbers for them, so no run or resume can be repeated "
+            + "exactly: draw with torch's own generator, not with a System.Random as TorchVision's RandomRotation does");
     }
 
     private static FirstSample ReadFirstSample<TSample>(utils.data.Dataset<TSample> dataset)
@@ -128,6 +138,10 @@ internal sealed class BatchComparison(LoopJob job, LoopNegotiator negotiator)
         return Array.TrueForAll(all, rank => rank.Weight == all[0].Weight && Math.Abs(rank.Value - all[0].Value) < RoundingTolerance);
     }
 
+    /// <summary>Returns whether a condition holds on any rank, or a rank has been lost. Collective.</summary>
+    private bool IsTrueOnAnyRank(bool condition) =>
+        !TryNegotiate(new LoopProposal(LoopOperation.Compare, Weight: condition ? 1 : 0)) || negotiator.SumWeights() > 0;
+
     private bool TryNegotiate(LoopProposal proposal)
     {
         try
@@ -141,7 +155,11 @@ internal sealed class BatchComparison(LoopJob job, LoopNegotiator negotiator)
         }
     }
 
-    private sealed record FirstSample(uint Checksum, (uint Checksum, double Projection) Summary);
+    private sealed record FirstSample(uint Checksum, (uint Checksum, double Projection) Summary)
+    {
+        /// <summary>Whether the sample changes from one read to the next, as with an augmentation; null until that is needed.</summary>
+        public bool? IsRandom { get; set; }
+    }
 
     private enum Outcome
     {

@@ -51,6 +51,9 @@ public sealed class DistributedLoop : IDisposable
     // This rank's connection to the job, with the models and the position in the program's loops.
     private readonly LoopJob job;
 
+    // Makes all ranks run the same collectives in the same order.
+    private readonly LoopNegotiator negotiator;
+
     // These implement the public methods: Step and its loss, the loops, the splitting of batches, and the metrics and saved models.
     private readonly LoopSteps steps;
     private readonly RoundLosses losses;
@@ -71,8 +74,8 @@ public sealed class DistributedLoop : IDisposable
         ArgumentNullException.ThrowIfNull(model);
         ArgumentNullException.ThrowIfNull(optimizer);
         job = new LoopJob(options ?? new DistributedLoopOptions());
-        // The negotiator makes all ranks run the same collectives in the same order. The recovery returns to a restored state's position.
-        var negotiator = new LoopNegotiator(job);
+        negotiator = new LoopNegotiator(job);
+        // The recovery returns to a restored state's position.
         var recovery = new LoopRecovery(job, negotiator);
         steps = new LoopSteps(job, negotiator, recovery);
         job.Backward = new ProgramBackward(job, negotiator);
@@ -86,7 +89,7 @@ public sealed class DistributedLoop : IDisposable
         negotiator.ShadowOperation += results.ShadowOperation;
         negotiator.ShadowOperation += saves.ShadowOperation;
         negotiator.JoinCommittedStep = steps.JoinCommittedStep;
-        iterations = new LoopIterations(job, negotiator, recovery, steps, results.Checks);
+        iterations = new LoopIterations(job, negotiator, recovery, steps, results);
         batches = new LoopBatches(job, negotiator, recovery, iterations, results);
         job.Models.BatchNorm = new LoopBatchNorm(job, negotiator);
         Add(model, optimizer, scheduler);
@@ -94,7 +97,7 @@ public sealed class DistributedLoop : IDisposable
     }
 
     /// <summary>Whether this is the one rank that should print and write files. Under <c>skein launch --check</c>, none is.</summary>
-    public bool IsMain => job.IsMain;
+    public bool IsMain => job.IsMain && negotiator.PendingBreak is null;
 
     /// <summary>This process's rank, from 0. It may change in an elastic job.</summary>
     public int Rank => job.Group.Rank;
@@ -163,6 +166,7 @@ public sealed class DistributedLoop : IDisposable
     /// none of <c>Mean</c>, <c>Sum</c>, <c>Gather</c> and <see cref="Rank"/>, every rank gets the whole batches of an evaluation.
     /// </remarks>
     /// <exception cref="InvalidOperationException">The ranks' loaders differ in their samples or batch size.</exception>
+    /// <exception cref="InvalidDataException">The ranks' data sets have different values.</exception>
     /// <exception cref="NotSupportedException">The loader's sampler is endless, or draws samples from a generator of its own.</exception>
     public IEnumerable<TBatch> Batches<TSample, TBatch>(DataLoader<TSample, TBatch> loader)
     {
@@ -171,7 +175,10 @@ public sealed class DistributedLoop : IDisposable
     }
 
     /// <summary>Enumerates this rank's part of each batch of any other sequence. Every rank reads the whole batches.</summary>
-    /// <param name="source">The global batches, of the types that <see cref="Batch"/> takes, and the same on every rank.</param>
+    /// <param name="source">
+    /// The global batches, of the types that <see cref="Batch"/> takes, and the same on every rank. If they come from a loader that
+    /// shuffles, as in <c>loader.Select(Augment)</c>, its order follows its seed, or else <c>manual_seed</c>.
+    /// </param>
     /// <param name="dimension">The tensors' batch dimension; null for 0, with a note if their shapes would also allow 1.</param>
     /// <inheritdoc cref="Batch" path="/exception"/>
     public IEnumerable<TBatch> Batches<TBatch>(IEnumerable<TBatch> source, int? dimension = null)
@@ -225,7 +232,9 @@ public sealed class DistributedLoop : IDisposable
     {
         if (maxNorm <= 0 || maxNorm is double.NaN) throw new ArgumentOutOfRangeException(nameof(maxNorm), maxNorm, "it must be above 0");
         int index = optimizer is null ? LoopModels.AllOptimizers : job.Models.IndexOf(optimizer);
-        return losses.Run(() => steps.Step(loss, maxNorm, index, weight), index, weight);
+        float meanLoss = losses.Run(() => steps.Step(loss, maxNorm, index, weight), index, weight);
+        results.Decisions.CaptureIfBreaking();
+        return meanLoss;
     }
 
     /// <summary>

@@ -55,12 +55,12 @@ internal abstract class LoopBatchSource<TBatch>(LoopBatches batches) : LoopSourc
     /// <summary>Ends the pass, which the program's next metrics describe.</summary>
     public override void Complete(LoopLevel level)
     {
-        bool isLeft = level.Index == LoopPosition.AfterBreak;
+        pass.IsLeft = level.Index == LoopPosition.AfterBreak;
         pass.HasTrained = level.HasTrained;
         pass.HasReduced = HasReducedDuringPass;
-        pass.ExpectedSamples = pass.GlobalSamples;
-        if (Job.IsRecovering && !isLeft) pass.ExpectedSamples = EstimateSamples(level, pass);
-        if (!isLeft) batches.Results.Checks.EndPass(pass);
+        if (pass.IsLeft) pass.ExpectedSamples = pass.GlobalSamples;
+        else pass.ExpectedSamples = Job.IsRecovering ? EstimateSamples(level, pass) : level.Samples;
+        if (!pass.IsLeft) batches.Results.Checks.EndPass(pass);
         batches.Results.EndPass(pass);
     }
 

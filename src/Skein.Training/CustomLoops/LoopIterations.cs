@@ -24,7 +24,7 @@ namespace Skein.Training.CustomLoops;
 /// <item>The <em>resume point</em> is the latest boundary from which the program could resume.</item>
 /// </list>
 /// </remarks>
-internal sealed class LoopIterations(LoopJob job, LoopNegotiator negotiator, LoopRecovery recovery, LoopSteps steps, ResultChecks checks)
+internal sealed class LoopIterations(LoopJob job, LoopNegotiator negotiator, LoopRecovery recovery, LoopSteps steps, LoopResults results)
 {
     private readonly LoopPosition position = job.Position;
     private readonly LoopBoundaries boundaries = new(job, negotiator, steps);
@@ -38,7 +38,7 @@ internal sealed class LoopIterations(LoopJob job, LoopNegotiator negotiator, Loo
         job.Updates.Settle();
         if (position.Current.Depth == 0) job.Review.BeginOutermostLoop();
         recovery.EnsureAttached();
-        checks.FailIfRefused();
+        results.Checks.FailIfRefused();
         using IDisposable? noAutocast = job.Precision.BeginLoop();
         LoopLevel level = position.EnterLoop(kind);
         // A fast-forward skips a loop that had ended before the save, and jumps ahead in the loop that contains the target.
@@ -61,7 +61,7 @@ internal sealed class LoopIterations(LoopJob job, LoopNegotiator negotiator, Loo
         {
             while (CrossBoundary(level, source))
             {
-                checks.BeginIteration(level);
+                results.Checks.BeginIteration(level);
                 long stepsBefore = job.Generation.Steps;
                 if (BeginIteration(level, source, out T item))
                 {
@@ -70,7 +70,7 @@ internal sealed class LoopIterations(LoopJob job, LoopNegotiator negotiator, Loo
                 }
 
                 job.Updates.Settle();
-                checks.EndIteration(level, hasStepped: job.Generation.Steps != stepsBefore);
+                results.Checks.EndIteration(level, hasStepped: job.Generation.Steps != stepsBefore);
                 steps.EndIteration(level);
                 level.Advance();
             }
@@ -206,6 +206,7 @@ internal sealed class LoopIterations(LoopJob job, LoopNegotiator negotiator, Loo
 
         // The ranks may have been in different iterations. All move to the same position, just after the loop.
         negotiator.PendingBreak = null;
+        results.Decisions.Undo();
         position.LogicalTime = pendingBreak.LogicalTime + 1;
         level.MoveTo(LoopPosition.AfterBreak, samples: 0);
         if (position.IsFastForwarding && position.LeadsToTarget(level)) recovery.TryEndFastForward(level, hasNext: false);

@@ -23,13 +23,16 @@ internal sealed class LoopPass
     /// <summary>The number of samples in the global batches so far.</summary>
     public long GlobalSamples { get; private set; }
 
-    /// <summary>The number of samples that the pass has or, if a recovery or a <c>break</c> has cut it short, would have had.</summary>
+    /// <summary>The number of samples in the pass, including those of the batches that a recovery has left out.</summary>
     public double ExpectedSamples { get; set; }
 
     /// <summary>The generation of the first batch; null if the pass had no batch.</summary>
     public LoopGeneration? Generation { get; private set; }
 
     public bool HasTrained { get; set; }
+
+    /// <summary>Whether a <c>break</c> has ended the pass.</summary>
+    public bool IsLeft { get; set; }
 
     /// <summary>Whether the program has called <c>Mean</c>, <c>Sum</c> or <c>Gather</c> during the pass.</summary>
     public bool HasReduced { get; set; }

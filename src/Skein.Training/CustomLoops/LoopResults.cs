@@ -34,6 +34,8 @@ internal sealed class LoopResults(LoopJob job, LoopNegotiator negotiator, LoopRe
 
     public ResultChecks Checks { get; } = new(job, negotiator);
 
+    public DiscardedDecisions Decisions { get; } = new(job, negotiator);
+
     /// <summary>The number of the program's calls of <c>Mean</c>, <c>Sum</c> and <c>Gather</c> so far.</summary>
     public long ReductionCount { get; private set; }
 
@@ -164,8 +166,7 @@ internal sealed class LoopResults(LoopJob job, LoopNegotiator negotiator, LoopRe
             if (negotiator.IsParticipant(rank)) result += isSum ? rank.Value : rank.Value * (rank.Weight / totalWeight);
         }
 
-        // Without a checkpoint, the survivors' sum over a spoiled evaluation is scaled to all samples.
-        if (isSum && IsEvaluationSpoiled && totalWeight > 0) result *= GlobalSamples / totalWeight;
+        if (isSum && totalWeight > 0 && (IsEvaluationSpoiled || MayLackTrainedSamples)) result *= GlobalSamples / totalWeight;
         double localFactor = isSum ? 1 : weight / totalWeight;
         return new(result, counts ? localFactor : 0, IsShared: true);
     }
@@ -174,6 +175,11 @@ internal sealed class LoopResults(LoopJob job, LoopNegotiator negotiator, LoopRe
     private bool IsEvaluationSpoiled => job.Position.Current.Depth == 0
         && completedPass is { HasTrained: false, HasReduced: false, IsWhole: false, Generation: { } generation } pass
         && (job.IsRecovering || generation != job.Generation || pass.IsPartlyWhole);
+
+    // Whether a sum over a training pass may lack a lost rank's samples, and count those of repeated steps twice. It is then scaled to the
+    // samples of the pass, which changes nothing if no rank was lost. A registered sum would have been restored instead.
+    private bool MayLackTrainedSamples =>
+        job.IsElastic && job.Extra.Names.Count == 0 && negotiator.IsUnanimous && completedPass is { HasTrained: true, IsLeft: false };
 
     /// <summary>Negotiates a reduction, and runs its collective. Returns false if the call gets only an estimate. Collective.</summary>
     private bool TryRun(LoopProposal proposal, Action? collective)
@@ -206,6 +212,7 @@ internal sealed class LoopResults(LoopJob job, LoopNegotiator negotiator, LoopRe
 
         bool isEvaluation = level is { Kind: LoopKind.Batches, HasTrained: false } && (level.Index > 0 || job.Models.AreEvaluating);
         if (job.IsRecovering && level.Depth == 1 && isEvaluation && !IsWhole) RepeatEvaluation();
+        Decisions.CaptureIfBreaking();
         return false;
     }
 

@@ -1,3 +1,4 @@
+using Skein.Core.Numerics;
 using TorchSharp;
 using static TorchSharp.torch;
 
@@ -10,6 +11,7 @@ namespace Skein.Training.CustomLoops;
 internal sealed class SequenceSource<TBatch>(LoopBatches batches, IEnumerable<TBatch> source, int? dimension)
     : LoopBatchSource<TBatch>(batches)
 {
+    private readonly WrappedLoaders loaders = new(source);
     private IEnumerator<TBatch>? enumerator;
 
     // The tensor views of this rank's slice of the current batch.
@@ -29,7 +31,7 @@ internal sealed class SequenceSource<TBatch>(LoopBatches batches, IEnumerable<TB
             enumerator?.Dispose();
             // The sequence may shuffle as soon as it is enumerated.
             Job.Position.SeedCommonAt(-1);
-            enumerator = source.GetEnumerator();
+            using (SeedLoaders(-1)) enumerator = source.GetEnumerator();
             currentIndex = -1;
             hasCurrent = true;
         }
@@ -37,7 +39,7 @@ internal sealed class SequenceSource<TBatch>(LoopBatches batches, IEnumerable<TB
         while (hasCurrent && currentIndex < level.Index)
         {
             Job.Position.SeedCommonAt(++currentIndex);
-            hasCurrent = enumerator.MoveNext();
+            using (SeedLoaders(currentIndex)) hasCurrent = enumerator.MoveNext();
             // The first batch's checksum identifies this pass's order, so that a resume can detect another one.
             bool recordsFingerprint = hasCurrent && currentIndex == 0 && Job.Generation.IsRestorable;
             if (recordsFingerprint) level.Fingerprint = BatchParts.ComputeChecksum(enumerator.Current);
@@ -77,6 +79,14 @@ internal sealed class SequenceSource<TBatch>(LoopBatches batches, IEnumerable<TB
         views = scope.DisposablesView;
         scope.Detach(views);
         return part;
+    }
+
+    // As for a loader that the program passes itself, the order changes with every pass that trains. A sequence may also begin several
+    // passes over one loader.
+    private IDisposable? SeedLoaders(long index)
+    {
+        long seedOfPass = (long)new SplitMix64(Job.Position.Seed, Job.Position.TrainedPasses).State;
+        return loaders.Seed((long)new SplitMix64(seedOfPass, index).State);
     }
 
     private void DisposeViews()

@@ -141,6 +141,57 @@ public sealed class LoopMetricTests : IDisposable
         Assert.All(ranks, rank => AssertClose(expected[^1..], rank[^1..]));
     }
 
+    [Fact]
+    [Trait("Tier", "Full")]
+    public async Task A_sum_over_a_training_pass_covers_the_samples_of_a_lost_rank()
+    {
+        kit.Elastic = new ElasticSize(2, 3);
+        double[] counts = await kit.RunAsync(3, options =>
+        {
+            using Sequential model = CreateModel();
+            using var loop = new DistributedLoop(model, optim.SGD(model.parameters(), 0.05), null, options);
+            long samples = 0;
+            foreach (IList<Tensor> batch in loop.Batches(CreateLoader(5)))
+            {
+                if (options.Group!.Rank == 0 && samples == 8) throw new ThreadJob.Death();
+                loop.Step(Loss(model, batch));
+                samples += batch[0].shape[0];
+            }
+
+            return loop.Sum(samples);
+        });
+
+        Assert.All(counts, static count => Assert.Equal(Samples, count, precision: 9));
+    }
+
+    [Fact]
+    public async Task Nothing_remains_of_the_decisions_after_another_ranks_break()
+    {
+        (double Rate, double Total, int Printed)[] ranks = await kit.RunAsync(2, options =>
+        {
+            using Sequential model = CreateModel();
+            using var optimizer = optim.SGD(model.parameters(), 0.08);
+            var scheduler = optim.lr_scheduler.ExponentialLR(optimizer, 0.5);
+            using var loop = new DistributedLoop(model, optimizer, scheduler, options);
+            double total = 0;
+            int printed = 0;
+            loop.ExtraState.Register(() => total);
+            foreach (int step in loop.Steps(8))
+            {
+                Tensor loss = loop.Mean(Loss(model, loop.Batch(static () => new[] { Features, Labels })));
+                Assert.True(float.IsFinite(StepAlone(loss, optimizer)));
+                scheduler.step();
+                total += loop.Sum(1);
+                if (loop.IsMain) printed++;
+                if (step == 2 && loop.Rank == 1) break;
+            }
+
+            return (optimizer.ParamGroups.First().LearningRate, total, printed);
+        });
+
+        Assert.Equal([(0.01, 6, 3), (0.01, 6, 0)], ranks);
+    }
+
     /// <summary>Returns each epoch's validation loss, and then the test loss. Without options, it trains without Skein.</summary>
     /// <param name="options">The loop's options.</param>
     /// <param name="combines">Whether the program adds up the ranks' sums.</param>

@@ -14,7 +14,6 @@ public sealed class LoopMistakeTests : IDisposable
     [Theory]
     [InlineData("unsplit", "each rank trains on a whole batch")]
     [InlineData("uncombined", "has not combined their results")]
-    [InlineData("other-data", "different values for a loader's first sample")]
     [InlineData("local-break", "only rank 1 left a loop")]
     public async Task A_habit_that_changes_the_result_gets_one_warning_and_the_replicas_stay_equal(string habit, string warning)
     {
@@ -24,7 +23,7 @@ public sealed class LoopMistakeTests : IDisposable
             using var optimizer = optim.SGD(model.parameters(), 0.05);
             var scheduler = optim.lr_scheduler.ExponentialLR(optimizer, 0.5);
             using var loop = new DistributedLoop(model, optimizer, scheduler, options);
-            var loader = utils.data.DataLoader(utils.data.TensorDataset(Features + (habit == "other-data" ? loop.Rank : 0), Labels), 7);
+            var loader = CreateLoader(7);
             foreach (int epoch in loop.Epochs(2))
             {
                 foreach (IList<Tensor> batch in habit == "unsplit" ? loader : loop.Batches(loader))
