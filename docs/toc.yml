@@ -81,6 +81,7 @@
     - href: reference/onnx-export.md
     - href: reference/limits.md
     - href: reference/trainer.md
+    - href: reference/loop-checks.md
     - href: reference/strategy-loop.md
     - href: reference/collectives.md
     - href: reference/support-matrix.md

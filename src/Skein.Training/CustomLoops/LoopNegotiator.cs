@@ -319,7 +319,7 @@ internal sealed class LoopNegotiator(LoopJob job)
     private void FailWithMismatch(Func<LoopProposal, bool> differs)
     {
         string localRemedy = job.LocalSteps.AreActive
-            ? ". Under local SGD, Step returns each rank's own loss, so decide by loop.Mean(loss)"
+            ? ". Under local SGD, each rank has its own loss, so decide by loop.Mean(loss)"
             : "";
         Fail($"{FormatRanks(proposal => !differs(proposal))} {Describe(Selected.Operation)} after step {job.Generation.Steps}, but "
             + $"{FormatRanks(differs)} went on to another step or loop: run the same loops on every rank, not only if IsMain, and instead "

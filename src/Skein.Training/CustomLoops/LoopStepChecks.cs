@@ -39,7 +39,7 @@ internal sealed class LoopStepChecks(LoopJob job, LoopNegotiator negotiator)
     {
         bool isSharded = job.Generation.Strategy.Layout.ForwardIsCollective;
         if (!isSharded && !job.Gathers.IsBackwardCollective) return;
-        string cause = isSharded ? "under ZeRO stage 3" : "after a Gather with a gradient";
+        string cause = isSharded ? "under ZeRO stage 3" : "after a Sum, Mean or Gather with a gradient";
         job.Fail(new InvalidOperationException(
             $"{negotiator.FormatAbsentRanks()} skipped step {job.Generation.Steps + 1}, but {cause} every rank must run the backward "
             + $"pass: call Step with weight: 0 instead{(isSharded ? ", or use --zero 2" : "")}"));

@@ -247,8 +247,8 @@ internal sealed class LoopUpdates(LoopJob job, LoopStepChecks checks)
         reportedMethod = auto.Method;
         string compression = auto.Method.IsCompressed ? $" with {auto.Compression} compression" : "";
         job.Inform(auto.Method.IsLocal
-            ? $"--strategy auto chose local SGD with {auto.LocalSteps} local steps{compression}, so Step returns each rank's own "
-                + "loss: if the program decides anything by it, use loop.Mean(loss)"
+            ? $"--strategy auto chose local SGD with {auto.LocalSteps} local steps{compression}, so each rank has its own gradients, "
+                + "and Step returns the mean loss of the last round"
             : $"--strategy auto chose data parallelism{compression}");
     }
 }
