@@ -8,7 +8,7 @@ namespace Skein.Training.CustomLoops;
 /// <item>Between two passes, the next one must, if all earlier passes of the outermost loop had the same data.</item>
 /// <item>At the end of an outermost loop, the program would never show its data again. So it <em>replays</em> one iteration of that loop
 /// while it fast-forwards, without any effect. Each pass in that iteration gets one batch, so that the program's sums over it are not
-/// empty.</item>
+/// empty. A loader yields none if the iteration has no such sums.</item>
 /// </list>
 /// </summary>
 internal sealed class LoopData(LoopJob job)
@@ -60,7 +60,7 @@ internal sealed class LoopData(LoopJob job)
         int ordinal = level == outermost ? Outermost : level.Ordinal;
         bool isFirstOfIteration = latest is null || (latest.Ordinal != Outermost && ordinal != Outermost && latest.Iteration != iteration);
         if (isFirstOfIteration && !level.Data.IsEmpty) Add(new Pass(iteration, ordinal, level.Data));
-        if (latest?.Iteration == iteration && ordinal is >= 0 and < 64) latest.TrainedLoops |= 1L << ordinal;
+        if (latest?.Iteration == iteration && ordinal != Outermost) latest.TrainedLoops |= level.OrdinalBit;
     }
 
     /// <summary>Checks that a pass which is resumed after its start has the same samples, in the same order.</summary>
@@ -86,7 +86,7 @@ internal sealed class LoopData(LoopJob job)
         bool isInReplay = level.Depth == 2 && level.Parent!.JumpsTo is not null;
         if (!isInReplay) return false;
         if (level.Ordinal == pass.Ordinal) CompareReplayed(level, pass);
-        bool hasTrained = level.Ordinal < 64 && (pass.TrainedLoops & (1L << level.Ordinal)) != 0;
+        bool hasTrained = (pass.TrainedLoops & level.OrdinalBit) != 0;
         if (hasTrained && level.Index == 0) level.JumpsTo = (LoopPosition.AfterBreak, 0);
         return false;
     }
@@ -128,7 +128,13 @@ internal sealed class LoopData(LoopJob job)
         if (level.JumpsTo is { } target)
         {
             bool hasEnded = target.Index == LoopPosition.AfterBreak || target.Index >= level.Length;
-            if (hasEnded && hasNext && level.Ordinal == loopOrdinal) return HasReplayed = true;
+            if (hasEnded && hasNext && level.Ordinal == loopOrdinal)
+            {
+                job.Position.EmptiedLoops = PassResults.MayBeRead(job.Extra.Names) ? 0 : pass.TrainedLoops;
+                HasReplayed = true;
+                return true;
+            }
+
             // Either the loop has further iterations, which show their data themselves, or the program has left the replay with break.
             level.Advance();
         }

@@ -26,6 +26,9 @@ internal sealed class LoopLevel(LoopLevel? parent, LoopKind kind)
     /// <summary>The loop's number among the loops in the parent's current iteration, from 0.</summary>
     public int Ordinal { get; init; }
 
+    /// <summary>The loop's bit in a set of ordinals, which holds only the first 64.</summary>
+    public long OrdinalBit => Ordinal < 64 ? 1L << Ordinal : 0;
+
     /// <summary>The index of the current iteration or, between two iterations, of the next.</summary>
     public long Index { get; set; }
 

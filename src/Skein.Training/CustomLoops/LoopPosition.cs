@@ -61,6 +61,9 @@ internal sealed class LoopPosition
     /// <summary>The iteration of the target's loop to replay if that loop has ended (see <see cref="LoopData"/>); or null.</summary>
     public long? ReplayedIteration { get; set; }
 
+    /// <summary>A bit for the ordinal of each loop in the replayed iteration whose loader yields no batch.</summary>
+    public long EmptiedLoops { get; set; }
+
     /// <summary>
     /// The saved checksum of the data of the target's innermost loop, which shows whether a resume continues the same pass.
     /// </summary>
@@ -78,7 +81,13 @@ internal sealed class LoopPosition
     }
 
     /// <summary>Begins a loop inside the current iteration.</summary>
-    public LoopLevel EnterLoop(LoopKind kind) => Current = new LoopLevel(Current, kind) { Ordinal = Current.InnerLoopCount++ };
+    public LoopLevel EnterLoop(LoopKind kind)
+    {
+        var level = new LoopLevel(Current, kind) { Ordinal = Current.InnerLoopCount++ };
+        // A loader's pass ends once all its samples are used.
+        if (Current is { Depth: 1, JumpsTo: not null } && (EmptiedLoops & level.OrdinalBit) != 0) level.Samples = int.MaxValue;
+        return Current = level;
+    }
 
     /// <summary>Ends a loop.</summary>
     public void ExitLoop(LoopLevel level)

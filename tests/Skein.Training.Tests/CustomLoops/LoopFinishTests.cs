@@ -6,7 +6,7 @@ using static TorchSharp.torch;
 
 namespace Skein.Training.Tests;
 
-/// <summary>The end of a <see cref="DistributedLoop"/>'s training is saved, and a resume neither spoils its files nor ignores new data.</summary>
+/// <summary>A loop's finished training is saved, and a resume neither spoils its files nor ignores new data.</summary>
 [Trait("Tier", "Full")]
 public sealed class LoopFinishTests : IDisposable
 {
@@ -97,6 +97,33 @@ public sealed class LoopFinishTests : IDisposable
         Assert.Equal(0, batches[0]);
         AssertClose(TrainAlone(epochs: 3), Read("final"));
         Assert.Empty(kit.Warnings);
+    }
+
+    [Fact]
+    public async Task A_finished_run_gets_no_batch_if_its_epochs_use_no_results()
+    {
+        kit.Checkpoints = kit.SaveEvery(100, resumes: true);
+
+        Assert.Equal(12, (await kit.RunAsync(1, options => Count(options, CreateLoader())))[0]);
+        Assert.Equal(0, (await kit.RunAsync(1, options => Count(options, CreateLoader())))[0]);
+        await Assert.ThrowsAsync<NotSupportedException>(() => kit.RunAsync(1, options => Count(options, CreateOtherLoader(samples: 24))));
+
+        static int Count(DistributedLoopOptions options, IterableDataLoader loader)
+        {
+            using Sequential model = CreateModel();
+            using var loop = new DistributedLoop(model, optim.SGD(model.parameters(), 0.05), null, options);
+            int batches = 0;
+            foreach (int epoch in loop.Epochs(3))
+            {
+                foreach (IList<Tensor> batch in loop.Batches(loader))
+                {
+                    loop.Step(Loss(model, batch));
+                    batches++;
+                }
+            }
+
+            return batches;
+        }
     }
 
     [Fact]
@@ -195,7 +222,8 @@ public sealed class LoopFinishTests : IDisposable
     {
         kit.Elastic = new ElasticSize(1, 2);
         kit.Checkpoints = new CheckpointOptions(PathOf("checkpoints")) { Resume = true };
-        await Assert.ThrowsAsync<InvalidOperationException>(() => kit.RunAsync(2, options => Stop(options, dies: options.Group!.Rank == 1)));
+        await Assert.ThrowsAsync<InvalidOperationException>(
+            () => kit.RunAsync(2, options => Stop(options, dies: options.Group!.Rank == 1)));
         kit.Elastic = null;
         await kit.RunAsync(1, options => Stop(options, dies: false));
 

@@ -38,8 +38,8 @@ public sealed class LoopRankStateTests : IDisposable
     {
         kit.Checkpoints = kit.SaveEvery(2, resumes: true);
         await kit.RunAsync(2, options => Train(options, batchSize: 5, steps: 4));
-        string[] errors =
-            await kit.RunAsync(ranks, options => Assert.Throws<NotSupportedException>(() => Train(options, batchSize: 5, steps: 9)).Message);
+        string[] errors = await kit.RunAsync(
+            ranks, options => Assert.Throws<NotSupportedException>(() => Train(options, batchSize: 5, steps: 9)).Message);
 
         Assert.All(errors, static error => Assert.Contains("own value of carried, seen,", error));
     }

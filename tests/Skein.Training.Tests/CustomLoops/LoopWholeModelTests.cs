@@ -1,4 +1,5 @@
 using Skein.Training.Checkpointing;
+using Skein.Training.Models;
 using TorchSharp;
 using TorchSharp.Modules;
 using static Skein.Training.Tests.LoopKit;
@@ -40,7 +41,7 @@ public sealed class LoopWholeModelTests : IDisposable
                 foreach (int epoch in loop.Epochs(10))
                 {
                     foreach (IList<Tensor> batch in loop.Batches(CreateLoader())) loop.Step(Loss(model, batch));
-                    Assert.All(model.parameters(), static parameter => Assert.True(Skein.Training.Models.MissingWeights.IsSharded(parameter)));
+                    Assert.All(model.parameters(), static parameter => Assert.True(MissingWeights.IsSharded(parameter)));
                     break;
                 }
 
