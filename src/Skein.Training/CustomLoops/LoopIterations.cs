@@ -163,6 +163,7 @@ internal sealed class LoopIterations(LoopJob job, LoopNegotiator negotiator, Loo
         bool mayHaveTrained = level.HasTrained || level.Kind != LoopKind.Batches;
         if (job.IsRecovering && level.Depth == 1 && mayHaveTrained)
         {
+            LoopRestart.HandOverState(job, recovery, level);
             LoopRestart.Fail(job, "the program has left its loop in an iteration that must be repeated");
         }
 

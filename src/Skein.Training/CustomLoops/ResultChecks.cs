@@ -1,4 +1,3 @@
-using Skein.Collectives.Primitives;
 using Skein.Training.Loop;
 
 namespace Skein.Training.CustomLoops;

@@ -117,15 +117,16 @@ public sealed class LoopMetricTests : IDisposable
 
     // The survivors of an interrupted epoch leave the loop, as if its validation loss had not improved.
     [Theory]
-    [InlineData("epoch", 0)]
-    [InlineData("epoch", 1)]
-    [InlineData("test", 1)]
+    [InlineData("epoch", 0, true, 3)]
+    [InlineData("epoch", 1, false, 3)]
+    [InlineData("epoch", 0, false, 1)]
+    [InlineData("test", 1, true, 3)]
     [Trait("Tier", "Full")]
-    public async Task A_lost_rank_changes_neither_an_early_stop_nor_a_final_metric(string place, int victim)
+    public async Task A_lost_rank_changes_neither_an_early_stop_nor_a_final_metric(string place, int victim, bool saves, int min)
     {
         List<float> expected = Train(options: null, combines: true);
 
-        (kit.Elastic, kit.Restarts, kit.Checkpoints) = (new ElasticSize(3, 3), true, kit.SaveEvery(1000));
+        (kit.Elastic, kit.Restarts, kit.Checkpoints) = (new ElasticSize(min, 3), true, saves ? kit.SaveEvery(1000) : null);
         List<float>[] ranks = await kit.RunAsync(3, options =>
         {
             try
@@ -139,6 +140,7 @@ public sealed class LoopMetricTests : IDisposable
         });
 
         Assert.All(ranks, rank => AssertClose(expected[^1..], rank[^1..]));
+        Assert.DoesNotContain(kit.Warnings, static line => line.Contains("from step 0", StringComparison.Ordinal));
     }
 
     [Fact]
