@@ -135,7 +135,8 @@ internal static class BatchParts
             + "dictionary of those; or a DataLoader with a collate function"),
     };
 
-    private static IEnumerable<object?> ListLeaves(object? value) => value switch
+    /// <summary>Lists the tensors, numbers and other objects in a batch or sample.</summary>
+    public static IEnumerable<object?> ListLeaves(object? value) => value switch
     {
         ITuple tuple => ListItems(tuple).SelectMany(ListLeaves),
         IDictionary dictionary => dictionary.Values.Cast<object?>().SelectMany(ListLeaves),

@@ -35,6 +35,7 @@ internal sealed class LoaderSource<TSample, TBatch>(LoopBatches batches, DataLoa
         enumerator?.Dispose();
         enumerator = null;
         if (loader.Count == 0 || loader.dataset.Count == 0) return false;
+        if (sampler is null && Job.Checkpoints is not null) level.Content = DataSummaries.OfDataset(loader.dataset);
         sampler ??= CreateSampler();
         if (sampler is null) return false;
         int index = checked((int)level.Index);

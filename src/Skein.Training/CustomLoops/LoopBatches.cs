@@ -57,6 +57,8 @@ internal sealed class LoopBatches(
         job.Position.SeedCommon(drawNumber);
         TBatch batch = draw();
         job.Position.SeedLocal(job.Group.Rank, drawNumber);
+        bool isFirstOfSteps = level is { Kind: LoopKind.Steps, Index: 0 } && drawNumber == 1;
+        if (isFirstOfSteps && job.Checkpoints is not null) level.Content = DataSummaries.OfBatch(batch);
 
         if (Comparison.IsDue(level.Index) && Comparison.IsDue(drawNumber - 1)) Comparison.CompareBatch(batch, batchCount: null);
         if (watchedDraws < 2 && level is { Kind: LoopKind.Steps, Depth: 1 }) WarnIfBatchesRepeat(BatchParts.ComputeChecksum(batch));

@@ -43,6 +43,7 @@ internal sealed class SequenceSource<TBatch>(LoopBatches batches, IEnumerable<TB
             // The first batch's checksum identifies this pass's order, so that a resume can detect another one.
             bool recordsFingerprint = hasCurrent && currentIndex == 0 && Job.Generation.IsRestorable;
             if (recordsFingerprint) level.Fingerprint = BatchParts.ComputeChecksum(enumerator.Current);
+            if (recordsFingerprint && Job.Checkpoints is not null) level.Content = DataSummaries.OfBatch(enumerator.Current);
         }
 
         if (source.TryGetNonEnumeratedCount(out int count)) level.Length = count;

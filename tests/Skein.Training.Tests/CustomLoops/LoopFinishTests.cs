@@ -165,6 +165,38 @@ public sealed class LoopFinishTests : IDisposable
         AssertClose(TrainAlone(epochs: 3), Read("final"));
     }
 
+    [Theory]
+    [InlineData("loader")]
+    [InlineData("sequence")]
+    [InlineData("draws")]
+    public async Task A_finished_run_refuses_other_values_of_the_same_size_but_not_their_rounding(string source)
+    {
+        kit.Checkpoints = kit.SaveEvery(100, resumes: true);
+        float[][] trained = await kit.RunAsync(1, options => Fit(options, Labels));
+
+        await Assert.ThrowsAsync<NotSupportedException>(() => kit.RunAsync(1, options => Fit(options, 2 * Labels)));
+        Assert.Equal(trained, await kit.RunAsync(1, options => Fit(options, Labels * (1 + 1e-7))));
+
+        float[] Fit(DistributedLoopOptions options, Tensor labels)
+        {
+            using Sequential model = CreateModel();
+            using var loop = new DistributedLoop(model, optim.SGD(model.parameters(), 0.01), null, options);
+            IterableDataLoader loader = utils.data.DataLoader(utils.data.TensorDataset(Features, labels), BatchSize);
+            IList<Tensor>[] sequence = [new[] { Features, labels }];
+            foreach (int _ in source == "draws" ? loop.Steps(3) : loop.Epochs(3))
+            {
+                if (source == "draws") loop.Step(Loss(model, loop.Batch(() => new[] { Features, labels }, dimension: 0)));
+                if (source == "draws") continue;
+                foreach (IList<Tensor> batch in source == "loader" ? loop.Batches(loader) : loop.Batches(sequence, dimension: 0))
+                {
+                    loop.Step(Loss(model, batch));
+                }
+            }
+
+            return ValuesOf(model);
+        }
+    }
+
     [Fact]
     public async Task A_named_checkpoint_continues_on_other_data()
     {
