@@ -39,7 +39,7 @@ internal sealed class SiteMemory(LoopJob job, DeviceState state)
             if (saved.TryGetValue(name, out Tensor? value)) part.Take(value);
         }
 
-        job.Models.Restore(saved[SchedulesName].data<double>().ToArray(), job.Warn);
+        job.Models.Restore(saved[SchedulesName].data<double>().ToArray(), job.Warn, job.RefuseResume);
         return true;
     }
 

@@ -26,8 +26,9 @@ internal static class BatchParts
         if (isValid) return checked((int)lengths[0]);
         throw new ArgumentException(
             $"the batch holds {string.Join(", ", ListColumns(batch).Select(Describe).DefaultIfEmpty("nothing"))}, but each of its parts "
-            + $"needs one entry per sample in dimension {dimension}: pass the right dimension, and flatten targets only inside the loop. "
-            + "Or split the samples before you collate them, as in loop.Batches(samples.Chunk(64)).Select(Collate)");
+            + $"needs one entry per sample in dimension {dimension}: name the right one, as in loop.Batches(source, dimension: 1), and "
+            + "flatten targets only inside the loop. Or split the samples before you collate them, as in "
+            + "loop.Batches(samples.Chunk(64)).Select(Collate)");
 
         long CountEntries(object column) => column switch
         {

@@ -80,6 +80,9 @@ internal sealed class LoopJob(DistributedLoopOptions options) : IDisposable
     /// <summary>Whether the program has passed its own options for the process group.</summary>
     public bool HasOwnGroup => options.Group is not null;
 
+    /// <summary>Whether the program has passed its own checkpoint options.</summary>
+    public bool HasOwnCheckpoints => options.Checkpoints is not null;
+
     public CheckpointOptions? Checkpoints { get; set; }
 
     /// <summary>Steers and records the loop under <c>skein launch --check</c>; null otherwise.</summary>

@@ -23,6 +23,9 @@ internal sealed class LoopModels
     /// <summary>The optimizer index that means all optimizers.</summary>
     public const int AllOptimizers = -1;
 
+    // Marks a state in which an optimizer that shares a parameter with an earlier one has names of its own, which begin with optimizer-n.
+    private const string PrefixesKind = $"{StateKinds.Loop}.optimizer-prefixes";
+
     private readonly List<LoopModel> models = [];
     private readonly List<LoopOptimizer> optimizers = [];
     private bool hasBegun;
@@ -115,6 +118,7 @@ internal sealed class LoopModels
            let learned = LearnedState.ListParts(model.Strategy!, model.Module, model.Optimizers[0].Optimizer, saved)
            from part in learned.Concat(ListAdditionalOptimizerState(model, saved))
            select part with { Parameter = $"model-{entry.Index + 1}.{part.Parameter}" },
+        .. saved is null && optimizers.Exists(SharesParameters) ? [StateTensor.OfNumbers(PrefixesKind, [1])] : Array.Empty<StateTensor>(),
     ];
 
     /// <summary>Serializes all learning-rate schedules, for <see cref="Restore"/>.</summary>
@@ -193,9 +197,18 @@ internal sealed class LoopModels
     }
 
     /// <summary>Lists the state of a model's optimizers other than its first.</summary>
-    private static IEnumerable<StateTensor> ListAdditionalOptimizerState(LoopModel model, TrainingState? saved) =>
-        model.Optimizers.Skip(1).SelectMany(
-            optimizer => OptimizerState.Of(optimizer.Optimizer, model.Strategy!.LearnedHolders(model.Module), saved?.OptimizerFields));
+    private static IEnumerable<StateTensor> ListAdditionalOptimizerState(LoopModel model, TrainingState? saved)
+    {
+        bool hasPrefixes = saved is null || saved.Numbers(PrefixesKind).Length > 0;
+        return from entry in model.Optimizers.Index().Skip(1)
+               let isPrefixed = hasPrefixes && SharesParameters(entry.Item)
+               from part in OptimizerState.Of(entry.Item.Optimizer, model.Strategy!.LearnedHolders(model.Module), saved?.OptimizerFields)
+               select isPrefixed ? part with { Parameter = $"optimizer-{entry.Index + 1}.{part.Parameter}" } : part;
+    }
+
+    private static bool SharesParameters(LoopOptimizer optimizer) => optimizer.Owner.Optimizers
+        .TakeWhile(earlier => earlier != optimizer)
+        .Any(earlier => earlier.Parameters.Overlaps(optimizer.Parameters));
 
     private LoopModel AddModel(nn.Module model)
     {

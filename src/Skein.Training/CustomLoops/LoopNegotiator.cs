@@ -105,7 +105,9 @@ internal sealed class LoopNegotiator(LoopJob job)
         return false;
     }
 
-    /// <summary>Like <see cref="Negotiate(LoopProposal)"/>, but a mismatch only throws, because the caller is inside a backward pass.</summary>
+    /// <summary>
+    /// Like <see cref="Negotiate(LoopProposal)"/>, but a mismatch only throws, because the caller is inside a backward pass.
+    /// </summary>
     public bool NegotiateInHook(LoopProposal local)
     {
         isInHook = true;

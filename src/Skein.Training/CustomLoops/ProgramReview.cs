@@ -34,6 +34,7 @@ internal sealed class ProgramReview(LoopJob job)
             var optimizers = new UnknownOptimizers(program);
             List<string> mistakes = [.. new LeftoverCalls(program).FindMistakes(isDistributed), .. optimizers.FindIgnored()];
             if (mistakes.Count == 0) mistakes.AddRange(optimizers.FindStepped(isRestorable, isDistributed));
+            mistakes.AddRange(UnnamedSaves.FindMistakes(program));
             if (isRestorable) mistakes.AddRange(new CarriedVariables(program).FindMistakes());
             return [.. mistakes.Distinct()];
         }

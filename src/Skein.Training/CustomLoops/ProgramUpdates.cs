@@ -89,7 +89,7 @@ internal sealed class ProgramUpdates(LoopJob job, LoopNegotiator negotiator, Loo
         }
     }
 
-    /// <summary>Keeps the rest of the iteration from changing the weights, and ends the job at the first chance if an error says so.</summary>
+    /// <summary>Keeps the rest of the iteration from changing the weights. A fatal error ends the job at the first chance.</summary>
     public void Reject(Exception? error)
     {
         hasVoidPass = true;

@@ -88,7 +88,7 @@ internal static class DifferentiableCollectives
 
     /// <summary>Sums a gradient over the ranks inside a backward pass whose result is weighted only afterwards. Collective.</summary>
     /// <param name="gradient">This rank's gradient.</param>
-    /// <param name="weight">The factor that this rank's parameters' gradients are going to get, and that the result therefore lacks.</param>
+    /// <param name="weight">The factor that this rank's gradients are going to get, and that the result therefore lacks.</param>
     /// <param name="sum">The all-reduce.</param>
     public static Tensor SumGradient(Tensor gradient, double weight, Func<Tensor, Tensor> sum)
     {

@@ -36,6 +36,10 @@ internal sealed record CheckCause(string Cause, string Code)
         "The program assumes the size of the batch, but each rank has only a part. Read the size from the batch:",
         "long size = input.shape[0];");
 
+    private static readonly CheckCause Squeeze = new(
+        "A rank's part may have a single sample, whose dimension squeeze() removes too. Name the dimension:",
+        "Tensor scores = output.squeeze(-1);");
+
     private static readonly CheckCause LocalRate = new(
         "The learning rate follows a value of one rank, or the number of ranks. The batch is global, so keep one process's rate:",
         "scheduler.step(loop.Mean(validationLoss));");
@@ -45,7 +49,7 @@ internal sealed record CheckCause(string Cause, string Code)
         "if (loop.Mean(loss.item<float>()) < limit) break;");
 
     private static readonly CheckCause SharedFile = new(
-        "Every rank writes the same file. Save a model with loop.Save(path), and write other files on one rank:",
+        "Every rank writes the same file. Save a model with loop.Save(path, model), and write other files on one rank:",
         "if (loop.IsMain) File.WriteAllText(path, text);");
 
     private static readonly CheckCause Scheduler = new(
@@ -101,7 +105,7 @@ internal sealed record CheckCause(string Cause, string Code)
         if (Mentions(" rank")) return [];
         if (Mentions("being used by another process")) return [SharedFile];
         if (isResumed) return [Counter, CarriedState];
-        return Mentions("size") || Mentions("shape") || Mentions("index") ? [FixedSize, Dimension] : [];
+        return Mentions("size") || Mentions("shape") || Mentions("index") ? [FixedSize, Squeeze, Dimension] : [];
 
         bool Mentions(string words) => exception.Contains(words, StringComparison.OrdinalIgnoreCase);
     }

@@ -23,6 +23,9 @@ internal sealed class CheckTrace
     /// <summary>Whether the run has saved a checkpoint.</summary>
     public bool HasSaved { get; set; }
 
+    /// <summary>Whether the program has its own checkpoint options, of which the launcher knows nothing.</summary>
+    public bool HasOwnCheckpoints { get; set; }
+
     /// <summary>Whether a model has 16-bit weights, whose rounding hides small faults.</summary>
     public bool HasHalfWeights { get; set; }
 

@@ -21,7 +21,7 @@ internal sealed class LoopCheckRuns(int ranks, Func<CheckPlan, int, Task<RunFail
     // After one of these steps, a counter that starts again is unlikely to be in its old phase.
     private static readonly long[] SaveSteps = [11, 7, 5, 4, 3, 2, 1];
 
-    /// <summary>Whether a resumed run is compared too. Default: true.</summary>
+    /// <summary>Whether a resumed run is compared even if the program has no checkpoint options of its own. Default: true.</summary>
     public bool ComparesResume { get; init; } = true;
 
     private string OnRanks => $"on {Plural.Count(ranks, "rank")}";
@@ -99,7 +99,8 @@ internal sealed class LoopCheckRuns(int ranks, Func<CheckPlan, int, Task<RunFail
 
         if (FindObstacle(alone) is { } obstacle) return CannotJudge(obstacle);
 
-        CheckPlan saving = ComparesResume
+        bool comparesResume = ComparesResume || alone.HasOwnCheckpoints;
+        CheckPlan saving = comparesResume
             ? Repeat("ranks") with { CheckpointFolder = createFolder("checkpoints"), SaveStep = ChooseSaveStep(alone.Updates) }
             : Repeat("ranks");
         (CheckTrace? together, failure) = await TraceAsync(saving, ranks).ConfigureAwait(false);
@@ -108,7 +109,7 @@ internal sealed class LoopCheckRuns(int ranks, Func<CheckPlan, int, Task<RunFail
         LoopCheckResult ofRanks = await CompareRanksAsync(alone, together, Repeat).ConfigureAwait(false);
         if (ofRanks.Verdict == LoopCheckResult.Differ) return ofRanks;
         if (alone.Obstacle is not null) return CannotJudge(alone.Obstacle);
-        if (!ComparesResume) return ofRanks;
+        if (!comparesResume) return ofRanks;
 
         if (!together.HasSaved) return CannotJudge(DescribeMissingResume());
         CheckPlan resuming = Repeat("resumed") with { CheckpointFolder = saving.CheckpointFolder };

@@ -94,6 +94,7 @@ internal sealed class LoopProbe(LoopJob job, CheckPlan plan)
     public bool Cuts(LoopLevel level)
     {
         if (job.Group.Rank == 0) plan.ReportProgress();
+        Trace.HasOwnCheckpoints |= job.HasOwnCheckpoints;
         if (level is { Depth: 1, HasIterated: false }) BeginOutermostLoop();
         if (plan.LastStep is not null) return plan.Cuts.Contains(Describe(level));
         bool isNewLoop = level.Kind != LoopKind.Epochs && readLoops.Add((level.Depth, level.Ordinal));

@@ -12,6 +12,8 @@ namespace Skein.Training.CustomLoops.Review;
 /// <remarks>Wherever the code leaves a doubt, the slot counts as harmless.</remarks>
 internal sealed class CarriedVariables(ReviewedProgram program)
 {
+    private const string Place = "after its declaration and new DistributedLoop";
+
     /// <summary>Returns a message for each variable.</summary>
     public IEnumerable<string> FindMistakes()
     {
@@ -92,8 +94,10 @@ internal sealed class CarriedVariables(ReviewedProgram program)
         if (value.UsesClock) return true;
         Dependencies[] conditions = [.. loop.ListConditions(write.Operation).Select(branch => new Dependencies(loop, [branch]))];
         // As in mask ??= CreateMask().
-        bool isCache = !write.Slot.Type.IsValueType && !value.Reads(write.Slot) && conditions.Any(condition => condition.Reads(write.Slot));
-        if (isCache) return true;
+        bool mayBeCache = !write.Slot.Type.IsValueType && !value.Reads(write.Slot);
+        if (mayBeCache && conditions.Any(condition => condition.Reads(write.Slot))) return true;
+        // As in if (input.shape[0] != length) mask = CreateMask(input.shape[0]).
+        if (mayBeCache && loop.ListConditions(write.Operation).Any(branch => Dependencies.IsOfShapes(loop, branch))) return true;
 
         // A resumed program passes if (epoch >= 10) again, but not if (epoch == 10).
         return value.FindVariation() != Variation.Data && conditions.All(static condition => condition.FindVariation() switch
@@ -117,7 +121,7 @@ internal sealed class CarriedVariables(ReviewedProgram program)
     {
         string subject = $"{variable.Description} ({program.Source.Locate(write.Operation)})";
         string name = variable.Name;
-        string registration = $"after its declaration, add loop.ExtraState.Register(() => {name});";
+        string registration = $"{Place}, add loop.ExtraState.Register(() => {name});";
         Instance? changed = write.Slot.IsContents ? write.Slot.Owner : null;
         if (changed?.Is<LRScheduler>() == true)
         {
@@ -138,7 +142,7 @@ internal sealed class CarriedVariables(ReviewedProgram program)
         bool isLasting = changed is not null && !program.Loops.Exists(outer => outer.Contains(changed.Origin));
         if (isLasting && variable.Slot.Type.IsAssignableTo(typeof(Tensor)))
         {
-            registration = $"after its declaration, add loop.ExtraState.Register(\"{name}\", {name});";
+            registration = $"{Place}, add loop.ExtraState.Register(\"{name}\", {name});";
         }
         else if (changed is null && write.Slot.Type.IsAssignableTo(typeof(nn.Module)))
         {

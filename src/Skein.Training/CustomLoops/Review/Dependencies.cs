@@ -1,4 +1,5 @@
 using System.Diagnostics;
+using static TorchSharp.torch;
 
 namespace Skein.Training.CustomLoops.Review;
 
@@ -18,13 +19,25 @@ internal enum Variation
 internal sealed class Dependencies
 {
     private readonly SourceLoop loop;
+    private readonly bool hasMetShape;
 
     public Dependencies(SourceLoop loop, IEnumerable<Operation> results, bool followsConditions = true)
+        : this(loop, results, followsConditions, stopsAtShapes: false)
+    {
+    }
+
+    private Dependencies(SourceLoop loop, IEnumerable<Operation> results, bool followsConditions, bool stopsAtShapes)
     {
         this.loop = loop;
         var pending = new Stack<Operation>(results);
         while (pending.TryPop(out Operation? operation))
         {
+            if (stopsAtShapes && (operation.Calls(typeof(Tensor), "get_shape") || operation.Calls(typeof(Tensor), "size")))
+            {
+                hasMetShape = true;
+                continue;
+            }
+
             if (!loop.Contains(operation) || !Operations.Add(operation)) continue;
             // A new tuple or object has no inputs, but its fields get the operands.
             IEnumerable<Operation> inputs = operation.Inputs;
@@ -47,6 +60,13 @@ internal sealed class Dependencies
     /// <summary>Whether a value is compared by size, rather than only for equality.</summary>
     public bool UsesOrder => Operations.Any(static operation =>
         operation.Verb is "blt" or "ble" or "bgt" or "bge" or "clt" || operation.Instruction.Code.Name == "cgt");
+
+    /// <summary>Returns whether a value varies only with the shapes of tensors.</summary>
+    public static bool IsOfShapes(SourceLoop loop, Operation result)
+    {
+        var dependencies = new Dependencies(loop, [result], followsConditions: false, stopsAtShapes: true);
+        return dependencies.hasMetShape && dependencies.FindVariation() == Variation.None;
+    }
 
     public bool Reads(Slot slot) => slot.Readers.Exists(Operations.Contains);
 

@@ -33,7 +33,7 @@ public sealed partial class DataParallel
         observer = null;
     }
 
-    /// <summary>Starts the all-reduces that a parameter's gradient completes. Call it at most once for each parameter. Collective.</summary>
+    /// <summary>Starts the all-reduces that a parameter's gradient completes. Call it at most once per parameter. Collective.</summary>
     internal void ReportGradient(Parameter parameter)
     {
         if (!sendsDuringBackward || !bucketOfParameter.TryGetValue(parameter, out int bucket)) return;

@@ -67,6 +67,38 @@ public sealed class RegisteredVariableTests : IDisposable
         }
     }
 
+    [Theory]
+    [InlineData(2)]
+    [InlineData(6)]
+    [Trait("Tier", "Full")]
+    public async Task Two_optimizers_of_one_parameter_each_get_their_own_state(int stop)
+    {
+        float[][] expected = await kit.RunAsync(2, static options => Alternate(options, steps: 9));
+
+        kit.Checkpoints = kit.SaveEvery(2, resumes: true);
+        await kit.RunAsync(2, options => Alternate(options, stop));
+
+        Assert.Equal(expected, await kit.RunAsync(2, static options => Alternate(options, steps: 9)));
+
+        static float[] Alternate(DistributedLoopOptions options, int steps)
+        {
+            using Sequential model = CreateModel();
+            using SGD first = optim.SGD(model.parameters(), 0.02, momentum: 0.9);
+            using SGD second = optim.SGD(model.parameters(), 0.01, momentum: 0.5);
+            using var loop = new DistributedLoop(model, first, null, options);
+            loop.Add(model, second);
+            foreach (int step in loop.Steps(steps))
+            {
+                SGD optimizer = step % 4 == 3 ? second : first;
+                optimizer.zero_grad();
+                model.call(loop.Batch(() => Features[step..(step + 5)])).square().mean().backward();
+                optimizer.step();
+            }
+
+            return ValuesOf(model);
+        }
+    }
+
     private static float[] Train(DistributedLoopOptions options, bool dies)
     {
         using Sequential model = CreateModel(), average = CreateModel();

@@ -488,6 +488,28 @@ internal static class RightPrograms
         }
     }
 
+    public static void Mask_that_follows_the_shape()
+    {
+        var (model, _, loop) = SetUp();
+        Tensor mask = ones(8, 1);
+        foreach (IList<Tensor> batch in loop.Batches(Loader))
+        {
+            if (batch[0].shape[0] != 8) mask = ones(batch[0].shape[0], 1);
+            loop.Step((model.call(batch[0]) * mask).mean());
+        }
+    }
+
+    public static void One_model_with_two_optimizers_in_two_files()
+    {
+        Sequential model = CreateModel();
+        using Adam optimizer = optim.Adam(model.parameters()), second = optim.Adam(model.parameters());
+        using var loop = new DistributedLoop(model, optimizer);
+        loop.Add(model, second);
+        foreach (IList<Tensor> batch in loop.Batches(Loader)) loop.Step(Loss(model, batch));
+        loop.Save("model.bin");
+        loop.Save("model.safetensors");
+    }
+
     public static async Task Async_epochs()
     {
         var (model, optimizer, loop) = SetUp();

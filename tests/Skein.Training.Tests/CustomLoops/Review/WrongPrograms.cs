@@ -478,6 +478,23 @@ internal static class WrongPrograms
         }
     }
 
+    [Description("as in loop.Save(path, generator)")]
+    public static void Shortcut_that_saves_the_first_model_twice()
+    {
+        Sequential model = CreateModel(), critic = CreateModel();
+        using Adam optimizer = optim.Adam(model.parameters()), ofCritic = optim.Adam(critic.parameters());
+        using var loop = new DistributedLoop(model, optimizer);
+        loop.Add(critic, ofCritic);
+        foreach (IList<Tensor> batch in loop.Batches(Loader))
+        {
+            loop.Step(Loss(critic, batch), optimizer: ofCritic);
+            loop.Step(Loss(model, batch), optimizer: optimizer);
+        }
+
+        loop.Save("generator.bin");
+        loop.Save("critic.bin");
+    }
+
     private sealed class Experiment
     {
         private readonly Sequential model = CreateModel();
