@@ -341,7 +341,9 @@ public sealed class DistributedLoop : IDisposable
         if (job.Probe is null) saves.Save(path, model ?? job.Models.First);
     }
 
-    /// <summary>Completes the run's records and leaves the job. Under ZeRO stage 3, the models have no weights afterwards.</summary>
+    /// <summary>
+    /// Completes the run's records and leaves the job. Under ZeRO stage 3, the models keep their weights only if those fit on every rank.
+    /// </summary>
     public void Dispose()
     {
         using (job)
