@@ -23,7 +23,7 @@ dotnet "%checkout_program%" "%~dp0.." %*
 exit /b %errorlevel%
 
 :no_sdk
->&2 echo skein: the .NET 10 SDK was not found on PATH: install it from https://dotnet.microsoft.com/download
+>&2 echo skein: the .NET 11 SDK was not found on PATH: install it from https://dotnet.microsoft.com/download
 exit /b 1
 
 :not_built

@@ -54,7 +54,7 @@ jobs:
           path: packages
       - uses: actions/setup-dotnet@v4
         with:
-          dotnet-version: 10.0.x
+          dotnet-version: 11.0.x
       # Without it, --model auto would leave out the trees.
       - if: runner.os == 'macOS'
         run: brew install lightgbm
@@ -73,7 +73,7 @@ jobs:
           name: packages
       - uses: actions/setup-dotnet@v4
         with:
-          dotnet-version: 10.0.x
+          dotnet-version: 11.0.x
       # Each package's symbols are pushed with it. Skein.Cli is last, because it cannot be installed without the systems' packages.
       - run: |
           mkdir last

@@ -136,7 +136,7 @@ internal static class AllReduceBenchmark
     private static async Task<Dictionary<long, double>> SkeinAsync(string program, string[] arguments, CancellationToken cancellationToken)
     {
         string output = await ChildProcess.OutputAsync(program, arguments, cancellationToken);
-        JsonElement report = JsonDocument.Parse(output.Trim().Split('\n')[^1]).RootElement;
+        JsonElement report = JsonElement.Parse(output.Trim().Split('\n')[^1]);
         return report.GetProperty("results").EnumerateArray().ToDictionary(
             result => result.GetProperty("bytes").GetInt64(),
             result => result.GetProperty("correct").GetBoolean()

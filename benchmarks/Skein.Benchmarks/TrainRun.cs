@@ -42,12 +42,12 @@ internal sealed record TrainRun(JsonElement Summary, IReadOnlyList<PlotPoint> Lo
             string[] train = ["train", .. arguments, "--json", "--run-dir", directory];
             await ChildProcess.OutputAsync(
                 skein, launch.Length == 0 ? train : ["launch", .. launch, "--", skein, .. train], cancellationToken);
-            JsonElement summary = JsonDocument.Parse(
-                await File.ReadAllTextAsync(Path.Combine(directory, "summary.json"), cancellationToken)).RootElement;
+            JsonElement summary = JsonElement.Parse(
+                await File.ReadAllTextAsync(Path.Combine(directory, "summary.json"), cancellationToken));
             var losses = new List<PlotPoint>();
             foreach (string line in await File.ReadAllLinesAsync(Path.Combine(directory, "metrics.jsonl"), cancellationToken))
             {
-                JsonElement step = JsonDocument.Parse(line).RootElement;
+                JsonElement step = JsonElement.Parse(line);
                 if (step.TryGetProperty("elapsed_seconds", out JsonElement seconds))
                 {
                     losses.Add(new PlotPoint(seconds.GetDouble(), Number(step.GetProperty("loss"))));

@@ -27,7 +27,7 @@ BUILT = HERE.parents[1] / "artifacts/bin/Skein.Cli/release"
 PROJECT = f"""<Project Sdk="Microsoft.NET.Sdk">
   <PropertyGroup>
     <OutputType>Exe</OutputType>
-    <TargetFramework>net10.0</TargetFramework>
+    <TargetFramework>net11.0</TargetFramework>
     <ImplicitUsings>enable</ImplicitUsings>
     <NoWarn>MSB3277</NoWarn>
   </PropertyGroup>

@@ -28,7 +28,6 @@ internal sealed class Installation(UserFolders user, string work)
         """;
 
     private static readonly TimeSpan ProgressInterval = TimeSpan.FromSeconds(3);
-    private static readonly string[] Net8Projects = ["Skein.Core", "Skein.Preprocessing", "Skein.Federated.Devices", "Skein.Edge"];
 
     private readonly Stopwatch clock = Stopwatch.StartNew();
 
@@ -82,14 +81,6 @@ internal sealed class Installation(UserFolders user, string work)
         }
     }
 
-    // MSBuild's own check would also recompile a current build that was made with analyzers.
-    private static bool IsStaleForNet8(string project) => Repository.HasChangedSince(
-        Repository.PathOf($"artifacts/bin/{project}/release_net8.0/{project}.dll"),
-        [
-            .. new DirectoryInfo(Repository.PathOf($"src/{project}")).GetFileSystemInfos("*", SearchOption.AllDirectories),
-            .. new DirectoryInfo(Repository.Root).GetFiles("Directory.*"),
-        ]);
-
     private void Install(string[] packOptions)
     {
         if (packOptions is [])
@@ -97,12 +88,6 @@ internal sealed class Installation(UserFolders user, string work)
             Report($"building {Repository.PathOf("src")}");
             // Reports a missing network or a compile error in a few lines.
             CommandBuild.Update();
-        }
-        else if (Net8Projects.Any(IsStaleForNet8))
-        {
-            Report("building Skein.Edge for .NET 8, which ./skein and ./test leave out");
-            Command build = QuickDotnet.Command("build", Repository.PathOf("src/Skein.Edge"), "-f", "net8.0", "--no-restore");
-            (build with { Folder = Repository.Root }).Require("build Skein.Edge for .NET 8");
         }
 
         string packed = Pack(packOptions), template = Path.GetFileName(Directory.GetFiles(packed, "Skein.Templates.*.nupkg").Single());

@@ -30,7 +30,7 @@ internal static class TestBuild
         {
             // One project's references mostly form a chain, so a second MSBuild process would only add the cost of its start.
             string[] processes = target == Solution ? [] : ["-maxcpucount:1"];
-            int code = Build(QuickDotnet.Command(["build", target, "-p:SkipsNet8=true", .. processes]));
+            int code = Build(QuickDotnet.Command(["build", target, .. processes]));
             if (code != 0) return code;
         }
 
@@ -45,7 +45,7 @@ internal static class TestBuild
         return Quick(targets);
     }
 
-    /// <summary>Builds and precompiles, and does all that <c>dotnet build</c> does: analyzers, nullable warnings and .NET 8.</summary>
+    /// <summary>Builds and precompiles, with the analyzers and nullable warnings of <c>dotnet build</c>.</summary>
     /// <param name="isSmoke">Whether to leave out the analyzers of code style and of trimming.</param>
     public static int Analyzed(bool isSmoke)
     {

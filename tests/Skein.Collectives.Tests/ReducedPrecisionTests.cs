@@ -1,3 +1,4 @@
+using System.Numerics;
 using Skein.Core.Numerics;
 
 namespace Skein.Collectives.Tests;
@@ -24,7 +25,7 @@ public class ReducedPrecisionTests
     [Fact]
     public void Every_bfloat16_is_added_exactly()
     {
-        BFloat16[] numbers = [.. Enumerable.Range(0, 1 << 16).Select(static bits => new BFloat16((ushort)bits))];
+        BFloat16[] numbers = [.. Enumerable.Range(0, 1 << 16).Select(static bits => BitConverter.UInt16BitsToBFloat16((ushort)bits))];
         InParts(numbers, (start, length) =>
         {
             var sum = new float[length];

@@ -43,7 +43,7 @@ stop_server() {
 }
 
 exec_windows() {
-    # Wine 8 lacks a function that OpenMP calls to place its threads, and .NET 10's protection of generated code fails under it.
+    # Wine 8 lacks a function that OpenMP calls to place its threads, and .NET 11's protection of generated code fails under it.
     export KMP_AFFINITY=disabled DOTNET_EnableWriteXorExecute=0 DOTNET_ROOT_X64="Z:${sdk//\//\\}"
     # On a busy machine, Wine 8 sometimes breaks a thread that .NET suspends. With these settings, short programs are not suspended.
     export DOTNET_GCgen0size=20000000 DOTNET_GCgen0MaxBudget=20000000 DOTNET_GCLOHThreshold=1000000 DOTNET_gcConcurrent=0 \
@@ -212,7 +212,7 @@ case ${1-} in
         # Skein.EndToEnd runs only by name, because its processes start so slowly under Wine that they time out on a busy machine.
         [ ${#projects[@]} -gt 0 ] || mapfile -t projects < <(basename -a "$root"/tests/*.Tests)
         # A build replaces the assemblies that ./test has taken precompiled for Linux.
-        "$root/eng/quick-dotnet" build "$root" -p:SkipsNet8=true
+        "$root/eng/quick-dotnet" build "$root"
         lay_out "${projects[@]}"
         replace_dbghelp
         replace_cpp_runtime

@@ -72,7 +72,7 @@ internal static class LiveJob
             int whole = text.LastIndexOf('\n') + 1;
             foreach (string line in text[..whole].Split('\n', StringSplitOptions.RemoveEmptyEntries))
             {
-                written.Add((now, JsonDocument.Parse(line).RootElement.GetProperty("step").GetInt64()));
+                written.Add((now, JsonElement.Parse(line).GetProperty("step").GetInt64()));
             }
 
             text = text[whole..];

@@ -125,7 +125,7 @@ internal static class FaultSuite
             string metrics = Path.Combine(directory, "rank-0.metrics.jsonl");
             double[] seconds = !File.Exists(metrics) ? [0] :
             [
-                .. File.ReadLines(metrics).Skip(5).Select(static line => JsonDocument.Parse(line).RootElement)
+                .. File.ReadLines(metrics).Skip(5).Select(static line => JsonElement.Parse(line))
                     .Where(static step => step.TryGetProperty("step_seconds", out _))
                     .Select(static step => step.GetProperty("step_seconds").GetDouble()),
             ];

@@ -41,5 +41,5 @@ internal sealed record DisturbedRun(JsonElement Summary, IReadOnlyDictionary<str
                 .ToDictionary());
     }
 
-    private static JsonElement Read(string json) => JsonDocument.Parse(json).RootElement;
+    private static JsonElement Read(string json) => JsonElement.Parse(json);
 }

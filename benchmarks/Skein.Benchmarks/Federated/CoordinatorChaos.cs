@@ -125,5 +125,5 @@ internal static class CoordinatorChaos
 
     private static string ChecksumOf(string output) => output.Length == 0
         ? ""
-        : JsonDocument.Parse(output.TrimEnd().Split('\n')[^1]).RootElement.GetProperty("parameter_checksum").GetString()!;
+        : JsonElement.Parse(output.TrimEnd().Split('\n')[^1]).GetProperty("parameter_checksum").GetString()!;
 }

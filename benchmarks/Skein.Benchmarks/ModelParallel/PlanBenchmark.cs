@@ -130,7 +130,7 @@ internal static class PlanBenchmark
         string classic = training[0] == "language-model" ? "adamw" : "momentum";
         string output = await ChildProcess.OutputAsync(
             skein, ["plan", .. training, "--optimizer", classic, "--workers", $"{configuration.Workers}", "--json"], cancellationToken);
-        JsonElement report = JsonDocument.Parse(output.TrimEnd().Split('\n')[^1]).RootElement;
+        JsonElement report = JsonElement.Parse(output.TrimEnd().Split('\n')[^1]);
         return report.GetProperty("plans").EnumerateArray().First(configuration.Is);
     }
 

@@ -111,7 +111,7 @@ internal static class ThroughputBenchmark
                 "sendrecv", "--transport", "mpi", "--sizes", $"{length * sizeof(float)}B", "--json",
             ],
             cancellationToken);
-        JsonElement report = JsonDocument.Parse(output.Trim().Split('\n')[^1]).RootElement;
+        JsonElement report = JsonElement.Parse(output.Trim().Split('\n')[^1]);
         return report.GetProperty("results")[0].GetProperty("algorithm_bandwidth").GetDouble();
     }
 

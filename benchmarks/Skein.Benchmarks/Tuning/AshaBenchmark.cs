@@ -100,7 +100,7 @@ internal static class AshaBenchmark
                 curve[rung] = (await trainer.EvaluateAsync(validation, cancellationToken)).Accuracy!.Value;
             }
 
-            await Console.Error.WriteLineAsync(
+            Console.Error.WriteLine(
                 $"{trial.DescribeParameters()}: {string.Join(' ', curve.Values.Select(static a => $"{a:P1}"))}");
         }
 

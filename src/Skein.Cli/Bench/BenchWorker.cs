@@ -1,4 +1,5 @@
 using System.Diagnostics;
+using System.Numerics;
 using System.Runtime;
 using System.Text.Json;
 using Skein.Collectives;

@@ -128,7 +128,7 @@ internal static class LaunchCommand
         if (outcome.IsInterrupted || outcome.ExitCode == ExitCodes.Saved || outcome.Failure is not { } failure) return outcome.ExitCode;
         IReadOnlyList<string> lines = outcome.FailedRank is { } rank ? outcome.LastLines[rank] : [];
         Messages.Report(lines.Count == 0 ? failure : $"{failure}; its last lines of output:", FailureCauses.Classify(outcome));
-        foreach (var line in lines) await Console.Error.WriteLineAsync($"[{outcome.FailedRank}] {line}");
+        foreach (var line in lines) Console.Error.WriteLine($"[{outcome.FailedRank}] {line}");
         if (!trains && options.ProcessesPerNode > 1 && lines.Any(static line => line.Contains(FileInUse, StringComparison.Ordinal)))
         {
             Messages.Report("every rank runs the whole program: write a model with loop.Save, and other files inside if (loop.IsMain)");

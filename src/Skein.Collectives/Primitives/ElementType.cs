@@ -1,3 +1,4 @@
+using System.Numerics;
 using System.Runtime.CompilerServices;
 
 namespace Skein.Collectives.Primitives;
@@ -14,7 +15,7 @@ internal enum ElementType : byte
     /// <summary><see cref="System.Half"/>, 2 bytes.</summary>
     Float16,
 
-    /// <summary><see cref="Skein.Collectives.BFloat16"/>, 2 bytes.</summary>
+    /// <summary><see cref="System.Numerics.BFloat16"/>, 2 bytes.</summary>
     BFloat16,
 
     /// <summary><see cref="int"/>, 4 bytes.</summary>

@@ -1,3 +1,5 @@
+using System.Numerics;
+
 namespace Skein.Collectives;
 
 /// <summary>The element-wise reductions that collectives can apply.</summary>

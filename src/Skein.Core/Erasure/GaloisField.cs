@@ -36,7 +36,6 @@ internal static class GaloisField
         Vector128<byte> low = Vector128.Create(products), high = Vector128.Create(products[16..]);
         ref byte from = ref MemoryMarshal.GetReference(values), to = ref MemoryMarshal.GetReference(sum);
         int done = 0;
-#if NET10_0_OR_GREATER
         if (Vector512.IsHardwareAccelerated && Avx512BW.IsSupported)
         {
             Vector512<byte> lows = Vector512.Create(low), highs = Vector512.Create(high), factors = Vector512.Create(factor);
@@ -49,7 +48,6 @@ internal static class GaloisField
                 (product ^ Vector512.LoadUnsafe(ref to, (nuint)done)).StoreUnsafe(ref to, (nuint)done);
             }
         }
-#endif
 
         for (; done <= values.Length - Vector128<byte>.Count; done += Vector128<byte>.Count)
         {

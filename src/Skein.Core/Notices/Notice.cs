@@ -9,15 +9,11 @@ namespace Skein;
 public enum NoticeLevel
 {
     /// <summary>A decision that the user should know of, such as a column that was left out.</summary>
-#if NET9_0_OR_GREATER
     [JsonStringEnumMemberName("note")]
-#endif
     Note,
 
     /// <summary>A problem that did not stop the job, such as metrics that will mislead.</summary>
-#if NET9_0_OR_GREATER
     [JsonStringEnumMemberName("warning")]
-#endif
     Warning,
 }
 

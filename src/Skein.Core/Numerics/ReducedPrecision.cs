@@ -1,7 +1,6 @@
 using System.Numerics;
 using System.Runtime.InteropServices;
 using System.Runtime.Intrinsics;
-using Skein.Collectives;
 
 namespace Skein.Core.Numerics;
 

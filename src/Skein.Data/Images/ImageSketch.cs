@@ -70,7 +70,7 @@ internal struct ImageSketch : IEquatable<ImageSketch>
 
     public override readonly bool Equals(object? obj) => obj is ImageSketch other && Equals(other);
 
-    public override readonly int GetHashCode() => MemoryMarshal.Read<int>(MemoryMarshal.AsBytes<sbyte>(this));
+    public override readonly int GetHashCode() => MemoryMarshal.Read<int>(MemoryMarshal.AsBytes((ReadOnlySpan<sbyte>)this));
 
     // Their padding would make all narrow images look alike.
     private static (int Top, int Left) MeasurePadding(ReadOnlySpan<byte> pixels, ImageShape shape)

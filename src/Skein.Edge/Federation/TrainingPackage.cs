@@ -64,7 +64,6 @@ internal sealed partial class TrainingPackage
     /// <summary>The number of features of a sample.</summary>
     internal int Width => checked((int)Manifest.FeatureShape.Aggregate(1L, static (product, size) => checked(product * size)));
 
-#if NET9_0_OR_GREATER
     /// <summary>Builds a package. The same content gives the same bytes, so that devices download it only once.</summary>
     public static byte[] Write(PackageManifest manifest, IEnumerable<(string Name, byte[] Content)> files)
     {
@@ -83,7 +82,6 @@ internal sealed partial class TrainingPackage
 
         return result.ToArray();
     }
-#endif
 
     /// <summary>Extracts a file.</summary>
     internal byte[] Read(string name)
@@ -144,12 +142,6 @@ internal sealed partial class TrainingPackage
 /// <param name="Center">For regression, the value that is subtracted from the target.</param>
 /// <param name="Spread">For regression, the value that the difference is divided by.</param>
 /// <param name="Version">The format's version.</param>
-#if NET9_0_OR_GREATER
-internal
-#else
-// .NET 8 has no public OrderedDictionary, and only reads packages.
-internal
-#endif
-sealed record PackageManifest(
+internal sealed record PackageManifest(
     OrderedDictionary<string, int> Parameters, IReadOnlyList<long> FeatureShape, long BytesPerSample, bool IsPositional, string Target,
     IReadOnlyList<string> Labels, float Center, float Spread, int Version = 1);

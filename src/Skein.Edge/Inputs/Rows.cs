@@ -6,7 +6,7 @@ using Skein.Preprocessing.Records;
 namespace Skein.Edge.Inputs;
 
 /// <summary>The text cells of one column, and the parser for its notation of numbers. An empty cell is missing.</summary>
-internal sealed record Cells(ColumnCell Text, NumberParser Numbers);
+internal sealed record Cells(Func<int, ReadOnlySpan<char>> Text, NumberParser Numbers);
 
 /// <summary>A batch of raw rows, from a CSV file or a program's records.</summary>
 /// <param name="Count">The number of rows.</param>

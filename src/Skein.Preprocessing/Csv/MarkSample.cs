@@ -7,7 +7,7 @@ internal readonly record struct MarkSample(char Proven, string? Unclear)
 {
     private static readonly NumberParser Point = new('.'), Comma = new(',');
 
-    public static MarkSample Take(int rows, ColumnCell cell)
+    public static MarkSample Take(int rows, Func<int, ReadOnlySpan<char>> cell)
     {
         string? unclear = null;
         for (int row = 0; row < rows; row++)

@@ -4,9 +4,6 @@ using csFastFloat;
 
 namespace Skein.Preprocessing.Csv;
 
-/// <summary>Returns the text of a column in a row. On .NET 8, a <c>Func</c> cannot return a span.</summary>
-internal delegate ReadOnlySpan<char> ColumnCell(int row);
-
 /// <summary>
 /// Parses the numbers of one column of one file. The first number with a mark fixes the column's decimal mark, unless a sample already
 /// has; a later number in the other notation is refused, since 1.234 and 1,234 can be read in both.
@@ -38,11 +35,7 @@ internal sealed class NumberParser(char mark = '\0', char fallback = '.')
     private bool RefusesCommas { get; init; }
 
     /// <summary>Creates each column's parser from sample cells. In CSV, a column without evidence follows the others.</summary>
-#if NET9_0_OR_GREATER
     public static NumberParser[] Detect(int columns, int rows, Func<int, int, ReadOnlySpan<char>> cell, char? separator, char? decimalMark)
-#else
-    internal static NumberParser[] Detect(int columns, int rows, TableCell cell, char? separator, char? decimalMark)
-#endif
     {
         var marks = new char[columns];
         for (int column = 0; column < columns && decimalMark is null; column++)
@@ -116,7 +109,7 @@ internal sealed class NumberParser(char mark = '\0', char fallback = '.')
     /// <param name="others">The mark of the file's other columns, or 0.</param>
     /// <param name="place">The file and column, for the error.</param>
     /// <exception cref="InvalidDataException">A cell has two readings, and the other columns use another mark.</exception>
-    internal static NumberParser Following(char trained, int rows, ColumnCell cell, char others, string place)
+    internal static NumberParser Following(char trained, int rows, Func<int, ReadOnlySpan<char>> cell, char others, string place)
     {
         if (Detect(1, rows, (row, _) => cell(row), null, null)[0] is { Mark: not '\0' } own) return own;
         if (others == 0 || others == trained) return new(trained);

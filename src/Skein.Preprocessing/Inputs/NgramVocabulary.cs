@@ -63,16 +63,10 @@ internal sealed class NgramVocabulary
     {
         var reader = new NgramReader(text, stackalloc char[NgramReader.BufferLength]);
         int count = 0;
-#if NET9_0_OR_GREATER
         Dictionary<string, int>.AlternateLookup<ReadOnlySpan<char>> known = ids.GetAlternateLookup<ReadOnlySpan<char>>();
-#endif
         while (reader.MoveNext())
         {
-#if NET9_0_OR_GREATER
             if (known.TryGetValue(reader.Current, out int id)) found[count++] = id;
-#else
-            if (ids.TryGetValue(reader.Current.ToString(), out int id)) found[count++] = id;
-#endif
         }
 
         return count;

@@ -4,7 +4,7 @@ using System.Text;
 
 namespace Skein.Preprocessing.Inputs;
 
-/// <summary>Enumerates the tokens of a text or a sequence without allocating, except for lookups on .NET 8.</summary>
+/// <summary>Enumerates the tokens of a text or a sequence without allocating.</summary>
 internal ref struct TokenReader(ReadOnlySpan<char> text, bool isText, Span<char> buffer)
 {
     public const int LongestToken = 32;
@@ -21,17 +21,12 @@ internal ref struct TokenReader(ReadOnlySpan<char> text, bool isText, Span<char>
     /// <summary>The current token in its own letter case.</summary>
     public ReadOnlySpan<char> Written { get; private set; }
 
-#if NET9_0_OR_GREATER
     /// <summary>Looks the current token up. A letter of a sequence keeps its case if the vocabulary has it, as for SMILES.</summary>
     public readonly bool TryFind(Dictionary<string, int>.AlternateLookup<ReadOnlySpan<char>> vocabulary, out int id) =>
         (!isText && vocabulary.TryGetValue(Written, out id)) || vocabulary.TryGetValue(Current, out id);
 
     public readonly bool TryFind(Dictionary<string, int> vocabulary, out int id) =>
         TryFind(vocabulary.GetAlternateLookup<ReadOnlySpan<char>>(), out id);
-#else
-    public readonly bool TryFind(Dictionary<string, int> vocabulary, out int id) =>
-        (!isText && vocabulary.TryGetValue(Written.ToString(), out id)) || vocabulary.TryGetValue(Current.ToString(), out id);
-#endif
 
     public bool MoveNext()
     {

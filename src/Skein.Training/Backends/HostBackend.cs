@@ -1,3 +1,4 @@
+using System.Numerics;
 using System.Runtime.CompilerServices;
 using Skein.Collectives.Primitives;
 using static TorchSharp.torch;

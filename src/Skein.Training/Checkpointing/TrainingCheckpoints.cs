@@ -107,7 +107,7 @@ public sealed partial class TrainingCheckpoints : IDisposable
     private string StrategyName => options.Note.Strategy ?? strategy.GetType().Name;
 
     // False for a single process, and for workers that can join and leave at any time, as with parameter servers.
-    private bool HasProcessGroup => strategy.Others.Groups.Any();
+    private bool HasProcessGroup => strategy.Others.Groups.Count > 0;
 
     // Without a process group, the first rank gets the full state and writes alone.
     private bool IsWriter => strategy.IsMain || HasProcessGroup;

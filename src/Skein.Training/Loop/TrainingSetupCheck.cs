@@ -62,7 +62,7 @@ internal static class TrainingSetupCheck
     /// <exception cref="NotSupportedException">The ranks do not synchronize in every step, which the feature requires.</exception>
     public static void CheckSynchronous(Strategy strategy, string feature)
     {
-        if (strategy.WorldSize == 1 || strategy.Others.Groups.Any()) return;
+        if (strategy.WorldSize == 1 || strategy.Others.Groups.Count > 0) return;
         throw new NotSupportedException(
             $"{strategy.GetType().Name} does not synchronize the ranks in every step, which {feature} require: " +
             $"pass the same {nameof(Dataset)} on every rank");

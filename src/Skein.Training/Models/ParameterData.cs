@@ -84,7 +84,7 @@ internal static class ParameterData
         {
             ScalarType.Float64 => double.IsNaN(Unsafe.Read<double>(element)),
             ScalarType.Float16 => Half.IsNaN(Unsafe.Read<Half>(element)),
-            ScalarType.BFloat16 => float.IsNaN((float)Unsafe.Read<Skein.Collectives.BFloat16>(element)),
+            ScalarType.BFloat16 => float.IsNaN((float)Unsafe.Read<System.Numerics.BFloat16>(element)),
             _ => float.IsNaN(Unsafe.Read<float>(element)),
         };
     }

@@ -22,7 +22,7 @@ internal sealed class PackageRestore : IDisposable
     /// <param name="item">The project's XML element that names the package.</param>
     public PackageRestore(string item) => File.WriteAllText(Project, $"""
         <Project Sdk="Microsoft.NET.Sdk">
-          <PropertyGroup><TargetFramework>net10.0</TargetFramework><NuGetAudit>false</NuGetAudit></PropertyGroup>
+          <PropertyGroup><TargetFramework>net11.0</TargetFramework><NuGetAudit>false</NuGetAudit></PropertyGroup>
           <ItemGroup>{item}</ItemGroup>
         </Project>
         """);

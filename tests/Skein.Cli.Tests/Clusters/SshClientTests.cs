@@ -44,12 +44,12 @@ public sealed class SshClientTests : IDisposable
     {
         StandIn("unset DOTNET_ROOT");
         box.Script("bin/dotnet", "echo 'Microsoft.AspNetCore.App 8.0.11 [/old]'");
-        box.Script("one/.dotnet/dotnet", "echo 'Microsoft.AspNetCore.App 10.0.1 [/new]'");
+        box.Script("one/.dotnet/dotnet", "echo 'Microsoft.AspNetCore.App 11.0.1 [/new]'");
         using var backend = new SshBackend(new SshHost("one"));
         List<string> lines = [];
         await new ClusterRunner(backend) { Output = lines.Add, Progress = static _ => { } }
             .RunAsync(new ClusterJob { Program = "true", Launcher = ["dotnet", "skein"] });
-        Assert.Equal(["Microsoft.AspNetCore.App 10.0.1 [/new]"], lines);
+        Assert.Equal(["Microsoft.AspNetCore.App 11.0.1 [/new]"], lines);
     }
 
     private void StandIn(string before) => box.Script("bin/ssh", $"""

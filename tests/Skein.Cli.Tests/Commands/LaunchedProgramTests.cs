@@ -10,7 +10,7 @@ public sealed class LaunchedProgramTests
 
     [Theory]
     [InlineData("run --project src/Train -c Release -- --epochs 3 -c", "-c Release", "", "--epochs 3 -c")]
-    [InlineData("run -p:Fast=true -f=net10.0 data.csv --lr 0.1", "--property:Fast=true -f net10.0", "", "data.csv --lr 0.1")]
+    [InlineData("run -p:Fast=true -f=net11.0 data.csv --lr 0.1", "--property:Fast=true -f net11.0", "", "data.csv --lr 0.1")]
     [InlineData("run --no-restore -e A=1 --no-build", "--no-restore", "-e A=1", "")]
     public void The_words_of_dotnet_run_reach_the_build_the_sdk_or_the_program(string command, string build, string sdk, string program)
     {

@@ -44,6 +44,6 @@ public sealed class PrivacyCommandTests
     {
         (int code, string[] output, _) = await InProcess.RunAsync(["federated", "privacy", .. options, "--json"]);
         Assert.Equal(0, code);
-        return JsonDocument.Parse(Assert.Single(output)).RootElement;
+        return JsonElement.Parse(Assert.Single(output));
     }
 }

@@ -129,7 +129,7 @@ public sealed class ForecastChoiceTests : IDisposable
 
         double[] widths = Array.ConvertAll(await PredictAsync(data), static row => Parse(row[4]) - Parse(row[2]));
 
-        Assert.True(widths.Index().All(one => widths[one.Index..].Min() > 0.7 * one.Item));
+        Assert.True(widths.Index().All(one => widths.Skip(one.Index).Min() > 0.7 * one.Item));
     }
 
     [Fact]

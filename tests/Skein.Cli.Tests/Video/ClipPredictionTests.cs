@@ -85,7 +85,7 @@ public sealed class ClipPredictionTests : IDisposable
 
         DecodedFrame frame = Assert.Single(Decode(clips.PathOf("drawn.mp4")));
         Assert.Equal((50, 66), (frame.Format.Height, frame.Format.Width));
-        Assert.InRange(frame.Pixels[..3].Max(), 128, 255);
+        Assert.InRange(frame.Pixels.Take(3).Max(), 128, 255);
     }
 
     [Fact]

@@ -1,3 +1,4 @@
+using System.Numerics;
 using Skein.Collectives.Primitives;
 using Skein.Collectives.Simulation;
 using Skein.TestKit;

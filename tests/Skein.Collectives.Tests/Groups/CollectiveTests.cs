@@ -1,3 +1,4 @@
+using System.Numerics;
 using Skein.TestKit;
 
 namespace Skein.Collectives.Tests.Groups;

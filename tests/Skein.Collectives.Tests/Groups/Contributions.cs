@@ -1,4 +1,5 @@
 using System.Collections.Concurrent;
+using System.Numerics;
 using Skein.Collectives.Tests.Reduction;
 
 namespace Skein.Collectives.Tests.Groups;

@@ -1,3 +1,4 @@
+using System.Numerics;
 using System.Runtime.InteropServices;
 using Skein.Collectives.Primitives;
 using Skein.Collectives.Reduction;

@@ -1,3 +1,5 @@
+using System.Numerics;
+
 namespace Skein.Collectives.Tests.Reduction;
 
 /// <summary>
@@ -45,7 +47,7 @@ internal static class ScalarReference
         float f => float.IsNaN(f) ? -1 : BitConverter.SingleToUInt32Bits(f),
         double d => double.IsNaN(d) ? -1 : BitConverter.DoubleToInt64Bits(d),
         Half h => Half.IsNaN(h) ? -1 : BitConverter.HalfToUInt16Bits(h),
-        BFloat16 b => float.IsNaN((float)b) ? -1 : b.Bits,
+        BFloat16 b => float.IsNaN((float)b) ? -1 : BitConverter.BFloat16ToUInt16Bits(b),
         _ => (long)Whole(value),
     };
 

@@ -63,9 +63,9 @@ public sealed class RepositoryTests
             let folder = Path.GetRelativePath(sources, Path.GetDirectoryName(file)!).Replace(Path.DirectorySeparatorChar, '.')
             let source = File.ReadAllText(file)
             let declared = Regex.Match(source, @"^namespace ([\w.]+);", RegexOptions.Multiline)
-            // A migration may be a part of another folder's class, and every namespace must see the substitutes for .NET 8.
+            // A migration may be a part of another folder's class.
             let isMigratedPart = folder.EndsWith(".Migrations", StringComparison.Ordinal) && source.Contains(" partial class ")
-            where declared.Success && !isMigratedPart && folder != "Skein.Core.Net8"
+            where declared.Success && !isMigratedPart
             where Regex.IsMatch(source, "^internal ", RegexOptions.Multiline) && declared.Groups[1].Value != folder
             select file;
 

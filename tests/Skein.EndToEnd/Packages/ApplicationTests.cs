@@ -47,7 +47,7 @@ public sealed class ApplicationTests(PackageFeed feed) : IClassFixture<Installed
 
         await feed.DotnetAsync(folder, [], "build", "-c", "Release", "-v", "q", "-warnaserror");
 
-        AssertRent(Assert.Single(await feed.DotnetAsync(folder, [], "bin/Release/net10.0/application.dll")));
+        AssertRent(Assert.Single(await feed.DotnetAsync(folder, [], "bin/Release/net11.0/application.dll")));
         JsonElement assets = JsonElement.Parse(await File.ReadAllTextAsync(Path.Combine(folder, "obj", "project.assets.json")));
         string[] restored = [.. assets.GetProperty("libraries").EnumerateObject().Select(static library => library.Name)];
         Assert.All(older, package => Assert.Contains($"{package.Id}/{package.Version}", restored));

@@ -30,7 +30,7 @@ public sealed partial class LibTorchRuntimeTests : IDisposable
             """);
         string targets = File.ReadAllText(Repository.PathOf("src/Skein.Training/buildTransitive/Skein.Training.targets"));
         Offer("Skein.Training", PackageFeed.Version, "buildTransitive/Skein.Training.targets", targets);
-        Offer("Skein.Workloads", PackageFeed.Version, "lib/net10.0/_._");
+        Offer("Skein.Workloads", PackageFeed.Version, "lib/net11.0/_._");
         foreach (string runtime in (string[])[Mac, Windows, Linux])
         {
             Offer($"libtorch-cpu-{runtime}", LibTorchVersion, $"runtimes/{runtime}/native/torch_cpu");
@@ -132,7 +132,7 @@ public sealed partial class LibTorchRuntimeTests : IDisposable
             runtimes.Select(static runtime => $"""<PackageReference Include="libtorch-cpu-{runtime}" Version="{LibTorchVersion}" />""");
         File.WriteAllText(project, $"""
             <Project Sdk="Microsoft.NET.Sdk">
-              <PropertyGroup><OutputType>Exe</OutputType><TargetFramework>net10.0</TargetFramework></PropertyGroup>
+              <PropertyGroup><OutputType>Exe</OutputType><TargetFramework>net11.0</TargetFramework></PropertyGroup>
               <ItemGroup>
                 <PackageReference Include="Skein.Training" Version="{PackageFeed.Version}" />
                 {string.Concat(references)}

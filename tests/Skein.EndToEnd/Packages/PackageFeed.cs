@@ -162,7 +162,7 @@ public sealed class PackageFeed : IDisposable
         await File.WriteAllTextAsync(Path.Combine(root, "Directory.Build.props"), """
             <Project>
               <PropertyGroup>
-                <TargetFramework>net10.0</TargetFramework>
+                <TargetFramework>net11.0</TargetFramework>
                 <OutputType>Exe</OutputType>
                 <ImplicitUsings>enable</ImplicitUsings>
               </PropertyGroup>

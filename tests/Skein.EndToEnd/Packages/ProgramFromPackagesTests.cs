@@ -111,7 +111,7 @@ public sealed class ProgramFromPackagesTests(PackageFeed feed) : IClassFixture<I
         await feed.DotnetAsync(folder, [], "build", "-c", "Release", "-v", "q", "--no-dependencies", "-p:RestoreRecursive=false");
 
         // Only the startup hook can have tuned a rank that never calls Skein.
-        string[] output = await feed.DotnetAsync(folder, [("RANK", "0"), ("WORLD_SIZE", "1")], "bin/Release/net10.0/referencing.dll");
+        string[] output = await feed.DotnetAsync(folder, [("RANK", "0"), ("WORLD_SIZE", "1")], "bin/Release/net11.0/referencing.dll");
         Assert.Equal("sum 3, threads 1, Batch", Assert.Single(output));
     }
 

@@ -22,7 +22,7 @@ public sealed class PublishedProgramTests(PackageFeed feed) : IClassFixture<Inst
         static object? Value(string text) => text == "NA" ? null : text;
         var rows = table[1..].Select(row => table[0].Zip(row).ToDictionary(cell => cell.First, cell => Value(cell.Second)));
         // Only the trimmed program trains, because the network client takes the native compiler a minute.
-        #if !NET10_0
+        #if TRAINS
         var connection = new Skein.Federated.FederatedClientOptions
         {
             Server = new Uri($"https://{args[1]}"),
@@ -84,18 +84,17 @@ public sealed class PublishedProgramTests(PackageFeed feed) : IClassFixture<Inst
     private static readonly string Penguins = Repository.PathOf("data/penguins.csv");
 
     [Fact]
-    public async Task Edge_runs_trimmed_on_dotnet_8_and_with_Native_AOT()
+    public async Task Edge_runs_trimmed_and_with_Native_AOT()
     {
         // A service collection, because the generic host would lengthen both publishes.
-        string[] edge = [$"package Skein.Edge@{PackageFeed.Version}", "property InvariantGlobalization=true"];
-        string[] trimmed =
+        string[] edge =
         [
-            .. edge, "package Microsoft.Extensions.Logging@8.0.0",
-            "property TargetFramework=net8.0", "property PublishAot=false", "property PublishTrimmed=true",
+            $"package Skein.Edge@{PackageFeed.Version}", "package Microsoft.Extensions.Logging@11.0.0",
+            "property InvariantGlobalization=true",
         ];
+        string[] trimmed = [.. edge, "property DefineConstants=TRAINS", "property PublishAot=false", "property PublishTrimmed=true"];
         // A file-based app is published with Native AOT by default.
-        string[] native =
-            [.. edge, "package Microsoft.Extensions.Logging@10.0.0", "property NativeDebugSymbols=false", "property StripSymbols=false"];
+        string[] native = [.. edge, "property NativeDebugSymbols=false", "property StripSymbols=false"];
         string[] programs = await Task.WhenAll(PublishAsync("trimmed", Device, trimmed), PublishAsync("native", Device, native));
         string folder = feed.MakeFolder("devices");
         await RunAsync(feed.Tool, folder, "data", "inspect", Penguins, "--target", "species", "--write-schema", "schema.json");
@@ -108,7 +107,7 @@ public sealed class PublishedProgramTests(PackageFeed feed) : IClassFixture<Inst
         Assert.Equal(0, await server.ExitAsync());
 
         Assert.Equal(
-            [".NET 8, JIT True, skein.Penguin Healthy", ".NET 10, JIT False, skein.Penguin Healthy"],
+            [".NET 11, JIT True, skein.Penguin Healthy", ".NET 11, JIT False, skein.Penguin Healthy"],
             outputs.Select(static output => output[0]));
         await RunAsync(feed.Tool, folder, "predict", "run", Penguins, "--output", "expected.jsonl");
         double[] expected = [.. File.ReadLines(Path.Combine(folder, "expected.jsonl"))
@@ -140,15 +139,6 @@ public sealed class PublishedProgramTests(PackageFeed feed) : IClassFixture<Inst
         Assert.All(
             ["Orleans", "Npgsql", "AWSSDK", "libtorch_python", "_test.so"],
             unused => Assert.DoesNotContain(files, file => file.Contains(unused, StringComparison.Ordinal)));
-    }
-
-    [Fact]
-    public async Task A_project_for_dotnet_8_is_told_that_training_needs_dotnet_10()
-    {
-        string folder = await feed.WriteProgramAsync("older", Sum, "<TargetFramework>net8.0</TargetFramework>", TrainingPackage);
-        (int code, string[] output, _) = await feed.RunAsync("dotnet", folder, [], "restore");
-        Assert.Equal(1, code);
-        Assert.Matches(@"NU1202: Package Skein\.Training .* supports: net10\.0", string.Join('\n', output));
     }
 
     /// <returns>The executable.</returns>

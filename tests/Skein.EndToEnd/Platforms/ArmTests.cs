@@ -79,7 +79,7 @@ public sealed class ArmTests(TrainingRuns runs) : IDisposable
     /// <summary>Builds a self-contained program from the built assemblies of <c>Skein.Edge</c> and the packages that they need.</summary>
     private async Task<string> PublishAsync()
     {
-        string built = Repository.PathOf("artifacts/bin/Skein.Edge/release_net10.0");
+        string built = Repository.PathOf("artifacts/bin/Skein.Edge/release");
         IEnumerable<XElement> packages = JsonElement.Parse(File.ReadAllText($"{built}/Skein.Edge.deps.json")).GetProperty("libraries")
             .EnumerateObject().Where(static library => library.Value.GetProperty("type").GetString() == "package")
             .Select(static library => library.Name.Split('/'))
@@ -89,7 +89,7 @@ public sealed class ArmTests(TrainingRuns runs) : IDisposable
         await File.WriteAllTextAsync(PathOf("app/App.csproj"), $"""
             <Project Sdk="Microsoft.NET.Sdk">
               <PropertyGroup>
-                <TargetFramework>net10.0</TargetFramework>
+                <TargetFramework>net11.0</TargetFramework>
                 <OutputType>Exe</OutputType>
                 <InvariantGlobalization>true</InvariantGlobalization>
                 <NuGetAudit>false</NuGetAudit>

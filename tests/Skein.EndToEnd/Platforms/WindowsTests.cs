@@ -34,7 +34,7 @@ public sealed class WindowsTests(Wine wine) : IClassFixture<Wine>, IDisposable
     public async Task A_released_tool_has_the_native_libraries_of_its_system_only(string runtime, string skia, string libraries)
     {
         using ZipArchive package = await ZipFile.OpenReadAsync(await wine.PackageAsync(runtime));
-        string[] files = [.. package.Entries.Select(static entry => entry.FullName.Replace("tools/net10.0/any/", ""))];
+        string[] files = [.. package.Entries.Select(static entry => entry.FullName.Replace("tools/net11.0/any/", ""))];
         using var reader = new StreamReader(package.Entries.Single(static entry => entry.Name == "Skein.Cli.deps.json").Open());
         string dependencies = await reader.ReadToEndAsync(), native = $"runtimes/{runtime}/native/";
 

@@ -32,7 +32,7 @@ public sealed class WindowsUserTests
             await OnWindowsAsync(Drive, "dotnet new skein-train -o Train --no-update-check");
             await File.AppendAllTextAsync(Path.Combine(Project, "Program.cs"), $"Console.WriteLine(\"{Greeting}\");");
             await OnWindowsAsync(Project, "dotnet build -c Release");
-            string[] launched = await OnWindowsAsync(Project, "skein launch -n 2 -- dotnet bin/Release/net10.0/Train.dll");
+            string[] launched = await OnWindowsAsync(Project, "skein launch -n 2 -- dotnet bin/Release/net11.0/Train.dll");
             Assert.Contains(launched, static line => line.StartsWith($"[0] 2 {Trained}", StringComparison.Ordinal));
             Assert.Contains($"[1] {Greeting}", launched);
 

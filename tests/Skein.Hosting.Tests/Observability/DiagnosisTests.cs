@@ -306,7 +306,7 @@ public sealed class DiagnosisTests : IDisposable
     }
 
     private double SecondsOf(string run) => File.ReadLines(Path.Combine(directory, run, "metrics.jsonl"))
-        .Sum(static line => JsonDocument.Parse(line).RootElement.GetProperty("step_seconds").GetDouble());
+        .Sum(static line => JsonElement.Parse(line).GetProperty("step_seconds").GetDouble());
 
     private string WriteNetworkBound(Action<Line> change, double seconds, int elements)
     {

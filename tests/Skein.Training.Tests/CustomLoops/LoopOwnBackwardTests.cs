@@ -1,7 +1,6 @@
 using Skein.Collectives;
 using Skein.Training.Compression;
 using Skein.Training.LibTorch;
-using TorchSharp;
 using TorchSharp.Modules;
 using static Skein.Training.Tests.LoopKit;
 using static TorchSharp.torch;

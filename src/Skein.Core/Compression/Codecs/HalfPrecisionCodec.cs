@@ -1,7 +1,6 @@
 using System.Numerics;
 using System.Numerics.Tensors;
 using System.Runtime.InteropServices;
-using Skein.Collectives;
 using Skein.Core.Numerics;
 using Skein.Training.Compression;
 
@@ -144,7 +143,7 @@ internal sealed class Float16Codec : HalfPrecisionCodec
 internal sealed class BFloat16Codec : HalfPrecisionCodec
 {
     // The limit is rounded to bfloat16, just as a value at the limit is when it is encoded.
-    private protected override ushort LargestBits => ((BFloat16)LargestValue).Bits;
+    private protected override ushort LargestBits => BitConverter.BFloat16ToUInt16Bits((BFloat16)LargestValue);
 
     public override string ToString() => "bf16";
 

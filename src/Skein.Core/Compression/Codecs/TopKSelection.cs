@@ -86,7 +86,6 @@ internal readonly ref struct TopKSelection : IDisposable
     private int Collect(ReadOnlySpan<uint> valueBits, uint bound)
     {
         int collected = 0, i = 0;
-#if NET10_0_OR_GREATER
         if (Avx512F.IsSupported)
         {
             for (; i <= valueBits.Length - Vector512<uint>.Count; i += Vector512<uint>.Count)
@@ -99,7 +98,6 @@ internal readonly ref struct TopKSelection : IDisposable
                 collected += BitOperations.PopCount(reached.ExtractMostSignificantBits());
             }
         }
-#endif
 
         // Branch-free, because a branch on the values could not be predicted.
         for (; i < valueBits.Length; i++)

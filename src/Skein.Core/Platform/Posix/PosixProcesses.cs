@@ -11,10 +11,8 @@ internal unsafe partial class PosixProcesses : SystemProcesses
 {
     private const UnixFileMode AnyExecute = UnixFileMode.UserExecute | UnixFileMode.GroupExecute | UnixFileMode.OtherExecute;
 
-#if NET10_0_OR_GREATER
     // Workers run in sessions of their own.
     private static readonly NamedWaitHandleOptions AcrossSessions = new() { CurrentUserOnly = true, CurrentSessionOnly = false };
-#endif
 
     protected override string DefaultPath => "/usr/local/bin:/usr/bin:/bin";
 
@@ -99,7 +97,6 @@ internal unsafe partial class PosixProcesses : SystemProcesses
 
     protected static int NumberOf(ProcessSignal signal) => NumberOf(signal, !OperatingSystem.IsLinux() && !OperatingSystem.IsAndroid());
 
-#if NET10_0_OR_GREATER
     /// <summary>Lets <see cref="Handles"/> in other processes see that this one handles a signal, until the result is disposed.</summary>
     protected virtual IDisposable? Announce(ProcessSignal signal)
     {
@@ -120,12 +117,6 @@ internal unsafe partial class PosixProcesses : SystemProcesses
         announcement.Dispose();
         return true;
     }
-#else
-    // Only launchers and their workers exchange signals, and they need .NET 10.
-    protected virtual IDisposable? Announce(ProcessSignal signal) => null;
-
-    protected virtual bool Handles(int process, ProcessSignal signal) => false;
-#endif
 
     /// <summary>Finds a program that Skein itself needs, wherever the user's PATH leads.</summary>
     protected string FindTool(string name, string remedy) => Search($"{Environment.GetEnvironmentVariable("PATH")}:{DefaultPath}", name)

@@ -13,7 +13,7 @@ namespace Skein.Hosting.Clusters;
 /// </summary>
 /// <remarks>
 /// <para>
-/// The hosts need this machine's architecture, Bash, tar, util-linux and the ASP.NET Core 10 runtime. The runtime may be on the PATH, or in
+/// The hosts need this machine's architecture, Bash, tar, util-linux and the ASP.NET Core 11 runtime. The runtime may be on the PATH, or in
 /// <c>DOTNET_ROOT</c>, <c>~/.dotnet</c> or a system folder. Missing copies of <c>skein</c>, LibTorch, a script, and the folder of a .NET
 /// program or workload go to <c>~/.cache/skein</c>, which may be deleted while no job runs. The job runs in the current directory if a host
 /// has it, and otherwise in the home directory.

@@ -24,7 +24,7 @@ internal static class SshScripts
 
     // A non-interactive login often lacks the PATH entries that .NET's installer adds, or finds the distribution's older .NET first.
     private const string FindDotnet = """
-        is_current() { [[ $("$1" --list-runtimes 2>/dev/null </dev/null) == *'Microsoft.AspNetCore.App 10.'* ]]; }
+        is_current() { [[ $("$1" --list-runtimes 2>/dev/null </dev/null) == *'Microsoft.AspNetCore.App 11.'* ]]; }
         is_current dotnet || for root in "${DOTNET_ROOT-}" "$HOME/.dotnet" /usr/{share,lib,lib64,local/share}/dotnet; do
             if [[ -n $root ]] && is_current "$root/dotnet"; then export DOTNET_ROOT=$root; PATH=$root:$PATH; break; fi
         done
@@ -32,7 +32,7 @@ internal static class SshScripts
         """;
 
     private const string RequireDotnet = """
-        is_current dotnet || { echo 'the ASP.NET Core 10 runtime is neither on the PATH nor in ~/.dotnet: install it' >&2; exit 1; }
+        is_current dotnet || { echo 'the ASP.NET Core 11 runtime is neither on the PATH nor in ~/.dotnet: install it' >&2; exit 1; }
         """;
 
     // The client never writes to these scripts, so the end of their input means that it is gone.

@@ -53,7 +53,7 @@ internal sealed class TimeSeries
         int lastKnown = Array.FindLastIndex(rows, row => double.IsFinite(history.Targets[row]));
         double[] steps = Array.ConvertAll(rows, row => frequency.Steps(history.Times[rows[0]], history.Times[row]) ?? throw Refuse(
             row, $"is not a whole number of steps of {frequency} after the series' first time; resample the rows{OrSum}"));
-        double length = steps[..(lastKnown + 1)].Max() + 1;
+        double length = steps.Take(lastKnown + 1).Max() + 1;
         if (length > FewSteps + (SparsestSteps * (double)rows.Length))
         {
             int after = Enumerable.Range(1, lastKnown).MaxBy(at => steps[at] - steps[at - 1]);

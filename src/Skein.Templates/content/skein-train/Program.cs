@@ -1,6 +1,6 @@
 // One process:    dotnet run -c Release
 // Two processes:  dotnet tool restore && dotnet build -c Release
-//                 dotnet skein launch -n 2 -- dotnet bin/Release/net10.0/SkeinTrain.dll
+//                 dotnet skein launch -n 2 -- dotnet bin/Release/net11.0/SkeinTrain.dll
 // Both commands use the same global batches, so they train the same model. Without any change here, skein launch also takes
 // --strategy auto, --run-dir run --checkpoint-every 100, --resume and --elastic 1:2. For --strategy sharded, replace zero_grad,
 // backward and step with loop.Step(loss).

@@ -1,5 +1,5 @@
 // After dotnet tool restore && dotnet build -c Release, every strategy of the skein command can train this workload:
-//   dotnet skein train spirals --workloads bin/Release/net10.0/SkeinTrain.dll --workers 2 --strategy sharded
+//   dotnet skein train spirals --workloads bin/Release/net11.0/SkeinTrain.dll --workers 2 --strategy sharded
 // The commands replay, plan and federated take --workloads too.
 using Skein.Training.Data;
 using Skein.Workloads;

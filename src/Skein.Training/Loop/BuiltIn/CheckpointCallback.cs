@@ -59,7 +59,7 @@ internal sealed class CheckpointCallback(TrainerState state) : ITrainerCallback
         // A job has already compared its ranks' options. They use rank 0's run directory, which Windows and Linux spell differently.
         bool isOfJob = state.Budget is not null;
         // If only the first rank writes, the other ranks may have any location.
-        bool comparesLocation = state.Strategy.Others.Groups.Any() ? !isOfJob : options.Resume;
+        bool comparesLocation = state.Strategy.Others.Groups.Count > 0 ? !isOfJob : options.Resume;
         TrainingSetupCheck.Check(
             state.Strategy, ("whether to resume", options.Resume), ("the checkpoint to resume from", options.ResumeFrom),
             ("the steps between checkpoints", options.EverySteps), ("the time between checkpoints", options.Interval),

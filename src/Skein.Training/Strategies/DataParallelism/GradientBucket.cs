@@ -1,3 +1,4 @@
+using System.Numerics;
 using Skein.Training.Compression;
 using TorchSharp.Modules;
 using static TorchSharp.torch;

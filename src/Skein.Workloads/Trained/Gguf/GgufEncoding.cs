@@ -1,7 +1,7 @@
 using System.Buffers.Binary;
+using System.Numerics;
 using System.Numerics.Tensors;
 using System.Runtime.InteropServices;
-using Skein.Collectives;
 using Skein.Core.Numerics;
 using Skein.Workloads.Pretrained;
 
