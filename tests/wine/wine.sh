@@ -61,7 +61,9 @@ exec_windows() {
 
 install_tool() (
     cd "$work"
-    exec_windows "$sdk/dotnet.exe" tool install Skein.Cli --prerelease --source feed --tool-path skein
+    # The Windows SDK may be older than the checkout's.
+    echo '{}' >global.json
+    exec_windows "$sdk/dotnet.exe" tool install Skein.Cli --framework net11.0 --prerelease --source feed --tool-path skein
 )
 
 copy_project() {

@@ -19,6 +19,8 @@ public sealed class WindowsUserTests
     public async Task A_clone_trains_installs_and_publishes_a_program_that_trains_on_Linux()
     {
         Wine.SkipUnlessInstalled();
+        string[] sdks = Directory.GetDirectories(Repository.PathOf("artifacts/windows-sdk/dotnet/sdk"), $"{Environment.Version.Major}.*");
+        Assert.SkipWhen(sdks is [], $"needs the .NET {Environment.Version.Major} SDK for Windows in artifacts/windows-sdk");
         Assert.SkipUnless(
             Environment.IsPrivilegedProcess && File.Exists("/dev/fuse") && File.Exists("/usr/bin/lowntfs-3g"),
             "needs root, FUSE and ntfs-3g, which .ci/install installs");
