@@ -46,7 +46,7 @@ internal static unsafe class LightGbmLibrary
 
         if (library == 0)
         {
-            string cause = FindMissingDependency(source, caller) is { } missing ? $" until you install {missing}" : "";
+            string cause = FindMissingDependency(source) is { } missing ? $" until you install {missing}" : "";
             return $"{source} cannot be loaded on {RuntimeInformation.RuntimeIdentifier}{cause}";
         }
 
@@ -55,23 +55,16 @@ internal static unsafe class LightGbmLibrary
         return null;
     }
 
-    // TryLoad gives no reason. The exception has a line from Linux's loader for each path that was tried.
-    private static string? FindMissingDependency(string source, Assembly caller)
+    private static string? FindMissingDependency(string source)
     {
-        try
-        {
-            NativeLibrary.Load(source, caller, searchPath: null);
-            return null;
-        }
-        catch (Exception error) when (error is DllNotFoundException or BadImageFormatException)
-        {
-            IEnumerable<string> missing =
-                from line in error.Message.Split('\n')
-                let parts = line.Split(": cannot open shared object file")
-                where parts.Length > 1 && !parts[0].Contains(Name, StringComparison.Ordinal)
-                select parts[0];
-            return missing.FirstOrDefault();
-        }
+        string file = Path.IsPathRooted(source) ? source : NativePlatform.Current.FileName("_lightgbm");
+        string[] folders = (AppContext.GetData("NATIVE_DLL_SEARCH_DIRECTORIES") as string ?? "").Split(Path.PathSeparator);
+        IEnumerable<string> missing =
+            from folder in folders.Append(AppContext.BaseDirectory).Append("")
+            let parts = LoaderErrors.Explain(Path.Combine(folder, file))?.Split(": cannot open shared object file")
+            where parts is [_, _, ..] && !parts[0].Contains(Name, StringComparison.Ordinal)
+            select parts[0];
+        return missing.FirstOrDefault();
     }
 
     private static string? HashParameters(nint library)

@@ -51,7 +51,9 @@ internal abstract unsafe class NativePlatform
 
     /// <summary>Loads one of LibTorch's libraries, and returns its handle.</summary>
     /// <exception cref="DllNotFoundException">The library or one of its dependencies cannot be loaded.</exception>
-    public virtual nint Load(string path) => NativeLibrary.Load(path);
+    public virtual nint Load(string path) => NativeLibrary.TryLoad(path, out nint library)
+        ? library
+        : throw new DllNotFoundException($"{path} cannot be loaded: {LoaderErrors.Explain(path)}");
 
     /// <summary>Loads TorchSharp's binding, and returns the file that was loaded: <paramref name="path"/> or an adapted copy.</summary>
     /// <exception cref="DllNotFoundException">The binding cannot be loaded.</exception>
