@@ -60,7 +60,7 @@ public sealed partial class LaunchTests
     public async Task A_rank_without_enough_descriptors_names_them_and_the_remedy()
     {
         await using var job = SkeinProcess.Start(
-            [("SKEIN_TRANSPORT", "tcp")], "launch", "-n", "4", "--", "sh", "-c", "[ $RANK = 0 ] && ulimit -n 110; exec dotnet \"$@\"", "sh",
+            [("SKEIN_TRANSPORT", "tcp")], "launch", "-n", "4", "--", "sh", "-c", "[ $RANK = 0 ] && ulimit -n 85; exec dotnet \"$@\"", "sh",
             Path.Combine(AppContext.BaseDirectory, "Skein.TestWorker.dll"), "check");
         Assert.NotEqual(0, await job.ExitAsync());
         Assert.Matches("running out of file descriptors.*ulimit -n", string.Join('\n', job.Errors));

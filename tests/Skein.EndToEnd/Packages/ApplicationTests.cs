@@ -51,8 +51,8 @@ public sealed class ApplicationTests(PackageFeed feed) : IClassFixture<Installed
         JsonElement assets = JsonElement.Parse(await File.ReadAllTextAsync(Path.Combine(folder, "obj", "project.assets.json")));
         string[] restored = [.. assets.GetProperty("libraries").EnumerateObject().Select(static library => library.Name)];
         Assert.All(older, package => Assert.Contains($"{package.Id}/{package.Version}", restored));
-        const string Prerelease = "/.*-", OfDotnet11 = @"^(System|Microsoft\.Extensions)\..*/11\.";
-        Assert.All(restored, static package => Assert.DoesNotMatch($"{Prerelease}|{OfDotnet11}", package));
+        const string Prerelease = "/.*-", OfNextDotnet = @"^(System|Microsoft\.Extensions)\..*/12\.";
+        Assert.All(restored, static package => Assert.DoesNotMatch($"{Prerelease}|{OfNextDotnet}", package));
     }
 
     // It names no other package, so it also runs Skein.Jobs on the oldest version of each dependency.

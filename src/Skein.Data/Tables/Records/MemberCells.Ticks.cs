@@ -37,7 +37,7 @@ internal sealed partial class MemberCells
 
         return isDate
             ? DateText.Microseconds(seconds) * TimeSpan.TicksPerMicrosecond
-            : (Int128)decimal.Round((decimal)seconds * TimeSpan.TicksPerSecond);
+            : (Int128)decimal.Round(ToDecimal(seconds) * TimeSpan.TicksPerSecond);
     }
 
     private long ToTicks<T>(int row, long nanoseconds)

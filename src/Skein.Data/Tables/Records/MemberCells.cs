@@ -153,9 +153,17 @@ internal sealed partial class MemberCells(Column column, Cells stored, int[]? st
         }
 
         if (stored.Typed?.Kind == ColumnKind.WholeNumber) return stored.Typed.Integers[FindStored(row)]!.Value;
-        if (stored.Typed is not null && Math.Abs(number) < LargestExact) return (decimal)number;
+        if (stored.Typed is not null && Math.Abs(number) < LargestExact) return ToDecimal(number);
         ReadOnlySpan<char> text = stored.TextOf(FindStored(row));
-        return text.Length <= DecimalText.DoubleDigits || number == 0 ? (decimal)number : RestoreDigits(text, number);
+        return text.Length <= DecimalText.DoubleDigits || number == 0 ? ToDecimal(number) : RestoreDigits(text, number);
+    }
+
+    // A cast keeps the binary fraction, and so turns 19.99 into 19.989999999999998436805981328.
+    private static decimal ToDecimal(double number)
+    {
+        Span<char> digits = stackalloc char[32];
+        number.TryFormat(digits, out int length, "G15", CultureInfo.InvariantCulture);
+        return decimal.Parse(digits[..length], NumberStyles.Float, CultureInfo.InvariantCulture);
     }
 
     // The float64 has settled the sign and the place of the decimal mark, in any notation.
@@ -166,7 +174,7 @@ internal sealed partial class MemberCells(Column column, Cells stored, int[]? st
         string digits = string.Concat(text.ToString().Where(char.IsAsciiDigit));
         double exponent = Math.Round(Math.Log10(Math.Abs(number) / double.Parse($"0{digits}", invariant)));
         string plain = string.Create(invariant, $"{(number < 0 ? '-' : '+')}{digits}e{exponent}");
-        return decimal.TryParse(plain, NumberStyles.Float, invariant, out exact) && IsClose(exact) ? exact : (decimal)number;
+        return decimal.TryParse(plain, NumberStyles.Float, invariant, out exact) && IsClose(exact) ? exact : ToDecimal(number);
 
         bool IsClose(decimal value) => Math.Abs(((double)value / number) - 1) < 1 / LargestExact;
     }

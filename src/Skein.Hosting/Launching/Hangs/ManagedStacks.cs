@@ -36,7 +36,8 @@ internal static class ManagedStacks
         SystemProcesses.Current.IgnoreStoppedChildren();
         try
         {
-            using DataTarget target = DataTarget.AttachToProcess(processId, suspend: true);
+            // By default, a missing file would be requested from Microsoft's symbol server.
+            using DataTarget target = DataTarget.AttachToProcess(processId, suspend: true, new DataTargetOptions { SymbolPaths = [] });
             if (target.ClrVersions.FirstOrDefault() is not { } version)
             {
                 throw new InvalidOperationException($"process {processId} runs no .NET");
