@@ -3,9 +3,32 @@ using static TorchSharp.torch;
 
 namespace Skein.TrainingWorker;
 
-/// <summary>A port that opens its log on every rank, as many do, and reads its data by a relative path.</summary>
+/// <summary>Right and wrong ports for the launcher's check.</summary>
 internal static class CheckedProgram
 {
+    /// <summary>A contrastive loss over two noisy views, which is right only if it gathers the ranks' rows.</summary>
+    public static void RunContrastive(bool gathers)
+    {
+        random.manual_seed(1);
+        using var loader = utils.data.DataLoader(utils.data.TensorDataset(randn(48, 6)), 12);
+        using var model = nn.Linear(6, 4);
+        using var optimizer = optim.SGD(model.parameters(), 0.01);
+        using var loop = new DistributedLoop(model, optimizer);
+        foreach (int epoch in loop.Epochs(3))
+        {
+            foreach (IList<Tensor> batch in loop.Batches(loader))
+            {
+                Tensor first = model.call(batch[0] + randn_like(batch[0]));
+                Tensor second = model.call(batch[0] + randn_like(batch[0]));
+                if (gathers) (first, second) = (loop.Gather(first), loop.Gather(second));
+                optimizer.zero_grad();
+                nn.functional.cross_entropy(first.matmul(second.T), arange(first.shape[0])).backward();
+                optimizer.step();
+            }
+        }
+    }
+
+    /// <summary>A port that opens its log on every rank, as many do, and reads its data by a relative path.</summary>
     /// <param name="reduction">"Mean" for a right port, or "Sum" for a wrong one.</param>
     public static void Run(string reduction)
     {

@@ -45,6 +45,12 @@ if (args is ["checked", string reduction])
     return 0;
 }
 
+if (args is ["contrastive", string negatives])
+{
+    CheckedProgram.RunContrastive(gathers: negatives == "gathered");
+    return 0;
+}
+
 if (args is ["service", string epochs])
 {
     await TrainerService.RunHostAsync(int.Parse(epochs));

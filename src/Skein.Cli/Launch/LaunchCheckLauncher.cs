@@ -68,6 +68,7 @@ internal sealed class LaunchCheckLauncher : IDisposable
         bool resumes = plan is { CheckpointFolder: not null, SaveStep: null };
         string action = resumes ? "resuming" : "running";
         if (plan.IsControl) action += " again";
+        if (plan.IsNoiseOff) action += " without random numbers";
         if (!IsAutomatic) Messages.Inform($"check: {action} on {Plural.Count(ranks, "rank")}");
 
         ConcurrentQueue<string> exceptions = [];
@@ -80,6 +81,8 @@ internal sealed class LaunchCheckLauncher : IDisposable
         if (stall is null && outcome.IsInterrupted) await interruption.CancelAsync();
         interruption.Token.ThrowIfCancellationRequested();
         if (stall is null && outcome.ExitCode == 0) return null;
+        // The program was not written for such numbers, so its errors would only mislead.
+        if (plan.IsNoiseOff) return DescribeLimit("an error");
         if (FindRefusal(outcome) is { } refusal) return new RunFailure(refusal, IsOfProgram: true) { IsRefusal = true };
         int rank = outcome.FailedRank ?? 0;
         foreach (string line in outcome.LastLines.GetValueOrDefault(rank) ?? []) Explain($"[{rank}] {line}");
@@ -153,6 +156,7 @@ internal sealed class LaunchCheckLauncher : IDisposable
         {
             bool hasLoadedSkein = File.Exists(plan.ProgressFile);
             TimeSpan limit = hasLoadedSkein || options.Timeout < LoadTimeout ? options.Timeout : LoadTimeout;
+            if (hasLoadedSkein && plan.Patience < limit) limit = plan.Patience.Value;
             if (DateTime.UtcNow - (hasLoadedSkein ? File.GetLastWriteTimeUtc(plan.ProgressFile) : start) < limit) continue;
             return hasLoadedSkein
                 ? $"{(int)limit.TotalSeconds} seconds without an iteration, so run --check with a higher SKEIN_TIMEOUT_SECONDS"

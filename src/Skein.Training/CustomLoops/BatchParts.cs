@@ -52,27 +52,11 @@ internal static class BatchParts
     public static bool IsDisposed(object? batch) => ListLeaves(batch).Any(static leaf => leaf is Tensor { IsInvalid: true });
 
     /// <summary>Returns a batch of the same type with a range of the samples. Its tensors are views.</summary>
-    public static object? Slice(object? batch, int dimension, int start, int count)
-    {
-        return batch switch
-        {
-            Tensor tensor when tensor.dim() > 0 => tensor.narrow(dimension, start, count),
-            ITuple tuple => Activator.CreateInstance(tuple.GetType(), [.. ListItems(tuple).Select(SliceItem)]),
-            IDictionary dictionary => SliceDictionary(dictionary),
-            IList list when HoldsColumns(list) => CreateList(list, list.Cast<object?>().Select(SliceItem)),
-            IList list => CreateList(list, list.Cast<object?>().Skip(start).Take(count)),
-            _ => batch,
-        };
+    public static object? Slice(object? batch, int dimension, int start, int count) =>
+        MapColumns(batch, tensor => tensor.narrow(dimension, start, count), samples => samples.Skip(start).Take(count));
 
-        object? SliceItem(object? item) => Slice(item, dimension, start, count);
-
-        IDictionary SliceDictionary(IDictionary dictionary)
-        {
-            var part = (IDictionary)Activator.CreateInstance(dictionary.GetType())!;
-            foreach (DictionaryEntry entry in dictionary) part[entry.Key] = SliceItem(entry.Value);
-            return part;
-        }
-    }
+    /// <summary>Returns a batch of the same type with the samples in the opposite order.</summary>
+    public static object? Reverse(object? batch, int dimension) => MapColumns(batch, tensor => tensor.flip(dimension), Enumerable.Reverse);
 
     /// <summary>Returns a checksum of some elements of the tensors and numbers in a batch or sample. It ignores other types.</summary>
     public static uint ComputeChecksum(object? batch)
@@ -121,6 +105,28 @@ internal static class BatchParts
 
         static bool IsFixedValue(FieldInfo field) =>
             field.IsInitOnly && (field.FieldType == typeof(Tensor) || field.FieldType.GetElementType() is { IsPrimitive: true });
+    }
+
+    private static object? MapColumns(object? batch, Func<Tensor, Tensor> ofTensor, Func<IEnumerable<object?>, IEnumerable<object?>> ofList)
+    {
+        return batch switch
+        {
+            Tensor tensor when tensor.dim() > 0 => ofTensor(tensor),
+            ITuple tuple => Activator.CreateInstance(tuple.GetType(), [.. ListItems(tuple).Select(MapItem)]),
+            IDictionary dictionary => MapDictionary(dictionary),
+            IList list when HoldsColumns(list) => CreateList(list, list.Cast<object?>().Select(MapItem)),
+            IList list => CreateList(list, ofList(list.Cast<object?>())),
+            _ => batch,
+        };
+
+        object? MapItem(object? item) => MapColumns(item, ofTensor, ofList);
+
+        IDictionary MapDictionary(IDictionary dictionary)
+        {
+            var mapped = (IDictionary)Activator.CreateInstance(dictionary.GetType())!;
+            foreach (DictionaryEntry entry in dictionary) mapped[entry.Key] = MapItem(entry.Value);
+            return mapped;
+        }
     }
 
     private static IEnumerable<object> ListColumns(object? batch) => batch switch

@@ -168,10 +168,10 @@ public sealed class DistributedLoop : IDisposable
     /// <exception cref="InvalidOperationException">The ranks' loaders differ in their samples or batch size.</exception>
     /// <exception cref="InvalidDataException">The ranks' data sets have different values.</exception>
     /// <exception cref="NotSupportedException">The loader's sampler is endless, or draws samples from a generator of its own.</exception>
-    public IEnumerable<TBatch> Batches<TSample, TBatch>(DataLoader<TSample, TBatch> loader)
+    public IBatchSequence<TBatch> Batches<TSample, TBatch>(DataLoader<TSample, TBatch> loader)
     {
         ArgumentNullException.ThrowIfNull(loader);
-        return batches.Enumerate(loader);
+        return new BatchSequence<TBatch>(batches.Enumerate(loader), job.Position);
     }
 
     /// <summary>Enumerates this rank's part of each batch of any other sequence. Every rank reads the whole batches.</summary>
@@ -181,10 +181,10 @@ public sealed class DistributedLoop : IDisposable
     /// </param>
     /// <param name="dimension">The tensors' batch dimension; null for 0, with a note if their shapes would also allow 1.</param>
     /// <inheritdoc cref="Batch" path="/exception"/>
-    public IEnumerable<TBatch> Batches<TBatch>(IEnumerable<TBatch> source, int? dimension = null)
+    public IBatchSequence<TBatch> Batches<TBatch>(IEnumerable<TBatch> source, int? dimension = null)
     {
         ArgumentNullException.ThrowIfNull(source);
-        return batches.Enumerate(source, dimension);
+        return new BatchSequence<TBatch>(batches.Enumerate(source, dimension), job.Position);
     }
 
     /// <summary>Draws a global batch, with the same random numbers on every rank, and returns this rank's part of it.</summary>
@@ -331,7 +331,7 @@ public sealed class DistributedLoop : IDisposable
     /// on the main one; when it returns, the file exists on that rank's host.
     /// </summary>
     /// <param name="path">The file.</param>
-    /// <param name="model">One of the loop's models, a part of one, or a module in <see cref="ExtraState"/>; null for the first.</param>
+    /// <param name="model">One of the loop's models, or any other module, such as an EMA model; null for the first.</param>
     /// <exception cref="IOException">The file cannot be written.</exception>
     public void Save(string path, nn.Module? model = null)
     {

@@ -67,6 +67,7 @@ internal sealed class LoaderSource<TSample, TBatch>(LoopBatches batches, DataLoa
         long[] indices = sampler!.LocalIndices(batchIndex).Slice(start, Math.Max(1, sizes.Local)).ToArray();
         // If the loader's sampler selects a subset, the indices so far are positions in that subset.
         if (order.Indices is { } selected) indices = Array.ConvertAll(indices, position => selected[position]);
+        if (Job.Probe is { ReversesBatches: true }) Array.Reverse(indices);
         enumerator = CreateLocalLoader(indices).GetEnumerator();
         // The first batch shows whether several threads draw random numbers, as for augmentation, which a resume could not repeat.
         bool checksGenerator = batchIndex == 0 && loader.num_workers > 1 && Job.Generation.IsRestorable;

@@ -79,8 +79,11 @@ internal sealed class LoopBatches(
     }
 
     /// <summary>Returns this rank's samples of a batch, or one dummy sample.</summary>
-    public static TBatch Slice<TBatch>(TBatch batch, int dimension, int start, BatchSizes sizes) =>
-        sizes.Local == sizes.Global ? batch : (TBatch)BatchParts.Slice(batch, dimension, start, Math.Max(1, sizes.Local))!;
+    public TBatch Slice<TBatch>(TBatch batch, int dimension, int start, BatchSizes sizes)
+    {
+        if (job.Probe is { ReversesBatches: true }) return (TBatch)BatchParts.Reverse(batch, dimension)!;
+        return sizes.Local == sizes.Global ? batch : (TBatch)BatchParts.Slice(batch, dimension, start, Math.Max(1, sizes.Local))!;
+    }
 
     /// <summary>
     /// Returns the first sample and the size of this rank's slice of a batch. A rank without samples gets the batch's last sample as its

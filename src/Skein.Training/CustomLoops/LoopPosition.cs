@@ -1,4 +1,5 @@
 using Skein.Core.Numerics;
+using Skein.Training.CustomLoops.Check;
 
 namespace Skein.Training.CustomLoops;
 
@@ -39,6 +40,9 @@ internal sealed class LoopPosition
 
     /// <summary>The random stream of rank 0. A check changes it, to learn whether the result depends on the ranks' numbers.</summary>
     public int FirstStream { get; set; }
+
+    /// <summary>Whether a check has turned the ranks' own random streams off.</summary>
+    public bool IsNoiseOff { get; set; }
 
     /// <summary>The number of iteration boundaries that the program has crossed, by which the ranks tell which of them is behind.</summary>
     public long LogicalTime { get; set; }
@@ -109,7 +113,11 @@ internal sealed class LoopPosition
     public void SeedCommon(long key) => RankGenerator.Seed(CommonStream, Mix(HashOf(Current), key));
 
     /// <summary>Seeds LibTorch's generator from the position and the rank, differently on each rank.</summary>
-    public void SeedLocal(int rank, long key) => RankGenerator.Seed(FirstStream + rank, Mix(HashOf(Current), key));
+    public void SeedLocal(int rank, long key)
+    {
+        RankGenerator.Seed(FirstStream + rank, Mix(HashOf(Current), key));
+        if (IsNoiseOff) NoiseSwitch.TurnOff();
+    }
 
     /// <summary>Seeds LibTorch's generator for any iteration of the innermost loop, identically on all ranks.</summary>
     public void SeedCommonAt(long index) => RankGenerator.Seed(CommonStream, Mix(HashOf(Current, index), long.MaxValue));

@@ -12,11 +12,11 @@ internal sealed class LoopSaves(LoopJob job, LoopNegotiator negotiator, LoopReco
     // The value of a proposal to save the mean of the ranks' weights.
     private const double OfMean = 1;
 
-    /// <summary>Writes one of the loop's models, a part of one, or a registered module to a file, from one rank.</summary>
+    /// <summary>Writes one of the loop's models, or any other module, to a file, from one rank.</summary>
     public void Save(string path, nn.Module model)
     {
         int index = job.Models.IndexOf(model);
-        if (index < 0 && !job.Extra.Contains(model)) CheckIsPart(model);
+        if (index < 0 && !job.Extra.Contains(model)) CheckIsWhole(model);
 
         do
         {
@@ -31,7 +31,7 @@ internal sealed class LoopSaves(LoopJob job, LoopNegotiator negotiator, LoopReco
             try
             {
                 if (index >= 0 && AreParametersSharded) SaveSharded(path, index);
-                else if (job.LocalSteps.HaveDiverged) SaveAverage(path, model, index);
+                else if (job.LocalSteps.HaveDiverged && ListModules().Contains(model)) SaveAverage(path, model, index);
                 else SaveUnsharded(path, model, index);
                 job.WholeModels.RecordSave(index);
                 return;
@@ -97,14 +97,13 @@ internal sealed class LoopSaves(LoopJob job, LoopNegotiator negotiator, LoopReco
         else LoopModelFile.Write(model, path);
     }
 
-    private void CheckIsPart(nn.Module model)
+    private void CheckIsWhole(nn.Module model)
     {
-        bool isPart = job.Models.All.Any(whole => whole.Module.modules().Contains(model));
-        if (isPart && !AreParametersSharded) return;
-        string problem = isPart
-            ? "under ZeRO stage 3, Save cannot write a part of a model: save the whole model, or use --zero 2"
-            : "the loop lacks this model: pass it to Add with its optimizer or, if it has none, to ExtraState.Register";
-        throw new ArgumentException(problem, nameof(model));
+        IEnumerable<nn.Module> trained = job.Models.All.SelectMany(static whole => whole.Module.modules().Append(whole.Module));
+        bool isSharded = trained.Intersect(model.modules().Append(model)).Any() && AreParametersSharded;
+        if (!isSharded) return;
+        throw new ArgumentException(
+            "under ZeRO stage 3, Save cannot write a part of a model: save the whole model, or use --zero 2", nameof(model));
     }
 
     // Between two synchronizations of local SGD.

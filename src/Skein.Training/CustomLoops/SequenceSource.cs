@@ -76,7 +76,7 @@ internal sealed class SequenceSource<TBatch>(LoopBatches batches, IEnumerable<TB
     {
         TBatch batch = enumerator!.Current;
         using DisposeScope scope = NewDisposeScope();
-        TBatch part = LoopBatches.Slice(batch, dimension ?? 0, start, sizes);
+        TBatch part = Batches.Slice(batch, dimension ?? 0, start, sizes);
         views = scope.DisposablesView;
         scope.Detach(views);
         return part;

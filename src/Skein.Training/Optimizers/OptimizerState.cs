@@ -29,8 +29,8 @@ internal static class OptimizerState
         if (optimizer is not OptimizerHelper helper)
         {
             throw new NotSupportedException(
-                $"a {optimizer.GetType().Name} has no state that can be saved: "
-                + "use one of TorchSharp's optimizers, or one derived from them");
+                $"a {optimizer.GetType().Name} has no state that can be saved: train without checkpoints and without --elastic, or use "
+                + "an optimizer that derives from TorchSharp's OptimizerHelper, such as AdamW or SGD");
         }
 
         Dictionary<Tensor, ParameterHolder> byParameter = new(ModelParameters.Identity);

@@ -49,6 +49,20 @@ public sealed class LaunchCheckTests : IDisposable
         Assert.Equal("earlier results", await File.ReadAllTextAsync(history, TestContext.Current.CancellationToken));
     }
 
+    [Theory]
+    [Trait("Workers", "Cold")]
+    [Trait("Duration", "Long")]
+    [InlineData("gathered", 0)]
+    [InlineData("local", 3)]
+    public async Task Noise_does_not_hide_a_loss_over_the_whole_batch(string negatives, int code)
+    {
+        string worker = Path.Combine(AppContext.BaseDirectory, "Skein.TrainingWorker.dll");
+
+        var check = await SkeinProcess.RunAsync(["launch", "-n", "2", "--check", "--", "dotnet", worker, "contrastive", negatives]);
+
+        Assert.True(check.ExitCode == code, string.Join('\n', check.Errors));
+    }
+
     // The thread ends with its confinement.
     private static bool HasLandlock()
     {

@@ -90,6 +90,29 @@ public sealed class LoopCheckTests : IDisposable
         Assert.True(result.Verdict == verdict, result.Message);
     }
 
+    [Theory]
+    [Trait("Tier", "Full")]
+    [InlineData(false, "agree")]
+    [InlineData(true, "differ")]
+    public async Task A_coin_for_each_batch_hides_nothing(bool takesRoot, string verdict)
+    {
+        LoopCheckResult result = await CheckAsync(2, comparesResume: false, options =>
+        {
+            var coin = new Random(1);
+            using Sequential model = CreateModel();
+            using var loop = new DistributedLoop(model, optim.SGD(model.parameters(), 0.05), options: options);
+            foreach (int step in loop.Steps(24))
+            {
+                using var scope = NewDisposeScope();
+                Tensor[] batch = loop.Batch<Tensor[]>(static () => [Features, Labels]);
+                Tensor loss = nn.functional.mse_loss(model.call(coin.NextDouble() < 0.5 ? batch[0] : -batch[0]), batch[1]);
+                loop.Step(takesRoot ? loss.sqrt() : loss);
+            }
+        });
+
+        Assert.True(result.Verdict == verdict, result.Message);
+    }
+
     [Fact]
     [Trait("Tier", "Full")]
     public async Task A_job_that_is_never_restored_need_not_register_its_state()

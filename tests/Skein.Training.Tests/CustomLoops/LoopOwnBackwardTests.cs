@@ -17,6 +17,54 @@ public sealed class LoopOwnBackwardTests : IDisposable
     public void Dispose() => kit.Dispose();
 
     [Fact]
+    [Trait("Tier", "Full")]
+    public async Task LBFGS_clears_its_gradients_and_trains_as_without_Skein()
+    {
+        using Sequential plain = CreateModel();
+        using var ofPlain = optim.LBFGS(plain.parameters(), 0.1, max_iter: 3);
+        Minimize(plain, ofPlain, [Features, Labels]);
+
+        float[][] actual = await kit.RunAsync(2, static options =>
+        {
+            using Sequential model = CreateModel();
+            using var optimizer = optim.LBFGS(model.parameters(), 0.1, max_iter: 3);
+            using var loop = new DistributedLoop(model, optimizer, null, options);
+            foreach (int step in loop.Steps(1)) Minimize(model, optimizer, loop.Batch<Tensor[]>(static () => [Features, Labels]));
+            return ValuesOf(model);
+        });
+
+        Assert.All(actual, values => Assert.Equal(ValuesOf(plain), values, static (a, b) => Math.Abs(a - b) < 1e-4));
+
+        static void Minimize(Sequential model, LBFGS optimizer, Tensor[] batch) => optimizer.step(() =>
+        {
+            optimizer.zero_grad();
+            Tensor loss = nn.functional.mse_loss(model.call(batch[0]), batch[1]);
+            loss.backward();
+            return loss;
+        });
+    }
+
+    [Fact]
+    [Trait("Tier", "Full")]
+    public async Task Save_writes_a_module_that_the_loop_does_not_know()
+    {
+        string path = Path.Combine(kit.Folder, "average.bin");
+        float[][] saved = await kit.RunAsync(2, options =>
+        {
+            using Sequential model = CreateModel(), average = CreateModel();
+            using var loop = new DistributedLoop(model, optim.SGD(model.parameters(), 0.05), null, options);
+            foreach (int step in loop.Steps(2)) loop.Step(model.call(loop.Batch(static () => Features)).square().mean());
+            using (no_grad()) average.parameters().First().copy_(2 * model.parameters().First());
+            loop.Save(path, average);
+            return ValuesOf(average);
+        });
+
+        using Sequential loaded = CreateModel();
+        loaded.load(path);
+        Assert.Equal(saved[0], ValuesOf(loaded));
+    }
+
+    [Fact]
     public void LibTorch_reports_each_gradient_and_then_the_end_of_the_pass()
     {
         using Sequential model = CreateModel();

@@ -6,7 +6,8 @@ namespace Skein.Training.CustomLoops.Check;
 internal sealed record CheckCause(string Cause, string Code)
 {
     private static readonly CheckCause SummedLoss = new(
-        "The loss is a sum over the samples, and each rank has only its part. Sum it over the ranks before backward or Step:",
+        "The loss is a sum over the samples, and each rank has only its part. Sum it over the ranks before backward or Step. If you then "
+        + "divide it by the batch's size, take that from loop.Sum(size):",
         "loss = loop.Sum(loss);");
 
     private static readonly CheckCause SummedMean = new(

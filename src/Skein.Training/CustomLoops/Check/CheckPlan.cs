@@ -39,6 +39,12 @@ internal sealed record CheckPlan(string Folder)
     /// <summary>Whether the run repeats the reference with other rounding and other random numbers, to measure their effect.</summary>
     public bool IsControl { get; init; }
 
+    /// <summary>Whether the program's random numbers are turned off, with the <see cref="NoiseSwitch"/>.</summary>
+    public bool IsNoiseOff { get; init; }
+
+    /// <summary>The longest time without an iteration; null for the launch's timeout.</summary>
+    public TimeSpan? Patience { get; init; }
+
     /// <summary>The stand-in for the user's files; null if the ranks are threads.</summary>
     public PrivateFiles? Files { get; init; }
 

@@ -1,3 +1,4 @@
+using System.Diagnostics;
 using System.Globalization;
 using Skein.Core.Notices;
 using Skein.Core.Platform;
@@ -5,11 +6,12 @@ using Skein.Core.Platform;
 namespace Skein.Training.CustomLoops.Check;
 
 /// <summary>
-/// Implements the check of <c>skein launch</c>. It starts a program up to five times, each under a <see cref="LoopProbe"/>:
+/// Implements the check of <c>skein launch</c>. It starts a program several times, each under a <see cref="LoopProbe"/>:
 /// <list type="number">
 /// <item>Alone, as the reference.</item>
 /// <item>On all ranks, with a checkpoint on the way if the resume is compared.</item>
 /// <item>Only if those two differ, alone again, as a control that tells a fault from rounding and random numbers.</item>
+/// <item>Only if random numbers could hide a fault, those three runs again without them.</item>
 /// <item>On all ranks, resumed from the checkpoint.</item>
 /// <item>Only if that differs, on all ranks again, as a control that shows whether the program can be repeated at all.</item>
 /// </list>
@@ -20,6 +22,8 @@ internal sealed class LoopCheckRuns(int ranks, Func<CheckPlan, int, Task<RunFail
 {
     // After one of these steps, a counter that starts again is unlikely to be in its old phase.
     private static readonly long[] SaveSteps = [11, 7, 5, 4, 3, 2, 1];
+
+    private TimeSpan referenceTime;
 
     /// <summary>Whether a resumed run is compared even if the program has no checkpoint options of its own. Default: true.</summary>
     public bool ComparesResume { get; init; } = true;
@@ -90,7 +94,9 @@ internal sealed class LoopCheckRuns(int ranks, Func<CheckPlan, int, Task<RunFail
 
     private async Task<LoopCheckResult> CompareAsync(Func<string, string> createFolder)
     {
+        long began = Stopwatch.GetTimestamp();
         (CheckTrace? alone, RunFailure failure) = await TraceAsync(new CheckPlan(createFolder("alone")), 1).ConfigureAwait(false);
+        referenceTime = Stopwatch.GetElapsedTime(began);
         if (alone is null && failure.IsRefusal) return Report("ranks", "on one rank", failure);
         if (alone is null)
         {
@@ -154,9 +160,30 @@ internal sealed class LoopCheckRuns(int ranks, Func<CheckPlan, int, Task<RunFail
 
         if (!noise.IsNoisy) return new(LoopCheckResult.Agree, $"{agreement}.");
         if (alone.HasHalfWeights) return CannotJudge($"the rounding of 16-bit weights could hide a difference {OnRanks}: check in float32");
+        if (await CompareWithoutNoiseAsync(repeat, agreement).ConfigureAwait(false) is { } exact) return exact;
         bool isSensitive = biases.Length > 0 && Array.TrueForAll(biases, static bias => bias.IsSensitive);
         if (isSensitive) return new(LoopCheckResult.Agree, $"{agreement}, within the program's own random noise.");
         return CannotJudge($"the program's random numbers could hide a difference {OnRanks}") with { Causes = CheckCause.OfNoise };
+    }
+
+    /// <summary>Returns null if the program fails without its random numbers, or if some of them remain.</summary>
+    private async Task<LoopCheckResult?> CompareWithoutNoiseAsync(Func<string, CheckPlan> repeat, string agreement)
+    {
+        (CheckTrace? alone, _) = await TraceAsync(Plan("alone"), 1).ConfigureAwait(false);
+        if (alone is null || FindObstacle(alone) is not null) return null;
+        (CheckTrace? together, _) = await TraceAsync(Plan("ranks"), ranks).ConfigureAwait(false);
+        if (together is null) return null;
+        var comparison = new TraceComparison(alone, together);
+        if (comparison.FindDifference(control: null) is null) return new(LoopCheckResult.Agree, $"{agreement}, without random numbers.");
+
+        (CheckTrace? control, _) = await TraceAsync(Plan("control") with { IsControl = true }, 1).ConfigureAwait(false);
+        if (control is null) return null;
+        var noise = new TraceComparison(alone, control);
+        if (noise.IsNoisy || comparison.FindDifference(noise) is not { } found) return null;
+        return ReportRanks(found, Array.Find(GradientBias.Measure(alone, together, control), bias => bias.Optimizer == found.Optimizer));
+
+        // A rejection sampler may never end.
+        CheckPlan Plan(string name) => repeat($"{name}-without-noise") with { IsNoiseOff = true, Patience = 2 * referenceTime };
     }
 
     private LoopCheckResult ReportRanks(RunDifference found, GradientBias? bias)

@@ -44,6 +44,11 @@ internal sealed class LoopProbe(LoopJob job, CheckPlan plan)
     private bool hasJustStepped;
     private double accumulatedLoss;
 
+    /// <summary>
+    /// Whether the samples of each batch are reversed. That changes no loss, unless some noise is left, which then meets other samples.
+    /// </summary>
+    public bool ReversesBatches => plan is { IsControl: true, IsNoiseOff: true };
+
     private CheckTrace Trace => plan.TraceOf(job.Group.Rank);
 
     /// <summary>Returns the probe of a new loop; null in an ordinary run.</summary>
@@ -54,6 +59,8 @@ internal sealed class LoopProbe(LoopJob job, CheckPlan plan)
         // The rounding of 16 bits would hide the differences that the check looks for.
         Autocast.IsForcedOff.Value = true;
         job.Position.FirstStream = plan.IsControl ? ControlStream : 0;
+        // Ranks that are threads share their generator with the rest of the process.
+        job.Position.IsNoiseOff = plan.IsNoiseOff && CheckPlan.OfProcess is not null;
         return new LoopProbe(job, plan);
     }
 

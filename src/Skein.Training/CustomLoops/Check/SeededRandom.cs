@@ -27,7 +27,9 @@ internal static class SeededRandom
         if (!Array.Exists(reachable, IsSeeding)) return false;
 
         Instruction[] body = ReadForeach(caller, owner.GetILOffset());
-        if (ProgramCalls.ReadBlock(body, skipped: ListBatchFunctions(body)).Methods.Any(IsDraw)) return true;
+        // A single number for each batch, such as the coin of teacher forcing, is the same on all ranks.
+        Instruction[] rest = Array.ConvertAll(body, call => IsSingleDraw(call, body) ? call with { Member = null } : call);
+        if (ProgramCalls.ReadBlock(rest, skipped: ListBatchFunctions(body)).Methods.Any(IsDraw)) return true;
         return reachable.Where(IsCalledForSamples).Any(static method => ProgramCalls.ReadMethod(method).Methods.Any(IsDraw));
     }
 
@@ -35,6 +37,11 @@ internal static class SeededRandom
         member is ConstructorInfo constructor && member.DeclaringType == typeof(Random) && constructor.GetParameters().Length > 0;
 
     private static bool IsDraw(MethodBase method) => method is MethodInfo { IsStatic: false } && method.DeclaringType == typeof(Random);
+
+    // The foreach's own jump back to its body is the one loop that contains such a call.
+    private static bool IsSingleDraw(Instruction call, Instruction[] body) =>
+        call.Member is MethodInfo { ReturnType.IsPrimitive: true } method && IsDraw(method)
+        && body.Count(jump => jump.Offset > call.Offset && jump.Target <= call.Offset) == 1;
 
     // A dataset that seeds a Random for each sample gives that sample the same numbers on any rank.
     private static bool IsCalledForSamples(MethodBase method) => ProgramCalls.IsProgram(method) && method.IsVirtual

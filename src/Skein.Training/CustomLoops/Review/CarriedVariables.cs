@@ -67,7 +67,9 @@ internal sealed class CarriedVariables(ReviewedProgram program)
             HashSet<Operation> later = Operation.Walk(write.Operation.Next, operation => Overwrites(operation) || operation == loop.Head);
             if (!later.Contains(loop.Head) || IsRecomputed(write, loop)) continue;
             IEnumerable<Operation> staleUses = uses.Where(use => !later.Contains(use) || !MayShareCondition(write, use, loop));
-            if (new Influence(program.Setup).FindEffect(staleUses) is { } effect) return (write, effect);
+            // The file of a history would lose its earlier epochs.
+            var influence = new Influence(program.Setup) { IncludesFiles = slot.IsContents && slot.Owner!.IsContainer };
+            if (influence.FindEffect(staleUses) is { } effect) return (write, effect);
         }
 
         return null;

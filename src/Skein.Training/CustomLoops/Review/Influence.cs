@@ -12,6 +12,9 @@ internal sealed class Influence(LoopSetup setup)
     private readonly HashSet<Write> followedWrites = [];
     private readonly Queue<Operation> pending = [];
 
+    /// <summary>Whether replacing a file is an effect too.</summary>
+    public bool IncludesFiles { get; init; }
+
     /// <summary>Returns the nearest effect that depends on the results of some operations; or null.</summary>
     public Operation? FindEffect(IEnumerable<Operation> sources)
     {
@@ -38,6 +41,8 @@ internal sealed class Influence(LoopSetup setup)
         if (operation.IsStep || operation.IsBackward || operation.IsSchedulerStep) return true;
         if (operation.CallsLoop(nameof(DistributedLoop.Backward)) || operation.CallsLoop(nameof(DistributedLoop.Save))) return true;
         if (operation.CallsTorch && called.Name is "set_LearningRate" or "clip_grad_norm_" or "clip_grad_value_") return true;
+        bool replacesFile = called.DeclaringType == typeof(File) && called.Name.StartsWith("WriteAll", StringComparison.Ordinal);
+        if (replacesFile && IncludesFiles) return true;
         bool savesModel = called.Name is "save" or "save_py" or "save_safetensors" && operation.Operands.Length > 1
             && operation.ListObjects(0).Exists(static saved => saved.Is<nn.Module>());
         return savesModel || operation.Writes.Exists(write => write.Slot.IsContents && setup.IsTrained(write.Slot.Owner!));

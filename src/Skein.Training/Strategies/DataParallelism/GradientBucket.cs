@@ -145,7 +145,9 @@ internal abstract class GradientBucket : IDisposable
             Name = name;
             this.parameter = parameter;
             using Tensor slice = flat.narrow(0, offset, parameter.numel());
-            view = slice.view(parameter.shape).DetachFromDisposeScope();
+            using Tensor shaped = slice.view(parameter.shape);
+            // The zero_grad of LibTorch's own optimizers, such as LBFGS, aborts the process for a gradient that autograd knows as a view.
+            view = shaped.detach().DetachFromDisposeScope();
             address = BorrowedTensor.Address(view);
         }
 

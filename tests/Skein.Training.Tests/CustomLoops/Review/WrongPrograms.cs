@@ -478,6 +478,20 @@ internal static class WrongPrograms
         }
     }
 
+    [Description("Register(() => history)")]
+    public static void History_that_ends_in_a_file()
+    {
+        var (model, optimizer, loop) = SetUp();
+        List<double> history = [];
+        foreach (int epoch in loop.Epochs(10))
+        {
+            Train(loop, model, optimizer);
+            history.Add(Validate(loop, model));
+        }
+
+        File.WriteAllLines("losses.txt", history.Select(static loss => $"{loss}"));
+    }
+
     [Description("as in loop.Save(path, generator)")]
     public static void Shortcut_that_saves_the_first_model_twice()
     {
