@@ -168,10 +168,10 @@ public sealed class DistributedLoop : IDisposable
     /// <exception cref="InvalidOperationException">The ranks' loaders differ in their samples or batch size.</exception>
     /// <exception cref="InvalidDataException">The ranks' data sets have different values.</exception>
     /// <exception cref="NotSupportedException">The loader's sampler is endless, or draws samples from a generator of its own.</exception>
-    public IBatchSequence<TBatch> Batches<TSample, TBatch>(DataLoader<TSample, TBatch> loader)
+    public IEnumerable<TBatch> Batches<TSample, TBatch>(DataLoader<TSample, TBatch> loader)
     {
         ArgumentNullException.ThrowIfNull(loader);
-        return new BatchSequence<TBatch>(batches.Enumerate(loader), job.Position);
+        return batches.Enumerate(loader);
     }
 
     /// <summary>Enumerates this rank's part of each batch of any other sequence. Every rank reads the whole batches.</summary>
@@ -181,10 +181,10 @@ public sealed class DistributedLoop : IDisposable
     /// </param>
     /// <param name="dimension">The tensors' batch dimension; null for 0, with a note if their shapes would also allow 1.</param>
     /// <inheritdoc cref="Batch" path="/exception"/>
-    public IBatchSequence<TBatch> Batches<TBatch>(IEnumerable<TBatch> source, int? dimension = null)
+    public IEnumerable<TBatch> Batches<TBatch>(IEnumerable<TBatch> source, int? dimension = null)
     {
         ArgumentNullException.ThrowIfNull(source);
-        return new BatchSequence<TBatch>(batches.Enumerate(source, dimension), job.Position);
+        return batches.Enumerate(source, dimension);
     }
 
     /// <summary>Draws a global batch, with the same random numbers on every rank, and returns this rank's part of it.</summary>

@@ -3,8 +3,11 @@ using Skein.Training.Checkpointing;
 using Skein.Training.LibTorch.Cuda;
 using Skein.Training.Loop;
 using Skein.Training.Optimizers;
+using Skein.Training.Strategies;
+using TorchSharp.Modules;
 using static TorchSharp.torch;
 using LRScheduler = TorchSharp.torch.optim.lr_scheduler.LRScheduler;
+using OptimizerState = Skein.Training.Optimizers.OptimizerState;
 
 namespace Skein.Training.CustomLoops;
 
@@ -58,6 +61,8 @@ internal sealed class LoopModels
         }
 
         ModelParameters.CheckSupportedDevices(module);
+        // LBFGS wraps its native handles anew in every enumeration, and each wrapper would free its handle. This stores one list of them.
+        if (optimizer is not OptimizerHelper) OptimizerParameters.Distinct(optimizer);
         LoopModel model = models.Find(known => known.Module == module) ?? AddModel(module);
         model.MoveToRankDevice(optimizer);
         optimizers.Add(new LoopOptimizer(model, optimizer, scheduler));

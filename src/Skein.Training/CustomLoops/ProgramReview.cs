@@ -36,6 +36,7 @@ internal sealed class ProgramReview(LoopJob job)
             if (mistakes.Count == 0) mistakes.AddRange(optimizers.FindStepped(isRestorable, isDistributed));
             mistakes.AddRange(UnnamedSaves.FindMistakes(program));
             if (isRestorable) mistakes.AddRange(new CarriedVariables(program).FindMistakes());
+            if (isRestorable) mistakes.AddRange(new CountedBatches(program).FindMistakes());
             return [.. mistakes.Distinct()];
         }
         catch (SystemException error) when (error is not OutOfMemoryException)

@@ -127,11 +127,22 @@ public sealed class LoopMetricTests : IDisposable
         List<float> expected = Train(options: null, combines: true);
 
         (kit.Elastic, kit.Restarts, kit.Checkpoints) = (new ElasticSize(min, 3), true, saves ? kit.SaveEvery(1000) : null);
-        List<float>[] ranks = await kit.RunAsync(3, options =>
+        var finished = new TaskCompletionSource();
+        List<float>?[] ranks = await kit.RunAsync(3, options =>
         {
             try
             {
-                return Train(options, combines: true, options.Group is { Restarts: 0 } own ? (place, own.Rank == victim) : default);
+                var joined = new TaskCompletionSource();
+                (string?, bool) loss = options.Group is { Restarts: 0 } own ? (place, own.Rank == victim) : default;
+                Task<List<float>> training = Task.Factory.StartNew(
+                    () => Train(options, combines: true, loss, joined), CancellationToken.None, TaskCreationOptions.LongRunning,
+                    TaskScheduler.Default);
+                // Like the launcher, this gives up a rank that still waits to join when the others have finished.
+                Task.WaitAny(training, joined.Task, finished.Task);
+                if (!training.IsCompleted && !joined.Task.IsCompleted) return null;
+                List<float> losses = training.GetAwaiter().GetResult();
+                finished.TrySetResult();
+                return losses;
             }
             catch (InvalidOperationException error) when (error.Message.Contains("must start again", StringComparison.Ordinal))
             {
@@ -139,7 +150,8 @@ public sealed class LoopMetricTests : IDisposable
             }
         });
 
-        Assert.All(ranks, rank => AssertClose(expected[^1..], rank[^1..]));
+        Assert.InRange(ranks.Count(static rank => rank is not null), min, 3);
+        Assert.All(ranks.OfType<List<float>>(), rank => AssertClose(expected[^1..], rank[^1..]));
         Assert.DoesNotContain(kit.Warnings, static line => line.Contains("from step 0", StringComparison.Ordinal));
     }
 
@@ -198,11 +210,14 @@ public sealed class LoopMetricTests : IDisposable
     /// <param name="options">The loop's options.</param>
     /// <param name="combines">Whether the program adds up the ranks' sums.</param>
     /// <param name="loss">The evaluation in which a rank is lost, and whether it is this one.</param>
-    private static List<float> Train(DistributedLoopOptions? options, bool combines, (string? Place, bool IsVictim) loss = default)
+    /// <param name="joined">Is completed once this rank has joined the others.</param>
+    private static List<float> Train(
+        DistributedLoopOptions? options, bool combines, (string? Place, bool IsVictim) loss = default, TaskCompletionSource? joined = null)
     {
         using Sequential model = CreateModel();
         using var optimizer = optim.SGD(model.parameters(), 0.02);
         using DistributedLoop? loop = options is null ? null : new(model, optimizer, null, options) { Program = new(combines, false) };
+        joined?.SetResult();
         List<float> losses = [];
         foreach (int epoch in loop?.Epochs(Epochs) ?? Enumerable.Range(0, Epochs))
         {

@@ -33,6 +33,9 @@ public sealed class LoopOwnBackwardTests : IDisposable
             return ValuesOf(model);
         });
 
+        // A handle with two owners would crash the process here.
+        GC.Collect();
+        GC.WaitForPendingFinalizers();
         Assert.All(actual, values => Assert.Equal(ValuesOf(plain), values, static (a, b) => Math.Abs(a - b) < 1e-4));
 
         static void Minimize(Sequential model, LBFGS optimizer, Tensor[] batch) => optimizer.step(() =>

@@ -13,6 +13,9 @@ internal static unsafe partial class Landlock
     private const ulong Changes = 0x3FF2;
     private const ulong Truncation = 0x4000;
 
+    /// <summary>The folders to which a GPU's driver and the runtime write.</summary>
+    public static IReadOnlyList<string> FoldersOfDrivers { get; } = ["/dev", "/proc"];
+
     /// <summary>
     /// Confines the writes of the calling thread, and of the threads and processes that it starts, to some folders. That also holds for a
     /// write through a symbolic link. Returns false, and changes nothing, if the system cannot do that.

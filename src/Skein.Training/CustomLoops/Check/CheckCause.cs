@@ -58,7 +58,8 @@ internal sealed record CheckCause(string Cause, string Code)
         "using var loop = new DistributedLoop(model, optimizer, scheduler);");
 
     private static readonly CheckCause Counter = new(
-        "A counter, sum or best value decides something. Register it before the loop:", "loop.ExtraState.Register(() => count);");
+        "A counter, sum or best value decides something, or the index of Batches(...).Index(). Keep it in a variable, and register that:",
+        "loop.ExtraState.Register(() => count);");
 
     private static readonly CheckCause CarriedState = new(
         "An EMA or teacher model, a tensor or a Generator is carried from step to step. Register it:",

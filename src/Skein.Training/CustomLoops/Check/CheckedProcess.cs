@@ -39,8 +39,8 @@ internal static class CheckedProcess
 
     private static void EnterPrivateFiles(CheckPlan plan, PrivateFiles files)
     {
-        // Skein keeps patched libraries in its cache, and drivers write to /dev and /proc.
-        string[] writable = [plan.Scratch, UserCache.Usual() ?? plan.Scratch, "/dev", "/proc"];
+        // Skein keeps patched libraries in its cache.
+        string[] writable = [plan.Scratch, UserCache.Usual() ?? plan.Scratch, .. Landlock.FoldersOfDrivers];
         bool isConfined = Landlock.TryConfineWrites(writable);
         if (!isConfined && Assembly.GetEntryAssembly()?.EntryPoint is { } entryPoint)
         {
@@ -52,7 +52,7 @@ internal static class CheckedProcess
 
         Directory.SetCurrentDirectory(files.Map(Directory.GetCurrentDirectory()));
         string temporary = files.Map(Path.GetTempPath());
-        Environment.SetEnvironmentVariable(OperatingSystem.IsWindows() ? "TMP" : "TMPDIR", temporary);
+        foreach (string variable in (string[])["TMP", "TMPDIR"]) Environment.SetEnvironmentVariable(variable, temporary);
     }
 
     /// <summary>

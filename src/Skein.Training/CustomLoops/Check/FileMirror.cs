@@ -176,7 +176,7 @@ internal sealed class FileMirror
             if (ReadLength(new FileInfo(file)) == 0) File.WriteAllBytes(copy, []);
             else File.Copy(file, copy);
             // Windows deletes no read-only file.
-            if (OperatingSystem.IsWindows()) File.SetAttributes(copy, FileAttributes.Normal);
+            File.SetAttributes(copy, FileAttributes.Normal);
         }
         catch (Exception error) when (error is IOException or UnauthorizedAccessException)
         {

@@ -11,5 +11,9 @@ internal sealed record PrivateFiles(string Root)
     public bool LacksLinks { get; init; }
 
     /// <summary>Returns the stand-in for a full path.</summary>
-    public string Map(string path) => Path.Join(Root, OperatingSystem.IsWindows() ? path.Replace(':', '_') : path);
+    public string Map(string path)
+    {
+        string volume = Path.GetPathRoot(path) ?? "";
+        return Path.Join(Root, volume.Replace(':', '_') + path[volume.Length..]);
+    }
 }

@@ -15,6 +15,9 @@ internal sealed class Influence(LoopSetup setup)
     /// <summary>Whether replacing a file is an effect too.</summary>
     public bool IncludesFiles { get; init; }
 
+    /// <summary>Whether the remainder of a division counts as independent of its operands.</summary>
+    public bool IgnoresRemainders { get; init; }
+
     /// <summary>Returns the nearest effect that depends on the results of some operations; or null.</summary>
     public Operation? FindEffect(IEnumerable<Operation> sources)
     {
@@ -24,7 +27,8 @@ internal sealed class Influence(LoopSetup setup)
             if (IsEffect(operation)) return operation;
             foreach (Operation user in operation.Users)
             {
-                if (user.Inputs.Contains(operation) && !TestsDivergence(user)) Add(user);
+                bool isIgnored = TestsDivergence(user) || (IgnoresRemainders && user.Verb == "rem");
+                if (user.Inputs.Contains(operation) && !isIgnored) Add(user);
                 foreach (Write write in user.Writes.Where(write => write.Sources.Contains(operation))) Follow(write);
             }
 

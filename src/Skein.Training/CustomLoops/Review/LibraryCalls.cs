@@ -42,9 +42,7 @@ internal static class LibraryCalls
         if (!called.IsConstructor || call.Verb == "newobj") graph.Add(call.Values, FindResults(graph, call, result, callbackResults));
     }
 
-    // The methods of a sequence of batches stand in for LINQ's.
-    private static bool IsOfDotNet(Type type) =>
-        type.Namespace?.StartsWith(nameof(System), StringComparison.Ordinal) == true || type.Name == typeof(IBatchSequence<>).Name;
+    private static bool IsOfDotNet(Type type) => type.Namespace?.StartsWith(nameof(System), StringComparison.Ordinal) == true;
 
     private static void CreateTuple(ProgramGraph graph, Operation call)
     {

@@ -99,48 +99,6 @@ public sealed class RegisteredVariableTests : IDisposable
         }
     }
 
-    [Theory]
-    [InlineData("Index")]
-    [InlineData("Select")]
-    [InlineData("Take")]
-    [Trait("Tier", "Full")]
-    public async Task A_resumed_pass_counts_its_batches_from_its_start(string method)
-    {
-        kit.Checkpoints = kit.SaveEvery(2, resumes: true);
-        await kit.RunAsync(1, options => Count(options, stopsAt: 3));
-
-        Assert.Equal([2, 3], (await kit.RunAsync(1, options => Count(options, stopsAt: -1)))[0]);
-
-        List<int> Count(DistributedLoopOptions options, int stopsAt)
-        {
-            using Sequential model = CreateModel();
-            List<int> seen = [];
-            try
-            {
-                using var loop = new DistributedLoop(model, optim.SGD(model.parameters(), 0.05), null, options);
-                int[][] samples = [.. Enumerable.Range(0, method == "Take" ? 6 : 4).Chunk(1)];
-                IEnumerable<int> indices = method switch
-                {
-                    "Index" => loop.Batches(samples).Index().Select(static entry => entry.Index),
-                    "Select" => loop.Batches(samples).Select(static (_, index) => index),
-                    _ => loop.Batches(samples).Take(4).Select(static batch => batch[0]),
-                };
-                foreach (int index in indices)
-                {
-                    if (index == stopsAt) throw new TimeoutException();
-                    seen.Add(index);
-                    loop.Step(model.call(Features).square().mean());
-                }
-            }
-            catch (TimeoutException)
-            {
-                // The program has stopped in the middle of its pass.
-            }
-
-            return seen;
-        }
-    }
-
     private static float[] Train(DistributedLoopOptions options, bool dies)
     {
         using Sequential model = CreateModel(), average = CreateModel();

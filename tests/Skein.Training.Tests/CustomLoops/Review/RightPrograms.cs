@@ -46,8 +46,7 @@ internal static class RightPrograms
             history.Add(total.ToDouble());
         }
 
-        File.WriteAllText("history.csv", string.Join(',', history));
-        tensor(history.ToArray()).save("history.dat");
+        Console.WriteLine(string.Join(',', history));
         loop.Save("model.bin");
     }
 
@@ -485,6 +484,22 @@ internal static class RightPrograms
             optimizer.zero_grad();
             Loss(model, batch).backward();
             optimizer.step();
+        }
+    }
+
+    public static void Indices_that_are_only_printed()
+    {
+        var (model, _, loop) = SetUp();
+        foreach ((int step, IList<Tensor> batch) in loop.Batches(Loader).Index())
+        {
+            float loss = loop.Step(Loss(model, batch));
+            if (step % 10 == 0) Console.WriteLine($"{step}: {loss}");
+        }
+
+        foreach ((IList<Tensor> batch, int step) in loop.Batches(Loader).Select(static (batch, step) => (batch, step)))
+        {
+            float loss = loop.Step(Loss(model, batch));
+            if (step % 10 == 0) Console.WriteLine($"{step}: {loss}");
         }
     }
 

@@ -478,6 +478,34 @@ internal static class WrongPrograms
         }
     }
 
+    [Description("loop.ExtraState.Register(() => index)")]
+    public static void Accumulation_by_Index()
+    {
+        var (model, optimizer, loop) = SetUp();
+        foreach ((int step, IList<Tensor> batch) in loop.Batches(Loader).Index())
+        {
+            Loss(model, batch).backward();
+            if (step % 4 == 3 || step == 9) optimizer.step();
+        }
+    }
+
+    [Description("loop.ExtraState.Register(() => index)")]
+    public static void Warm_up_by_the_index_of_Select()
+    {
+        var (model, _, loop) = SetUp();
+        foreach ((IList<Tensor> batch, int step) in loop.Batches(Loader).Select(static (batch, step) => (batch, step)))
+        {
+            loop.Step(Loss(model, batch) * Math.Min(1, step / 10.0));
+        }
+    }
+
+    [Description("loop.Batches(loader.Take(count))")]
+    public static void Pass_that_Take_shortens()
+    {
+        var (model, _, loop) = SetUp();
+        foreach (IList<Tensor> batch in loop.Batches(Loader).Take(3)) loop.Step(Loss(model, batch));
+    }
+
     [Description("Register(() => history)")]
     public static void History_that_ends_in_a_file()
     {

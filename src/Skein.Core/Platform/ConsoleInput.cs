@@ -1,9 +1,8 @@
 using System.Diagnostics;
 using System.Text;
-using Skein.Core.Platform;
 using Skein.Core.Platform.Posix;
 
-namespace Skein.Hosting.Launching;
+namespace Skein.Core.Platform;
 
 /// <summary>Gives one worker the launcher's standard input, or an input that has ended.</summary>
 /// <remarks>
