@@ -51,6 +51,12 @@ if (args is ["contrastive", string negatives])
     return 0;
 }
 
+if (args is ["mixup"])
+{
+    CheckedProgram.RunMixup();
+    return 0;
+}
+
 if (args is ["service", string epochs])
 {
     await TrainerService.RunHostAsync(int.Parse(epochs));

@@ -110,7 +110,7 @@ internal sealed class LoopPosition
 
     /// <summary>Seeds LibTorch's generator from the position, identically on all ranks.</summary>
     /// <param name="key">Distinguishes several uses within one iteration.</param>
-    public void SeedCommon(long key) => RankGenerator.Seed(CommonStream, Mix(HashOf(Current), key));
+    public void SeedCommon(long key) => SeedCommonStream(Mix(HashOf(Current), key));
 
     /// <summary>Seeds LibTorch's generator from the position and the rank, differently on each rank.</summary>
     public void SeedLocal(int rank, long key)
@@ -120,7 +120,7 @@ internal sealed class LoopPosition
     }
 
     /// <summary>Seeds LibTorch's generator for any iteration of the innermost loop, identically on all ranks.</summary>
-    public void SeedCommonAt(long index) => RankGenerator.Seed(CommonStream, Mix(HashOf(Current, index), long.MaxValue));
+    public void SeedCommonAt(long index) => SeedCommonStream(Mix(HashOf(Current, index), long.MaxValue));
 
     /// <summary>
     /// Serializes the position for a checkpoint: a header of four numbers, and then one entry for each loop from the outermost to the
@@ -208,6 +208,12 @@ internal sealed class LoopPosition
         if (!hidesData || target!.Length > 1 || ReplayedIteration is not { } iteration) return;
         level.JumpsTo = (saved.Index, saved.Samples);
         level.MoveTo(iteration, samples: 0);
+    }
+
+    private void SeedCommonStream(long seed)
+    {
+        if (IsNoiseOff) NoiseSwitch.TurnOn();
+        RankGenerator.Seed(CommonStream, seed);
     }
 
     private static long Mix(long hash, long value) => (long)new SplitMix64(hash, value).State;

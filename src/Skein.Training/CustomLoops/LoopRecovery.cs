@@ -106,6 +106,7 @@ internal sealed class LoopRecovery(LoopJob job, LoopNegotiator negotiator)
         if (isWithinPass && level.Kind == LoopKind.Batches) job.Data.CheckResumedPass(level);
 
         EndFastForward(restoresTime: true, leavesLoops: !hasNext && level.Depth == 1);
+        if (job.Generation.IsResumedByAll) job.Review.ReportResume(isWithinPass && level.Kind == LoopKind.Batches);
         if (level.Index == LoopPosition.AfterBreak && job.Generation.IsResumedByAll)
         {
             job.Inform($"the program had left this loop with break after step {job.Generation.Steps}, so the loop trains no further");

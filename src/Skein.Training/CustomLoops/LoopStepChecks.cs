@@ -65,7 +65,7 @@ internal sealed class LoopStepChecks(LoopJob job, LoopNegotiator negotiator)
         }
     }
 
-    /// <summary>Refuses a step that a restored job would repeat, and warns of one whose batch is not split.</summary>
+    /// <summary>Refuses a step that a restored job would repeat, or that trains on a whole batch of a loader.</summary>
     /// <param name="hasLoss">Whether this rank computes a gradient.</param>
     public void CheckPosition(bool hasLoss)
     {
@@ -77,6 +77,7 @@ internal sealed class LoopStepChecks(LoopJob job, LoopNegotiator negotiator)
 
         if (job.Group.WorldSize > 1 && hasLoss && job.Position.BatchSizes is null)
         {
+            if (job.Review.UnsplitLoader is { } refusal) Refuse(refusal);
             job.Warn("a step has no batch from Batches or Batch, so each rank trains on a whole batch, and more ranks save no time: use "
                 + "loop.Batches(loader), or loop.Batch(() => ...) around the code that draws the batch"
                 + (job.Position.Current.Depth == 0 ? $". {SecondLoopRemedy}" : ""));

@@ -11,7 +11,10 @@ namespace Skein.Training.CustomLoops;
 /// </summary>
 internal sealed class ProgramReview(LoopJob job)
 {
-    private bool isDone;
+    private ProgramFindings? findings;
+
+    /// <inheritdoc cref="ProgramFindings.UnsplitLoader"/>
+    public string? UnsplitLoader => findings?.UnsplitLoader;
 
     /// <summary>Called with the program on the stack, before an outermost loop attaches the models or restores their state.</summary>
     public void BeginOutermostLoop() => ReviewOnce();
@@ -19,41 +22,87 @@ internal sealed class ProgramReview(LoopJob job)
     /// <summary>Called with the program on the stack, at each of its calls of <c>Step</c> and <c>Backward</c>.</summary>
     public void BeginStep() => ReviewOnce();
 
-    /// <summary>Returns a message for each mistake; none if the code cannot be read.</summary>
+    /// <summary>Names the printed variables that have started again, once a resumed program has reached its position.</summary>
+    /// <param name="isWithinPass">Whether that is in the middle of a loop over batches.</param>
+    public void ReportResume(bool isWithinPass)
+    {
+        string[] names = [.. from sum in findings?.PrintedSums ?? [] where isWithinPass || sum.Kind != LoopKind.Batches select sum.Name];
+        if (names.Distinct().ToArray() is not [_, ..] distinct) return;
+        job.Inform($"the checkpoint lacks {string.Join(", ", distinct.Select(static name => $"'{name}'"))}, so the program's next output "
+            + $"may leave out the first {job.Generation.Steps} steps. No model depends on that. For an exact output, add "
+            + $"loop.ExtraState.Register({string.Join(", ", distinct.Select(static name => $"() => {name}"))});");
+    }
+
+    /// <summary>Returns what a program's code shows; nothing if it cannot be read.</summary>
     /// <param name="callers">The program's methods on the stack, from the innermost.</param>
     /// <param name="registeredNames">The names in the loop's extra state.</param>
     /// <param name="isRestorable">Whether the job is elastic, or saves checkpoints.</param>
     /// <param name="isDistributed">Whether the job has several ranks.</param>
-    public static string[] FindMistakes(
+    public static ProgramFindings Read(
         MethodBase[] callers, IReadOnlyCollection<string> registeredNames, bool isRestorable, bool isDistributed)
     {
         try
         {
             using ReviewedProgram? program = ReviewedProgram.Read(callers, registeredNames);
-            if (program is null) return [];
+            var found = new ProgramFindings();
+            if (program is null) return found;
             var optimizers = new UnknownOptimizers(program);
-            List<string> mistakes = [.. new LeftoverCalls(program).FindMistakes(isDistributed), .. optimizers.FindIgnored()];
-            if (mistakes.Count == 0) mistakes.AddRange(optimizers.FindStepped(isRestorable, isDistributed));
-            mistakes.AddRange(UnnamedSaves.FindMistakes(program));
-            if (isRestorable) mistakes.AddRange(new CarriedVariables(program).FindMistakes());
-            if (isRestorable) mistakes.AddRange(new CountedBatches(program).FindMistakes());
-            return [.. mistakes.Distinct()];
+            found.Mistakes.AddRange([.. new LeftoverCalls(program).FindMistakes(isDistributed), .. optimizers.FindIgnored()]);
+            if (found.Mistakes.Count == 0) found.Mistakes.AddRange(optimizers.FindStepped(isRestorable, isDistributed));
+            found.Mistakes.AddRange(UnnamedSaves.FindMistakes(program));
+            if (isDistributed) ReviewRanks(program, found);
+            if (isRestorable) ReviewResume(program, found);
+            return found;
         }
         catch (SystemException error) when (error is not OutOfMemoryException)
         {
             // Other compilers and obfuscators emit code that the review does not expect, which must not keep a program from training.
-            return [];
+            return new ProgramFindings();
         }
+    }
+
+    private static void ReviewRanks(ReviewedProgram program, ProgramFindings found)
+    {
+        (List<string> mistakes, List<string> notes) = new LocalValues(program).Find();
+        found.Mistakes.AddRange(mistakes);
+        found.Notes.AddRange(notes);
+        found.Mistakes.AddRange(SharedFiles.FindMistakes(program));
+        found.UnsplitLoader = UnsplitLoaders.FindMistake(program);
+    }
+
+    private static void ReviewResume(ReviewedProgram program, ProgramFindings found)
+    {
+        var carried = new CarriedVariables(program);
+        found.Mistakes.AddRange(carried.FindMistakes());
+        found.Mistakes.AddRange(new CountedBatches(program).FindMistakes());
+        found.PrintedSums.AddRange(carried.FindPrinted());
     }
 
     private void ReviewOnce()
     {
-        if (isDone) return;
-        isDone = true;
+        if (findings is not null) return;
         // The check's own tests need programs that lose a variable, to see that the comparison of the runs finds it.
         bool isTestOfCheck = job.Probe is not null && CheckPlan.OfProcess is null;
         bool isRestorable = job.Generation.IsRestorable && !isTestOfCheck;
-        string[] mistakes = FindMistakes(ProgramCode.ListCallers(), job.Extra.Names, isRestorable, job.Group.WorldSize > 1);
-        if (mistakes.Length > 0) job.Fail(StopExit.Refuse($"error: {string.Join($"{Environment.NewLine}error: ", mistakes)}"));
+        findings = Read(ProgramCode.ListCallers(), job.Extra.Names, isRestorable, job.Group.WorldSize > 1);
+        string[] errors = [.. findings.Mistakes.Distinct().Select(static mistake => $"error: {mistake}")];
+        if (errors.Length > 0) job.Fail(StopExit.Refuse(string.Join(Environment.NewLine, errors)));
+        findings.Notes.ForEach(job.Inform);
     }
+}
+
+/// <summary>The result of a <see cref="ProgramReview"/>.</summary>
+internal sealed class ProgramFindings
+{
+    /// <summary>A message for each reason to refuse the program.</summary>
+    public List<string> Mistakes { get; } = [];
+
+    /// <summary>A message for each printed sum that covers only one rank.</summary>
+    public List<string> Notes { get; } = [];
+
+    /// <summary>The printed variables that a resume would reset, each with the kind of the loop that carries it.</summary>
+    public List<(string Name, LoopKind Kind)> PrintedSums { get; } = [];
+
+    /// <summary>The refusal for a step without a split batch, if the program trains on a loader's whole batches; otherwise null.</summary>
+    public string? UnsplitLoader { get; set; }
 }

@@ -63,6 +63,19 @@ public sealed class LaunchCheckTests : IDisposable
         Assert.True(check.ExitCode == code, string.Join('\n', check.Errors));
     }
 
+    [Fact]
+    [Trait("Workers", "Cold")]
+    [Trait("Duration", "Long")]
+    public async Task A_random_partner_within_the_batch_is_not_taken_for_a_fault()
+    {
+        string worker = Path.Combine(AppContext.BaseDirectory, "Skein.TrainingWorker.dll");
+
+        var check = await SkeinProcess.RunAsync(["launch", "-n", "2", "--check", "--", "dotnet", worker, "mixup"]);
+
+        Assert.Contains(check.Output.Concat(check.Errors), static line => line.Contains("could not judge", StringComparison.Ordinal));
+        Assert.Equal(1, check.ExitCode);
+    }
+
     // The thread ends with its confinement.
     private static bool HasLandlock()
     {

@@ -194,7 +194,7 @@ public sealed class LoopCheckTests : IDisposable
             if (loop.IsMain && epoch > 0) SaveModel(model);
         }
 
-        SaveModel(model);
+        if (loop.Rank == 0) SaveModel(model);
     }
 
     private static double DrawNoise(int rank, int count) =>

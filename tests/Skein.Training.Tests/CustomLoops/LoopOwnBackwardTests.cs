@@ -364,7 +364,8 @@ public sealed class LoopOwnBackwardTests : IDisposable
                 foreach (int step in loop.Steps(4))
                 {
                     float loss = StepAlone(Loss(model, loop.Batch(() => Rows(step, 8))), optimizer);
-                    optimizer.ParamGroups.First().LearningRate = 0.01 * loss;
+                    // The review of the code leaves a program alone that reads its rank.
+                    optimizer.ParamGroups.First().LearningRate = 0.01 * (loss + loop.Rank);
                 }
             }).Message;
         });

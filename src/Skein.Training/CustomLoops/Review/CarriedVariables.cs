@@ -22,7 +22,9 @@ internal sealed class CarriedVariables(ReviewedProgram program)
         {
             foreach (Slot slot in program.Graph.Slots.Where(slot => MayBeLost(slot, loop)))
             {
-                if (FindLoss(slot, loop) is not var (write, effect)) continue;
+                // The file of a history would lose its earlier epochs.
+                var influence = new Influence(program.Setup) { IncludesFiles = slot.IsContents && slot.Owner!.IsContainer };
+                if (FindLoss(slot, loop, influence.FindEffect) is not var (write, effect)) continue;
                 if (SourceVariable.Find(program, slot, loop) is { } variable && StoredValue.CanStore(variable.Slot.Type))
                 {
                     if (reported.Add(variable.Slot)) yield return Describe(variable, write, effect, loop);
@@ -36,6 +38,21 @@ internal sealed class CarriedVariables(ReviewedProgram program)
                 }
             }
         }
+    }
+
+    /// <summary>Returns each carried variable that the program prints, with the kind of the loop that carries it.</summary>
+    public IEnumerable<(string Name, LoopKind Kind)> FindPrinted()
+    {
+        foreach (SourceLoop loop in program.ResumableLoops)
+        {
+            foreach (Slot slot in program.Graph.Slots.Where(slot => MayBeLost(slot, loop)))
+            {
+                if (FindLoss(slot, loop, FindOutput) is null) continue;
+                if (SourceVariable.Find(program, slot, loop)?.SourceName is { } name) yield return (name, loop.Kind);
+            }
+        }
+
+        Operation? FindOutput(IEnumerable<Operation> uses) => new Influence(program.Setup).Trace(uses).FirstOrDefault(use => use.IsOutput);
     }
 
     private bool MayBeLost(Slot slot, SourceLoop loop)
@@ -55,7 +72,8 @@ internal sealed class CarriedVariables(ReviewedProgram program)
         && !owner.Is<nn.Module>() && !slot.Type.IsAssignableTo(typeof(nn.Module)) && StoredValue.CanStore(owner.Type);
 
     // Returns a write whose value a resume would lose, and an effect that depends on it.
-    private (Write Write, Operation Effect)? FindLoss(Slot slot, SourceLoop loop)
+    private static (Write Write, Operation Effect)? FindLoss(
+        Slot slot, SourceLoop loop, Func<IEnumerable<Operation>, Operation?> findEffect)
     {
         bool Overwrites(Operation operation) => operation.Writes.Exists(write => write.Slot == slot && write.Kind != WriteKind.Update);
 
@@ -67,9 +85,7 @@ internal sealed class CarriedVariables(ReviewedProgram program)
             HashSet<Operation> later = Operation.Walk(write.Operation.Next, operation => Overwrites(operation) || operation == loop.Head);
             if (!later.Contains(loop.Head) || IsRecomputed(write, loop)) continue;
             IEnumerable<Operation> staleUses = uses.Where(use => !later.Contains(use) || !MayShareCondition(write, use, loop));
-            // The file of a history would lose its earlier epochs.
-            var influence = new Influence(program.Setup) { IncludesFiles = slot.IsContents && slot.Owner!.IsContainer };
-            if (influence.FindEffect(staleUses) is { } effect) return (write, effect);
+            if (findEffect(staleUses) is { } effect) return (write, effect);
         }
 
         return null;
@@ -155,7 +171,7 @@ internal sealed class CarriedVariables(ReviewedProgram program)
     }
 
     private string DescribeLoss(string variable, Write write, Operation effect) =>
-        $"{variable} ({program.Source.Locate(write.Operation)}) is carried from one iteration to the next, and {DescribeEffect(effect)} "
+        $"{variable} ({program.Source.Locate(write.Operation)}) is carried from one iteration to the next, and {Influence.Describe(effect)} "
         + $"({program.Source.Locate(effect)}) depends on it, but a resume would reset it";
 
     private bool PrecedesInnerLoop(Operation operation, SourceLoop loop)
@@ -163,14 +179,5 @@ internal sealed class CarriedVariables(ReviewedProgram program)
         List<SourceLoop> innerLoops = program.ResumableLoops.FindAll(inner => inner != loop && loop.Contains(inner.Head));
         HashSet<Operation> later = Operation.Walk(operation.Next, next => next == loop.Head);
         return innerLoops.Exists(inner => !inner.Contains(operation) && later.Contains(inner.Head));
-    }
-
-    private static string DescribeEffect(Operation effect)
-    {
-        string name = effect.Called!.Name;
-        if (effect.Called.DeclaringType == typeof(DistributedLoop)) return $"loop.{name}";
-        if (effect.IsSchedulerStep) return "the scheduler's step";
-        if (effect.IsOptimizerStep) return "the optimizer's step";
-        return name == "set_LearningRate" ? "the learning rate" : $"the call of {name}";
     }
 }

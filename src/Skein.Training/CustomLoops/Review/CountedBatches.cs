@@ -25,7 +25,7 @@ internal sealed class CountedBatches(ReviewedProgram program)
                 {
                     yield return $"{problem}: apply it to the loader instead, as in loop.Batches(loader.{name}(count))";
                 }
-                else if (new Influence(program.Setup) { IgnoresRemainders = true }.FindEffect(ListIndexUses(call, loop)) is { } effect)
+                else if (FindEffectOfIndex(call, loop) is { } effect)
                 {
                     yield return $"{problem}, and the training ({program.Source.Locate(effect)}) depends on its index: count the batches "
                         + "yourself, and begin each epoch with int index = 0; loop.ExtraState.Register(() => index);";
@@ -37,6 +37,12 @@ internal sealed class CountedBatches(ReviewedProgram program)
     private static bool IsOperatorOn(Operation call, SourceLoop loop) =>
         call.Called?.DeclaringType == typeof(Enumerable) && call.Operands.Length > 0
         && call.ListObjects(0).Exists(source => source.LoopCall == loop.Call);
+
+    private Operation? FindEffectOfIndex(Operation call, SourceLoop loop)
+    {
+        var influence = new Influence(program.Setup) { EndsAt = static operation => operation.Verb == "rem" };
+        return influence.FindEffect(ListIndexUses(call, loop));
+    }
 
     private IEnumerable<Operation> ListIndexUses(Operation call, SourceLoop loop)
     {

@@ -73,7 +73,7 @@ internal sealed class Dependencies
     public Variation FindVariation()
     {
         if (Operations.Any(IsData)) return Variation.Data;
-        bool usesItem = Operations.Any(IsItem);
+        bool usesItem = Operations.Any(loop.IsItem);
         if (usesItem && loop.Kind == LoopKind.Batches) return Variation.Data;
         if (Operations.SelectMany(static operation => operation.Reads).Distinct().Any(DependsOnItself)) return Variation.Data;
         return usesItem ? Variation.Index : Variation.None;
@@ -85,9 +85,6 @@ internal sealed class Dependencies
         bool isProperty = operation.Called?.Name is "get_IsMain" or "get_Rank" or "get_WorldSize" or "get_training";
         return !isProperty && (operation.CallsTorch || type == typeof(Random) || type == typeof(DistributedLoop));
     }
-
-    private bool IsItem(Operation operation) =>
-        operation.Called?.Name == "get_Current" && operation.ListObjects(0).Exists(source => source.LoopCall == loop.Call);
 
     private bool DependsOnItself(Slot slot) =>
         slot.Writes.Exists(write => loop.Contains(write.Operation) && new Dependencies(loop, write.Sources).Reads(slot));

@@ -15,41 +15,53 @@ internal sealed class Influence(LoopSetup setup)
     /// <summary>Whether replacing a file is an effect too.</summary>
     public bool IncludesFiles { get; init; }
 
-    /// <summary>Whether the remainder of a division counts as independent of its operands.</summary>
-    public bool IgnoresRemainders { get; init; }
+    /// <summary>Selects the operations that are reached, but pass nothing on: neither their result, nor a branch's decision.</summary>
+    public Func<Operation, bool> EndsAt { get; init; } = static _ => false;
+
+    /// <summary>Whether a value that enters a collection of several kinds of values counts as reaching all its readers.</summary>
+    public bool MayMixValues { get; init; }
 
     /// <summary>Returns the nearest effect that depends on the results of some operations; or null.</summary>
-    public Operation? FindEffect(IEnumerable<Operation> sources)
+    public Operation? FindEffect(IEnumerable<Operation> sources) => Trace(sources).FirstOrDefault(IsEffect);
+
+    /// <summary>Enumerates some operations and all that depend on them, nearest first.</summary>
+    public IEnumerable<Operation> Trace(IEnumerable<Operation> sources)
     {
         foreach (Operation source in sources) Add(source);
         while (pending.TryDequeue(out Operation? operation))
         {
-            if (IsEffect(operation)) return operation;
+            yield return operation;
+            if (EndsAt(operation)) continue;
             foreach (Operation user in operation.Users)
             {
-                bool isIgnored = TestsDivergence(user) || (IgnoresRemainders && user.Verb == "rem");
-                if (user.Inputs.Contains(operation) && !isIgnored) Add(user);
+                if (user.Inputs.Contains(operation) && !TestsDivergence(user)) Add(user);
                 foreach (Write write in user.Writes.Where(write => write.Sources.Contains(operation))) Follow(write);
             }
 
             if (!operation.IsBranch) continue;
             foreach (int index in operation.Frame.Flow.Regions.Find(operation.Index)) AddControlled(operation.Frame.At(index));
         }
+    }
 
-        return null;
+    /// <summary>Returns a noun phrase for an effect.</summary>
+    public static string Describe(Operation effect)
+    {
+        string name = effect.Called!.Name;
+        if (effect.Called.DeclaringType == typeof(DistributedLoop)) return $"loop.{name}";
+        if (effect.IsSchedulerStep) return "the scheduler's step";
+        if (effect.IsOptimizerStep) return "the optimizer's step";
+        return name == "set_LearningRate" ? "the learning rate" : $"the call of {name}";
     }
 
     private bool IsEffect(Operation operation)
     {
         if (operation.Called is not { } called) return false;
         if (operation.IsStep || operation.IsBackward || operation.IsSchedulerStep) return true;
-        if (operation.CallsLoop(nameof(DistributedLoop.Backward)) || operation.CallsLoop(nameof(DistributedLoop.Save))) return true;
+        if (operation.CallsLoop(nameof(DistributedLoop.Backward)) || operation.SavesModel) return true;
         if (operation.CallsTorch && called.Name is "set_LearningRate" or "clip_grad_norm_" or "clip_grad_value_") return true;
         bool replacesFile = called.DeclaringType == typeof(File) && called.Name.StartsWith("WriteAll", StringComparison.Ordinal);
         if (replacesFile && IncludesFiles) return true;
-        bool savesModel = called.Name is "save" or "save_py" or "save_safetensors" && operation.Operands.Length > 1
-            && operation.ListObjects(0).Exists(static saved => saved.Is<nn.Module>());
-        return savesModel || operation.Writes.Exists(write => write.Slot.IsContents && setup.IsTrained(write.Slot.Owner!));
+        return operation.Writes.Exists(write => write.Slot.IsContents && setup.IsTrained(write.Slot.Owner!));
     }
 
     // A sum that starts again still becomes NaN in the same step.
@@ -74,7 +86,7 @@ internal sealed class Influence(LoopSetup setup)
     private void Follow(Write write)
     {
         Slot slot = write.Slot;
-        if (!followedWrites.Add(write) || MixesValues(slot)) return;
+        if (!followedWrites.Add(write) || (!MayMixValues && MixesValues(slot))) return;
         HashSet<Operation> reached = Operation.Walk(write.Operation.Next, operation => operation == slot.Origin
             || operation == slot.Frame?.Caller
             || operation.Writes.Exists(other => other.Slot == slot && other.Kind == WriteKind.Replace));

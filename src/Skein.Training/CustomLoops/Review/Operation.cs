@@ -61,6 +61,18 @@ internal sealed class Operation(Frame frame, int index)
     /// <summary>Whether it is the program's own backward pass.</summary>
     public bool IsBackward => Calls(typeof(Tensor), "backward") || Calls(typeof(autograd), "backward");
 
+    /// <summary>Whether it calls <c>loop.Mean</c>, <c>loop.Sum</c> or <c>loop.Gather</c>.</summary>
+    public bool IsReduction =>
+        CallsLoop(nameof(DistributedLoop.Mean)) || CallsLoop(nameof(DistributedLoop.Sum)) || CallsLoop(nameof(DistributedLoop.Gather));
+
+    /// <summary>Whether it calls <c>loop.Save</c>, or a module's own <c>save</c>.</summary>
+    public bool SavesModel => CallsLoop(nameof(DistributedLoop.Save)) || (Called?.Name is "save" or "save_py" or "save_safetensors"
+        && Operands.Length > 1 && ListObjects(0).Exists(static saved => saved.Is<nn.Module>()));
+
+    /// <summary>Whether it prints, logs, or writes text to a file.</summary>
+    public bool IsOutput => CallsLoop(nameof(DistributedLoop.Log)) || (Called?.DeclaringType is { } type
+        && (type == typeof(Console) || type == typeof(File) || type.IsAssignableTo(typeof(TextWriter))));
+
     public bool CallsTorch => Called?.Module.Assembly == typeof(Tensor).Assembly;
 
     /// <summary>Returns whether it calls a method of a type, or of a type derived from it.</summary>

@@ -16,12 +16,14 @@ public sealed class ProgramReviewTests : IDisposable
 
     public static TheoryData<string> WrongNames => ListNames(typeof(WrongPrograms));
 
+    public static TheoryData<string> WrongRankNames => ListNames(typeof(WrongRankPrograms));
+
     public void Dispose() => kit.Dispose();
 
     [Theory]
     [MemberData(nameof(RightNames))]
     public void A_right_program_is_accepted(string name) =>
-        Assert.Empty(ProgramReview.FindMistakes([typeof(RightPrograms).GetMethod(name)!], [], isRestorable: true, isDistributed: true));
+        Assert.Empty(FindMistakes(typeof(RightPrograms).GetMethod(name)!, isRestorable: true, isDistributed: true));
 
     [Theory]
     [MemberData(nameof(WrongNames))]
@@ -29,7 +31,7 @@ public sealed class ProgramReviewTests : IDisposable
     {
         MethodInfo program = typeof(WrongPrograms).GetMethod(name)!;
 
-        string mistake = Assert.Single(ProgramReview.FindMistakes([program], [], isRestorable: true, isDistributed: true));
+        string mistake = Assert.Single(FindMistakes(program, isRestorable: true, isDistributed: true));
 
         Assert.Contains(program.GetCustomAttribute<DescriptionAttribute>()!.Description, mistake);
         Assert.Matches(@"(WrongPrograms|ProgramParts)\.cs:\d+", mistake);
@@ -41,9 +43,79 @@ public sealed class ProgramReviewTests : IDisposable
     {
         MethodInfo program = typeof(WrongPrograms).GetMethod(name)!;
 
-        string[] mistakes = ProgramReview.FindMistakes([program], [], isRestorable: false, isDistributed: false);
+        string[] mistakes = FindMistakes(program, isRestorable: false, isDistributed: false);
 
         Assert.Equal(name.StartsWith("Shortcut_", StringComparison.Ordinal) ? 1 : 0, mistakes.Length);
+    }
+
+    [Theory]
+    [MemberData(nameof(WrongRankNames))]
+    public void A_program_that_is_right_alone_is_refused_only_on_several_ranks(string name)
+    {
+        MethodInfo program = typeof(WrongRankPrograms).GetMethod(name)!;
+
+        string mistake = Assert.Single(FindMistakes(program, isRestorable: false, isDistributed: true));
+
+        Assert.Contains(program.GetCustomAttribute<DescriptionAttribute>()!.Description, mistake);
+        Assert.Matches(@"(WrongRankPrograms|ProgramParts)\.cs:\d+", mistake);
+        Assert.Empty(FindMistakes(program, isRestorable: false, isDistributed: false));
+    }
+
+    [Fact]
+    [Trait("Tier", "Full")]
+    public async Task Steps_on_a_loader_that_is_not_split_are_refused()
+    {
+        (string Message, float[] Values)[] results = await kit.RunAsync(2, options =>
+        {
+            using Sequential model = CreateModel();
+            using SGD optimizer = optim.SGD(model.parameters(), 0.05);
+            using var loop = new DistributedLoop(model, optimizer, null, options);
+            return (Assert.Throws<NotSupportedException>(() => Train(loop, model, optimizer)).Message, ValuesOf(model));
+        });
+
+        Assert.All(results, static result => Assert.Contains("loop.Batches(loader)", result.Message));
+        Assert.All(results, static result => Assert.Equal(ValuesOf(CreateModel()), result.Values));
+
+        static void Train(DistributedLoop loop, Sequential model, SGD optimizer)
+        {
+            foreach (int epoch in loop.Epochs(2))
+            {
+                foreach (IList<Tensor> batch in CreateLoader()) StepAlone(Loss(model, batch), optimizer);
+            }
+        }
+    }
+
+    [Fact]
+    [Trait("Tier", "Full")]
+    public async Task A_printed_sum_trains_and_is_named_on_several_ranks_and_after_a_resume()
+    {
+        kit.Checkpoints = kit.SaveEvery(2);
+        await kit.RunAsync(2, options => Assert.Throws<TimeoutException>(() => Train(options, stopsAt: 3)));
+        string ofRanks = Assert.Single(kit.Lines, static line => line.Contains("'running'", StringComparison.Ordinal));
+
+        kit.Checkpoints = kit.SaveEvery(2, resumes: true);
+        int[] steps = await kit.RunAsync(1, options => Train(options, stopsAt: -1));
+
+        Assert.Contains("running = loop.Mean(running);", ofRanks);
+        Assert.Contains(kit.Lines, static line => line.Contains("loop.ExtraState.Register(() => running);", StringComparison.Ordinal));
+        Assert.Equal([2], steps);
+
+        static int Train(DistributedLoopOptions options, int stopsAt)
+        {
+            using Sequential model = CreateModel();
+            using SGD optimizer = optim.SGD(model.parameters(), 0.05);
+            using var loop = new DistributedLoop(model, optimizer, null, options);
+            double running = 0;
+            int steps = 0;
+            foreach (IList<Tensor> batch in loop.Batches(CreateLoader()))
+            {
+                running += StepAlone(Loss(model, batch), optimizer);
+                if (++steps == stopsAt) throw new TimeoutException();
+            }
+
+            TextWriter.Null.WriteLine(running);
+            return steps;
+        }
     }
 
     [Fact]
@@ -67,6 +139,9 @@ public sealed class ProgramReviewTests : IDisposable
             foreach (IList<Tensor> batch in loop.Batches(CreateLoader())) loop.Step(Loss(model, batch) / ++count);
         }
     }
+
+    private static string[] FindMistakes(MethodInfo program, bool isRestorable, bool isDistributed) =>
+        [.. ProgramReview.Read([program], [], isRestorable, isDistributed).Mistakes.Distinct()];
 
     private static TheoryData<string> ListNames(Type programs) =>
         [.. programs.GetMethods(BindingFlags.Public | BindingFlags.Static).Select(static method => method.Name)];

@@ -525,6 +525,86 @@ internal static class RightPrograms
         loop.Save("model.safetensors");
     }
 
+    public static void Local_loss_that_skips_a_batch_or_shows_divergence()
+    {
+        var (model, _, loop) = SetUp();
+        foreach ((int index, IList<Tensor> batch) in loop.Batches(Loader).Index())
+        {
+            Tensor loss = Loss(model, batch);
+            if (float.IsNaN(loss.item<float>())) break;
+            if (loss.item<float>() > 100) continue;
+            loop.Step(loss);
+            if (index % 100 == 0) loop.Save("latest.bin");
+        }
+    }
+
+    public static void Local_ratio_that_is_averaged()
+    {
+        var (model, optimizer, loop) = SetUp();
+        foreach (int epoch in loop.Epochs(10))
+        {
+            Train(loop, model, optimizer);
+            long correct = 0, count = 0;
+            foreach (IList<Tensor> batch in loop.Batches(Loader))
+            {
+                correct += model.call(batch[0]).round().eq(batch[1]).sum().ToInt64();
+                count += batch[0].size(0);
+            }
+
+            double accuracy = loop.Mean((double)correct / count);
+            Console.WriteLine(accuracy);
+            if (accuracy > 0.99) break;
+        }
+    }
+
+    public static void Sums_that_are_combined_in_their_variables()
+    {
+        var (model, optimizer, loop) = SetUp();
+        foreach (int epoch in loop.Epochs(10))
+        {
+            Train(loop, model, optimizer);
+            float loss = 0;
+            foreach (IList<Tensor> batch in loop.Batches(Loader)) loss += Loss(model, batch).item<float>();
+            loss = (float)loop.Mean(loss);
+            Console.WriteLine(loss);
+            if (loss < 0.1) break;
+        }
+    }
+
+    public static void Evaluation_that_every_rank_gets_whole()
+    {
+        var (model, optimizer, loop) = SetUp();
+        foreach (int epoch in loop.Epochs(10))
+        {
+            double training = Train(loop, model, optimizer);
+            double validation = 0;
+            foreach (IList<Tensor> batch in loop.Batches(Loader)) validation += Loss(model, batch).ToDouble();
+            Console.WriteLine($"{training} {validation}");
+            if (validation < 0.1) break;
+        }
+    }
+
+    public static void Files_of_one_rank_or_with_their_own_names()
+    {
+        File.WriteAllText("cache.txt", "");
+        var (model, optimizer, loop) = SetUp();
+        foreach (int epoch in loop.Epochs(10)) Train(loop, model, optimizer);
+        File.WriteAllText($"rank-{loop.Rank}.txt", "");
+        string copy = Path.GetTempFileName();
+        model.save(copy);
+        using var memory = new MemoryStream();
+        model.save(memory);
+        using StreamWriter? log = loop.IsMain ? new StreamWriter("log.txt") : null;
+        Report(loop.IsMain);
+        if (!loop.IsMain) return;
+        model.save("model.bin");
+
+        static void Report(bool writes)
+        {
+            if (writes) File.WriteAllText("report.txt", "");
+        }
+    }
+
     public static async Task Async_epochs()
     {
         var (model, optimizer, loop) = SetUp();

@@ -304,7 +304,7 @@ internal static class WrongPrograms
         var (model, optimizer, loop) = SetUp();
         var scheduler = optim.lr_scheduler.ReduceLROnPlateau(optimizer);
         loop.ExtraState.Register(() => scheduler);
-        foreach (int epoch in loop.Epochs(10)) scheduler.step(Train(loop, model, optimizer));
+        foreach (int epoch in loop.Epochs(10)) scheduler.step(loop.Mean(Train(loop, model, optimizer)));
     }
 
     [Description("'best'")]
@@ -517,7 +517,7 @@ internal static class WrongPrograms
             history.Add(Validate(loop, model));
         }
 
-        File.WriteAllLines("losses.txt", history.Select(static loss => $"{loss}"));
+        if (loop.IsMain) File.WriteAllLines("losses.txt", history.Select(static loss => $"{loss}"));
     }
 
     [Description("as in loop.Save(path, generator)")]

@@ -1,0 +1,157 @@
+using System.Reflection;
+using static TorchSharp.torch;
+
+namespace Skein.Training.CustomLoops.Review;
+
+/// <summary>
+/// Finds the numbers that cover only this rank's part of the batches, and that the program takes for those of the whole data. Such a number
+/// is a mistake if it decides when to save or to stop, or sets the learning rate. So is a printed sum over an evaluation. A printed sum
+/// over a training pass only gets a note, because no model depends on it.
+/// </summary>
+/// <remarks>A program that reads <c>Rank</c> may work for each rank on purpose, and is left alone.</remarks>
+internal sealed class LocalValues(ReviewedProgram program)
+{
+    private const string OfThisRank = "covers only this rank's part of each batch";
+
+    private readonly List<Operation> steps = program.Graph.Operations.FindAll(static operation => operation.IsStep);
+    private readonly List<string> mistakes = [];
+    private readonly List<string> notes = [];
+    private readonly HashSet<string> reported = [];
+
+    /// <summary>Returns a message for each mistake, and one for each printed sum.</summary>
+    public (List<string> Mistakes, List<string> Notes) Find()
+    {
+        if (program.ListCalls($"get_{nameof(DistributedLoop.Rank)}").Count > 0) return ([], []);
+        // Without any reduction in the program, every rank gets the whole batches of an evaluation.
+        bool splitsEvaluations = program.Graph.Operations.Exists(static operation => operation.IsReduction);
+        List<Operation> numbers = ListNumbers(TraceData(program.ListCalls(nameof(DistributedLoop.Batch))));
+        foreach (SourceLoop loop in program.Loops.Where(static loop => loop.Kind == LoopKind.Batches))
+        {
+            bool mayTrain = steps.Exists(loop.Contains);
+            bool isAlwaysSplit = splitsEvaluations || program.ResumableLoops.Contains(loop);
+            if (!isAlwaysSplit && !mayTrain) continue;
+            HashSet<Operation> data = TraceData(program.Graph.Operations.Where(loop.IsItem));
+            if (isAlwaysSplit) numbers.AddRange(ListNumbers(data));
+            foreach (Write sum in ListSums(loop, data)) JudgeSum(sum, loop, mayTrain, isAlwaysSplit);
+        }
+
+        // A sum's name says more than the place of one of its terms.
+        if (mistakes.Count == 0) JudgeNumbers(numbers);
+        return (mistakes, notes);
+    }
+
+    private static List<Operation> ListNumbers(IEnumerable<Operation> operations) =>
+    [
+        .. operations.Where(static operation => operation.CallsTorch && operation.Called!.Name is "item" or "data" or "op_Explicit"
+            or "ToDouble" or "ToSingle" or "ToInt32" or "ToInt64" or "ToBoolean"),
+    ];
+
+    // As in input.shape[0] or input.size(0).
+    private static bool IsBatchSize(Operation operation) => operation.Operands is [[var tensor], [{ Instruction.Constant: 0 }]]
+        && (operation.Calls(typeof(Tensor), "size") || (operation.Verb == "ldelem" && tensor.Calls(typeof(Tensor), "get_shape")));
+
+    // The results of these calls are the same on all ranks.
+    private static bool IsLoopCall(Operation operation) =>
+        operation.Called?.DeclaringType == typeof(DistributedLoop) && !operation.CallsLoop(nameof(DistributedLoop.Batch));
+
+    private static bool IsDecision(Operation operation) =>
+        operation.SavesModel || operation.IsSchedulerStep || (operation.CallsTorch && operation.Called!.Name == "set_LearningRate");
+
+    private static string Advise(string? name, Type type)
+    {
+        if (name is null || !type.IsPrimitive)
+        {
+            return "on every rank, first pass a mean to loop.Mean, a sum or a count of samples to loop.Sum, and rows to loop.Gather";
+        }
+
+        if (type == typeof(int) || type == typeof(long))
+        {
+            return $"after that loop, write {name} = ({(type == typeof(int) ? "int" : "long")})loop.Sum({name});";
+        }
+
+        string cast = type == typeof(float) ? "(float)" : "";
+        return $"after that loop, write {name} = {cast}loop.Mean({name}); if it adds up the batches' means, or with loop.Sum if it adds up "
+            + "samples";
+    }
+
+    private HashSet<Operation> TraceData(IEnumerable<Operation> items)
+    {
+        var influence = new Influence(program.Setup) { EndsAt = operation => operation.IsBranch || EndsLocality(operation) };
+        HashSet<Operation> data = [.. influence.Trace(items)];
+        data.RemoveWhere(IsLoopCall);
+        return data;
+    }
+
+    private IEnumerable<Operation> TraceNumbers(IEnumerable<Operation> numbers, bool mayMixValues = false) =>
+        new Influence(program.Setup) { EndsAt = EndsLocality, MayMixValues = mayMixValues }.Trace(numbers);
+
+    // The loop keeps the models equal, and handles a step that only some ranks skip.
+    private bool EndsLocality(Operation operation) => IsLoopCall(operation) || SkipsStep(operation) || operation.Writes.Exists(IsOfModel);
+
+    private bool IsOfModel(Write write) => write.Slot.IsContents && program.Setup.IsTrained(write.Slot.Owner!);
+
+    private bool SkipsStep(Operation branch)
+    {
+        if (!branch.IsBranch || LeavesTrainingLoop(branch)) return false;
+        HashSet<int> region = branch.Frame.Flow.Regions.Find(branch.Index);
+        return steps.Exists(step => step.FindCallIn(branch.Frame) is { } call && region.Contains(call.Index));
+    }
+
+    private bool LeavesTrainingLoop(Operation branch) => branch.IsBranch && program.ResumableLoops.Exists(loop =>
+        loop.Frame == branch.Frame && branch.Index < loop.Head.Index && loop.Contains(branch)
+        && branch.Frame.Flow.Regions.Find(branch.Index).Contains(loop.Head.Index));
+
+    /// <summary>Enumerates a pass's writes that add a value of the current batch to a variable from outside the pass.</summary>
+    private IEnumerable<Write> ListSums(SourceLoop loop, HashSet<Operation> data)
+    {
+        bool namesDimension = loop.Call.Operands[^1] is [{ Called: ConstructorInfo }] && loop.Call.Operands.Length == 3;
+        IEnumerable<Operation> sizes = namesDimension ? [] : data.Where(IsBatchSize);
+        HashSet<Operation> local = [.. TraceNumbers([.. ListNumbers(data), .. sizes]).Where(operation => !IsLoopCall(operation))];
+        foreach (Write write in program.Graph.Slots.Where(slot => !loop.Contains(slot.Origin)).SelectMany(static slot => slot.Writes))
+        {
+            HashSet<Operation> terms = write.Slot.Type.IsAssignableTo(typeof(Tensor)) ? data : local;
+            if (!loop.Contains(write.Operation) || !Array.Exists(write.Sources, terms.Contains)) continue;
+            bool adds = write.Kind == WriteKind.Update || new Dependencies(loop, write.Sources, followsConditions: false).Reads(write.Slot);
+            if (adds && !IsOfModel(write)) yield return write;
+        }
+    }
+
+    private void JudgeSum(Write sum, SourceLoop loop, bool mayTrain, bool isAlwaysSplit)
+    {
+        Slot slot = sum.Slot;
+        HashSet<Operation> later = Operation.Walk([loop.Head], operation => operation == slot.Origin
+            || (!loop.Contains(operation) && operation.Writes.Exists(write => write.Slot == slot && write.Kind == WriteKind.Replace)));
+        List<Operation> uses = slot.Readers.FindAll(use => !loop.Contains(use) && later.Contains(use));
+        if (TraceNumbers(uses, mayMixValues: true).Any(static use => use.IsReduction)) return;
+        if (SourceVariable.Find(program, slot, loop) is not { } variable) return;
+
+        string subject = $"{variable.Description} ({program.Source.Locate(sum.Operation)}) {OfThisRank}";
+        string advice = Advise(variable.SourceName, variable.Slot.Type);
+        if (isAlwaysSplit && FindDecision(uses) is { } decision)
+        {
+            if (reported.Add(subject)) mistakes.Add($"{subject}, but {decision} depends on it: {advice}");
+        }
+        else if (TraceNumbers(uses).FirstOrDefault(static use => use.IsOutput) is { } output && reported.Add(subject))
+        {
+            (mayTrain ? notes : mistakes).Add($"{subject}, and so does its output at {program.Source.Locate(output)}: {advice}");
+        }
+    }
+
+    private void JudgeNumbers(List<Operation> numbers)
+    {
+        foreach (Operation number in numbers)
+        {
+            if (FindDecision([number]) is not { } decision) continue;
+            mistakes.Add($"the number that is read at {program.Source.Locate(number)} {OfThisRank}, but {decision} depends on it: combine "
+                + "it on every rank, as in loop.Mean(loss.ToDouble()) for a mean, or loop.Sum(correct) for a sum");
+            return;
+        }
+    }
+
+    /// <summary>Describes the nearest decision that depends on some operations; returns null if there is none.</summary>
+    private string? FindDecision(IEnumerable<Operation> sources)
+    {
+        if (TraceNumbers(sources).FirstOrDefault(use => IsDecision(use) || LeavesTrainingLoop(use)) is not { } found) return null;
+        return $"{(found.IsBranch ? "the end of the loop" : Influence.Describe(found))} ({program.Source.Locate(found)})";
+    }
+}

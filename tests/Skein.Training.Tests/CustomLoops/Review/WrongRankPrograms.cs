@@ -1,0 +1,105 @@
+using System.ComponentModel;
+using TorchSharp;
+using static Skein.Training.Tests.ProgramParts;
+using static TorchSharp.torch;
+
+namespace Skein.Training.Tests;
+
+/// <summary>Ports that are wrong only on several ranks. The description is the part of the refusal that identifies the mistake.</summary>
+internal static class WrongRankPrograms
+{
+    [Description("total = loop.Mean(total);")]
+    public static void Training_loss_that_chooses_the_best_model()
+    {
+        var (model, optimizer, loop) = SetUp();
+        double best = double.MaxValue;
+        loop.ExtraState.Register(() => best);
+        foreach (int epoch in loop.Epochs(10))
+        {
+            double loss = Train(loop, model, optimizer) / Loader.Count;
+            if (loss >= best) continue;
+            best = loss;
+            loop.Save("best.bin");
+        }
+    }
+
+    [Description("correct = (int)loop.Sum(correct);")]
+    public static void Training_accuracy_that_stops_early()
+    {
+        var (model, _, loop) = SetUp();
+        foreach (int epoch in loop.Epochs(10))
+        {
+            int correct = 0;
+            foreach (IList<Tensor> batch in loop.Batches(Loader))
+            {
+                loop.Step(Loss(model, batch));
+                correct += model.call(batch[0]).round().eq(batch[1]).sum().ToInt32();
+            }
+
+            if (correct > 30) break;
+        }
+    }
+
+    [Description("loop.Mean(loss.ToDouble())")]
+    public static void Loss_of_one_batch_that_stops_early()
+    {
+        var (model, _, loop) = SetUp();
+        foreach (int step in loop.Steps(100))
+        {
+            Tensor loss = model.call(loop.Batch(() => randn(8, 4))).square().mean();
+            loop.Step(loss);
+            if (loss.item<float>() < 1e-3) break;
+        }
+    }
+
+    [Description("count = (long)loop.Sum(count);")]
+    public static void Combined_sum_over_a_local_count()
+    {
+        var (model, optimizer, loop) = SetUp();
+        foreach (int epoch in loop.Epochs(10)) Train(loop, model, optimizer);
+        double sum = 0;
+        long count = 0;
+        foreach (IList<Tensor> batch in loop.Batches(Loader))
+        {
+            sum += Loss(model, batch).ToDouble() * batch[0].shape[0];
+            count += batch[0].shape[0];
+        }
+
+        Console.WriteLine($"test loss {loop.Sum(sum) / count}");
+    }
+
+    [Description("'validation'")]
+    public static void Evaluation_beside_a_combined_training_loss()
+    {
+        var (model, optimizer, loop) = SetUp();
+        foreach (int epoch in loop.Epochs(10))
+        {
+            double training = Train(loop, model, optimizer);
+            double validation = 0;
+            foreach (IList<Tensor> batch in loop.Batches(Loader)) validation += Loss(model, batch).ToDouble();
+            Console.WriteLine($"{loop.Mean(training)} {validation}");
+        }
+    }
+
+    [Description("loop.Save(path, model)")]
+    public static void Model_that_every_rank_saves()
+    {
+        var (model, optimizer, loop) = SetUp();
+        foreach (int epoch in loop.Epochs(10)) Train(loop, model, optimizer);
+        model.save("model.bin");
+    }
+
+    [Description("File.AppendAllText")]
+    public static void Log_that_every_rank_appends_to()
+    {
+        var (model, optimizer, loop) = SetUp();
+        foreach (int epoch in loop.Epochs(10))
+        {
+            Train(loop, model, optimizer);
+            if (loop.IsMain) Console.WriteLine(epoch);
+            Record(Validate(loop, model));
+        }
+
+        static void Record(double loss) => File.AppendAllText("log.txt", $"{loss}\n");
+    }
+}
