@@ -228,7 +228,8 @@ public abstract record FederatedJob
         following = following with { Sized = SizedRecipe.Choose(following, task, values) };
         if (job.Model is null)
         {
-            string model = following.OpenFederation().Choose(ResolvedJob.ModelName, following.Sized?.Model ?? task.Model);
+            string usualModel = following.Sized?.Model ?? SizedRecipe.ChooseClassicModel(following, task, values);
+            string model = following.OpenFederation().Choose(ResolvedJob.ModelName, usualModel);
             if (model != task.Model) following = following with { Model = model };
         }
 

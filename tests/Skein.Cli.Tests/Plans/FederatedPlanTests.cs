@@ -63,6 +63,19 @@ public sealed class FederatedPlanTests : IDisposable
         Assert.Contains("without LocalEpochs", Assert.Single(run.Notices, static notice => notice.Code == "small-devices").Text);
     }
 
+    [Theory]
+    [InlineData(PrivacyScope.Clients, null, "linear")]
+    [InlineData(PrivacyScope.Samples, null, "linear")]
+    [InlineData(PrivacyScope.Clients, "defaults=released", "mlp")]
+    public async Task An_optimizer_keeps_the_default_model_of_a_private_run(PrivacyScope scope, string? stored, string model)
+    {
+        SimulationJob job = CreateSampledFleet(scope) with { Rounds = 1, Optimizer = "adam" };
+
+        TrainSummary run = (await (job with { Spec = job.Spec with { Resolved = stored } }).RunAsync()).Summary;
+
+        Assert.Equal((model, "adam"), (run.Model, run.TrainingPlan!.Optimizer));
+    }
+
     [Fact]
     public async Task A_learning_rate_alone_is_that_of_the_server_of_small_devices()
     {

@@ -5,7 +5,7 @@ namespace Skein.Jobs.Federated.Plan;
 
 /// <summary>A recipe that replaces a table's classic one for small devices or for noise. <see cref="TableRecipes"/> has them.</summary>
 /// <remarks>
-/// The classic recipe trains an <c>mlp</c> for 20 rounds of <c>fedavg</c>, each with two epochs of Adam in batches of 32. These options
+/// The classic recipe trains the model for 20 rounds of <c>fedavg</c>, each with two epochs of Adam in batches of 32. These options
 /// select it: <c>--optimizer</c>, <c>--lora</c>, and a <c>--strategy</c> that the sized recipe does not use. So do <c>--local-epochs</c>
 /// and <c>--batch-size</c> where a client would send one gradient, because they ask for local steps. A coordinator without
 /// <c>--device-samples</c> assumes small devices from 50 <c>--clients</c>.
@@ -16,6 +16,8 @@ namespace Skein.Jobs.Federated.Plan;
 /// <param name="Reason">The explanation in the plan.</param>
 internal sealed record SizedRecipe(string Model, Hyperparameters Local, FederationDefaults Defaults, string Reason)
 {
+    private const string ChoiceName = "sized-recipe";
+
     /// <summary>
     /// Whether each client sends one gradient. Its local rate then only scales that gradient to the clipping norm, so
     /// <c>--learning-rate</c> sets the rate of the server, which takes the step.
@@ -35,8 +37,17 @@ internal sealed record SizedRecipe(string Model, Hyperparameters Local, Federati
             PrivacyScope.Samples => isSmall && job.Size.Samples is not null,
             _ => true,
         };
-        bool isChosen = resolved.Choose("sized-recipe", suits && FindClassicOption(job) is null);
+        bool isChosen = resolved.Choose(ChoiceName, suits && FindClassicOption(job) is null);
         return isChosen ? TableRecipes.Create(job, model, isSmall) : null;
+    }
+
+    /// <summary>Returns the default model of a job with the classic recipe. An option that selects that recipe keeps the model.</summary>
+    public static string ChooseClassicModel(FederatedJob job, FederatedTask task, ResolvedValues values)
+    {
+        // A stored run has its model, unless its release always took the task's. LoRA and an initial model need their own layers.
+        bool isNew = values.FindStored(ChoiceName) is null && job is { Lora: null, Spec.InitFrom: null };
+        bool keepsModel = isNew && task.SmallModel is not null && FindClassicOption(job) is not null;
+        return keepsModel ? TableRecipes.ChooseModel(job, task) : task.Model;
     }
 
     /// <summary>Returns an option that the sized recipe cannot follow, and that so selects the classic one; or null.</summary>
