@@ -28,6 +28,9 @@ internal static class ResumedData
 
     public static bool IsGiven => !string.IsNullOrEmpty(Given);
 
+    /// <summary>Whether the value names the rules, instead of leaving them to a checkpoint that records none.</summary>
+    public static bool IsStated => IsGiven && !Value.StartsWith(Unrecorded, StringComparison.Ordinal);
+
     /// <summary>Whether a program has let Skein split any data in this process.</summary>
     public static bool IsUsed { get; set; }
 

@@ -1,3 +1,5 @@
+using Skein.Training.Migrations;
+
 namespace Skein.Training.CustomLoops;
 
 /// <summary>
@@ -69,8 +71,10 @@ internal sealed class LoopData(LoopJob job)
         isComparisonDue = false;
         if (level.Data.Matches(new DataMark(job.Position.TargetFingerprint, targetContent))) return;
         string problem = $"the data or its order differs from that of the pass in which step {job.Generation.Steps} was saved";
+        // A checkpoint without a summary of its values does not record how its table was split either.
+        string remedy = (targetContent is null ? ProgramCheckpoints.DescribeStatedValue() : null) ?? Remedy;
         // A survivor's System.Random has advanced. Another random order is better than losing the job.
-        if (job.Generation.IsResumedByAll) job.RefuseResume($"{problem}: {Remedy}");
+        if (job.Generation.IsResumedByAll) job.RefuseResume($"{problem}: {remedy}");
         else job.Warn($"{problem}, so the rest of it may repeat some samples and miss others: {Remedy}");
     }
 

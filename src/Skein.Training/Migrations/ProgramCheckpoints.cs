@@ -7,6 +7,8 @@ namespace Skein.Training.Migrations;
 /// <summary>Keeps a program that a release up to 0.6.0 began on its split and features; see <see cref="ResumedData"/>.</summary>
 internal static class ProgramCheckpoints
 {
+    private const string TableSetting = $"{ResumedData.Default} (or N if the program had TableTask.DataRules = N)";
+
     /// <summary>Returns the <see cref="ResumedData.Value"/> with which a checkpoint's run continues.</summary>
     public static string FindValue(CheckpointIndex index) =>
         index.DataRules is not null ? ResumedData.Current : index.PreparedData ?? ResumedData.OfUnrecorded(index.Order?.Preprocessing);
@@ -22,11 +24,22 @@ internal static class ProgramCheckpoints
         if (!ResumedData.IsUsed || index.DataRules is not null) return;
         bool hasChecksums = order?.Fingerprint is not null && index.Order?.Fingerprint is not null;
         if (hasChecksums ? order!.DescribeChangeSince(index.Order!) is null : isJob) return;
+        if (hasChecksums && index.PreparedData is null && DescribeStatedValue() is { } doubt)
+        {
+            throw RefusedResume.CreateError($"the data differs from that of {checkpoint.Name}: {doubt}");
+        }
+
         if (FindSetting(index) is not { } setting) return;
         throw RefusedResume.CreateError(
             $"the run of {checkpoint.Name} may have split its data by another release's rules, so resuming could train on held-out rows: "
             + $"set {ResumedData.Variable}={setting}, and run the program again");
     }
+
+    /// <summary>Returns the advice for other data than an unrecorded run's, if the user has stated a table's rules; or null.</summary>
+    public static string? DescribeStatedValue() => ResumedData.HasTable && ResumedData.IsStated
+        ? $"unless the table has changed, {ResumedData.Variable}={ResumedData.Value} is wrong, and would train on held-out rows: "
+            + $"set it to {TableSetting}"
+        : null;
 
     // Returns null if the program has the right value already, so that any difference lies in the data itself.
     private static string? FindSetting(CheckpointIndex index)
@@ -35,9 +48,8 @@ internal static class ProgramCheckpoints
         string needed = FindValue(index);
         if (index.PreparedData is not null || !ResumedData.HasTable) return given == needed ? null : needed;
 
-        bool isStated = ResumedData.IsGiven && !given.StartsWith(ResumedData.Unrecorded, StringComparison.Ordinal);
-        if (isStated) return null;
+        if (ResumedData.IsStated) return null;
         bool digestMayTell = needed != ResumedData.Unrecorded && given != needed;
-        return digestMayTell ? needed : $"{ResumedData.Default} (or =N if the program had TableTask.DataRules = N)";
+        return digestMayTell ? needed : TableSetting;
     }
 }

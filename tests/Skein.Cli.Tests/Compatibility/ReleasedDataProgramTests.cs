@@ -25,6 +25,19 @@ public sealed class ReleasedDataProgramTests
         AssertReleased(files, program, await RunAsync(files, program));
     }
 
+    [Theory]
+    [InlineData("table")]
+    [InlineData("table-loop")]
+    public async Task A_program_with_the_value_of_another_split_is_refused_by_the_name_of_the_variable(string program)
+    {
+        using var files = new ReleaseScenario("583eea65/table-programs");
+        ResumedData.Assumed.Value = ResumedData.Current;
+
+        var refusal = await Assert.ThrowsAnyAsync<Exception>(() => RunAsync(files, program));
+
+        Assert.Contains($"{ResumedData.Variable}={ResumedData.Current}", refusal.Message, StringComparison.Ordinal);
+    }
+
     [Fact]
     public async Task A_trainer_that_had_the_rules_of_the_command_just_continues()
     {
