@@ -63,14 +63,14 @@ public sealed record TrainingData(Dataset<(Tensor Features, Tensor Labels)> Trai
         : throw new NotSupportedException(
             $"federated training and {nameof(Workload)}.{nameof(Workload.Evaluate)} need the data as {nameof(InMemoryDataset)}s");
 
-    /// <summary>Ties the checkpoints of the training split to the preprocessing of a workload that was fitted to it.</summary>
+    /// <summary>Ties the checkpoints of the training split to its rows, and to the preprocessing that was fitted to them.</summary>
     internal TrainingData PreprocessedBy(Workload fitted)
     {
-        if (Target is not null && fitted is { InspectData: not null, DescribeModel: { } describe })
-        {
-            Train.PreprocessingDigest ??= describe(fitted.Models[0].Name).DigestPreprocessing();
-        }
-
+        if (Train.PreprocessingDigest is not null || fitted is not { InspectData: not null, DescribeModel: { } describe }) return this;
+        ModelDescription description = describe(fitted.Models[0].Name);
+        // Other text is split again, so a resume that only warned would train on passages that the run has held out.
+        bool isSplitBySkein = Target is not null || description.Task == ModelTasks.LanguageModel;
+        if (isSplitBySkein) Train.PreprocessingDigest = description.DigestPreprocessing();
         return this;
     }
 

@@ -41,6 +41,22 @@ public sealed class StoredDecisionTests : IDisposable
     }
 
     [Theory]
+    [MemberData(nameof(Tasks))]
+    [InlineData("PretrainingTask")]
+    public async Task A_task_that_would_hold_out_other_rows_is_refused(string task)
+    {
+        TaskSample sample = TaskSamples.All[task];
+        JobSpec job = sample.Job with { Workload = sample.Write(folder), Resolved = sample.ShortRecipe, RunDirectory = Run };
+        job = job with { MaxSteps = 2, CheckpointEvery = 2 };
+        await NewTaskTests.TrainAsync(job with { ValidationSplit = 0.37 });
+        File.Delete(Stored);
+
+        string refusal = await ReadRefusalAsync(job with { MaxSteps = 3, Resume = true });
+
+        Assert.Matches("other preprocessing|data changed", refusal);
+    }
+
+    [Theory]
     [InlineData("ImageClassificationTask", 12)]
     [InlineData("DetectionTask", 64)]
     [InlineData("SegmentationTask", 24)]
