@@ -10,7 +10,7 @@ namespace Skein.Data;
 /// <summary>Settings for files that detection cannot decide. The defaults suit nearly all files.</summary>
 public sealed record TableOptions
 {
-    /// <summary>The command-line options that <see cref="Parse(Func{string, string})"/> reads.</summary>
+    /// <summary>The command-line options that set how a table is read.</summary>
     internal static IReadOnlyList<string> Flags { get; } =
         ["--separator", "--decimal", "--date-order", "--header", "--encoding", "--sheet", "--missing", "--quote", "--escape"];
 
@@ -157,16 +157,6 @@ public sealed record TableOptions
     /// <summary>Whether words such as NA are text instead of missing values.</summary>
     internal bool KeepsMissingWords => AllMissing.Contains("");
 
-    /// <summary>Parses the options as a command line or a job file spells them.</summary>
-    /// <param name="valueOf">Returns the text of one of <see cref="Flags"/>, or null if it is not set.</param>
-    /// <exception cref="FormatException">A value is invalid; the message names the option and the valid values.</exception>
-    internal static TableOptions Parse(Func<string, string?> valueOf)
-    {
-        ArgumentNullException.ThrowIfNull(valueOf);
-        string?[] given = [.. Flags.Select(valueOf)];
-        return Parse(given[0], given[1], given[2], given[3], given[4], given[5], given[6]).WithQuoting(given[7], given[8]);
-    }
-
     /// <summary>Returns these options with the values of <c>--quote</c> and <c>--escape</c>.</summary>
     /// <exception cref="FormatException">A value is invalid.</exception>
     internal TableOptions WithQuoting(string? quote, string? escape)
@@ -207,6 +197,8 @@ public sealed record TableOptions
         static bool IsSymbol(char letter) => letter is > ' ' and <= '~' && !char.IsAsciiLetterOrDigit(letter);
     }
 
+    /// <summary>Parses the options as a command line or a job file spells them.</summary>
+    /// <exception cref="FormatException">A value is invalid; the message names the option and the valid values.</exception>
     internal static TableOptions Parse(
         string? separator, string? decimalMark, string? dateOrder, string? header, string? encoding, string? sheet, string? missing)
     {

@@ -134,10 +134,13 @@ public sealed class CsvTests : TableTest
         AssertRefused(path, "line 1", "--encoding");
         Assert.Equal(
             "column_1:category|column_2:number|column_3:datetime / Москва|1234|2024-02-01",
-            Dump(path, TableOptions.Parse(flags.GetValueOrDefault)));
+            Dump(path, Parse(flags.GetValueOrDefault)));
         Assert.All(flags.Keys, flag => Assert.StartsWith(
-            flag, Assert.Throws<FormatException>(() => TableOptions.Parse(name => name == flag ? "wrong" : null)).Message,
+            flag, Assert.Throws<FormatException>(() => Parse(name => name == flag ? "wrong" : null)).Message,
             StringComparison.Ordinal));
+
+        static TableOptions Parse(Func<string, string?> read) => TableOptions.Parse(
+            read("--separator"), read("--decimal"), read("--date-order"), read("--header"), read("--encoding"), null, null);
     }
 
     [Fact]

@@ -74,7 +74,7 @@ public sealed class OrdinaryFileTests : TableTest
     public void Declared_values_are_missing_in_every_format(string name)
     {
         string path = Convert(Write("n,c,d\n-999.0,?,9999-12-31\n1.5,NA,2024-01-31\n2,x,2024-01-31\n", "in.csv"), name);
-        Table table = Table.Open(path, TableOptions.Parse(static flag => flag == "--missing" ? "-999, ?,9999-12-31,typo" : null));
+        Table table = Table.Open(path, TableOptions.Parse(null, null, null, null, null, null, missing: "-999, ?,9999-12-31,typo"));
         Assert.Equal("n:number|c:category|d:datetime / || / 1.5||2024-01-31 / 2|x|2024-01-31", Dump(table));
         Assert.Contains("'typo'", Assert.Single(TableProfile.Infer(table).Notices), StringComparison.Ordinal);
     }

@@ -207,11 +207,6 @@ internal sealed class SchemaFederation : FederatedTask
     /// <summary>Converts a model's description to the text that devices receive.</summary>
     public static string TextOf(ModelDescription description) => Encoding.UTF8.GetString(description.ToJson());
 
-    /// <summary>Reads and checks all labeled data of a path; <see cref="PartyFile"/> describes the arguments.</summary>
-    /// <inheritdoc cref="Read(PartyFile)" path="/exception"/>
-    public PartySamples Read(string path, TableOptions options, string? sourceColumn = null, ColumnRoles? roles = null) =>
-        Read(new PartyFile(path, options, sourceColumn, NoticeLog.Raise) { Roles = roles });
-
     /// <summary>Reads and checks labeled data.</summary>
     /// <exception cref="UsageException">A column is missing, a label is unknown, or a row is bad; names the file.</exception>
     public PartySamples Read(PartyFile file) =>
