@@ -1,9 +1,6 @@
 using System.Buffers;
 using System.Numerics;
 using Skein.Collectives.Algorithms;
-using Skein.Collectives.Operations;
-using Skein.Collectives.Primitives;
-using Skein.Collectives.Transports;
 using Skein.Collectives.Transports.SharedMemory;
 
 namespace Skein.Collectives;

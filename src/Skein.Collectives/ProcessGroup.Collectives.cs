@@ -1,7 +1,3 @@
-using System.Runtime.CompilerServices;
-using Skein.Collectives.Operations;
-using Skein.Collectives.Primitives;
-
 namespace Skein.Collectives;
 
 public sealed unsafe partial class ProcessGroup

@@ -1,8 +1,5 @@
 using System.Buffers;
-using System.Runtime.CompilerServices;
 using Skein.Collectives.Calls;
-using Skein.Collectives.Primitives;
-using Skein.Collectives.Transports;
 
 namespace Skein.Collectives;
 

@@ -1,15 +1,9 @@
-using System.Diagnostics;
-using System.Text;
 using Skein.Collectives.Algorithms;
 using Skein.Collectives.Calls;
 using Skein.Collectives.Membership;
 using Skein.Collectives.Memory;
-using Skein.Collectives.Operations;
-using Skein.Collectives.Primitives;
 using Skein.Collectives.Recording;
-using Skein.Collectives.Rendezvous;
 using Skein.Collectives.Stores;
-using Skein.Collectives.Transports;
 
 namespace Skein.Collectives;
 

@@ -1,5 +1,3 @@
-using System.Globalization;
-
 namespace Skein.Core;
 
 /// <summary>Passes the time between a launcher's SIGTERM and its SIGKILL to the workers, which must save within it.</summary>

@@ -1,6 +1,5 @@
 using Microsoft.Extensions.Logging;
 using Skein.Edge.Federation;
-using Skein.Edge.Inputs;
 using Skein.Federated;
 using Skein.Federated.Devices;
 using Skein.Federated.Devices.Client;

@@ -1,7 +1,6 @@
 using System.Numerics;
 using Microsoft.ML.OnnxRuntime;
 using Skein.Data.Images;
-using Skein.Edge.Inputs;
 using Skein.Preprocessing.Images;
 
 namespace Skein.Edge;

@@ -4,7 +4,6 @@ using System.Text.Json.Nodes;
 using Microsoft.ML.OnnxRuntime;
 using Skein.Data;
 using Skein.Data.Images;
-using Skein.Edge.Inputs;
 using Skein.Edge.Runtime;
 using Skein.Preprocessing.Images;
 using Skein.Preprocessing.Inputs;

@@ -1,7 +1,6 @@
 using System.Collections.Concurrent;
 using System.Diagnostics.CodeAnalysis;
 using Skein.Data;
-using Skein.Edge.Inputs;
 using Skein.Preprocessing.Records;
 
 namespace Skein.Edge;

@@ -2,7 +2,6 @@ using System.Numerics;
 using System.Text.Json.Nodes;
 using Microsoft.ML.OnnxRuntime;
 using Skein.Data.Images;
-using Skein.Edge.Inputs;
 using Skein.Preprocessing.Images;
 
 namespace Skein.Edge;

@@ -1,18 +1,12 @@
-using Onnx;
 using Skein.Core.Files;
 using Skein.Core.Notices;
 using Skein.Data.Storage.Lake;
-using Skein.Edge;
 using Skein.Edge.Runtime;
-using Skein.Export.Capture;
 using Skein.Export.Models;
-using Skein.Export.Options;
 using Skein.Export.Pruning;
 using Skein.Export.Verification;
-using Skein.Workloads;
 using Skein.Workloads.Blending;
 using Skein.Workloads.Trees;
-using static TorchSharp.torch;
 
 namespace Skein.Export;
 

@@ -1,10 +1,6 @@
 using Skein.Core.Files;
-using Skein.Edge;
-using Skein.Export.Capture;
-using Skein.Export.Options;
 using Skein.Export.Quantizing;
 using Skein.Export.Verification;
-using static TorchSharp.torch;
 
 namespace Skein.Export;
 

@@ -1,7 +1,5 @@
 using System.Text;
-using Skein.Edge;
 using Skein.Export.Models;
-using Skein.Workloads;
 using Skein.Workloads.Trained;
 using Predictor = Skein.Data.Prediction.Predictor;
 

@@ -1,15 +1,9 @@
 using Google.Protobuf;
-using Onnx;
 using Skein.Data.Prediction;
-using Skein.Edge;
 using Skein.Edge.Federation;
-using Skein.Export.Capture;
 using Skein.Export.Gradients;
 using Skein.Export.Models;
-using Skein.Export.Options;
 using Skein.Federated.Devices;
-using Skein.Workloads;
-using static TorchSharp.torch;
 
 namespace Skein.Export;
 

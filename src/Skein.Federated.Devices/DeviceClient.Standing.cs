@@ -1,5 +1,4 @@
 using Skein.Federated.Devices.Client;
-using Skein.Federated.Devices.Protocol;
 using Skein.Federated.Devices.Publishing;
 
 namespace Skein.Federated.Devices;

@@ -1,9 +1,7 @@
-using System.Runtime.InteropServices;
 using Grpc.Core;
 using Microsoft.Extensions.Logging;
 using Skein.Federated.Devices.Client;
 using Skein.Federated.Devices.Privacy;
-using Skein.Federated.Devices.Protocol;
 using Skein.Federated.Devices.Scoring;
 using Skein.Federated.Devices.Sites;
 using Skein.Federated.Devices.Statistics;

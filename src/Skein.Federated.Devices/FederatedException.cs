@@ -1,5 +1,4 @@
 using Skein.Collectives;
-using Skein.Federated.Devices.Protocol;
 
 namespace Skein.Federated;
 

@@ -1,6 +1,4 @@
-using System.Security.Cryptography;
 using Google.Protobuf;
-using Skein.Federated.Devices.Protocol;
 using static Skein.Federated.Devices.Protocol.ModelTensor.Types;
 
 namespace Skein.Federated.Devices;

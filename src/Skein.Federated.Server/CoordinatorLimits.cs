@@ -1,5 +1,3 @@
-using Skein.Federated.Server.Storage;
-
 namespace Skein.Federated.Server;
 
 /// <summary>Checks a coordinator's options against what its network and its store can handle.</summary>

@@ -1,10 +1,7 @@
 using System.Runtime.InteropServices;
 using Grpc.Core;
 using Skein.Federated.Devices;
-using Skein.Federated.Devices.Protocol;
 using Skein.Federated.Devices.Statistics;
-using Skein.Federated.Server.Grains;
-using Skein.Federated.Server.Storage;
 using Skein.Federated.Strategies;
 using Skein.Training;
 using static TorchSharp.torch;

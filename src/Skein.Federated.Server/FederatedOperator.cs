@@ -1,10 +1,7 @@
 using System.Net;
 using System.Net.Http.Headers;
 using System.Security.Cryptography.X509Certificates;
-using System.Text.Json;
 using Skein.Federated.Server.FrontEnd;
-using Skein.Federated.Server.Grains;
-using Skein.Federated.Server.Storage;
 
 namespace Skein.Federated.Server;
 

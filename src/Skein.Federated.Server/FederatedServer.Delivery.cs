@@ -1,7 +1,6 @@
 using System.Diagnostics;
 using Microsoft.Extensions.Logging;
 using Skein.Federated.Server.FrontEnd;
-using Skein.Federated.Server.Grains;
 
 namespace Skein.Federated.Server;
 

@@ -1,6 +1,4 @@
 using System.Diagnostics;
-using Skein.Federated.Devices.Protocol;
-using Skein.Federated.Server.Grains;
 
 namespace Skein.Federated.Server;
 

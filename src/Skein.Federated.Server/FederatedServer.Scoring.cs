@@ -1,5 +1,4 @@
 using System.Runtime.InteropServices;
-using Skein.Federated.Server.Grains;
 
 namespace Skein.Federated.Server;
 

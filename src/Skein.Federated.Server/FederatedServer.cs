@@ -8,12 +8,9 @@ using Microsoft.Extensions.Logging;
 using Skein.Core.Notices;
 using Skein.Federated.Devices.Statistics;
 using Skein.Federated.Ledger;
-using Skein.Federated.Privacy;
 using Skein.Federated.Server.FrontEnd;
-using Skein.Federated.Server.Grains;
 using Skein.Federated.Server.Migrations;
 using Skein.Federated.Server.Sites;
-using Skein.Federated.Server.Storage;
 using Skein.Training;
 using static TorchSharp.torch;
 

@@ -6,7 +6,6 @@ using Skein.Federated.Devices;
 using Skein.Federated.Devices.Privacy;
 using Skein.Federated.Devices.Scoring;
 using Skein.Federated.Devices.Statistics;
-using Skein.Federated.Privacy;
 using Skein.Federated.Privacy.SecureAggregation;
 using Skein.Federated.Server.Migrations;
 using Skein.Training.Checkpointing;

@@ -1,5 +1,4 @@
 using Skein.Federated.Devices.Updates;
-using Skein.Federated.Privacy;
 
 namespace Skein.Federated.Server;
 

@@ -3,7 +3,6 @@ using System.Security.Cryptography;
 using System.Security.Cryptography.X509Certificates;
 using System.Text;
 using Skein.Federated.Devices.Client;
-using Skein.Federated.Server.Storage;
 
 namespace Skein.Federated.Server;
 

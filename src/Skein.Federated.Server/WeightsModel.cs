@@ -1,7 +1,5 @@
 using System.Runtime.InteropServices;
-using System.Text.Json;
 using Skein.Federated.Devices;
-using Skein.Federated.Server.Storage;
 using static TorchSharp.torch;
 
 namespace Skein.Federated.Server;

@@ -1,4 +1,3 @@
-using Skein.Federated.Devices.Updates;
 using Skein.Federated.Strategies;
 
 namespace Skein.Federated;

@@ -2,7 +2,6 @@ using Skein.Federated.Clients;
 using Skein.Federated.Strategies;
 using Skein.Training;
 using Skein.Training.Data;
-using static TorchSharp.torch;
 
 namespace Skein.Federated;
 

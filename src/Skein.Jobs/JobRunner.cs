@@ -1,20 +1,14 @@
 using Microsoft.Extensions.Logging;
-using Skein.Collectives;
 using Skein.Collectives.Rendezvous;
 using Skein.Core;
-using Skein.Data.Storage;
 using Skein.Data.Storage.Lake;
 using Skein.Hosting.Launching;
 using Skein.Jobs.Federated;
 using Skein.Jobs.Launching;
 using Skein.Jobs.RemoteRuns;
-using Skein.Jobs.Resolving;
-using Skein.Jobs.Settings;
 using Skein.Jobs.Status;
-using Skein.Jobs.Strategies;
 using Skein.Jobs.Strategies.Functions;
 using Skein.Jobs.Workers;
-using Skein.Training.Checkpointing;
 using Skein.Training.Telemetry;
 
 namespace Skein.Jobs;

@@ -8,7 +8,6 @@ using Skein.Collectives.Primitives;
 using Skein.Collectives.Rendezvous;
 using Skein.ParameterServer.Control;
 using Skein.ParameterServer.Shards;
-using Skein.ParameterServer.Wire;
 
 namespace Skein.ParameterServer;
 

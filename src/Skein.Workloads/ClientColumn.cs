@@ -1,5 +1,3 @@
-using static TorchSharp.torch;
-
 namespace Skein.Workloads;
 
 /// <summary>Divides data of which a column says where each sample comes from.</summary>

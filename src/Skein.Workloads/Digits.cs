@@ -1,7 +1,6 @@
 using System.Text.Json.Nodes;
 using Skein.Training;
 using Skein.Workloads.Models;
-using static TorchSharp.torch;
 
 namespace Skein.Workloads;
 

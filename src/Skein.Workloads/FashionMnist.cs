@@ -2,7 +2,6 @@ using System.Text.Json.Nodes;
 using Skein.Training;
 using Skein.Training.LibTorch;
 using Skein.Workloads.Models;
-using static TorchSharp.torch;
 
 namespace Skein.Workloads;
 

@@ -1,6 +1,5 @@
 using System.Text.Json.Nodes;
 using Skein.Workloads.Models;
-using static TorchSharp.torch;
 
 namespace Skein.Workloads;
 

@@ -1,6 +1,5 @@
 using System.Buffers.Binary;
 using System.IO.Compression;
-using static TorchSharp.torch;
 
 namespace Skein.Workloads;
 

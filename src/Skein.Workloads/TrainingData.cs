@@ -1,6 +1,4 @@
-using Skein.Data.Preprocessing.Splitting;
 using Skein.Training;
-using static TorchSharp.torch;
 
 namespace Skein.Workloads;
 

@@ -4,7 +4,6 @@ using Skein.Training.Models;
 using Skein.Workloads.Fetching;
 using Skein.Workloads.Language;
 using Skein.Workloads.Ratings;
-using static TorchSharp.torch;
 
 namespace Skein.Workloads;
 

@@ -1,5 +1,4 @@
 using System.Text.Json;
-using Skein.Collectives.Primitives;
 using Skein.Core.Files;
 
 namespace Skein.Collectives.Algorithms;

@@ -1,7 +1,3 @@
-using Skein.Collectives.Operations;
-using Skein.Collectives.Primitives;
-using Skein.Collectives.Transports;
-
 namespace Skein.Collectives.Algorithms;
 
 /// <summary>

@@ -1,6 +1,4 @@
 using System.Numerics;
-using Skein.Collectives.Operations;
-using Skein.Collectives.Transports;
 
 namespace Skein.Collectives.Algorithms;
 

@@ -1,5 +1,3 @@
-using Skein.Collectives.Operations;
-
 namespace Skein.Collectives.Calls;
 
 /// <summary>

@@ -1,6 +1,4 @@
 using System.Buffers;
-using System.Runtime.InteropServices;
-using Skein.Collectives.Primitives;
 using Skein.Collectives.Recording;
 
 namespace Skein.Collectives.Calls;

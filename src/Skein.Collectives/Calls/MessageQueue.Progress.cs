@@ -1,6 +1,4 @@
-using System.Runtime.InteropServices;
 using Skein.Collectives.Connections;
-using Skein.Collectives.Transports;
 
 namespace Skein.Collectives.Calls;
 

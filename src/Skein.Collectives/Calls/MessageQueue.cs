@@ -1,8 +1,5 @@
 using System.Buffers;
-using Skein.Collectives.Operations;
-using Skein.Collectives.Primitives;
 using Skein.Collectives.Recording;
-using Skein.Collectives.Transports;
 
 namespace Skein.Collectives.Calls;
 

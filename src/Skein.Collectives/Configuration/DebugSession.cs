@@ -1,8 +1,3 @@
-using System.Diagnostics;
-using System.Globalization;
-using Skein.Collectives.Primitives;
-using Skein.Collectives.Rendezvous;
-
 namespace Skein.Collectives.Configuration;
 
 /// <summary>The settings of a job in <see cref="DebugMode"/>.</summary>

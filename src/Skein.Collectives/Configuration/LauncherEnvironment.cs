@@ -1,8 +1,6 @@
-using System.Globalization;
 using Microsoft.Extensions.Logging;
 using Skein.Collectives.Configuration;
 using Skein.Collectives.Connections;
-using Skein.Collectives.Primitives;
 using Skein.Core.Files;
 
 namespace Skein.Collectives.Rendezvous;

@@ -1,8 +1,5 @@
-using System.Text;
 using Microsoft.Extensions.Logging;
 using Microsoft.Extensions.Logging.Abstractions;
-using Skein.Collectives.Primitives;
-using Skein.Collectives.Rendezvous;
 using Skein.Core.Files;
 
 namespace Skein.Collectives;

@@ -1,6 +1,3 @@
-using System.Globalization;
-using Skein.Collectives.Rendezvous;
-
 namespace Skein.Collectives.Configuration;
 
 /// <summary>A task's place in a Slurm job step, from the variables that srun sets.</summary>

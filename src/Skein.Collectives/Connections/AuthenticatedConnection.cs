@@ -1,10 +1,5 @@
-using System.Diagnostics;
 using System.Net;
-using System.Net.Sockets;
-using Skein.Collectives.Primitives;
-using Skein.Collectives.Rendezvous;
 using Skein.Core;
-using Skein.Core.Platform;
 
 namespace Skein.Collectives.Connections;
 

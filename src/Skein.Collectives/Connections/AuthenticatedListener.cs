@@ -1,10 +1,7 @@
 using System.Collections.Concurrent;
 using System.Net;
-using System.Net.Sockets;
 using Microsoft.Extensions.Logging;
 using Microsoft.Extensions.Logging.Abstractions;
-using Skein.Collectives.Rendezvous;
-using Skein.Core.Platform;
 
 namespace Skein.Collectives.Connections;
 

@@ -1,5 +1,3 @@
-using System.Net.Sockets;
-
 namespace Skein.Collectives.Connections;
 
 /// <summary>Lets a measurement count what each rank uses. The handlers run in the execution context of that rank.</summary>

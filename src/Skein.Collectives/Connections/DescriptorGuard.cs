@@ -1,6 +1,3 @@
-using System.Net.Sockets;
-using Skein.Core.Platform;
-
 namespace Skein.Collectives.Connections;
 
 /// <summary>Keeps connections from taking a process's last <see cref="FileDescriptors"/>.</summary>

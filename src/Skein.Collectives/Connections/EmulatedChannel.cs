@@ -1,6 +1,3 @@
-using System.Diagnostics;
-using System.Net.Sockets;
-
 namespace Skein.Collectives.Connections;
 
 /// <summary>Holds back what one connection sends until it would have arrived over a slower network.</summary>

@@ -1,7 +1,3 @@
-using System.Diagnostics;
-using System.Net.Sockets;
-using Skein.Collectives.Primitives;
-
 namespace Skein.Collectives.Connections;
 
 /// <summary>

@@ -1,6 +1,3 @@
-using System.Net.Sockets;
-using System.Runtime.CompilerServices;
-
 namespace Skein.Collectives.Connections;
 
 /// <summary>A connection that carries <see cref="RecordCipher"/>'s records. It has no threads of its own.</summary>

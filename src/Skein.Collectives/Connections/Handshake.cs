@@ -1,6 +1,5 @@
 using System.Buffers.Binary;
 using System.Security.Cryptography;
-using Skein.Collectives.Rendezvous;
 
 namespace Skein.Collectives.Connections;
 

@@ -1,5 +1,4 @@
 using System.Security.Cryptography;
-using Skein.Core.Platform;
 
 namespace Skein.Collectives.Rendezvous;
 

@@ -1,5 +1,3 @@
-using Skein.Collectives.Rendezvous;
-
 namespace Skein.Collectives.Connections;
 
 /// <summary>Formats the reason for a rank's exit as one short line, which the other ranks show in their errors.</summary>

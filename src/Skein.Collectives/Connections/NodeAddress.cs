@@ -1,7 +1,5 @@
 using System.Net;
 using System.Net.NetworkInformation;
-using System.Net.Sockets;
-using Skein.Collectives.Primitives;
 
 namespace Skein.Collectives.Connections;
 

@@ -1,7 +1,4 @@
 using System.Collections.Concurrent;
-using System.Diagnostics;
-using System.Net.Sockets;
-using Skein.Core.Platform;
 
 namespace Skein.Collectives.Connections;
 

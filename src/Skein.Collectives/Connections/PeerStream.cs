@@ -1,5 +1,3 @@
-using System.Net.Sockets;
-
 namespace Skein.Collectives.Connections;
 
 /// <summary>

@@ -1,10 +1,7 @@
 using System.Net;
 using System.Security.Cryptography;
-using System.Text;
-using Skein.Collectives.Rendezvous;
 using Skein.Collectives.Stores;
 using Skein.Core.Files;
-using Skein.Core.Platform;
 
 namespace Skein.Collectives.Membership;
 

@@ -1,4 +1,3 @@
-using System.Text;
 using Skein.Core.Chaos;
 
 namespace Skein.Collectives.Membership;

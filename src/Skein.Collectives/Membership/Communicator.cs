@@ -1,11 +1,6 @@
-using System.Diagnostics;
-using System.Text;
 using Microsoft.Extensions.Logging;
 using Skein.Collectives.Connections;
-using Skein.Collectives.Operations;
-using Skein.Collectives.Primitives;
 using Skein.Collectives.Recording;
-using Skein.Collectives.Rendezvous;
 using Skein.Collectives.Stores;
 using Skein.Core;
 

@@ -1,6 +1,3 @@
-using System.Globalization;
-using Skein.Collectives.Rendezvous;
-
 namespace Skein.Collectives.Membership;
 
 /// <summary>

@@ -1,7 +1,3 @@
-using System.Globalization;
-using System.Text;
-using Skein.Collectives.Rendezvous;
-
 namespace Skein.Collectives.Membership;
 
 /// <summary>

@@ -1,6 +1,4 @@
-using System.Diagnostics;
 using Skein.Collectives.Connections;
-using Skein.Collectives.Rendezvous;
 using Skein.Core;
 using Skein.Core.Notices;
 

@@ -1,8 +1,3 @@
-using System.Diagnostics;
-using System.Globalization;
-using System.Text;
-using Skein.Collectives.Rendezvous;
-
 namespace Skein.Collectives.Membership;
 
 /// <summary>

@@ -1,7 +1,4 @@
 using System.Collections.Concurrent;
-using System.Text;
-using Skein.Collectives.Primitives;
-using Skein.Collectives.Rendezvous;
 
 namespace Skein.Collectives.Membership;
 

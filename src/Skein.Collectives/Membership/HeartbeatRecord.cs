@@ -1,5 +1,3 @@
-using System.Globalization;
-
 namespace Skein.Collectives.Membership;
 
 /// <summary>The value that a process of an elastic job writes to the rendezvous store with each <see cref="Heartbeat"/>.</summary>

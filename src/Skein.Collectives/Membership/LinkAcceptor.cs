@@ -1,4 +1,3 @@
-using System.Text;
 using Skein.Collectives.Connections;
 
 namespace Skein.Collectives.Membership;

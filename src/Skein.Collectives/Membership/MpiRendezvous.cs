@@ -1,9 +1,7 @@
 using System.Buffers.Binary;
 using System.Net;
-using System.Text;
 using Skein.Collectives.Connections;
 using Skein.Collectives.Native;
-using Skein.Collectives.Rendezvous;
 using Skein.Collectives.Stores;
 
 namespace Skein.Collectives.Membership;

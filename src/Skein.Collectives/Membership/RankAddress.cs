@@ -1,6 +1,3 @@
-using System.Text;
-using Skein.Core.Platform;
-
 namespace Skein.Collectives.Membership;
 
 /// <summary>A rank's host identity and listening address.</summary>

@@ -1,9 +1,6 @@
-using System.Diagnostics;
-using System.Globalization;
 using System.Net;
 using Microsoft.Extensions.Logging;
 using Skein.Collectives.Connections;
-using Skein.Collectives.Rendezvous;
 using Skein.Collectives.Stores;
 using Skein.Core.Wire;
 

@@ -1,6 +1,4 @@
 using System.Security.Cryptography;
-using System.Text;
-using Skein.Collectives.Rendezvous;
 
 namespace Skein.Collectives.Membership;
 

@@ -1,9 +1,6 @@
-using System.Runtime.InteropServices;
-using System.Text;
 using Skein.Collectives.Membership;
 using Skein.Collectives.Transports.SharedMemory;
 using Skein.Core.Memory;
-using Skein.Core.Platform;
 
 namespace Skein.Collectives.Memory;
 

@@ -1,9 +1,3 @@
-using System.Diagnostics;
-using System.Globalization;
-using System.Runtime.InteropServices;
-using System.Text;
-using Skein.Core.Platform;
-
 namespace Skein.Collectives.Native;
 
 /// <summary>

@@ -1,8 +1,4 @@
 using System.Diagnostics.CodeAnalysis;
-using System.Globalization;
-using System.Runtime.CompilerServices;
-using System.Runtime.InteropServices;
-using Skein.Collectives.Primitives;
 
 namespace Skein.Collectives.Operations;
 

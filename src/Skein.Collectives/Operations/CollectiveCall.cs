@@ -1,6 +1,5 @@
 using System.Buffers;
 using Skein.Collectives.Algorithms;
-using Skein.Collectives.Primitives;
 
 namespace Skein.Collectives.Operations;
 

@@ -1,6 +1,3 @@
-using System.Diagnostics;
-using System.Runtime.CompilerServices;
-using Skein.Collectives.Primitives;
 using Skein.Collectives.Recording;
 
 namespace Skein.Collectives;

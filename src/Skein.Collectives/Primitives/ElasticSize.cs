@@ -1,5 +1,3 @@
-using System.Globalization;
-
 namespace Skein.Collectives;
 
 /// <summary>The minimum and maximum number of ranks of an elastic job. Immutable.</summary>

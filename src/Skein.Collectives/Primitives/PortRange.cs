@@ -1,5 +1,3 @@
-using System.Globalization;
-
 namespace Skein.Collectives;
 
 /// <summary>The consecutive TCP ports at which a job's processes may listen, such as those that a firewall admits. Immutable.</summary>

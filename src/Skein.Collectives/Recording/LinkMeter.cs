@@ -1,7 +1,3 @@
-using System.Net.Sockets;
-using Skein.Collectives.Operations;
-using Skein.Core.Platform;
-
 namespace Skein.Collectives.Recording;
 
 /// <summary>Asks the system what it has sent over a connection, and for how long it had something to send. Costs the sender

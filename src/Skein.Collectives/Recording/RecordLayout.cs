@@ -1,9 +1,4 @@
-using System.Runtime.CompilerServices;
-using System.Runtime.InteropServices;
-using System.Text;
 using System.Text.Json;
-using Skein.Collectives.Operations;
-using Skein.Collectives.Primitives;
 
 namespace Skein.Collectives.Recording;
 

@@ -1,7 +1,3 @@
-using System.Globalization;
-using Skein.Collectives.Operations;
-using Skein.Collectives.Primitives;
-
 namespace Skein.Collectives.Recording;
 
 /// <summary>The progress of a collective.</summary>

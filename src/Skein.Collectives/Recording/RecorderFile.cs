@@ -1,12 +1,7 @@
-using System.Diagnostics;
 using System.IO.MemoryMappedFiles;
-using System.Net.Sockets;
-using System.Runtime.InteropServices;
 using System.Security.Cryptography;
-using System.Text;
 using Microsoft.Extensions.Logging;
 using Skein.Core.Files;
-using Skein.Core.Platform;
 using Skein.Core.Runs;
 
 namespace Skein.Collectives.Recording;

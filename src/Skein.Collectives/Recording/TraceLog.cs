@@ -1,10 +1,5 @@
-using System.Diagnostics;
 using System.Diagnostics.CodeAnalysis;
-using System.Globalization;
 using Microsoft.Extensions.Logging;
-using Skein.Collectives.Operations;
-using Skein.Collectives.Primitives;
-using Skein.Collectives.Rendezvous;
 using Skein.Core.Runs;
 
 namespace Skein.Collectives.Recording;

@@ -1,5 +1,3 @@
-using System.Globalization;
-
 namespace Skein.Collectives.Recording;
 
 /// <summary>The range of steps to trace.</summary>

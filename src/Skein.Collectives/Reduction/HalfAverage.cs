@@ -1,6 +1,4 @@
 using System.Numerics;
-using System.Runtime.CompilerServices;
-using Skein.Collectives.Primitives;
 using Skein.Core.Numerics;
 
 namespace Skein.Collectives.Reduction;

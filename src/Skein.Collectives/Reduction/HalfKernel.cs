@@ -1,5 +1,4 @@
 using System.Numerics;
-using System.Runtime.CompilerServices;
 using Skein.Core.Numerics;
 
 namespace Skein.Collectives.Reduction;

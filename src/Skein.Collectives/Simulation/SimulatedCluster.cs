@@ -1,7 +1,3 @@
-using System.Runtime.InteropServices;
-using Skein.Collectives.Operations;
-using Skein.Collectives.Primitives;
-using Skein.Collectives.Transports;
 using Skein.Core.Memory;
 
 namespace Skein.Collectives.Simulation;

@@ -1,5 +1,3 @@
-using Skein.Collectives.Transports;
-
 namespace Skein.Collectives.Simulation;
 
 /// <summary>Streams over a <see cref="SimulatedNetwork"/>. They carry the headers; payloads only take their time.</summary>

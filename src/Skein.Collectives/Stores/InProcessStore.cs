@@ -1,6 +1,4 @@
 using System.Buffers.Text;
-using System.Text;
-using Skein.Collectives.Rendezvous;
 
 namespace Skein.Collectives.Stores;
 

@@ -1,5 +1,4 @@
 using System.Collections.Concurrent;
-using Skein.Collectives.Rendezvous;
 using StackExchange.Redis;
 
 namespace Skein.Collectives.Stores;

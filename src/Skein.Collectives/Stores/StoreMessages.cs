@@ -1,4 +1,3 @@
-using Skein.Collectives.Rendezvous;
 using Skein.Core.Wire;
 
 namespace Skein.Collectives.Stores;

@@ -1,7 +1,5 @@
 using System.Collections.Concurrent;
-using System.Text;
 using Skein.Collectives.Connections;
-using Skein.Collectives.Rendezvous;
 using Skein.Core.Wire;
 
 namespace Skein.Collectives.Stores;

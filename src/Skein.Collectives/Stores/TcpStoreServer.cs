@@ -1,9 +1,7 @@
 using System.Net;
-using System.Text;
 using Microsoft.Extensions.Logging;
 using Microsoft.Extensions.Logging.Abstractions;
 using Skein.Collectives.Connections;
-using Skein.Collectives.Rendezvous;
 
 namespace Skein.Collectives.Stores;
 

@@ -1,14 +1,9 @@
-using System.Diagnostics;
-using System.Globalization;
-using System.Text;
 using Skein.Collectives.Membership;
 using Skein.Collectives.Native;
-using Skein.Collectives.Operations;
 using Skein.Collectives.Transports.Emulated;
 using Skein.Collectives.Transports.Mpi;
 using Skein.Collectives.Transports.SharedMemory;
 using Skein.Collectives.Transports.Tcp;
-using Skein.Core.Platform;
 
 namespace Skein.Collectives.Transports;
 

@@ -1,11 +1,7 @@
-using System.Diagnostics;
-using System.Globalization;
 using Skein.Collectives.Membership;
-using Skein.Collectives.Operations;
 using Skein.Collectives.Recording;
 using Skein.Collectives.Transports.SharedMemory;
 using Skein.Core.Notices;
-using Skein.Core.Platform;
 
 namespace Skein.Collectives.Transports;
 

@@ -1,4 +1,3 @@
-using System.Globalization;
 using Skein.Core.Units;
 
 namespace Skein.Core.Chaos;

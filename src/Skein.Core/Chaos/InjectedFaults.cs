@@ -1,5 +1,4 @@
 using System.Diagnostics;
-using System.Globalization;
 using Skein.Core.Files;
 
 namespace Skein.Core.Chaos;

@@ -1,4 +1,3 @@
-using System.Globalization;
 using Skein.Core.Compression.Codecs;
 using Skein.Training.Compression;
 

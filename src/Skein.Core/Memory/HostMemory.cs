@@ -1,5 +1,3 @@
-using System.Globalization;
-using System.Runtime.InteropServices;
 using Skein.Core.Units;
 
 namespace Skein.Core.Memory;

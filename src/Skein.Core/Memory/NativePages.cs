@@ -1,4 +1,3 @@
-using System.Runtime.InteropServices;
 using Skein.Core.Platform;
 
 namespace Skein.Core.Memory;

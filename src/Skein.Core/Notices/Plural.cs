@@ -1,5 +1,3 @@
-using System.Globalization;
-
 namespace Skein.Core.Notices;
 
 /// <summary>Makes the words of a message agree with a number.</summary>

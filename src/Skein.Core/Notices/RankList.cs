@@ -1,5 +1,3 @@
-using System.Globalization;
-
 namespace Skein.Core.Notices;
 
 /// <summary>Keeps a message about many ranks or hosts short.</summary>

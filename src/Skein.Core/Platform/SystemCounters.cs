@@ -1,4 +1,3 @@
-using System.Globalization;
 using Skein.Core.Platform.Linux;
 using Skein.Core.Platform.Posix;
 using Skein.Core.Platform.Windows;

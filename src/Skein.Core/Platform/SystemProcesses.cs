@@ -1,5 +1,4 @@
 using System.Diagnostics;
-using System.Runtime.InteropServices;
 using Skein.Core.Platform.Linux;
 using Skein.Core.Platform.Posix;
 using Skein.Core.Platform.Windows;

@@ -1,4 +1,3 @@
-using System.Globalization;
 using Skein.Core.Files;
 
 namespace Skein.Core.Runs;

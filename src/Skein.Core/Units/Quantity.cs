@@ -1,5 +1,3 @@
-using System.Globalization;
-
 namespace Skein.Core.Units;
 
 /// <summary>Parses and formats sizes, durations and bandwidths. Numbers are unsigned, and directly followed by their unit.</summary>

@@ -1,5 +1,3 @@
-using System.Globalization;
-
 namespace Skein.Core.Wire;
 
 /// <summary>Parses HOST:PORT addresses, whose host is a name, an IPv4 address, or an IPv6 address in brackets.</summary>

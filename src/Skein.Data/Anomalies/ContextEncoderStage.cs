@@ -1,5 +1,4 @@
 using Skein.Data.Preprocessing;
-using Skein.Data.Preprocessing.Driver;
 using Skein.Data.Preprocessing.Encoders;
 using Skein.Data.Preprocessing.Stages;
 using Skein.Preprocessing.Series;

@@ -1,5 +1,3 @@
-using Skein.Data.Preprocessing.Driver;
-
 namespace Skein.Data.Anomalies;
 
 /// <summary>Chooses the <see cref="DetectorContext"/> from the group and time columns, or keeps that of an initial model.</summary>

@@ -1,5 +1,4 @@
 using Skein.Data.Migrations;
-using Skein.Data.Preprocessing.Driver;
 using Skein.Data.Preprocessing.Plan;
 using Skein.Data.Preprocessing.Stages;
 using Skein.Preprocessing.Series;

@@ -1,5 +1,3 @@
-using Skein.Data.Preprocessing.Driver;
-
 namespace Skein.Data.Anomalies;
 
 /// <summary>The first cells of a column, with texts as their hashes. They are the same on any number of ranks.</summary>

@@ -1,5 +1,3 @@
-using Skein.Data.Preprocessing.Driver;
-
 namespace Skein.Data.Anomalies;
 
 /// <summary>

@@ -1,4 +1,3 @@
-using Skein.Data.Preprocessing.Driver;
 using Skein.Preprocessing.Series;
 
 namespace Skein.Data.Anomalies;

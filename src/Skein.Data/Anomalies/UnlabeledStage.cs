@@ -1,5 +1,4 @@
 using Skein.Data.Prediction;
-using Skein.Data.Preprocessing.Driver;
 using Skein.Data.Preprocessing.Encoders;
 using Skein.Data.Preprocessing.Stages;
 

@@ -1,5 +1,3 @@
-using Skein.Data.Preprocessing.Driver;
-
 namespace Skein.Data.Anomalies;
 
 /// <summary>Leaves out the time column, dates and texts, because nearly every new value there is unlike the old ones.</summary>

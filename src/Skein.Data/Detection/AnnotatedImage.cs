@@ -1,6 +1,5 @@
 using System.Numerics;
 using Skein.Data.Images;
-using Skein.Data.Preprocessing.Splitting;
 using Skein.Preprocessing.Images;
 
 namespace Skein.Data.Detection;

@@ -1,7 +1,6 @@
 using Skein.Data.Detection.Annotations;
 using Skein.Data.Images;
 using Skein.Data.Migrations;
-using Skein.Data.Preprocessing.Splitting;
 using Skein.Data.Tables;
 using static Skein.Data.Detection.AnnotatedImage;
 

@@ -2,7 +2,6 @@ using Skein.Core.Files;
 using Skein.Data.Images.Cases;
 using Skein.Data.Images.Volumes;
 using Skein.Data.Migrations;
-using Skein.Data.Preprocessing.Splitting;
 using Skein.Data.Tables;
 
 namespace Skein.Data.Images;

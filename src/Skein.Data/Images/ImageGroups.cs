@@ -1,5 +1,4 @@
 using Skein.Data.Images.Cases;
-using Skein.Data.Preprocessing.Splitting;
 
 namespace Skein.Data.Images;
 

@@ -1,5 +1,3 @@
-using Skein.Data.Preprocessing.Splitting;
-
 namespace Skein.Data.Images;
 
 /// <summary>Presents the images of any task to the splitter and the audit.</summary>

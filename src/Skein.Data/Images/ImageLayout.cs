@@ -1,5 +1,3 @@
-using Skein.Data.Preprocessing.Splitting;
-
 namespace Skein.Data.Images;
 
 /// <summary>Tells from the names of a folder's images and shards which of its subfolders are splits, and which are classes.</summary>

@@ -4,10 +4,8 @@ using System.Text.RegularExpressions;
 using Skein.Data.Images.Cases;
 using Skein.Data.Images.Volumes;
 using Skein.Data.Migrations;
-using Skein.Data.Preprocessing.Splitting;
 using Skein.Data.Storage.Lake;
 using Skein.Data.Tables;
-using Skein.Data.Tables.Formats;
 using Skein.Preprocessing.Video;
 
 namespace Skein.Data.Images;

@@ -2,7 +2,6 @@ using System.Text.RegularExpressions;
 using Skein.Data.Images.Cases;
 using Skein.Data.Images.Volumes;
 using Skein.Data.Migrations;
-using Skein.Data.Preprocessing.Splitting;
 
 namespace Skein.Data.Images;
 

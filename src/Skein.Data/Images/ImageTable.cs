@@ -2,7 +2,6 @@ using System.Text.RegularExpressions;
 using Skein.Data.Images.Cases;
 using Skein.Data.Images.Volumes;
 using Skein.Data.Preprocessing.Checks;
-using Skein.Data.Preprocessing.Splitting;
 using Skein.Data.Tables;
 using Skein.Data.Tables.Inference;
 

@@ -4,7 +4,6 @@ using Skein.Data.Migrations;
 using Skein.Data.Prediction;
 using Skein.Data.Preprocessing;
 using Skein.Data.Preprocessing.Decisions;
-using Skein.Data.Preprocessing.Splitting;
 
 namespace Skein.Data.Images;
 

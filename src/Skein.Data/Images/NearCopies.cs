@@ -1,5 +1,4 @@
 using System.Runtime.CompilerServices;
-using Skein.Data.Preprocessing.Splitting;
 
 namespace Skein.Data.Images;
 

@@ -1,5 +1,3 @@
-using Skein.Data.Preprocessing.Splitting;
-
 namespace Skein.Data.Images;
 
 /// <summary>

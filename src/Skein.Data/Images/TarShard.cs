@@ -5,7 +5,6 @@ using System.Text.Json;
 using Skein.Core.Files;
 using Skein.Data.Images.Volumes;
 using Skein.Data.Migrations;
-using Skein.Data.Preprocessing.Splitting;
 
 namespace Skein.Data.Images;
 

@@ -1,6 +1,5 @@
 using Skein.Core.Migrations;
 using Skein.Data.Preprocessing;
-using Skein.Data.Preprocessing.Driver;
 
 namespace Skein.Data.Migrations;
 

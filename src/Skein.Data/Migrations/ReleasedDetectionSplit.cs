@@ -1,5 +1,4 @@
 using Skein.Data.Detection;
-using Skein.Data.Preprocessing.Splitting;
 
 namespace Skein.Data.Migrations;
 

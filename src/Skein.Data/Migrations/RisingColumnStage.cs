@@ -1,5 +1,4 @@
 using Skein.Data.Anomalies;
-using Skein.Data.Preprocessing.Driver;
 
 namespace Skein.Data.Migrations;
 

@@ -1,5 +1,4 @@
 using Skein.Data.Preprocessing;
-using Skein.Data.Preprocessing.Splitting;
 
 namespace Skein.Data.Prediction;
 

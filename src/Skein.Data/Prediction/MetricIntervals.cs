@@ -1,7 +1,6 @@
 using System.Runtime.CompilerServices;
 using System.Runtime.InteropServices;
 using Skein.Data.Preprocessing;
-using Skein.Data.Preprocessing.Splitting;
 
 namespace Skein.Data.Prediction;
 

@@ -1,5 +1,3 @@
-using Skein.Data.Preprocessing.Splitting;
-
 namespace Skein.Data.Prediction;
 
 /// <summary>Measures the test rows whose inputs and groups are not in the training data, in the pass that scores all of them.</summary>

@@ -1,4 +1,3 @@
-using Skein.Data.Preprocessing.Splitting;
 using Skein.Data.Preprocessing.Stages;
 using Skein.Data.Tables;
 

@@ -1,6 +1,5 @@
 using System.Text.Json.Nodes;
 using Skein.Data.Prediction;
-using Skein.Data.Preprocessing.Driver;
 using Skein.Data.Preprocessing.Encoders;
 using Skein.Data.Preprocessing.Plan;
 using Skein.Data.Preprocessing.Stages;

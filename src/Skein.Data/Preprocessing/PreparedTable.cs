@@ -1,8 +1,6 @@
 using Skein.Data.Migrations;
 using Skein.Data.Preprocessing.Decisions;
-using Skein.Data.Preprocessing.Driver;
 using Skein.Data.Preprocessing.Plan;
-using Skein.Data.Preprocessing.Splitting;
 using Skein.Data.Preprocessing.Stages;
 
 namespace Skein.Data.Preprocessing;

@@ -1,6 +1,5 @@
 using Skein.Core.Numerics;
 using Skein.Data.Preprocessing.Encoders;
-using Skein.Data.Preprocessing.Splitting;
 
 namespace Skein.Data.Preprocessing;
 

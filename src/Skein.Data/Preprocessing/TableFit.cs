@@ -1,6 +1,5 @@
 using System.Text.Json.Nodes;
 using Skein.Data.Preprocessing.Plan;
-using Skein.Data.Preprocessing.Splitting;
 using Skein.Data.Preprocessing.Stages;
 
 namespace Skein.Data.Preprocessing;

@@ -3,7 +3,6 @@ using System.Text.Json.Nodes;
 using System.Text.Json.Serialization;
 using Skein.Data.Prediction;
 using Skein.Data.Preprocessing.Encoders;
-using Skein.Data.Preprocessing.Splitting;
 using Skein.Data.Tables;
 
 namespace Skein.Data.Preprocessing;

@@ -1,7 +1,6 @@
 using System.Globalization;
 using Skein.Data.Images;
 using Skein.Data.Prediction;
-using Skein.Data.Preprocessing.Driver;
 using Skein.Data.Preprocessing.Encoders;
 using Skein.Data.Preprocessing.Plan;
 using Skein.Preprocessing.Inputs;

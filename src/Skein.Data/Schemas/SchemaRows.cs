@@ -1,7 +1,6 @@
 using Skein.Data.Anomalies;
 using Skein.Data.Prediction;
 using Skein.Data.Preprocessing;
-using Skein.Data.Preprocessing.Driver;
 using Skein.Data.Preprocessing.Plan;
 using Skein.Data.Preprocessing.Stages;
 using Skein.Data.Tables.Inference;

@@ -2,7 +2,6 @@ using Skein.Data.Detection.Annotations;
 using Skein.Data.Images;
 using Skein.Data.Images.Cases;
 using Skein.Data.Migrations;
-using Skein.Data.Preprocessing.Splitting;
 using Skein.Data.Segmentation.Layouts;
 
 namespace Skein.Data.Segmentation;

@@ -1,7 +1,6 @@
 using System.Numerics;
 using Skein.Data.Images;
 using Skein.Data.Preprocessing.Decisions;
-using Skein.Data.Preprocessing.Splitting;
 using Skein.Data.Segmentation.Layouts;
 using Skein.Preprocessing.Images;
 

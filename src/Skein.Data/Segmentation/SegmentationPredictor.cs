@@ -2,7 +2,6 @@ using Skein.Core.Files;
 using Skein.Data.Images;
 using Skein.Data.Images.Volumes;
 using Skein.Data.Prediction;
-using Skein.Data.Preprocessing.Splitting;
 using Skein.Data.Segmentation.Layouts;
 using Skein.Preprocessing.Images;
 

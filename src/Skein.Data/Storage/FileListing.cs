@@ -1,6 +1,5 @@
 using Skein.Core.Files;
 using Skein.Data.Tables;
-using Skein.Data.Tables.Formats;
 
 namespace Skein.Data.Storage;
 

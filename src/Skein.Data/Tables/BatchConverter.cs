@@ -1,6 +1,5 @@
 using System.Globalization;
 using System.Runtime.InteropServices;
-using Skein.Data.Tables.Formats;
 using Skein.Data.Tables.Notation;
 
 namespace Skein.Data.Tables;

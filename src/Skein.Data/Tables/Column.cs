@@ -1,4 +1,3 @@
-using Skein.Data.Tables.Formats;
 using Skein.Data.Tables.Writing;
 
 namespace Skein.Data;

@@ -1,7 +1,6 @@
 using System.IO.Enumeration;
 using System.Text.RegularExpressions;
 using Skein.Data.Storage.Lake;
-using Skein.Data.Tables.Formats;
 using Skein.Data.Tables.Writing;
 using Skein.Preprocessing.Video;
 

@@ -1,5 +1,3 @@
-using Skein.Data.Tables.Formats;
-
 namespace Skein.Data.Tables;
 
 /// <summary>Decides for one text column which words such as NA are values, in the formats that cannot tell: CSV and Excel.</summary>

@@ -1,5 +1,4 @@
 using System.Runtime.CompilerServices;
-using Skein.Data.Tables.Formats;
 
 namespace Skein.Data.Tables;
 

@@ -2,7 +2,6 @@ using System.Collections.Concurrent;
 using Microsoft.ML;
 using Skein.Data.Migrations;
 using Skein.Data.Tables;
-using Skein.Data.Tables.Formats;
 using Skein.Data.Tables.Notation;
 using Skein.Data.Tables.Series;
 using Skein.Data.Tables.Shares;

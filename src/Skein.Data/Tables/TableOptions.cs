@@ -1,7 +1,6 @@
 using Skein.Core.Files;
 using Skein.Data.Migrations;
 using Skein.Data.Tables;
-using Skein.Data.Tables.Formats;
 using Skein.Data.Tables.Notation;
 using Skein.Preprocessing.Series;
 

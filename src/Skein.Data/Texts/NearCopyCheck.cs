@@ -1,7 +1,5 @@
 using Skein.Data.Preprocessing;
 using Skein.Data.Preprocessing.Checks;
-using Skein.Data.Preprocessing.Driver;
-using Skein.Data.Preprocessing.Splitting;
 
 namespace Skein.Data.Texts;
 

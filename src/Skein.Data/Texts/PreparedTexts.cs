@@ -1,6 +1,5 @@
 using Skein.Data.Prediction;
 using Skein.Data.Preprocessing.Plan;
-using Skein.Data.Preprocessing.Splitting;
 
 namespace Skein.Data.Texts;
 

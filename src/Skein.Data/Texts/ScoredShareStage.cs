@@ -1,6 +1,5 @@
 using System.Text;
 using Skein.Data.Preprocessing;
-using Skein.Data.Preprocessing.Driver;
 
 namespace Skein.Data.Texts;
 

@@ -2,9 +2,7 @@ using Skein.Data.Prediction;
 using Skein.Data.Preprocessing;
 using Skein.Data.Preprocessing.Checks;
 using Skein.Data.Preprocessing.Decisions;
-using Skein.Data.Preprocessing.Driver;
 using Skein.Data.Preprocessing.Plan;
-using Skein.Data.Preprocessing.Splitting;
 using Skein.Data.Preprocessing.Stages;
 
 namespace Skein.Data.Texts;

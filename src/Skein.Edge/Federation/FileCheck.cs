@@ -1,4 +1,3 @@
-using Skein.Edge.Inputs;
 using Skein.Preprocessing.Csv;
 using Skein.Preprocessing.Schemas;
 

@@ -1,5 +1,4 @@
 using Microsoft.Extensions.Logging;
-using Skein.Edge.Inputs;
 using Skein.Federated.Devices.Client;
 using Skein.Federated.Devices.Statistics;
 using Skein.Preprocessing.Csv;

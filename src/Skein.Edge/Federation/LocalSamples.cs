@@ -1,4 +1,3 @@
-using Skein.Edge.Inputs;
 using Skein.Federated;
 
 namespace Skein.Edge.Federation;

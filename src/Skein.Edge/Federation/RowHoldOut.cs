@@ -1,7 +1,6 @@
 using System.Buffers.Binary;
 using System.Runtime.InteropServices;
 using System.Security.Cryptography;
-using Skein.Edge.Inputs;
 using Skein.Federated.Devices.Scoring;
 using Skein.Preprocessing.Schemas;
 

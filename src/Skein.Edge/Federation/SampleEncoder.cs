@@ -1,5 +1,4 @@
 using System.Globalization;
-using Skein.Edge.Inputs;
 using Skein.Federated;
 using Skein.Federated.Devices.Client;
 using Skein.Preprocessing.Csv;

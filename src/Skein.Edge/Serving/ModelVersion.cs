@@ -1,6 +1,5 @@
 using System.Diagnostics.CodeAnalysis;
 using Skein.Data.Images;
-using Skein.Edge.Inputs;
 using Skein.Edge.Runtime;
 using Skein.Preprocessing.Inputs;
 using Skein.Preprocessing.Records;

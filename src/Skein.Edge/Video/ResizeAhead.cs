@@ -1,4 +1,3 @@
-using Skein.Edge.Inputs;
 using Skein.Preprocessing.Video;
 
 namespace Skein.Edge.Video;

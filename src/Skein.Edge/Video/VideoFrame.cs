@@ -1,4 +1,3 @@
-using Skein.Edge.Inputs;
 using Skein.Edge.Video;
 using Skein.Preprocessing.Video;
 

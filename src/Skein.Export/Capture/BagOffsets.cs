@@ -1,6 +1,3 @@
-using Skein.Export.Options;
-using static TorchSharp.torch;
-
 namespace Skein.Export.Capture;
 
 /// <summary>

@@ -2,8 +2,6 @@ using System.Collections;
 using System.Reflection;
 using System.Runtime.CompilerServices;
 using Skein.Core.Notices;
-using Skein.Export.Options;
-using static TorchSharp.torch;
 
 namespace Skein.Export.Capture;
 

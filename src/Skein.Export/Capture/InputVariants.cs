@@ -1,5 +1,3 @@
-using static TorchSharp.torch;
-
 namespace Skein.Export.Capture;
 
 /// <summary>Changes the values of inputs in ways that the examples may not show. A module may refuse any of the results.</summary>

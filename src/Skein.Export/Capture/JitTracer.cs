@@ -3,7 +3,6 @@ using System.Text;
 using Skein.Training.LibTorch;
 using Skein.Training.LibTorch.Platforms;
 using static Skein.Training.LibTorch.Platforms.CppAbi;
-using static TorchSharp.torch;
 
 namespace Skein.Export.Capture;
 

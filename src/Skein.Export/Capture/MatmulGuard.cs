@@ -1,7 +1,6 @@
 using System.Runtime.InteropServices;
 using Skein.Training.LibTorch;
 using Skein.Training.LibTorch.Platforms;
-using static TorchSharp.torch;
 
 namespace Skein.Export.Capture;
 

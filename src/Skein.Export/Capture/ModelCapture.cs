@@ -1,11 +1,7 @@
-using Onnx;
 using Skein.Core.Notices;
-using Skein.Edge;
 using Skein.Export.Lowering;
-using Skein.Export.Options;
 using Skein.Export.Verification;
 using TorchSharp;
-using static TorchSharp.torch;
 
 namespace Skein.Export.Capture;
 

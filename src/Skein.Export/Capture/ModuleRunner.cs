@@ -1,10 +1,8 @@
 using System.Reflection;
 using Skein.Core.Memory;
-using Skein.Export.Options;
 using Skein.Training;
 using Skein.Training.Models;
 using TorchSharp;
-using static TorchSharp.torch;
 
 namespace Skein.Export.Capture;
 

@@ -1,5 +1,3 @@
-using static TorchSharp.torch;
-
 namespace Skein.Export.Capture;
 
 /// <summary>One recorded forward pass. Values are numbered in the order in which nodes produce them.</summary>

@@ -1,6 +1,4 @@
 using System.Collections;
-using Skein.Export.Options;
-using static TorchSharp.torch;
 
 namespace Skein.Export.Capture;
 

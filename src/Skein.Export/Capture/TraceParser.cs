@@ -1,7 +1,5 @@
 using System.Globalization;
 using System.Text.RegularExpressions;
-using Skein.Export.Options;
-using static TorchSharp.torch;
 
 namespace Skein.Export.Capture;
 

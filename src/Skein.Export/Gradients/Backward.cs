@@ -1,5 +1,3 @@
-using Onnx;
-
 namespace Skein.Export.Gradients;
 
 /// <summary>Returns the gradient of the loss with respect to one input of a node.</summary>

@@ -1,13 +1,8 @@
 using System.Numerics.Tensors;
 using System.Runtime.InteropServices;
 using Google.Protobuf;
-using Onnx;
-using Skein.Edge;
-using Skein.Export.Capture;
-using Skein.Export.Options;
 using Skein.Training.Models;
 using TorchSharp.Modules;
-using static TorchSharp.torch;
 using Tensor = TorchSharp.torch.Tensor;
 
 namespace Skein.Export.Gradients;

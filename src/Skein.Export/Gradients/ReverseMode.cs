@@ -1,5 +1,4 @@
 using System.Collections.Frozen;
-using Onnx;
 
 namespace Skein.Export.Gradients;
 

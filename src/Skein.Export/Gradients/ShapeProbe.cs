@@ -1,6 +1,4 @@
 using Google.Protobuf;
-using Onnx;
-using Skein.Edge;
 
 namespace Skein.Export.Gradients;
 

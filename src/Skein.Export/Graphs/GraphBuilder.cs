@@ -1,5 +1,4 @@
 using Google.Protobuf;
-using Onnx;
 using AttributeType = Onnx.AttributeProto.Types.AttributeType;
 
 namespace Skein.Export.Graphs;

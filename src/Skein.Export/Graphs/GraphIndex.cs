@@ -1,6 +1,3 @@
-using Onnx;
-using static TorchSharp.torch;
-
 namespace Skein.Export.Graphs;
 
 /// <summary>Answers questions about a finished graph, as it was when the index was created.</summary>

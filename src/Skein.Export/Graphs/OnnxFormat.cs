@@ -1,11 +1,7 @@
 global using DataType = Onnx.TensorProto.Types.DataType;
 using System.Runtime.InteropServices;
 using Google.Protobuf;
-using Onnx;
-using Skein.Edge;
-using Skein.Export.Options;
 using Skein.Workloads.Tasks;
-using static TorchSharp.torch;
 
 namespace Skein.Export.Graphs;
 

@@ -1,5 +1,4 @@
 using System.Text.Json;
-using Onnx;
 
 namespace Skein.Export.Graphs;
 

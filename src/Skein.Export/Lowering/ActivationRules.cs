@@ -1,5 +1,3 @@
-using Skein.Export.Options;
-
 namespace Skein.Export.Lowering;
 
 /// <summary>Activation functions and dropout.</summary>

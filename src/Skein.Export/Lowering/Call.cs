@@ -1,5 +1,3 @@
-using Skein.Export.Options;
-
 namespace Skein.Export.Lowering;
 
 /// <summary>A number that is computed from dynamic sizes at run time.</summary>

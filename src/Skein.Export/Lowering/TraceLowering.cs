@@ -1,7 +1,3 @@
-using Skein.Export.Capture;
-using Skein.Export.Options;
-using static TorchSharp.torch;
-
 namespace Skein.Export.Lowering;
 
 /// <summary>Turns traces of one graph at several sizes into ONNX. What differs between the traces becomes dynamic.</summary>

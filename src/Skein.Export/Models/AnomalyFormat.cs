@@ -1,13 +1,7 @@
-using Onnx;
 using Skein.Collectives.Primitives;
 using Skein.Data.Preprocessing;
-using Skein.Edge;
-using Skein.Export.Capture;
-using Skein.Export.Options;
 using Skein.Export.Verification;
-using Skein.Workloads;
 using Skein.Workloads.Anomalies;
-using static TorchSharp.torch;
 using Predictor = Skein.Data.Prediction.Predictor;
 
 namespace Skein.Export.Models;

@@ -1,7 +1,5 @@
-using Onnx;
 using Skein.Workloads.Blending;
 using Skein.Workloads.Trees;
-using static TorchSharp.torch;
 
 namespace Skein.Export.Models;
 

@@ -1,6 +1,4 @@
-using Onnx;
 using Skein.Data.Images;
-using Skein.Edge;
 using Skein.Workloads.Detection;
 
 namespace Skein.Export.Models;

@@ -1,18 +1,13 @@
 using System.Text.Json;
-using Onnx;
 using Skein.Data.Detection;
 using Skein.Data.Images;
 using Skein.Data.Prediction;
-using Skein.Edge;
 using Skein.Edge.Inputs;
-using Skein.Export.Capture;
 using Skein.Export.Quantizing;
 using Skein.Export.Verification;
 using Skein.Preprocessing.Images;
-using Skein.Workloads;
 using Skein.Workloads.Detection;
 using Skein.Workloads.Images;
-using static TorchSharp.torch;
 
 namespace Skein.Export.Models;
 

@@ -4,7 +4,6 @@ using Skein.Core.Runs;
 using Skein.Data.Preprocessing.Decisions;
 using Skein.Data.Storage;
 using Skein.Data.Storage.Lake;
-using Skein.Workloads;
 using Skein.Workloads.Tasks;
 
 namespace Skein.Export.Models;

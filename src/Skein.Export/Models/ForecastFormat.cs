@@ -1,10 +1,7 @@
-using Onnx;
 using Skein.Data.Prediction;
 using Skein.Data.Storage;
-using Skein.Edge;
 using Skein.Export.Verification;
 using Skein.Preprocessing.Series.Forecasting;
-using Skein.Workloads;
 using Skein.Workloads.Forecasting;
 using Skein.Workloads.Tasks;
 using Skein.Workloads.Trees;

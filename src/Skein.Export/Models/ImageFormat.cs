@@ -1,10 +1,7 @@
 using Skein.Data.Images;
 using Skein.Data.Images.Cases;
 using Skein.Data.Preprocessing;
-using Skein.Edge;
-using Skein.Workloads;
 using Skein.Workloads.Images;
-using static TorchSharp.torch;
 
 namespace Skein.Export.Models;
 

@@ -1,10 +1,7 @@
 using System.Text.Json;
 using Skein.Data.Preprocessing;
-using Skein.Edge;
-using Skein.Workloads;
 using Skein.Workloads.Tasks;
 using Skein.Workloads.Trained;
-using static TorchSharp.torch;
 using Predictor = Skein.Data.Prediction.Predictor;
 
 namespace Skein.Export.Models;

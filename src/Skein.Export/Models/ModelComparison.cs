@@ -1,11 +1,8 @@
 using System.Diagnostics;
 using System.Numerics.Tensors;
 using Skein.Data.Prediction;
-using Skein.Edge;
-using Skein.Export.Options;
 using Skein.Export.Verification;
 using Skein.Workloads.Tasks;
-using static TorchSharp.torch;
 using Tensor = TorchSharp.torch.Tensor;
 
 namespace Skein.Export.Models;

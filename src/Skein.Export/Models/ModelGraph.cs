@@ -1,11 +1,8 @@
 using System.Text;
 using System.Text.Json;
-using Onnx;
 using Skein.Data.Images;
 using Skein.Data.Prediction;
-using Skein.Edge;
 using Skein.Edge.Federation;
-using Skein.Workloads;
 
 namespace Skein.Export.Models;
 

@@ -1,9 +1,5 @@
-using Onnx;
 using Skein.Core.Notices;
-using Skein.Edge;
 using Skein.Export.Quantizing;
-using Skein.Workloads;
-using static TorchSharp.torch;
 
 namespace Skein.Export.Models;
 

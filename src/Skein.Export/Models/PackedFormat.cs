@@ -1,7 +1,3 @@
-using Skein.Edge;
-using Skein.Workloads;
-using static TorchSharp.torch;
-
 namespace Skein.Export.Models;
 
 /// <summary>The named inputs of a <see cref="MultiTensorModel"/>, which the file packs as the workload's dataset does.</summary>

@@ -1,11 +1,8 @@
 using System.Text.Json;
-using Onnx;
 using Skein.Core.Numerics;
 using Skein.Data.Prediction;
-using Skein.Edge;
 using Skein.Export.Verification;
 using Skein.Preprocessing.Csv;
-using Skein.Workloads;
 using Skein.Workloads.Recommending;
 using Skein.Workloads.Tasks;
 using Predictor = Skein.Data.Prediction.Predictor;

@@ -1,18 +1,13 @@
 using System.Text.Json;
-using Onnx;
 using Skein.Core.Memory;
 using Skein.Data.Images;
 using Skein.Data.Prediction;
 using Skein.Data.Segmentation;
-using Skein.Edge;
-using Skein.Export.Capture;
 using Skein.Export.Verification;
 using Skein.Training.LibTorch;
-using Skein.Workloads;
 using Skein.Workloads.Images;
 using Skein.Workloads.Segmentation;
 using Skein.Workloads.Tasks;
-using static TorchSharp.torch;
 
 namespace Skein.Export.Models;
 

@@ -3,7 +3,6 @@ using Skein.Data.Preprocessing.Encoders;
 using Skein.Preprocessing.Csv;
 using Skein.Preprocessing.Series;
 using Skein.Preprocessing.Series.Forecasting;
-using Skein.Workloads;
 using Skein.Workloads.Anomalies;
 using Skein.Workloads.Recommending;
 

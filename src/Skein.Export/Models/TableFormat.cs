@@ -10,12 +10,10 @@ using Skein.Data.Preprocessing.Plan;
 using Skein.Data.Preprocessing.Splitting;
 using Skein.Data.Schemas;
 using Skein.Data.Storage;
-using Skein.Edge;
 using Skein.Preprocessing.Inputs;
 using Skein.Workloads.Anomalies;
 using Skein.Workloads.Tasks;
 using Skein.Workloads.Trained;
-using static TorchSharp.torch;
 using Predictor = Skein.Data.Prediction.Predictor;
 
 namespace Skein.Export.Models;

@@ -1,6 +1,5 @@
 using Skein.Data.Preprocessing;
 using Skein.Data.Preprocessing.Encoders;
-using Skein.Export.Options;
 
 namespace Skein.Export.Models;
 

@@ -1,14 +1,9 @@
 using System.Text;
-using Onnx;
 using Skein.Core.Files;
 using Skein.Core.Memory;
-using Skein.Edge;
 using Skein.Edge.Runtime;
-using Skein.Export.Options;
 using Skein.Export.Verification;
-using Skein.Workloads;
 using Skein.Workloads.Trained;
-using static TorchSharp.torch;
 using Predictor = Skein.Data.Prediction.Predictor;
 
 namespace Skein.Export.Models;

@@ -1,7 +1,4 @@
 using System.Text.Json;
-using Skein.Edge;
-using Skein.Workloads;
-using static TorchSharp.torch;
 
 namespace Skein.Export.Models;
 

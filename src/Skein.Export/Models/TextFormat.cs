@@ -4,13 +4,10 @@ using Skein.Data.Prediction;
 using Skein.Data.Preprocessing;
 using Skein.Data.Preprocessing.Plan;
 using Skein.Data.Texts;
-using Skein.Edge;
 using Skein.Edge.Inputs;
 using Skein.Edge.Runtime;
 using Skein.Preprocessing.Inputs;
-using Skein.Workloads;
 using Skein.Workloads.Texts;
-using static TorchSharp.torch;
 using Predictor = Skein.Data.Prediction.Predictor;
 using TextEncoder = Skein.Workloads.Texts.TextEncoder;
 

@@ -1,7 +1,5 @@
-using Skein.Workloads;
 using Skein.Workloads.Language;
 using Skein.Workloads.Pretraining;
-using static TorchSharp.torch;
 
 namespace Skein.Export.Models;
 

@@ -1,4 +1,3 @@
-using Onnx;
 using Skein.Workloads.Trees;
 
 namespace Skein.Export.Models;

@@ -1,5 +1,3 @@
-using Skein.Workloads;
-
 namespace Skein.Export;
 
 /// <summary>Settings of <see cref="ModelExporter"/>.</summary>

@@ -1,5 +1,3 @@
-using static TorchSharp.torch;
-
 namespace Skein.Export;
 
 /// <summary>Settings of <see cref="ChannelPruner"/>.</summary>

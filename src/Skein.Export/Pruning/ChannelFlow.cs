@@ -1,6 +1,4 @@
 using System.Runtime.InteropServices;
-using Onnx;
-using Skein.Export.Capture;
 
 namespace Skein.Export.Pruning;
 

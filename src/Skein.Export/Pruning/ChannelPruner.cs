@@ -1,8 +1,5 @@
-using Skein.Export.Capture;
-using Skein.Export.Options;
 using Skein.Export.Pruning;
 using Skein.Export.Verification;
-using static TorchSharp.torch;
 
 namespace Skein.Export;
 

@@ -1,5 +1,3 @@
-using static TorchSharp.torch;
-
 namespace Skein.Export.Pruning;
 
 /// <summary>The positions that remain of one axis of a parameter or buffer.</summary>

@@ -1,6 +1,5 @@
 using Skein.Training.Models;
 using TorchSharp.Modules;
-using static TorchSharp.torch;
 
 namespace Skein.Export.Pruning;
 

@@ -1,7 +1,6 @@
 using Skein.Training.LibTorch;
 using Skein.Training.Models;
 using TorchSharp.Modules;
-using static TorchSharp.torch;
 
 namespace Skein.Export.Pruning;
 

@@ -1,6 +1,3 @@
-using Onnx;
-using static TorchSharp.torch;
-
 namespace Skein.Export.Quantizing;
 
 /// <summary>Merges each batch normalization into the layer before it, which an integer kernel then computes in one step.</summary>

@@ -1,6 +1,3 @@
-using Onnx;
-using static TorchSharp.torch;
-
 namespace Skein.Export.Quantizing;
 
 /// <summary>Replaces the nodes of a graph in one pass. Kept and new nodes are listed in execution order.</summary>

@@ -1,7 +1,3 @@
-using Onnx;
-using Skein.Export.Options;
-using static TorchSharp.torch;
-
 namespace Skein.Export.Quantizing;
 
 /// <summary>A weight as int8 initializers, with one scale for each channel.</summary>

@@ -1,7 +1,4 @@
-using Onnx;
-using Skein.Edge;
 using Skein.Training;
-using static TorchSharp.torch;
 
 namespace Skein.Export.Quantizing;
 

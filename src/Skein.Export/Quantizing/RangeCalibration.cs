@@ -1,6 +1,4 @@
-using Onnx;
 using Skein.Core.Notices;
-using Skein.Edge;
 using Skein.Export.Verification;
 using Skein.Training;
 

@@ -1,6 +1,4 @@
-using Onnx;
 using Skein.Training;
-using static TorchSharp.torch;
 
 namespace Skein.Export.Quantizing;
 

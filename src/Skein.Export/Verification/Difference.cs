@@ -1,6 +1,5 @@
 using System.Globalization;
 using System.Numerics;
-using Skein.Edge;
 
 namespace Skein.Export.Verification;
 

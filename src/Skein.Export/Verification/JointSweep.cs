@@ -1,7 +1,3 @@
-using Skein.Export.Capture;
-using Skein.Export.Options;
-using static TorchSharp.torch;
-
 namespace Skein.Export.Verification;
 
 /// <summary>

@@ -1,7 +1,4 @@
 using System.Numerics;
-using Skein.Export.Capture;
-using Skein.Export.Options;
-using static TorchSharp.torch;
 
 namespace Skein.Export.Verification;
 

@@ -1,4 +1,3 @@
-using Skein.Export.Capture;
 using Skein.Export.Lowering;
 
 namespace Skein.Export.Verification;

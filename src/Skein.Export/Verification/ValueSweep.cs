@@ -1,7 +1,3 @@
-using Skein.Export.Capture;
-using Skein.Export.Options;
-using static TorchSharp.torch;
-
 namespace Skein.Export.Verification;
 
 /// <summary>Compares an export with its module on values unlike the example's: other masks, integers, scales and zeros.</summary>

@@ -1,8 +1,3 @@
-using Skein.Edge;
-using Skein.Export.Capture;
-using Skein.Export.Options;
-using static TorchSharp.torch;
-
 namespace Skein.Export.Verification;
 
 /// <summary>The result of running an export and its module on the same inputs.</summary>

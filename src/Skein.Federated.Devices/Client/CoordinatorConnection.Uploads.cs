@@ -1,6 +1,5 @@
 using Google.Protobuf;
 using Grpc.Core;
-using Skein.Federated.Devices.Protocol;
 using static Skein.Federated.Devices.Protocol.UpdateReply.Types;
 
 namespace Skein.Federated.Devices.Client;

@@ -1,10 +1,7 @@
-using System.Runtime.InteropServices;
-using System.Security.Cryptography;
 using Google.Protobuf;
 using Grpc.Core;
 using Grpc.Core.Interceptors;
 using Skein.Federated.Devices.Privacy.SecureAggregation;
-using Skein.Federated.Devices.Protocol;
 using Skein.Federated.Devices.Publishing;
 using Skein.Federated.Devices.Scoring;
 using Skein.Federated.Devices.Updates;

@@ -1,5 +1,4 @@
 using Skein.Federated.Devices.Privacy;
-using Skein.Federated.Devices.Protocol;
 using Skein.Federated.Privacy;
 
 namespace Skein.Federated.Devices.Client;

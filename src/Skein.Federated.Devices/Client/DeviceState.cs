@@ -1,5 +1,3 @@
-using System.Runtime.InteropServices;
-using System.Security.Cryptography;
 using System.Text;
 using System.Text.Json;
 using System.Text.Json.Serialization;
@@ -7,7 +5,6 @@ using Google.Protobuf;
 using Microsoft.Extensions.Logging;
 using Skein.Core.Files;
 using Skein.Federated.Devices.Privacy.SecureAggregation;
-using Skein.Federated.Devices.Protocol;
 
 namespace Skein.Federated.Devices.Client;
 

@@ -1,9 +1,6 @@
-using System.Runtime.InteropServices;
-using System.Security.Cryptography;
 using System.Text;
 using Google.Protobuf;
 using Microsoft.Extensions.Logging;
-using Skein.Federated.Devices.Protocol;
 
 namespace Skein.Federated.Devices.Client;
 

@@ -1,7 +1,6 @@
 using Microsoft.Extensions.Logging;
 using Skein.Federated.Devices.Privacy;
 using Skein.Federated.Devices.Privacy.Accounting;
-using Skein.Federated.Devices.Protocol;
 using Skein.Federated.Devices.Scoring;
 using Skein.Federated.Devices.Sites;
 using Skein.Federated.Devices.Updates;

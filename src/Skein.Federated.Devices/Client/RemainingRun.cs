@@ -1,6 +1,5 @@
 using MathNet.Numerics.Distributions;
 using Skein.Federated.Devices.Privacy.Accounting;
-using Skein.Federated.Devices.Protocol;
 using Skein.Federated.Devices.Scoring;
 using Skein.Federated.Privacy;
 

@@ -3,7 +3,6 @@ using System.Text.Json;
 using Google.Protobuf;
 using Grpc.Core;
 using Grpc.Core.Interceptors;
-using Skein.Federated.Devices.Protocol;
 using Skein.Federated.Devices.Scoring;
 
 namespace Skein.Federated.Devices.Client;

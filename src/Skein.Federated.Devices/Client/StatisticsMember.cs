@@ -1,4 +1,3 @@
-using Skein.Federated.Devices.Protocol;
 using Skein.Federated.Devices.Statistics;
 
 namespace Skein.Federated.Devices.Client;

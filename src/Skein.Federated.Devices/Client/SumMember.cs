@@ -1,9 +1,6 @@
-using System.Runtime.InteropServices;
-using System.Security.Cryptography;
 using Google.Protobuf;
 using Microsoft.Extensions.Logging;
 using Skein.Federated.Devices.Privacy.SecureAggregation;
-using Skein.Federated.Devices.Protocol;
 using Skein.Federated.Devices.Statistics;
 using Skein.Federated.Privacy.SecureAggregation;
 

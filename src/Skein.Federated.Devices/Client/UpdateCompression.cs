@@ -1,5 +1,4 @@
 using System.Numerics.Tensors;
-using Skein.Federated.Devices.Protocol;
 using Skein.Federated.Devices.Updates;
 using Skein.Training.Compression;
 

@@ -1,5 +1,4 @@
 using System.Diagnostics;
-using Skein.Federated.Devices.Protocol;
 
 namespace Skein.Federated.Devices.Client;
 

@@ -1,5 +1,4 @@
 using Skein.Federated.Devices.Client;
-using Skein.Federated.Devices.Protocol;
 
 namespace Skein.Federated.Devices.Publishing;
 

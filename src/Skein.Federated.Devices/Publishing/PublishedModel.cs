@@ -1,5 +1,3 @@
-using Skein.Federated.Devices.Protocol;
-
 namespace Skein.Federated;
 
 /// <summary>A model that a coordinator has published for its devices to serve.</summary>

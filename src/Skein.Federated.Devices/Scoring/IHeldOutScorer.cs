@@ -1,5 +1,3 @@
-using Skein.Federated.Devices.Protocol;
-
 namespace Skein.Federated.Devices.Scoring;
 
 /// <summary>Measures global models on a device's held-out rows. Calls never overlap.</summary>

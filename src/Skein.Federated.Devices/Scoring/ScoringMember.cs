@@ -1,8 +1,6 @@
-using System.Runtime.InteropServices;
 using Google.Protobuf;
 using Microsoft.Extensions.Logging;
 using Skein.Federated.Devices.Client;
-using Skein.Federated.Devices.Protocol;
 
 namespace Skein.Federated.Devices.Scoring;
 

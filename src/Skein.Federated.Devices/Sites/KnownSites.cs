@@ -1,6 +1,5 @@
 using System.Text;
 using Skein.Federated.Devices.Client;
-using Skein.Federated.Devices.Protocol;
 
 namespace Skein.Federated.Devices.Sites;
 

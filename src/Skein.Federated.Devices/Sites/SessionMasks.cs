@@ -1,9 +1,6 @@
-using System.Runtime.InteropServices;
-using System.Security.Cryptography;
 using Google.Protobuf;
 using Skein.Federated.Devices.Client;
 using Skein.Federated.Devices.Privacy.SecureAggregation;
-using Skein.Federated.Devices.Protocol;
 
 namespace Skein.Federated.Devices.Sites;
 

@@ -1,5 +1,4 @@
 using System.Buffers;
-using System.Runtime.InteropServices;
 using Skein.Training.Compression;
 
 namespace Skein.Federated.Devices.Updates;

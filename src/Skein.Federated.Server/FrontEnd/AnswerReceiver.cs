@@ -1,8 +1,5 @@
 using Grpc.Core;
-using Skein.Federated.Devices.Protocol;
 using Skein.Federated.Devices.Statistics;
-using Skein.Federated.Server.Grains;
-using Skein.Federated.Server.Storage;
 using static Skein.Federated.Devices.Client.CoordinatorConnection;
 using static Skein.Federated.Devices.Protocol.UpdateReply.Types;
 

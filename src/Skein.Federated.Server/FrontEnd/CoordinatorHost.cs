@@ -13,9 +13,7 @@ using Orleans.Configuration;
 using Orleans.Connections.Security;
 using Orleans.Serialization;
 using Skein.Federated.Devices.Client;
-using Skein.Federated.Server.Grains;
 using Skein.Federated.Server.Publishing;
-using Skein.Federated.Server.Storage;
 using Skein.Hosting;
 
 namespace Skein.Federated.Server.FrontEnd;

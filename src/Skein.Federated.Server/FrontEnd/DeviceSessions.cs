@@ -3,8 +3,6 @@ using Grpc.Core;
 using Microsoft.AspNetCore.Connections.Features;
 using Microsoft.Extensions.Logging;
 using Skein.Federated.Devices.Client;
-using Skein.Federated.Devices.Protocol;
-using Skein.Federated.Server.Grains;
 using static Skein.Federated.Devices.Protocol.JoinRequest.Types;
 
 namespace Skein.Federated.Server.FrontEnd;

@@ -1,7 +1,5 @@
 using System.Diagnostics;
 using Grpc.Core;
-using Skein.Federated.Devices.Protocol;
-using Skein.Federated.Server.Grains;
 
 namespace Skein.Federated.Server.FrontEnd;
 

@@ -1,7 +1,5 @@
 using Google.Protobuf;
 using Grpc.Core;
-using Skein.Federated.Devices.Protocol;
-using Skein.Federated.Server.Grains;
 using Skein.Federated.Server.Publishing;
 using Skein.Federated.Server.Sites;
 

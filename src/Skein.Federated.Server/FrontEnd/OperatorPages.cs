@@ -2,16 +2,13 @@ using System.Globalization;
 using System.Net;
 using System.Security.Cryptography;
 using System.Text;
-using System.Text.Json;
 using Microsoft.AspNetCore.Builder;
 using Microsoft.AspNetCore.Http;
 using Microsoft.AspNetCore.Routing;
 using Microsoft.Extensions.DependencyInjection;
 using Microsoft.Extensions.Logging;
-using Skein.Federated.Server.Grains;
 using Skein.Federated.Server.Publishing;
 using Skein.Federated.Server.Sites;
-using Skein.Federated.Server.Storage;
 
 namespace Skein.Federated.Server.FrontEnd;
 

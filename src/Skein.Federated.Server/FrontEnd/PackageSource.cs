@@ -2,10 +2,7 @@ using System.Security.Cryptography;
 using Google.Protobuf;
 using Grpc.Core;
 using Microsoft.Extensions.Logging;
-using Skein.Federated.Devices.Protocol;
-using Skein.Federated.Privacy;
 using Skein.Federated.Server.Publishing;
-using Skein.Federated.Server.Storage;
 
 namespace Skein.Federated.Server.FrontEnd;
 

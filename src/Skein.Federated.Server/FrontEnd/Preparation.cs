@@ -1,9 +1,5 @@
-using System.Text.Json;
 using Grpc.Core;
 using Microsoft.Extensions.Logging;
-using Skein.Federated.Devices.Protocol;
-using Skein.Federated.Server.Grains;
-using Skein.Federated.Server.Storage;
 
 namespace Skein.Federated.Server.FrontEnd;
 

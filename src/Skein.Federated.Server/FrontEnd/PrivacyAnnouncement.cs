@@ -1,8 +1,5 @@
 using Skein.Federated.Devices.Client;
-using Skein.Federated.Devices.Protocol;
 using Skein.Federated.Devices.Statistics;
-using Skein.Federated.Privacy;
-using Skein.Federated.Server.Grains;
 
 namespace Skein.Federated.Server.FrontEnd;
 

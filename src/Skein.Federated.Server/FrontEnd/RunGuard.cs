@@ -2,7 +2,6 @@ using System.Collections.Concurrent;
 using Grpc.Core;
 using Microsoft.Extensions.Logging;
 using Skein.Federated.Devices.Client;
-using Skein.Federated.Server.Grains;
 
 namespace Skein.Federated.Server.FrontEnd;
 

@@ -1,5 +1,3 @@
-using Skein.Federated.Server.Storage;
-
 namespace Skein.Federated.Server.FrontEnd;
 
 /// <summary>Holds one copy of each stored vector for as long as any device downloads it. Thread-safe.</summary>

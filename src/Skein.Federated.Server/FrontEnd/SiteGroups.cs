@@ -2,9 +2,6 @@ using System.Collections.Concurrent;
 using Grpc.Core;
 using Microsoft.Extensions.Logging;
 using Skein.Federated.Devices.Client;
-using Skein.Federated.Privacy;
-using Skein.Federated.Server.Grains;
-using Skein.Federated.Server.Storage;
 
 namespace Skein.Federated.Server.FrontEnd;
 

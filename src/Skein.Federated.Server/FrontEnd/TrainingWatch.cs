@@ -1,6 +1,5 @@
 using Orleans.Persistence.Redis;
 using Skein.Core;
-using Skein.Federated.Server.Grains;
 
 namespace Skein.Federated.Server.FrontEnd;
 

@@ -1,5 +1,4 @@
 using System.Diagnostics;
-using Skein.Federated.Server.Grains;
 
 namespace Skein.Federated.Server.FrontEnd;
 

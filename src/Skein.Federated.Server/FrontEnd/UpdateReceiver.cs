@@ -2,10 +2,7 @@ using System.Numerics.Tensors;
 using System.Runtime.InteropServices;
 using Grpc.Core;
 using Microsoft.Extensions.Logging;
-using Skein.Federated.Devices.Protocol;
 using Skein.Federated.Devices.Updates;
-using Skein.Federated.Server.Grains;
-using Skein.Federated.Server.Storage;
 using Skein.Training;
 
 namespace Skein.Federated.Server.FrontEnd;

@@ -1,7 +1,6 @@
 using System.Buffers;
 using System.Collections.Concurrent;
 using Skein.Core.Platform;
-using Skein.Federated.Devices.Protocol;
 
 namespace Skein.Federated.Server.FrontEnd;
 

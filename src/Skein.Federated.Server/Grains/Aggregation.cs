@@ -1,6 +1,4 @@
 using Microsoft.Extensions.Logging;
-using Skein.Federated.Privacy;
-using Skein.Federated.Server.Storage;
 using Skein.Federated.Strategies;
 using Skein.Training;
 using Skein.Training.Checkpointing;

@@ -1,6 +1,5 @@
 using System.Text.Json.Serialization;
 using Orleans.Concurrency;
-using Skein.Federated.Privacy;
 using Skein.Federated.Server.Publishing;
 using Skein.Training;
 

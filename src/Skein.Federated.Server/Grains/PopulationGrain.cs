@@ -1,7 +1,5 @@
 using System.Security.Cryptography;
 using System.Text;
-using System.Text.Json;
-using Skein.Federated.Server.Storage;
 
 namespace Skein.Federated.Server.Grains;
 

@@ -1,6 +1,5 @@
 using Microsoft.Extensions.Logging;
 using Skein.Federated.Devices.Privacy.Accounting;
-using Skein.Federated.Privacy;
 
 namespace Skein.Federated.Server.Grains;
 

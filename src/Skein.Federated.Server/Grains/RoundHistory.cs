@@ -1,7 +1,3 @@
-using System.Text.Json;
-using Skein.Federated.Privacy;
-using Skein.Federated.Server.Storage;
-
 namespace Skein.Federated.Server.Grains;
 
 /// <summary>Stores each earlier round under a name of its own, so that the state that every round rewrites does not grow.</summary>

@@ -1,8 +1,6 @@
 using Skein.Federated.Devices;
 using Skein.Federated.Devices.Updates;
-using Skein.Federated.Privacy;
 using Skein.Federated.Server.FrontEnd;
-using Skein.Federated.Server.Storage;
 
 namespace Skein.Federated.Server.Grains;
 

@@ -1,7 +1,5 @@
 using Microsoft.Extensions.Logging;
 using Skein.Federated.Devices.Statistics;
-using Skein.Federated.Privacy;
-using Skein.Federated.Server.Storage;
 
 namespace Skein.Federated.Server.Grains;
 

@@ -1,7 +1,5 @@
 using System.Runtime.InteropServices;
-using Skein.Federated.Devices.Protocol;
 using Skein.Federated.Devices.Scoring;
-using Skein.Federated.Server.Storage;
 
 namespace Skein.Federated.Server.Grains;
 

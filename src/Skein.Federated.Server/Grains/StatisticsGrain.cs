@@ -3,10 +3,8 @@ using Google.Protobuf;
 using Microsoft.Extensions.Hosting;
 using Microsoft.Extensions.Logging;
 using Orleans.Concurrency;
-using Skein.Federated.Devices.Protocol;
 using Skein.Federated.Devices.Scoring;
 using Skein.Federated.Devices.Statistics;
-using Skein.Federated.Server.Storage;
 
 namespace Skein.Federated.Server.Grains;
 

@@ -1,13 +1,10 @@
 using System.Runtime.InteropServices;
 using System.Text;
-using System.Text.Json;
 using Google.Protobuf;
 using Microsoft.Extensions.Logging;
 using Skein.Core;
 using Skein.Federated.Devices.Privacy.SecureAggregation;
-using Skein.Federated.Devices.Protocol;
 using Skein.Federated.Privacy.SecureAggregation;
-using Skein.Federated.Server.Storage;
 
 namespace Skein.Federated.Server.Grains;
 

@@ -1,7 +1,5 @@
-using Skein.Federated.Devices.Protocol;
 using Skein.Federated.Devices.Scoring;
 using Skein.Federated.Devices.Statistics;
-using Skein.Federated.Privacy;
 
 namespace Skein.Federated.Server.Grains;
 

@@ -1,5 +1,3 @@
-using Skein.Federated.Devices.Protocol;
-using Skein.Federated.Server.Storage;
 using Skein.Federated.Strategies;
 
 namespace Skein.Federated.Server.Grains;

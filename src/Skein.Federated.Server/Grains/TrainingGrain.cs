@@ -3,7 +3,6 @@ using Microsoft.Extensions.Logging;
 using Orleans.Concurrency;
 using Skein.Federated.Server.Migrations;
 using Skein.Federated.Server.Publishing;
-using Skein.Federated.Server.Storage;
 using Skein.Training;
 
 namespace Skein.Federated.Server.Grains;

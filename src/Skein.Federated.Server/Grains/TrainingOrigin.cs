@@ -1,11 +1,8 @@
 using System.Globalization;
 using System.Text;
-using System.Text.Json;
 using Skein.Federated.Devices.Privacy;
 using Skein.Federated.Devices.Statistics;
-using Skein.Federated.Privacy;
 using Skein.Federated.Server.Migrations;
-using Skein.Federated.Server.Storage;
 using static System.FormattableString;
 
 namespace Skein.Federated.Server.Grains;

@@ -1,6 +1,3 @@
-using Skein.Federated.Privacy;
-using Skein.Federated.Server.Grains;
-
 namespace Skein.Federated.Server.Migrations;
 
 /// <summary>

@@ -1,5 +1,3 @@
-using Skein.Federated.Server.Storage;
-
 namespace Skein.Federated.Server.Migrations;
 
 /// <summary>

@@ -1,6 +1,3 @@
-using Skein.Federated.Devices.Protocol;
-using Skein.Federated.Server.Grains;
-using Skein.Federated.Server.Storage;
 using static TorchSharp.torch;
 
 namespace Skein.Federated.Server.Publishing;

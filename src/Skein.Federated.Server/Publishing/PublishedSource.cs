@@ -1,8 +1,6 @@
 using System.Collections.Concurrent;
 using Grpc.Core;
-using Skein.Federated.Devices.Protocol;
 using Skein.Federated.Server.FrontEnd;
-using Skein.Federated.Server.Storage;
 
 namespace Skein.Federated.Server.Publishing;
 

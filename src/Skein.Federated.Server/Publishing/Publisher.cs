@@ -1,8 +1,4 @@
 using System.Runtime.InteropServices;
-using System.Text.Json;
-using Skein.Federated.Devices.Protocol;
-using Skein.Federated.Server.Grains;
-using Skein.Federated.Server.Storage;
 
 namespace Skein.Federated.Server.Publishing;
 

@@ -1,7 +1,6 @@
 using System.Numerics.Tensors;
 using System.Runtime.InteropServices;
 using Google.Protobuf;
-using Skein.Federated.Devices.Protocol;
 
 namespace Skein.Federated.Server.Sites;
 

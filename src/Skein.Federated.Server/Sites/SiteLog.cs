@@ -1,6 +1,4 @@
-using System.Text.Json;
 using Skein.Core.Files;
-using Skein.Federated.Server.Storage;
 
 namespace Skein.Federated.Server.Sites;
 

@@ -4,9 +4,6 @@ using Microsoft.Extensions.Hosting;
 using Microsoft.Extensions.Logging;
 using Orleans.Concurrency;
 using Skein.Core;
-using Skein.Federated.Devices.Protocol;
-using Skein.Federated.Server.Grains;
-using Skein.Federated.Server.Storage;
 
 namespace Skein.Federated.Server.Sites;
 

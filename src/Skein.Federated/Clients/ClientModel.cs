@@ -2,14 +2,12 @@ using System.Numerics.Tensors;
 using System.Runtime.InteropServices;
 using Skein.Core.Numerics;
 using Skein.Federated.Devices;
-using Skein.Federated.Devices.Updates;
 using Skein.Federated.Strategies;
 using Skein.Training.Data;
 using Skein.Training.LibTorch;
 using Skein.Training.Loop;
 using TorchSharp;
 using TorchSharp.Modules;
-using static TorchSharp.torch;
 using Tensor = TorchSharp.torch.Tensor;
 
 namespace Skein.Federated.Clients;

@@ -1,5 +1,4 @@
 using Skein.Training.Data;
-using static TorchSharp.torch;
 
 namespace Skein.Federated.Clients;
 

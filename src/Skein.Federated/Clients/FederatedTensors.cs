@@ -1,7 +1,6 @@
 using System.Security.Cryptography;
 using Skein.Federated.Devices;
 using Skein.Training.State;
-using static TorchSharp.torch;
 
 namespace Skein.Federated.Clients;
 

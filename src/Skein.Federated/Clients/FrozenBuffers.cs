@@ -1,5 +1,4 @@
 using Skein.Training.State;
-using static TorchSharp.torch;
 
 namespace Skein.Federated.Clients;
 

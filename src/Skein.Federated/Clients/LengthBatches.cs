@@ -1,6 +1,5 @@
 using Skein.Core.Numerics;
 using Skein.Training.Data;
-using static TorchSharp.torch;
 
 namespace Skein.Federated.Clients;
 

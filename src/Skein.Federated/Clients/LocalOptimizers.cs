@@ -1,6 +1,5 @@
 using Skein.Training.Optimizers;
 using TorchSharp.Modules;
-using static TorchSharp.torch;
 
 namespace Skein.Federated.Clients;
 

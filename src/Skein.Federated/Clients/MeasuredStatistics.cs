@@ -1,9 +1,7 @@
-using Skein.Federated.Devices.Updates;
 using Skein.Federated.Strategies;
 using Skein.Training.Data;
 using Skein.Training.Models;
 using TorchSharp;
-using static TorchSharp.torch;
 
 namespace Skein.Federated.Clients;
 

@@ -1,12 +1,10 @@
 using System.Numerics.Tensors;
 using Skein.Federated.Clients.Batched;
 using Skein.Federated.Devices.Privacy.Noise;
-using Skein.Federated.Devices.Updates;
 using Skein.Federated.Privacy;
 using Skein.Training.Data;
 using Skein.Training.LibTorch;
 using TorchSharp;
-using static TorchSharp.torch;
 using Tensor = TorchSharp.torch.Tensor;
 
 namespace Skein.Federated.Clients;

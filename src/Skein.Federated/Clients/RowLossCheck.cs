@@ -1,7 +1,6 @@
 using Skein.Core.Notices;
 using Skein.Training.Data;
 using TorchSharp;
-using static TorchSharp.torch;
 
 namespace Skein.Federated.Clients;
 

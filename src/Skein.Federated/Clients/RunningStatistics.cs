@@ -1,10 +1,8 @@
 using System.Numerics.Tensors;
 using System.Runtime.InteropServices;
-using Skein.Federated.Devices.Updates;
 using Skein.Training.Models;
 using Skein.Training.State;
 using TorchSharp;
-using static TorchSharp.torch;
 using Tensor = TorchSharp.torch.Tensor;
 
 namespace Skein.Federated.Clients;

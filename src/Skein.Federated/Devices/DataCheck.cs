@@ -2,7 +2,6 @@ using System.Runtime.InteropServices;
 using Skein.Federated.Clients;
 using Skein.Training.Data;
 using TorchSharp;
-using static TorchSharp.torch;
 
 namespace Skein.Federated.Devices;
 

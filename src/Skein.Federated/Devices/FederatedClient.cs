@@ -6,7 +6,6 @@ using Skein.Federated.Devices.Scoring;
 using Skein.Federated.Devices.Statistics;
 using Skein.Training;
 using Skein.Training.Data;
-using static TorchSharp.torch;
 
 namespace Skein.Federated;
 

@@ -3,7 +3,6 @@ using Skein.Federated.Clients;
 using Skein.Training;
 using Skein.Training.Adapters;
 using Skein.Training.State;
-using static TorchSharp.torch;
 
 namespace Skein.Federated.Devices;
 

@@ -1,10 +1,8 @@
 using Skein.Federated.Clients;
 using Skein.Federated.Devices.Client;
 using Skein.Federated.Devices.Scoring;
-using Skein.Federated.Devices.Updates;
 using Skein.Training;
 using Skein.Training.Data;
-using static TorchSharp.torch;
 
 namespace Skein.Federated.Devices;
 

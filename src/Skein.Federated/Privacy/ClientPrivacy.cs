@@ -1,6 +1,5 @@
 using Skein.Federated.Devices.Privacy;
 using Skein.Federated.Devices.Privacy.Noise;
-using Skein.Federated.Devices.Updates;
 using Skein.Federated.Privacy.Noise;
 
 namespace Skein.Federated.Privacy;

@@ -1,7 +1,6 @@
 using Skein.Federated.Devices.Privacy.Accounting;
 using Skein.Federated.Devices.Privacy.Noise;
 using Skein.Federated.Devices.Statistics;
-using Skein.Federated.Devices.Updates;
 
 namespace Skein.Federated.Privacy;
 

@@ -1,6 +1,5 @@
 using Skein.Federated.Devices.Privacy;
 using Skein.Federated.Devices.Privacy.SecureAggregation;
-using Skein.Federated.Devices.Updates;
 using Skein.Federated.Privacy.SecureAggregation;
 
 namespace Skein.Federated.Privacy;

@@ -2,11 +2,9 @@ using System.Numerics.Tensors;
 using System.Runtime.InteropServices;
 using Skein.Federated.Clients;
 using Skein.Federated.Devices;
-using Skein.Federated.Devices.Updates;
 using Skein.Training.CustomLoops;
 using Skein.Training.State;
 using TorchSharp;
-using static TorchSharp.torch;
 using Tensor = TorchSharp.torch.Tensor;
 
 namespace Skein.Federated.Programs;

@@ -4,7 +4,6 @@ using Skein.Training.Checkpointing;
 using Skein.Training.CustomLoops;
 using Skein.Training.State;
 using TorchSharp;
-using static TorchSharp.torch;
 using OptimizerState = Skein.Training.Optimizers.OptimizerState;
 
 namespace Skein.Federated.Programs;

@@ -3,7 +3,6 @@ using Skein.Training.CustomLoops;
 using Skein.Training.Models;
 using Skein.Training.State;
 using Skein.Training.Strategies;
-using static TorchSharp.torch;
 
 namespace Skein.Federated.Programs;
 

@@ -4,7 +4,6 @@ using Skein.Training;
 using Skein.Training.Checkpointing;
 using Skein.Training.State;
 using TorchSharp;
-using static TorchSharp.torch;
 
 namespace Skein.Federated.Programs;
 

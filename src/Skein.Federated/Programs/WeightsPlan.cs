@@ -1,6 +1,5 @@
 using System.Text.Json;
 using Skein.Federated.Clients;
-using static TorchSharp.torch;
 
 namespace Skein.Federated.Programs;
 

@@ -5,7 +5,6 @@ using Skein.Federated.Strategies;
 using Skein.Training;
 using Skein.Training.Data;
 using TorchSharp;
-using static TorchSharp.torch;
 using Tensor = TorchSharp.torch.Tensor;
 
 namespace Skein.Federated;

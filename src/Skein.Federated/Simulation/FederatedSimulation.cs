@@ -4,12 +4,10 @@ using System.Numerics.Tensors;
 using Skein.Core.Numerics;
 using Skein.Federated.Clients;
 using Skein.Federated.Devices;
-using Skein.Federated.Devices.Updates;
 using Skein.Federated.Privacy;
 using Skein.Federated.Simulation;
 using Skein.Federated.Strategies;
 using Skein.Training.Data;
-using static TorchSharp.torch;
 using Tensor = TorchSharp.torch.Tensor;
 
 namespace Skein.Federated;

@@ -1,6 +1,5 @@
 using System.Collections.Concurrent;
 using System.Numerics.Tensors;
-using Skein.Federated.Devices.Updates;
 using Skein.Training.Compression;
 
 namespace Skein.Federated.Simulation;

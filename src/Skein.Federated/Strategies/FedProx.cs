@@ -1,5 +1,3 @@
-using Skein.Federated.Devices.Updates;
-
 namespace Skein.Federated;
 
 /// <summary>

@@ -1,5 +1,4 @@
 using Skein.Federated.Clients;
-using Skein.Federated.Devices.Updates;
 
 namespace Skein.Federated.Strategies;
 

@@ -1,5 +1,3 @@
-using Skein.Core.Notices;
-
 namespace Skein.Hosting.Clusters;
 
 /// <summary>Writes users' text into Bash scripts as data.</summary>

@@ -1,7 +1,6 @@
 using System.Diagnostics;
 using System.Runtime.CompilerServices;
 using System.Text;
-using Skein.Core.Platform;
 using Skein.Hosting.Launching;
 
 namespace Skein.Hosting.Clusters;

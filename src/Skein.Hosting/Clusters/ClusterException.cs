@@ -1,5 +1,3 @@
-using Skein.Core.Notices;
-
 namespace Skein.Hosting.Clusters;
 
 /// <summary>A cluster refused a request or could not be reached.</summary>

@@ -1,6 +1,5 @@
 using System.Security.Cryptography;
 using System.Text.RegularExpressions;
-using Skein.Collectives;
 using Skein.Hosting.Launching;
 
 namespace Skein.Hosting.Clusters;

@@ -1,5 +1,3 @@
-using Skein.Core.Platform;
-
 namespace Skein.Hosting.Clusters;
 
 /// <summary>Submits and follows jobs on any back end, as <c>skein submit</c> does. Immutable and thread-safe.</summary>

@@ -1,5 +1,3 @@
-using Skein.Core.Notices;
-
 namespace Skein.Hosting.Clusters;
 
 /// <summary>Compares a job's <c>skein train</c> command with the GPUs that it requests, before it is queued.</summary>

@@ -1,5 +1,3 @@
-using Skein.Core.Notices;
-
 namespace Skein.Hosting.Clusters;
 
 /// <summary>

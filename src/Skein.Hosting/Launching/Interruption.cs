@@ -1,6 +1,4 @@
-using Skein.Collectives.Rendezvous;
 using Skein.Core;
-using Skein.Core.Platform;
 
 namespace Skein.Hosting.Launching;
 

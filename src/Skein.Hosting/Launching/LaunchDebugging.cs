@@ -1,7 +1,5 @@
-using Skein.Collectives;
 using Skein.Collectives.Configuration;
 using Skein.Collectives.Primitives;
-using Skein.Core.Runs;
 
 namespace Skein.Hosting.Launching;
 

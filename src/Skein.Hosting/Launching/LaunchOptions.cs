@@ -1,13 +1,9 @@
 using Microsoft.Extensions.Logging;
 using Microsoft.Extensions.Logging.Abstractions;
-using Skein.Collectives;
 using Skein.Collectives.Connections;
 using Skein.Collectives.Primitives;
-using Skein.Collectives.Recording;
-using Skein.Collectives.Rendezvous;
 using Skein.Core;
 using Skein.Core.Chaos;
-using Skein.Core.Platform;
 using Skein.Hosting.Launching.Hangs;
 using Skein.Hosting.ParameterServers;
 

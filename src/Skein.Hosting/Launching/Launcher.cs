@@ -1,13 +1,10 @@
 using System.Security.Cryptography;
 using System.Text.RegularExpressions;
 using Microsoft.Extensions.Logging;
-using Skein.Collectives.Rendezvous;
 using Skein.Core;
 using Skein.Core.Chaos;
 using Skein.Core.Files;
 using Skein.Core.Memory;
-using Skein.Core.Platform;
-using Skein.Core.Runs;
 using Skein.Hosting.Launching.Chaos;
 using Skein.Hosting.Launching.Hangs;
 using Skein.Hosting.Observability.Traces;

@@ -1,11 +1,7 @@
-using System.Net;
 using System.Text;
 using Microsoft.Extensions.Logging;
-using Skein.Collectives;
 using Skein.Collectives.Connections;
-using Skein.Collectives.Rendezvous;
 using Skein.Collectives.Stores;
-using Skein.Core.Runs;
 using Skein.Core.Wire;
 
 namespace Skein.Hosting.Launching;

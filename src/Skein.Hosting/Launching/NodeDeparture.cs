@@ -1,6 +1,4 @@
-using Skein.Collectives;
 using Skein.Collectives.Membership;
-using Skein.Collectives.Rendezvous;
 
 namespace Skein.Hosting.Launching;
 

@@ -1,5 +1,3 @@
-using Skein.Collectives.Rendezvous;
-
 namespace Skein.Hosting.Launching;
 
 /// <summary>

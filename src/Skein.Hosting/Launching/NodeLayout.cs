@@ -1,6 +1,3 @@
-using System.Globalization;
-using Skein.Collectives;
-using Skein.Core.Platform;
 using Skein.Core.Wire;
 
 namespace Skein.Hosting.Launching;

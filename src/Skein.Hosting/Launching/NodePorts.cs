@@ -1,4 +1,3 @@
-using Skein.Collectives;
 using Skein.Collectives.Connections;
 
 namespace Skein.Hosting.Launching;

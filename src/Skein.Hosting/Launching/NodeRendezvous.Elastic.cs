@@ -1,10 +1,7 @@
 using System.Net.Sockets;
 using System.Text;
-using Skein.Collectives;
 using Skein.Collectives.Membership;
-using Skein.Collectives.Rendezvous;
 using Skein.Collectives.Stores;
-using Skein.Core.Runs;
 
 namespace Skein.Hosting.Launching;
 

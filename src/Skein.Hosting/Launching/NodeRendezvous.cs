@@ -1,9 +1,5 @@
-using System.Net;
 using System.Text;
-using Skein.Collectives;
 using Skein.Collectives.Membership;
-using Skein.Collectives.Rendezvous;
-using Skein.Core.Runs;
 
 namespace Skein.Hosting.Launching;
 

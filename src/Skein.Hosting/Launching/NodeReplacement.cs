@@ -1,8 +1,4 @@
-using Skein.Collectives;
-using Skein.Collectives.Rendezvous;
 using Skein.Core;
-using Skein.Core.Platform;
-using Skein.Core.Runs;
 
 namespace Skein.Hosting.Launching;
 

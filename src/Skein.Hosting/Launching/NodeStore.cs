@@ -1,9 +1,5 @@
-using System.Net;
-using Skein.Collectives;
 using Skein.Collectives.Connections;
-using Skein.Collectives.Rendezvous;
 using Skein.Collectives.Stores;
-using Skein.Core.Runs;
 
 namespace Skein.Hosting.Launching;
 

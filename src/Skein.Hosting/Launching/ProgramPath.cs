@@ -1,7 +1,3 @@
-using Skein.Core.Notices;
-using Skein.Core.Platform;
-using Skein.Core.Runs;
-
 namespace Skein.Hosting.Launching;
 
 /// <summary>Finds programs before any process is started, so that a misspelt one is one clear error.</summary>

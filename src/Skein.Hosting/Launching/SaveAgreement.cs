@@ -1,5 +1,3 @@
-using Skein.Collectives;
-
 namespace Skein.Hosting.Launching;
 
 /// <summary>

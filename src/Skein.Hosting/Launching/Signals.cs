@@ -1,5 +1,3 @@
-using Skein.Core.Platform;
-
 namespace Skein.Hosting.Launching;
 
 /// <summary>Interprets the exit codes of workers, which carry signals as POSIX shells report them.</summary>

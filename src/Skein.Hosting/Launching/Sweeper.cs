@@ -1,6 +1,4 @@
 using System.ComponentModel;
-using Skein.Core.Platform;
-using Skein.Core.Runs;
 
 namespace Skein.Hosting.Launching;
 

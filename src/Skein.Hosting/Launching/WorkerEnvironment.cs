@@ -1,11 +1,6 @@
-using System.Globalization;
-using System.Net;
 using Skein.Collectives.Connections;
-using Skein.Collectives.Recording;
-using Skein.Collectives.Rendezvous;
 using Skein.Core;
 using Skein.Core.Chaos;
-using Skein.Core.Platform;
 
 namespace Skein.Hosting.Launching;
 

@@ -1,5 +1,3 @@
-using Skein.Core.Platform;
-
 namespace Skein.Hosting.Launching;
 
 /// <content>The watch over workers that come and go.</content>

@@ -1,5 +1,4 @@
 using Skein.Core;
-using Skein.Core.Platform;
 
 namespace Skein.Hosting.Launching;
 

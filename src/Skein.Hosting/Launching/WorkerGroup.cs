@@ -1,5 +1,4 @@
 using Skein.Core;
-using Skein.Core.Platform;
 using Skein.Hosting.Clusters;
 using Skein.Hosting.ParameterServers;
 

@@ -1,7 +1,6 @@
 using System.Text;
 using Skein.Collectives.Configuration;
 using Skein.Core;
-using Skein.Core.Runs;
 
 namespace Skein.Hosting.Launching;
 

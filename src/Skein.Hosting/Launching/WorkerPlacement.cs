@@ -1,5 +1,3 @@
-using Skein.Core.Notices;
-
 namespace Skein.Hosting.Launching;
 
 /// <summary>The workers that suit a host: one for each GPU, or else one for each NUMA node.</summary>

@@ -2,8 +2,6 @@ using System.ComponentModel;
 using System.Diagnostics;
 using Skein.Core;
 using Skein.Core.Memory;
-using Skein.Core.Platform;
-using Skein.Core.Runs;
 using Skein.Hosting.Clusters;
 
 namespace Skein.Hosting.Launching;

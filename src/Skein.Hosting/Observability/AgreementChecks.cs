@@ -1,5 +1,3 @@
-using Skein.Core.Notices;
-
 namespace Skein.Hosting.Observability;
 
 /// <summary>Finds ranks that do not train as the others do: with other settings, on other samples, or on the same.</summary>

@@ -1,5 +1,3 @@
-using Skein.Core.Runs;
-
 namespace Skein.Hosting.Observability;
 
 /// <summary>Finds clients of a federated training whose updates are not like the others'.</summary>

@@ -1,7 +1,3 @@
-using Skein.Collectives.Recording;
-using Skein.Core.Notices;
-using Skein.Core.Runs;
-
 namespace Skein.Hosting.Observability;
 
 /// <summary>Finds runs that ended early without an error, and the parts of a run that its files say nothing about.</summary>

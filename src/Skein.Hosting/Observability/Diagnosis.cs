@@ -1,5 +1,3 @@
-using Skein.Core.Runs;
-
 namespace Skein.Hosting.Observability;
 
 /// <summary>Explains why a run is slow, hung or failed, from the files in its run directory. Reports nothing for a healthy run.</summary>

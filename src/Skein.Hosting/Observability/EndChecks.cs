@@ -1,8 +1,4 @@
-using System.Globalization;
 using System.Text.RegularExpressions;
-using Skein.Collectives.Recording;
-using Skein.Core.Notices;
-using Skein.Core.Runs;
 
 namespace Skein.Hosting.Observability;
 

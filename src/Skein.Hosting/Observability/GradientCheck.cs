@@ -1,6 +1,3 @@
-using Skein.Core.Notices;
-using Skein.Core.Runs;
-
 namespace Skein.Hosting.Observability;
 
 /// <summary>Finds a rank whose gradients, before they are averaged, are persistently larger or smaller than the other ranks'.</summary>

@@ -1,6 +1,5 @@
 using System.Runtime.CompilerServices;
 using System.Runtime.InteropServices;
-using Skein.Core.Runs;
 
 namespace Skein.Hosting.Observability;
 

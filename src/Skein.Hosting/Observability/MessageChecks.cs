@@ -1,5 +1,3 @@
-using Skein.Collectives.Recording;
-
 namespace Skein.Hosting.Observability;
 
 /// <summary>Finds a rank that another one waits for in a send or a receive, as in a pipeline or a gossip.</summary>

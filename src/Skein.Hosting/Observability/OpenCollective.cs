@@ -1,6 +1,3 @@
-using Skein.Collectives.Recording;
-using Skein.Core.Notices;
-
 namespace Skein.Hosting.Observability;
 
 /// <summary>A collective that not all ranks of its group completed, with each rank's call.</summary>

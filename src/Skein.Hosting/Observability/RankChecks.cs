@@ -1,6 +1,3 @@
-using Skein.Core.Notices;
-using Skein.Core.Runs;
-
 namespace Skein.Hosting.Observability;
 
 /// <summary>Finds a rank that is slower than the others, and why: all wait for it in every step.</summary>

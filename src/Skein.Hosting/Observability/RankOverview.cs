@@ -1,5 +1,3 @@
-using Skein.Core.Notices;
-
 namespace Skein.Hosting.Observability;
 
 /// <summary>Finds the ranks that stand out in their latest steps, for views that have no room for all. Immutable.</summary>

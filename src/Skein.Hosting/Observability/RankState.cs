@@ -1,5 +1,3 @@
-using Skein.Core.Runs;
-
 namespace Skein.Hosting.Observability;
 
 /// <summary>A snapshot of one rank's recent performance, read from its latest step metrics. Immutable.</summary>

@@ -1,6 +1,3 @@
-using Skein.Collectives.Recording;
-using Skein.Core.Notices;
-
 namespace Skein.Hosting.Observability;
 
 /// <summary>Names the ranks or hosts of any number of flight recordings in a message.</summary>

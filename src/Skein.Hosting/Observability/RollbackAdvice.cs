@@ -1,6 +1,4 @@
 using System.Text.Json;
-using Skein.Core.Notices;
-using Skein.Core.Runs;
 
 namespace Skein.Hosting.Observability;
 

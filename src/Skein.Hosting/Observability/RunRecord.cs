@@ -1,8 +1,5 @@
 using System.Text.Json;
-using Skein.Collectives.Recording;
 using Skein.Core.Files;
-using Skein.Core.Notices;
-using Skein.Core.Runs;
 using Skein.Hosting.Observability.Traces;
 
 namespace Skein.Hosting.Observability;

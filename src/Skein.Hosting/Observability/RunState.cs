@@ -1,8 +1,6 @@
 using System.Text.Json;
 using System.Text.Json.Serialization;
-using Skein.Collectives.Recording;
 using Skein.Core.Files;
-using Skein.Core.Runs;
 
 namespace Skein.Hosting.Observability;
 

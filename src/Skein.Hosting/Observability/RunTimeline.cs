@@ -1,5 +1,4 @@
 using System.Text.Json.Serialization;
-using Skein.Core.Runs;
 
 namespace Skein.Hosting.Observability;
 

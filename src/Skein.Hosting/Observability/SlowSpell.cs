@@ -1,5 +1,3 @@
-using Skein.Core.Runs;
-
 namespace Skein.Hosting.Observability;
 
 /// <summary>Consecutive steps in which a rank worked longer than usual.</summary>

@@ -1,6 +1,3 @@
-using Skein.Collectives.Recording;
-using Skein.Core.Runs;
-
 namespace Skein.Hosting.Observability;
 
 /// <summary>Finds what makes every rank of a run slower than it has to be.</summary>

@@ -1,5 +1,3 @@
-using Skein.Core.Runs;
-
 namespace Skein.Hosting.Observability;
 
 /// <summary>

@@ -1,5 +1,3 @@
-using Skein.Core.Runs;
-
 namespace Skein.Hosting.Observability;
 
 /// <summary>Reads evenly spaced lines of a long metrics file, for trends that are too slow to show in its latest steps.</summary>

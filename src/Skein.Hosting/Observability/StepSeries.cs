@@ -1,5 +1,3 @@
-using Skein.Core.Runs;
-
 namespace Skein.Hosting.Observability;
 
 /// <summary>Reads the per-step values of one metric of a run. Steps that a resume abandoned are omitted.</summary>

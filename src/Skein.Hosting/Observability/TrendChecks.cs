@@ -1,6 +1,3 @@
-using Skein.Core.Notices;
-using Skein.Core.Runs;
-
 namespace Skein.Hosting.Observability;
 
 /// <summary>Finds what comes slowly or once, and shows only beside other steps: memory that grows, and wrong samples.</summary>

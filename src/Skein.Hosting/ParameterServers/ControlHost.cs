@@ -1,4 +1,3 @@
-using System.Net;
 using Grpc.Health.V1;
 using Grpc.Reflection;
 using Grpc.Reflection.V1Alpha;
@@ -9,9 +8,7 @@ using Microsoft.Extensions.DependencyInjection;
 using Microsoft.Extensions.Diagnostics.HealthChecks;
 using Microsoft.Extensions.Logging;
 using Microsoft.Extensions.Logging.Abstractions;
-using Skein.Collectives;
 using Skein.Collectives.Connections;
-using Skein.Collectives.Rendezvous;
 using Skein.ParameterServer.Control;
 
 namespace Skein.Hosting.ParameterServers;

@@ -1,9 +1,6 @@
-using System.Net;
 using Microsoft.AspNetCore.Connections;
 using Microsoft.AspNetCore.Server.Kestrel.Transport.Sockets;
 using Microsoft.Extensions.Logging;
-using Skein.Collectives;
-using Skein.Collectives.Rendezvous;
 using Skein.ParameterServer.Control;
 
 namespace Skein.Hosting.ParameterServers;

@@ -1,7 +1,4 @@
-using System.Net;
-using Skein.Collectives;
 using Skein.Collectives.Connections;
-using Skein.Collectives.Rendezvous;
 using Skein.ParameterServer.Control;
 
 namespace Skein.Hosting.ParameterServers;

@@ -1,8 +1,4 @@
-using System.Net;
-using Skein.Collectives;
 using Skein.Collectives.Connections;
-using Skein.Collectives.Rendezvous;
-using Skein.Core.Runs;
 using Skein.Hosting.Launching;
 using Skein.ParameterServer.Control;
 

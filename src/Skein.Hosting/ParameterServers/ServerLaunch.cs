@@ -1,4 +1,3 @@
-using System.Net;
 using Skein.Hosting.Launching;
 using Skein.ParameterServer;
 

@@ -1,4 +1,3 @@
-using System.Net;
 using Skein.ParameterServer;
 
 namespace Skein.Hosting.ParameterServers;

@@ -1,5 +1,3 @@
-using Skein.Data.Storage;
-using Skein.Jobs.Resolving;
 using Skein.Workloads.Benchmark;
 
 namespace Skein.Jobs.Benchmark;

@@ -1,5 +1,4 @@
 using Skein.Collectives.Rendezvous;
-using Skein.Jobs.Resolving;
 using Skein.Training.Backends.Nccl;
 using Skein.Training.LibTorch;
 using Skein.Training.LibTorch.Cuda;

@@ -1,5 +1,4 @@
 using System.Net.Sockets;
-using Skein.Collectives;
 using Skein.Core;
 using Skein.Core.Memory;
 using Skein.Hosting.Launching;

@@ -1,6 +1,5 @@
 using System.Globalization;
 using System.Numerics;
-using Skein.Collectives;
 
 namespace Skein.Jobs.Commands;
 

@@ -1,7 +1,6 @@
 using System.Globalization;
 using Skein.Federated;
 using Skein.Jobs.Federated.Data;
-using Skein.Jobs.Federated.Tasks;
 
 namespace Skein.Jobs.Federated;
 

@@ -10,10 +10,7 @@ using Skein.Jobs.Federated.Plan;
 using Skein.Jobs.Federated.Programs;
 using Skein.Jobs.Federated.Results;
 using Skein.Jobs.Federated.ScoreOnly;
-using Skein.Jobs.Federated.Tasks;
-using Skein.Training.Checkpointing;
 using Skein.Workloads.Migrations;
-using static TorchSharp.torch;
 
 namespace Skein.Jobs;
 

@@ -6,9 +6,7 @@ using Skein.Federated.Server.Grains;
 using Skein.Jobs.Federated.Plan;
 using Skein.Jobs.Federated.Results;
 using Skein.Jobs.Federated.Scoring;
-using Skein.Jobs.Federated.Tasks;
 using Skein.Jobs.Federated.Trees;
-using static TorchSharp.torch;
 
 namespace Skein.Jobs.Federated;
 

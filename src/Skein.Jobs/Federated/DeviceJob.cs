@@ -9,7 +9,6 @@ using Skein.Jobs.Federated;
 using Skein.Jobs.Federated.Data;
 using Skein.Jobs.Federated.Publishing;
 using Skein.Jobs.Federated.Results;
-using Skein.Jobs.Federated.Tasks;
 
 namespace Skein.Jobs;
 

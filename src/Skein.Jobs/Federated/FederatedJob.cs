@@ -5,11 +5,8 @@ using Skein.Federated.Privacy;
 using Skein.Jobs.Federated;
 using Skein.Jobs.Federated.Plan;
 using Skein.Jobs.Federated.Scoring;
-using Skein.Jobs.Federated.Tasks;
 using Skein.Jobs.Federated.Trees;
 using Skein.Jobs.Migrations;
-using Skein.Jobs.Resolving;
-using Skein.Jobs.Settings;
 using Skein.Training.Compression;
 
 namespace Skein.Jobs;

@@ -6,8 +6,6 @@ using Skein.Hosting.Observability;
 using Skein.Jobs.Federated.Data;
 using Skein.Jobs.Federated.Trees;
 using Skein.Jobs.Migrations;
-using Skein.Jobs.Settings;
-using Skein.Jobs.Strategies;
 using Skein.Training.LibTorch;
 
 namespace Skein.Jobs.Federated;

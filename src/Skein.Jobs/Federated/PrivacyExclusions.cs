@@ -1,7 +1,5 @@
 using Skein.Federated.Ledger;
 using Skein.Federated.Privacy;
-using Skein.Jobs.Federated.Tasks;
-using Skein.Jobs.Settings;
 
 namespace Skein.Jobs.Federated;
 

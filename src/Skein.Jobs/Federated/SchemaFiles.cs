@@ -1,7 +1,6 @@
 using Skein.Data.Images;
 using Skein.Data.Preprocessing.Plan;
 using Skein.Data.Schemas;
-using Skein.Jobs.Settings;
 using Skein.Workloads.Trained;
 
 namespace Skein.Jobs.Federated;

@@ -8,7 +8,6 @@ using Skein.Jobs.Federated.Data;
 using Skein.Jobs.Federated.Plan;
 using Skein.Jobs.Federated.Results;
 using Skein.Jobs.Federated.ScoreOnly;
-using Skein.Jobs.Federated.Tasks;
 using Skein.Jobs.Federated.Trees;
 using Skein.Training.Data;
 

@@ -7,10 +7,7 @@ using Skein.Federated.Privacy;
 using Skein.Jobs.Federated.Data;
 using Skein.Jobs.Federated.Results;
 using Skein.Jobs.Federated.Scoring;
-using Skein.Jobs.Federated.Tasks;
-using Skein.Training.Checkpointing;
 using Skein.Training.Compression;
-using static TorchSharp.torch;
 
 namespace Skein.Jobs.Federated;
 

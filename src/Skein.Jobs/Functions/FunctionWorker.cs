@@ -1,15 +1,9 @@
 using System.Diagnostics;
-using Skein.Data.Storage;
 using Skein.Data.Storage.Lake;
-using Skein.Jobs.Resolving;
-using Skein.Jobs.Settings;
-using Skein.Jobs.Strategies;
 using Skein.Jobs.Strategies.Functions;
 using Skein.Jobs.Workers;
-using Skein.Training.Checkpointing;
 using Skein.Training.LibTorch;
 using Skein.Training.Strategies.LocalUpdates;
-using static TorchSharp.torch;
 
 namespace Skein.Jobs.Functions;
 

@@ -1,10 +1,7 @@
 using System.Diagnostics;
 using System.Runtime.InteropServices;
-using Skein.Jobs.Strategies;
 using Skein.Jobs.Strategies.Functions;
-using Skein.Training.Checkpointing;
 using Skein.Training.Strategies;
-using static TorchSharp.torch;
 
 namespace Skein.Jobs.Functions;
 

@@ -1,5 +1,4 @@
 using Skein.Hosting.Clusters;
-using Skein.Jobs.Settings;
 
 namespace Skein.Jobs;
 

@@ -1,8 +1,6 @@
 using Skein.Collectives.Rendezvous;
 using Skein.Core;
 using Skein.Hosting.Launching;
-using Skein.Jobs.Resolving;
-using Skein.Jobs.Settings;
 using Skein.Jobs.Workers;
 using Skein.Training.LibTorch;
 

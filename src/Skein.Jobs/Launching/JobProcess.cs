@@ -6,7 +6,6 @@ using Skein.Core.Memory;
 using Skein.Core.Platform;
 using Skein.Hosting.Launching;
 using Skein.Jobs.RemoteRuns;
-using Skein.Jobs.Settings;
 using Skein.Jobs.Workers;
 
 namespace Skein.Jobs.Launching;

@@ -1,8 +1,6 @@
 using Skein.Core;
 using Skein.Core.Platform;
 using Skein.Hosting.Launching;
-using Skein.Jobs.Resolving;
-using Skein.Training.Checkpointing;
 
 namespace Skein.Jobs.Launching;
 

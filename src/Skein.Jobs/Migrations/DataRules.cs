@@ -1,9 +1,6 @@
 using System.Text.Json.Nodes;
 using Skein.Data.Migrations;
-using Skein.Jobs.Resolving;
-using Skein.Jobs.Settings;
 using Skein.Jobs.Tuning;
-using Skein.Training.Checkpointing;
 
 namespace Skein.Jobs.Migrations;
 

@@ -1,5 +1,4 @@
 using Skein.Data.Migrations;
-using Skein.Jobs.Resolving;
 using Skein.Workloads.Migrations;
 
 namespace Skein.Jobs.Migrations;

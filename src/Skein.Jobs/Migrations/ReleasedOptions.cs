@@ -1,7 +1,5 @@
 using System.Security.Cryptography;
 using System.Text;
-using Skein.Jobs.Resolving;
-using Skein.Training.Checkpointing;
 
 namespace Skein.Jobs.Migrations;
 

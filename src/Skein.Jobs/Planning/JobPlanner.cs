@@ -1,9 +1,6 @@
 using Skein.Collectives.Primitives;
 using Skein.Core.Memory;
 using Skein.Core.Units;
-using Skein.Jobs.Resolving;
-using Skein.Jobs.Settings;
-using Skein.Jobs.Strategies;
 using Skein.Jobs.Workers;
 using Skein.Training.LibTorch;
 using Skein.Training.Planning;

@@ -1,4 +1,3 @@
-using Skein.Jobs.Resolving;
 using Skein.Jobs.Workers;
 using Skein.Training.Planning;
 

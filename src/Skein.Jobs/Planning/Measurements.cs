@@ -2,7 +2,6 @@ using System.Text.Json;
 using Skein.Core;
 using Skein.Core.Memory;
 using Skein.Hosting.Launching;
-using Skein.Jobs.Resolving;
 using Skein.Jobs.Workers;
 using Skein.Training.Backends;
 using Skein.Training.Planning;

@@ -1,13 +1,10 @@
 using System.Text.Json;
-using Skein.Collectives;
 using Skein.Collectives.Rendezvous;
-using Skein.Jobs.Resolving;
 using Skein.Jobs.Workers;
 using Skein.Training.Data;
 using Skein.Training.LibTorch;
 using Skein.Training.Planning;
 using Skein.Workloads.Language;
-using static TorchSharp.torch;
 
 namespace Skein.Jobs.Planning;
 

@@ -1,6 +1,4 @@
-using Skein.Jobs.Resolving;
 using Skein.Jobs.Resolving.Plan;
-using Skein.Jobs.Strategies;
 using Skein.Jobs.Workers;
 using Skein.Training.Planning;
 

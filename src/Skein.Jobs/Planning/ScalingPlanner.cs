@@ -1,6 +1,4 @@
 using Skein.Collectives.Primitives;
-using Skein.Data.Storage;
-using Skein.Jobs.Resolving;
 using Skein.Jobs.Workers;
 using Skein.Training.LibTorch;
 using Skein.Workloads.Scheduling;

@@ -1,6 +1,5 @@
 using Skein.Core.Platform;
 using Skein.Preprocessing.Records;
-using Skein.Training.Checkpointing;
 
 namespace Skein.Jobs.Records;
 

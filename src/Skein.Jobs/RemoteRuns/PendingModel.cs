@@ -1,6 +1,5 @@
 using System.Globalization;
 using System.Text.Json;
-using Skein.Training.Checkpointing;
 using Skein.Training.Checkpointing.Buckets;
 
 namespace Skein.Jobs.RemoteRuns;

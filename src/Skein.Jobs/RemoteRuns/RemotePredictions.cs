@@ -1,8 +1,5 @@
 using Skein.Data.Prediction;
-using Skein.Data.Storage;
 using Skein.Data.Tables.Writing;
-using Skein.Jobs.Settings;
-using Skein.Training.Checkpointing;
 
 namespace Skein.Jobs.RemoteRuns;
 

@@ -1,6 +1,4 @@
 using System.Diagnostics;
-using Skein.Jobs.Settings;
-using Skein.Training.Checkpointing;
 using Skein.Training.Checkpointing.Buckets;
 using Skein.Workloads.Trained.Checkpoints;
 

@@ -1,7 +1,6 @@
 using System.Runtime.ExceptionServices;
 using System.Text.RegularExpressions;
 using Skein.Core.Platform;
-using Skein.Jobs.Settings;
 using Skein.Training.Checkpointing.Buckets;
 
 namespace Skein.Jobs.RemoteRuns;

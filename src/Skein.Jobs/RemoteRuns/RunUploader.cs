@@ -1,7 +1,6 @@
 using System.Collections.Concurrent;
 using System.Security.Cryptography;
 using Skein.Jobs.Launching;
-using Skein.Training.Checkpointing;
 using Skein.Training.Checkpointing.Buckets;
 
 namespace Skein.Jobs.RemoteRuns;

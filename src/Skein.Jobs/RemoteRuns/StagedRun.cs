@@ -1,6 +1,4 @@
-using Skein.Collectives;
 using Skein.Collectives.Rendezvous;
-using Skein.Jobs.Settings;
 using Skein.Training.Checkpointing.Buckets;
 
 namespace Skein.Jobs.RemoteRuns;

@@ -1,7 +1,5 @@
-using Skein.Collectives;
 using Skein.Collectives.Rendezvous;
 using Skein.Jobs.Resolving.Plan;
-using Skein.Jobs.Strategies;
 using Skein.Jobs.Workers;
 using Skein.Training.Backends.Nccl;
 

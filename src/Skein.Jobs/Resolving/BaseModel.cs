@@ -1,5 +1,4 @@
 using System.Security.Cryptography;
-using Skein.Jobs.Settings;
 
 namespace Skein.Jobs.Resolving;
 

@@ -1,9 +1,6 @@
-using Skein.Collectives;
 using Skein.Collectives.Rendezvous;
 using Skein.Jobs.Migrations;
 using Skein.Jobs.Results;
-using Skein.Jobs.Settings;
-using Skein.Training.Checkpointing;
 using Skein.Training.Checkpointing.Buckets;
 
 namespace Skein.Jobs.Resolving;

@@ -1,6 +1,4 @@
-using Skein.Jobs.Strategies;
 using Skein.Training.Compression;
-using static TorchSharp.torch;
 
 namespace Skein.Jobs.Resolving;
 

@@ -1,7 +1,5 @@
 using System.Text.Json;
-using Skein.Data.Storage;
 using Skein.Jobs.Results;
-using Skein.Training.Checkpointing;
 
 namespace Skein.Jobs.Resolving;
 

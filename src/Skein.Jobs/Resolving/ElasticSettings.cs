@@ -1,8 +1,5 @@
-using Skein.Collectives;
 using Skein.Collectives.Rendezvous;
 using Skein.Core;
-using Skein.Jobs.Settings;
-using Skein.Jobs.Strategies;
 using Skein.Training.Elastic;
 
 namespace Skein.Jobs.Resolving;

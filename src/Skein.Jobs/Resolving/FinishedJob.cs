@@ -1,5 +1,4 @@
 using System.Text;
-using Skein.Jobs.Settings;
 using Skein.Training.Checkpointing.Buckets;
 
 namespace Skein.Jobs.Resolving;

@@ -1,6 +1,4 @@
-using Skein.Collectives;
 using Skein.Collectives.Rendezvous;
-using Skein.Data.Storage;
 
 namespace Skein.Jobs.Resolving;
 

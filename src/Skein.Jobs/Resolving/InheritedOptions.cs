@@ -1,6 +1,5 @@
 using System.Globalization;
 using System.Text.Json;
-using Skein.Jobs.Settings;
 using Skein.Preprocessing.Csv;
 using Skein.Preprocessing.Series;
 using Skein.Workloads.Trained;

@@ -1,4 +1,3 @@
-using Skein.Collectives;
 using Skein.Hosting.Launching;
 using Skein.Jobs.Results;
 using Skein.Jobs.Status;

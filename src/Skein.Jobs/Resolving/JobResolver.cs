@@ -1,13 +1,8 @@
-using Skein.Collectives;
 using Skein.Collectives.Primitives;
 using Skein.Collectives.Rendezvous;
-using Skein.Data.Storage;
 using Skein.Data.Storage.Lake;
 using Skein.Jobs.Migrations;
 using Skein.Jobs.Resolving.Plan;
-using Skein.Jobs.Settings;
-using Skein.Jobs.Strategies;
-using Skein.Training.Checkpointing;
 using Skein.Training.Checkpointing.Buckets;
 using Skein.Training.Telemetry;
 

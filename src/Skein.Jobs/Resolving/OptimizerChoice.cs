@@ -2,7 +2,6 @@ using Skein.Training.Compression;
 using Skein.Training.Models;
 using Skein.Training.Optimizers;
 using TorchSharp.Modules;
-using static TorchSharp.torch;
 
 namespace Skein.Jobs.Resolving;
 

@@ -1,7 +1,6 @@
 using Skein.Core;
 using Skein.Jobs.Resolving.Plan;
 using Skein.Training.LibTorch.Cuda;
-using static TorchSharp.torch;
 
 namespace Skein.Jobs.Resolving;
 

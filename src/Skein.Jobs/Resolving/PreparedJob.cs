@@ -2,7 +2,6 @@ using System.Diagnostics.CodeAnalysis;
 using Skein.Jobs.Resolving.Plan;
 using Skein.Jobs.Results;
 using Skein.Training.Adapters;
-using static TorchSharp.torch;
 
 namespace Skein.Jobs.Resolving;
 

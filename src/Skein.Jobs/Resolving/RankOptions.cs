@@ -1,12 +1,9 @@
 using System.Globalization;
 using System.Security.Cryptography;
 using System.Text;
-using Skein.Collectives;
 using Skein.Jobs.Migrations;
 using Skein.Jobs.Resolving.Plan;
-using Skein.Jobs.Settings;
 using Skein.Preprocessing.Csv;
-using Skein.Training.Checkpointing;
 
 namespace Skein.Jobs.Resolving;
 

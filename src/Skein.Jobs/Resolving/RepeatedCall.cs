@@ -1,6 +1,5 @@
 using Skein.Jobs.Migrations;
 using Skein.Preprocessing.Records;
-using Skein.Training.Checkpointing;
 
 namespace Skein.Jobs.Resolving;
 

@@ -1,5 +1,4 @@
 using Skein.Jobs.Migrations;
-using Skein.Training.Checkpointing;
 
 namespace Skein.Jobs.Resolving;
 

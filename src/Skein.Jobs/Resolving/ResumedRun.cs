@@ -1,6 +1,4 @@
 using System.Text.Json;
-using Skein.Collectives;
-using Skein.Training.Checkpointing;
 using Skein.Workloads.Migrations;
 
 namespace Skein.Jobs.Resolving;

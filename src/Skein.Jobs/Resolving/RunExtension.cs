@@ -2,8 +2,6 @@ using System.Security.Cryptography;
 using System.Text;
 using Skein.Core.Units;
 using Skein.Jobs.Migrations;
-using Skein.Jobs.Settings;
-using Skein.Training.Checkpointing;
 
 namespace Skein.Jobs.Resolving;
 

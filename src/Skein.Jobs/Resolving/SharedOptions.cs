@@ -1,8 +1,5 @@
 using System.Text.Json;
-using Skein.Collectives;
 using Skein.Collectives.Rendezvous;
-using Skein.Data.Storage;
-using Skein.Jobs.Strategies;
 using Skein.ParameterServer.Staleness;
 using Skein.Training.Strategies;
 using Skein.Training.Strategies.ParameterServers;

@@ -1,4 +1,3 @@
-using Skein.Training.Checkpointing;
 using Skein.Training.State;
 
 namespace Skein.Jobs.Resolving;

@@ -1,8 +1,6 @@
 using System.Security.Cryptography;
 using Skein.Data.Preprocessing.Decisions;
-using Skein.Data.Storage;
 using Skein.Jobs.Migrations;
-using Skein.Training.Checkpointing;
 
 namespace Skein.Jobs.Resolving;
 

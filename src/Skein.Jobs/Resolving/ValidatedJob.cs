@@ -1,12 +1,9 @@
-using Skein.Collectives;
 using Skein.Collectives.Recording;
 using Skein.Core.Chaos;
 using Skein.Data.Preprocessing.Decisions;
 using Skein.Hosting.Launching.Hangs;
 using Skein.Jobs.Migrations;
 using Skein.Jobs.Resolving.Plan;
-using Skein.Jobs.Settings;
-using Skein.Jobs.Strategies;
 using Skein.Jobs.Workers;
 using Skein.Training.Compression;
 using Skein.Training.Elastic;

@@ -1,8 +1,6 @@
-using Skein.Jobs.Resolving;
 using Skein.Training.LibTorch.Cuda;
 using Skein.Training.Telemetry;
 using TorchSharp;
-using static TorchSharp.torch;
 
 namespace Skein.Jobs.Results;
 

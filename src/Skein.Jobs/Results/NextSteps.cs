@@ -1,5 +1,4 @@
 using Skein.Data;
-using Skein.Jobs.Settings;
 using Skein.Workloads.Trained;
 
 namespace Skein.Jobs.Results;

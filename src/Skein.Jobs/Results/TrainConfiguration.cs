@@ -1,4 +1,3 @@
-using Skein.Jobs.Resolving;
 using Skein.ParameterServer;
 using Skein.Workloads.Language;
 

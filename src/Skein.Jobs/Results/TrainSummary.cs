@@ -2,11 +2,8 @@ using System.Text.Json;
 using System.Text.Json.Nodes;
 using System.Text.Json.Serialization;
 using System.Text.Json.Serialization.Metadata;
-using Skein.Collectives;
 using Skein.Data.Prediction;
-using Skein.Jobs.Resolving;
 using Skein.Jobs.Results;
-using Skein.Jobs.Settings;
 using Skein.Training.Compression;
 using Skein.Training.Elastic;
 

@@ -1,5 +1,4 @@
 using System.Collections.Concurrent;
-using Skein.Data.Storage;
 using Skein.Training.Checkpointing.Buckets;
 
 namespace Skein.Jobs.Settings;

@@ -1,5 +1,4 @@
 using System.Globalization;
-using Skein.Training.Checkpointing;
 using Skein.Training.Checkpointing.Buckets;
 
 namespace Skein.Jobs.Settings;

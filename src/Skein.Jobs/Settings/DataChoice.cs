@@ -1,5 +1,4 @@
 using Skein.Data;
-using Skein.Data.Storage;
 using Skein.Jobs.Migrations;
 using Skein.Training.Checkpointing.Buckets;
 using Skein.Workloads.Trained;

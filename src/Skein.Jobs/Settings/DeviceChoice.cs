@@ -1,5 +1,4 @@
 using Skein.Training.LibTorch.Cuda;
-using static TorchSharp.torch;
 
 namespace Skein.Jobs.Settings;
 

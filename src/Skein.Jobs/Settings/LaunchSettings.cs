@@ -1,4 +1,3 @@
-using Skein.Collectives;
 using Skein.Collectives.Recording;
 using Skein.Collectives.Rendezvous;
 using Skein.Core;

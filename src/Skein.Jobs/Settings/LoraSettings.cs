@@ -1,5 +1,3 @@
-using static TorchSharp.torch;
-
 namespace Skein.Jobs.Settings;
 
 /// <summary>Reads <c>--lora</c> and its options, and applies them to a model.</summary>

@@ -1,6 +1,4 @@
 using Skein.Data;
-using Skein.Data.Storage;
-using Skein.Jobs.Settings;
 using Skein.Training.Checkpointing.Buckets;
 
 namespace Skein.Jobs;

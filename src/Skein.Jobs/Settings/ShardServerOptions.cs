@@ -1,5 +1,4 @@
 using System.Net;
-using Skein.Collectives;
 using Skein.Collectives.Rendezvous;
 using Skein.Core.Compression;
 using Skein.Hosting.ParameterServers;

@@ -1,8 +1,5 @@
-using Skein.Collectives;
 using Skein.Collectives.Rendezvous;
 using Skein.Data.Images;
-using Skein.Data.Storage;
-using Skein.Jobs.Strategies;
 
 namespace Skein.Jobs.Settings;
 

@@ -1,5 +1,4 @@
 using System.Net;
-using Skein.Collectives;
 using Skein.Hosting.Observability;
 
 namespace Skein.Jobs.Settings;

@@ -1,5 +1,4 @@
 using Skein.Core;
-using Skein.Data.Storage;
 using Skein.Workloads.Language;
 using Skein.Workloads.Trained;
 

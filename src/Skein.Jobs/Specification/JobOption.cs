@@ -3,7 +3,6 @@ using System.Numerics;
 using System.Reflection;
 using System.Text.Json;
 using Skein.Hosting.Launching;
-using Skein.Jobs.Strategies;
 
 namespace Skein.Jobs.Specification;
 

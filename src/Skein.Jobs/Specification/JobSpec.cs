@@ -1,9 +1,6 @@
 using System.Text;
 using System.Text.Json;
 using Skein.Jobs.Federated;
-using Skein.Jobs.Resolving;
-using Skein.Jobs.Settings;
-using Skein.Jobs.Strategies;
 using Skein.Training.Checkpointing.Buckets;
 
 namespace Skein.Jobs;

@@ -1,4 +1,3 @@
-using Skein.Jobs.Settings;
 using Skein.Training.Checkpointing.Buckets;
 
 namespace Skein.Jobs.Status;

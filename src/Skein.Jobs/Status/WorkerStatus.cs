@@ -1,4 +1,3 @@
-using Skein.Collectives;
 using Skein.Collectives.Rendezvous;
 
 namespace Skein.Jobs.Status;

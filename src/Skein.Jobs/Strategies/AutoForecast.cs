@@ -1,4 +1,3 @@
-using Skein.Jobs.Resolving;
 using Skein.Training.Strategies.Auto;
 
 namespace Skein.Jobs.Strategies;

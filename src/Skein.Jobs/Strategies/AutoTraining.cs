@@ -1,5 +1,4 @@
 using System.Globalization;
-using Skein.Jobs.Resolving;
 using Skein.Jobs.Resolving.Plan;
 using Skein.Training.Strategies;
 using Skein.Training.Strategies.Auto;

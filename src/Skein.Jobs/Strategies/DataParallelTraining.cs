@@ -1,4 +1,3 @@
-using Skein.Jobs.Resolving;
 using Skein.Training.Compression;
 using Skein.Training.Strategies;
 using Skein.Training.Strategies.DataParallelism;

@@ -1,5 +1,4 @@
 using System.Globalization;
-using Skein.Jobs.Resolving;
 using Skein.Jobs.Resolving.Plan;
 using Skein.Jobs.Results;
 using Skein.Training.Compression;

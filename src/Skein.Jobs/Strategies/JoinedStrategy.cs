@@ -1,6 +1,4 @@
-using Skein.Jobs.Resolving;
 using Skein.Jobs.Results;
-using static TorchSharp.torch;
 
 namespace Skein.Jobs.Strategies;
 

@@ -1,4 +1,3 @@
-using Skein.Jobs.Resolving;
 using Skein.Training.Compression;
 
 namespace Skein.Jobs.Strategies;

@@ -1,4 +1,3 @@
-using Skein.Jobs.Resolving;
 using Skein.Jobs.Resolving.Plan;
 using Skein.Jobs.Results;
 using Skein.Jobs.Strategies.Functions;

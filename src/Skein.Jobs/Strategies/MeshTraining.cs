@@ -1,13 +1,10 @@
 using System.Globalization;
-using Skein.Jobs.Resolving;
 using Skein.Jobs.Resolving.Plan;
 using Skein.Jobs.Results;
-using Skein.Jobs.Settings;
 using Skein.Training.Models;
 using Skein.Training.Planning;
 using Skein.Training.Strategies;
 using TorchSharp.Modules;
-using static TorchSharp.torch;
 
 namespace Skein.Jobs.Strategies;
 

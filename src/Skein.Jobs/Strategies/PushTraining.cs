@@ -1,9 +1,7 @@
-using Skein.Collectives;
 using Skein.Collectives.Primitives;
 using Skein.Collectives.Rendezvous;
 using Skein.Core;
 using Skein.Hosting.Launching;
-using Skein.Jobs.Resolving;
 using Skein.Training.Data;
 using Skein.Training.Strategies;
 

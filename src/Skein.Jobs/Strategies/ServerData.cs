@@ -1,6 +1,5 @@
 using System.Text.Json;
 using Skein.Hosting.ParameterServers;
-using Skein.Jobs.Resolving;
 using Skein.ParameterServer;
 using Skein.ParameterServer.Staleness;
 using Skein.Training.Strategies;

@@ -1,18 +1,14 @@
-using Skein.Collectives;
 using Skein.Collectives.Primitives;
 using Skein.Collectives.Rendezvous;
 using Skein.Hosting.Launching;
-using Skein.Jobs.Resolving;
 using Skein.Jobs.Resolving.Plan;
 using Skein.Jobs.Results;
-using Skein.Jobs.Settings;
 using Skein.ParameterServer;
 using Skein.ParameterServer.Control;
 using Skein.ParameterServer.Optimizers;
 using Skein.ParameterServer.Staleness;
 using Skein.Training.Strategies;
 using Skein.Training.Strategies.ParameterServers;
-using static TorchSharp.torch;
 
 namespace Skein.Jobs.Strategies;
 

@@ -1,5 +1,3 @@
-using Skein.Jobs.Resolving;
-
 namespace Skein.Jobs.Strategies;
 
 /// <summary>One value of <c>--strategy</c>.</summary>

@@ -1,6 +1,3 @@
-using Skein.Jobs.Resolving;
-using Skein.Jobs.Settings;
-
 namespace Skein.Jobs.Strategies;
 
 /// <summary>Lists all strategies of <c>skein train</c>, and checks a job's options against one.</summary>

@@ -1,5 +1,3 @@
-using Skein.Data.Storage;
-
 namespace Skein.Jobs.Strategies;
 
 /// <summary>Remembers how many ranks paid for one fit, so that an elastic job does not pause for trial steps after every loss.</summary>

@@ -1,10 +1,8 @@
 using Skein.Hosting.Launching;
-using Skein.Jobs.Resolving;
 using Skein.Jobs.Resolving.Plan;
 using Skein.Jobs.Results;
 using Skein.Training.Data;
 using Skein.Training.Strategies;
-using static TorchSharp.torch;
 
 namespace Skein.Jobs.Strategies;
 

@@ -1,11 +1,8 @@
-using Skein.Collectives;
-using Skein.Jobs.Resolving;
 using Skein.Jobs.Workers;
 using Skein.Training.Data;
 using Skein.Training.Elastic;
 using Skein.Training.Strategies.Auto;
 using Skein.Workloads.Scheduling;
-using static TorchSharp.torch;
 
 namespace Skein.Jobs.Strategies;
 

@@ -1,7 +1,5 @@
 using Skein.Hosting.Clusters;
-using Skein.Jobs.Resolving;
 using Skein.Jobs.Resolving.Plan;
-using Skein.Jobs.Settings;
 using Skein.Jobs.Tuning.Space;
 using Skein.Jobs.Tuning.Trials;
 using Skein.Jobs.Workers;

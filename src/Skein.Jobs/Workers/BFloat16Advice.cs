@@ -1,4 +1,3 @@
-using Skein.Jobs.Resolving;
 using Skein.Jobs.Results;
 using Skein.Training.LibTorch;
 

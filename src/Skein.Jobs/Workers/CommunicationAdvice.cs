@@ -1,7 +1,4 @@
-using Skein.Collectives;
-using Skein.Jobs.Resolving;
 using Skein.Jobs.Results;
-using Skein.Jobs.Strategies;
 using Skein.Training.Replication;
 using Skein.Training.Strategies.Auto;
 using Skein.Workloads.Scheduling;

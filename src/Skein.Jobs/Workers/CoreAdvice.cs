@@ -1,5 +1,4 @@
 using Skein.Core.Platform;
-using Skein.Jobs.Resolving;
 using Skein.Jobs.Results;
 using Skein.Training.LibTorch;
 

@@ -1,11 +1,8 @@
 using System.Collections.Concurrent;
 using System.Text.Json;
-using Skein.Collectives;
 using Skein.Collectives.Primitives;
 using Skein.Core;
 using Skein.Data.Preprocessing.Decisions;
-using Skein.Jobs.Resolving;
-using Skein.Jobs.Strategies;
 using Skein.Training.Loop;
 using Skein.Training.Strategies;
 using Skein.Workloads.Scheduling;

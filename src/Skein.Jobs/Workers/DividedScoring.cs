@@ -1,9 +1,5 @@
-using Skein.Collectives;
-using Skein.Data.Storage;
-using Skein.Jobs.Strategies;
 using Skein.Training.Data;
 using Skein.Training.Models;
-using static TorchSharp.torch;
 
 namespace Skein.Jobs.Workers;
 

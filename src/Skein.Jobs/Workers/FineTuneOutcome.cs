@@ -1,6 +1,5 @@
 using System.Text.Json.Nodes;
 using Skein.Data.Prediction;
-using Skein.Jobs.Resolving;
 using Skein.Jobs.Resolving.Plan;
 using Skein.Jobs.Results;
 using Skein.Jobs.Results.Outcome;

@@ -1,9 +1,5 @@
 using System.Globalization;
 using System.Text.Json;
-using Skein.Collectives;
-using Skein.Data.Storage;
-using Skein.Jobs.Resolving;
-using Skein.Jobs.Strategies;
 using Skein.Workloads.Scheduling;
 
 namespace Skein.Jobs.Workers;

@@ -1,5 +1,3 @@
-using Skein.Jobs.Strategies;
-
 namespace Skein.Jobs.Workers;
 
 /// <summary>Takes the <see cref="StepPlan"/> from a fit as it starts, because the options alone do not determine its length.</summary>

@@ -1,8 +1,4 @@
-using Skein.Collectives;
 using Skein.Collectives.Primitives;
-using Skein.Data.Storage;
-using Skein.Jobs.Strategies;
-using Skein.Training.Checkpointing;
 using Skein.Training.Elastic;
 using Skein.Training.Loop;
 using Skein.Training.Reports;

@@ -1,15 +1,10 @@
-using Skein.Collectives;
 using Skein.Core;
 using Skein.Data.Preprocessing.Decisions;
-using Skein.Jobs.Resolving;
 using Skein.Jobs.Resolving.Plan;
-using Skein.Jobs.Strategies;
-using Skein.Training.Checkpointing;
 using Skein.Training.Elastic;
 using Skein.Training.Loop;
 using Skein.Training.Replication;
 using TorchSharp;
-using static TorchSharp.torch;
 
 namespace Skein.Jobs.Workers;
 

@@ -1,6 +1,5 @@
 using Skein.Collectives.Primitives;
 using Skein.Jobs.Status;
-using Skein.Jobs.Strategies;
 
 namespace Skein.Jobs.Workers;
 

@@ -4,11 +4,7 @@ using System.Text.Json;
 using Skein.Core.Numerics;
 using Skein.Data.Preprocessing.Decisions;
 using Skein.Data.Preprocessing.Splitting;
-using Skein.Data.Storage;
 using Skein.Jobs.Migrations;
-using Skein.Jobs.Resolving;
-using Skein.Jobs.Settings;
-using Skein.Training.Checkpointing;
 
 namespace Skein.Jobs.Workers;
 

@@ -1,8 +1,4 @@
-using Skein.Collectives;
-using Skein.Data.Storage;
-using Skein.Jobs.Resolving;
 using Skein.Jobs.Results;
-using Skein.Jobs.Strategies;
 
 namespace Skein.Jobs.Workers;
 

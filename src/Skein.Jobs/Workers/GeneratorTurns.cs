@@ -1,6 +1,5 @@
 using Skein.Core.Numerics;
 using Skein.Training.Models;
-using static TorchSharp.torch;
 
 namespace Skein.Jobs.Workers;
 

@@ -1,6 +1,3 @@
-using Skein.Collectives;
-using Skein.Jobs.Resolving;
-using Skein.Jobs.Settings;
 using Skein.Training.Backends.Nccl;
 using Skein.Training.LibTorch.Cuda;
 

@@ -1,7 +1,5 @@
-using Skein.Jobs.Strategies;
 using Skein.Training.Data;
 using Skein.Workloads.Recovery;
-using static TorchSharp.torch;
 
 namespace Skein.Jobs.Workers;
 

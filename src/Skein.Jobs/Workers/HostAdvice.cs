@@ -1,5 +1,4 @@
 using Skein.Core.Units;
-using Skein.Jobs.Resolving;
 
 namespace Skein.Jobs.Workers;
 

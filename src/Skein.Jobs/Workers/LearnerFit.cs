@@ -1,17 +1,11 @@
 using System.Diagnostics;
-using Skein.Collectives;
 using Skein.Core.Chaos;
-using Skein.Data.Storage;
-using Skein.Jobs.Resolving;
 using Skein.Jobs.Results;
-using Skein.Jobs.Strategies;
-using Skein.Training.Checkpointing;
 using Skein.Training.Elastic;
 using Skein.Training.Loop;
 using Skein.Training.Strategies;
 using Skein.Training.Telemetry;
 using Skein.Workloads.Scheduling;
-using static TorchSharp.torch;
 
 namespace Skein.Jobs.Workers;
 

@@ -1,6 +1,4 @@
-using Skein.Training.Checkpointing;
 using Skein.Training.Elastic;
-using static TorchSharp.torch;
 
 namespace Skein.Jobs.Workers;
 

@@ -1,7 +1,4 @@
 using Skein.Core.Units;
-using Skein.Jobs.Resolving;
-using Skein.Jobs.Settings;
-using Skein.Jobs.Strategies;
 
 namespace Skein.Jobs.Workers;
 

@@ -1,8 +1,5 @@
 using System.Globalization;
-using Skein.Collectives;
-using Skein.Jobs.Resolving;
 using Skein.Jobs.Resolving.Plan;
-using Skein.Jobs.Strategies;
 using Skein.Training.LibTorch;
 using Skein.Training.LibTorch.Cuda;
 

@@ -1,14 +1,9 @@
 using System.Diagnostics.CodeAnalysis;
 using Skein.Collectives.Rendezvous;
 using Skein.Data.Prediction;
-using Skein.Data.Storage;
-using Skein.Jobs.Resolving;
 using Skein.Jobs.Resolving.Plan;
 using Skein.Jobs.Results;
 using Skein.Jobs.Results.Outcome;
-using Skein.Jobs.Settings;
-using Skein.Jobs.Strategies;
-using Skein.Training.Checkpointing;
 using Skein.Training.Data;
 using Skein.Training.Elastic;
 using Skein.Training.Loop;
@@ -19,7 +14,6 @@ using Skein.Training.Telemetry;
 using Skein.Workloads.Language;
 using Skein.Workloads.Recovery;
 using TorchSharp;
-using static TorchSharp.torch;
 
 namespace Skein.Jobs.Workers;
 

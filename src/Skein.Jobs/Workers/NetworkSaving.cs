@@ -1,13 +1,8 @@
-using Skein.Data.Storage;
-using Skein.Jobs.Resolving;
 using Skein.Jobs.Results;
-using Skein.Jobs.Settings;
-using Skein.Jobs.Strategies;
 using Skein.Training.Adapters;
 using Skein.Training.Models;
 using Skein.Training.Replication;
 using Skein.Training.Strategies.Sharded;
-using static TorchSharp.torch;
 
 namespace Skein.Jobs.Workers;
 

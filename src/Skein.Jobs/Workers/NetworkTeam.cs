@@ -1,8 +1,4 @@
-using Skein.Collectives;
-using Skein.Jobs.Resolving;
-using Skein.Jobs.Strategies;
 using Skein.Workloads.Scheduling;
-using static TorchSharp.torch;
 
 namespace Skein.Jobs.Workers;
 

@@ -1,6 +1,4 @@
 using System.Diagnostics;
-using Skein.Jobs.Resolving;
-using Skein.Jobs.Settings;
 using Skein.Training.Data;
 using Skein.Training.LibTorch;
 using Skein.Training.Loop;
@@ -9,7 +7,6 @@ using Skein.Training.Models.Fused;
 using Skein.Training.Strategies.DataParallelism;
 using Skein.Workloads.Scheduling;
 using TorchSharp.Modules;
-using static TorchSharp.torch;
 
 namespace Skein.Jobs.Workers;
 

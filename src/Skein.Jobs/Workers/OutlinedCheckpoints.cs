@@ -1,6 +1,3 @@
-using Skein.Jobs.Resolving;
-using Skein.Jobs.Strategies;
-using Skein.Training.Checkpointing;
 using Skein.Training.Data;
 using Skein.Workloads.Trained.Checkpoints;
 

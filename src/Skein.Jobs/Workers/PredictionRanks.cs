@@ -1,10 +1,7 @@
 using System.Security.Cryptography;
-using Skein.Collectives;
 using Skein.Collectives.Rendezvous;
 using Skein.Data.Prediction;
-using Skein.Data.Storage;
 using Skein.Jobs.RemoteRuns;
-using Skein.Jobs.Resolving;
 using Skein.Workloads.Trained.Checkpoints;
 
 namespace Skein.Jobs;

@@ -1,8 +1,6 @@
 using System.Numerics.Tensors;
-using Skein.Data.Storage;
 using Skein.Training.Data;
 using TorchSharp;
-using static TorchSharp.torch;
 using Tensor = TorchSharp.torch.Tensor;
 
 namespace Skein.Jobs.Workers;

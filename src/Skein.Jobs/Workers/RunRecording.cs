@@ -1,11 +1,9 @@
 using System.Text.Json;
 using System.Text.Json.Nodes;
 using Skein.Jobs.RemoteRuns;
-using Skein.Jobs.Resolving;
 using Skein.Jobs.Resolving.Plan;
 using Skein.Jobs.Results;
 using Skein.Jobs.Status;
-using Skein.Jobs.Strategies;
 using Skein.Training.Recording;
 using Skein.Training.Reports;
 

@@ -1,9 +1,6 @@
 using Skein.Core.Units;
-using Skein.Jobs.Resolving;
 using Skein.Jobs.Results;
 using Skein.Jobs.Results.Outcome;
-using Skein.Jobs.Strategies;
-using Skein.Training.Checkpointing;
 
 namespace Skein.Jobs.Workers;
 

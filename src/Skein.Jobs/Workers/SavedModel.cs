@@ -1,11 +1,7 @@
 using Skein.Core;
 using Skein.Data.Prediction;
 using Skein.Data.Preprocessing;
-using Skein.Data.Storage;
-using Skein.Jobs.Resolving;
 using Skein.Jobs.Results;
-using Skein.Jobs.Strategies;
-using static TorchSharp.torch;
 
 namespace Skein.Jobs.Workers;
 

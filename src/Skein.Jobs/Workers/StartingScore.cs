@@ -2,7 +2,6 @@ using System.Text;
 using Skein.Training.Data;
 using Skein.Training.Loop;
 using Skein.Training.Replication;
-using static TorchSharp.torch;
 
 namespace Skein.Jobs.Workers;
 

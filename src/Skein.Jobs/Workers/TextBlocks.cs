@@ -1,6 +1,5 @@
 using Skein.Data.Prediction;
 using Skein.Training.Data;
-using static TorchSharp.torch;
 
 namespace Skein.Jobs.Workers;
 

@@ -1,10 +1,8 @@
 using System.Net;
 using System.Reflection;
-using Skein.Collectives;
 using Skein.Collectives.Rendezvous;
 using Skein.Collectives.Stores;
 using Skein.Core;
-using Skein.Jobs.Resolving;
 
 namespace Skein.Jobs.Workers;
 

@@ -1,6 +1,5 @@
 using System.Diagnostics;
 using Skein.Core;
-using Skein.Jobs.Strategies;
 using Skein.Training.Data;
 using Skein.Training.Loop;
 

@@ -1,14 +1,10 @@
 using System.Runtime.InteropServices;
-using Skein.Collectives;
 using Skein.Collectives.Rendezvous;
 using Skein.Hosting.Launching;
 using Skein.Hosting.Observability;
-using Skein.Jobs.Resolving;
 using Skein.Jobs.Results;
-using Skein.Jobs.Settings;
 using Skein.Training.Data;
 using Skein.Training.LibTorch;
-using static TorchSharp.torch;
 
 namespace Skein.Jobs.Workers;
 

@@ -1,5 +1,3 @@
-using Skein.Jobs.Resolving;
-
 namespace Skein.Jobs.Workers;
 
 /// <summary>Decides how often a network validates, and when it stops early. An epoch of a large corpus may be the whole run.</summary>

@@ -1,10 +1,4 @@
-using Skein.Data.Storage;
-using Skein.Jobs.Resolving;
-using Skein.Jobs.Settings;
-using Skein.Jobs.Strategies;
-using Skein.Training.Checkpointing;
 using Skein.Training.Elastic;
-using static TorchSharp.torch;
 
 namespace Skein.Jobs.Workers;
 

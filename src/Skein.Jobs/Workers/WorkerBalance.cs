@@ -1,6 +1,3 @@
-using Skein.Data.Storage;
-using Skein.Jobs.Resolving;
-using Skein.Jobs.Strategies;
 using Skein.Training.Loop.Balancing;
 using Skein.Workloads.Recovery;
 

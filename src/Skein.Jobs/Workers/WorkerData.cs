@@ -1,10 +1,6 @@
-using Skein.Collectives;
 using Skein.Collectives.Rendezvous;
 using Skein.Core;
-using Skein.Data.Storage;
-using Skein.Jobs.Resolving;
 using Skein.Jobs.Results;
-using Skein.Jobs.Settings;
 using Skein.Training.LibTorch;
 
 namespace Skein.Jobs.Workers;

@@ -1,18 +1,12 @@
-using Skein.Collectives;
 using Skein.Core;
 using Skein.Core.Platform;
-using Skein.Data.Storage;
 using Skein.Hosting.Launching;
-using Skein.Jobs.Resolving;
 using Skein.Jobs.Results;
-using Skein.Jobs.Strategies;
-using Skein.Training.Checkpointing;
 using Skein.Training.Elastic;
 using Skein.Training.LibTorch;
 using Skein.Training.Loop;
 using Skein.Training.Strategies;
 using Skein.Workloads.Scheduling;
-using static TorchSharp.torch;
 
 namespace Skein.Jobs.Workers;
 

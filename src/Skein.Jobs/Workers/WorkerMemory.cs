@@ -1,15 +1,12 @@
 using Skein.Collectives.Rendezvous;
 using Skein.Core.Memory;
 using Skein.Core.Units;
-using Skein.Data.Storage;
-using Skein.Jobs.Resolving;
 using Skein.Jobs.Results;
 using Skein.Training.LibTorch;
 using Skein.Training.LibTorch.Platforms;
 using Skein.Workloads.Pretrained;
 using Skein.Workloads.Transformers;
 using TorchSharp.Modules;
-using static TorchSharp.torch;
 
 namespace Skein.Jobs.Workers;
 

@@ -1,7 +1,4 @@
-using Skein.Collectives;
 using Skein.Collectives.Rendezvous;
-using Skein.Jobs.Resolving;
-using Skein.Jobs.Settings;
 using Skein.Jobs.Status;
 
 namespace Skein.Jobs.Workers;

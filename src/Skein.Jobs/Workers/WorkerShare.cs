@@ -1,9 +1,6 @@
-using Skein.Data.Storage;
-using Skein.Jobs.Strategies;
 using Skein.Training.Data;
 using Skein.Workloads.Language.Corpus;
 using Skein.Workloads.Recovery;
-using static TorchSharp.torch;
 
 namespace Skein.Jobs.Workers;
 

@@ -1,6 +1,5 @@
 using Skein.ParameterServer.Placement;
 using Skein.ParameterServer.Shards;
-using Skein.ParameterServer.Wire;
 
 namespace Skein.ParameterServer.Client;
 

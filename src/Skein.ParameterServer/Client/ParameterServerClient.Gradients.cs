@@ -1,8 +1,6 @@
-using System.Runtime.InteropServices;
 using Skein.ParameterServer.Placement;
 using Skein.ParameterServer.Shards;
 using Skein.ParameterServer.Tables;
-using Skein.ParameterServer.Wire;
 
 namespace Skein.ParameterServer.Client;
 

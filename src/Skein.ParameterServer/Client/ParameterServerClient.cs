@@ -1,4 +1,3 @@
-using System.Runtime.InteropServices;
 using Skein.Collectives.Connections;
 using Skein.Collectives.Primitives;
 using Skein.Collectives.Rendezvous;
@@ -7,7 +6,6 @@ using Skein.ParameterServer.Placement;
 using Skein.ParameterServer.Shards;
 using Skein.ParameterServer.Staleness;
 using Skein.ParameterServer.Tables;
-using Skein.ParameterServer.Wire;
 
 namespace Skein.ParameterServer.Client;
 

@@ -1,6 +1,4 @@
-using System.Runtime.InteropServices;
 using Skein.ParameterServer.Tables;
-using Skein.ParameterServer.Wire;
 
 namespace Skein.ParameterServer.Client;
 

@@ -1,5 +1,4 @@
 using System.Numerics.Tensors;
-using Skein.ParameterServer.Wire;
 
 namespace Skein.ParameterServer.Shards;
 

@@ -1,6 +1,3 @@
-using System.Runtime.InteropServices;
-using Skein.ParameterServer.Wire;
-
 namespace Skein.ParameterServer.Shards;
 
 /// <summary>The answer of a shard: the values of some slices, to be sent from where they live, and copies of rows of tables.</summary>

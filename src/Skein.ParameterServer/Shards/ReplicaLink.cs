@@ -1,7 +1,5 @@
 using System.Collections.Concurrent;
-using System.Runtime.InteropServices;
 using System.Text;
-using Skein.ParameterServer.Wire;
 
 namespace Skein.ParameterServer.Shards;
 

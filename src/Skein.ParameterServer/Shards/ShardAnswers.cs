@@ -1,5 +1,3 @@
-using Skein.ParameterServer.Wire;
-
 namespace Skein.ParameterServer.Shards;
 
 /// <summary>

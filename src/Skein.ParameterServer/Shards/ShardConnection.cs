@@ -1,12 +1,10 @@
 using System.Collections.Concurrent;
 using System.Runtime.CompilerServices;
-using System.Runtime.InteropServices;
 using System.Text;
 using Skein.ParameterServer.Client;
 using Skein.ParameterServer.Optimizers;
 using Skein.ParameterServer.Placement;
 using Skein.ParameterServer.Tables;
-using Skein.ParameterServer.Wire;
 
 namespace Skein.ParameterServer.Shards;
 

@@ -1,9 +1,7 @@
-using System.Runtime.InteropServices;
 using Skein.Core.Memory;
 using Skein.ParameterServer.Client;
 using Skein.ParameterServer.Optimizers;
 using Skein.ParameterServer.Tables;
-using Skein.ParameterServer.Wire;
 
 namespace Skein.ParameterServer.Shards;
 

@@ -1,8 +1,6 @@
-using System.Runtime.InteropServices;
 using Skein.ParameterServer.Client;
 using Skein.ParameterServer.Control;
 using Skein.ParameterServer.Staleness;
-using Skein.ParameterServer.Wire;
 
 namespace Skein.ParameterServer.Shards;
 

@@ -1,6 +1,5 @@
 using System.Diagnostics;
 using Skein.ParameterServer.Staleness;
-using Skein.ParameterServer.Wire;
 
 namespace Skein.ParameterServer.Shards;
 

@@ -1,5 +1,3 @@
-using Skein.ParameterServer.Wire;
-
 namespace Skein.ParameterServer.Shards;
 
 /// <summary>A message as it came, with its payload read.</summary>

@@ -1,6 +1,4 @@
-using System.Runtime.InteropServices;
 using Skein.Core.Memory;
-using Skein.ParameterServer.Wire;
 
 namespace Skein.ParameterServer.Shards;
 

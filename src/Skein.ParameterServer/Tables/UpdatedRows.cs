@@ -1,5 +1,3 @@
-using System.Runtime.InteropServices;
-
 namespace Skein.ParameterServer.Tables;
 
 /// <summary>The updated rows of an embedding table, with their optimizer state.</summary>

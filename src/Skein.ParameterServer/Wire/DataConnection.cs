@@ -1,7 +1,6 @@
 using System.Diagnostics;
 using System.Net;
 using System.Net.Sockets;
-using System.Runtime.InteropServices;
 using Skein.Collectives.Connections;
 
 namespace Skein.ParameterServer.Wire;

@@ -1,4 +1,3 @@
-using System.Runtime.InteropServices;
 using Skein.ParameterServer.Client;
 
 namespace Skein.ParameterServer.Wire;

@@ -1,5 +1,3 @@
-using System.Runtime.InteropServices;
-
 namespace Skein.ParameterServer.Wire;
 
 /// <summary>The start of a push with <see cref="MessageFlags.Clipped"/>: the limits for the mean gradient of its step.</summary>

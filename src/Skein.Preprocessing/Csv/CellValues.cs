@@ -1,5 +1,3 @@
-using System.Globalization;
-
 namespace Skein.Preprocessing.Csv;
 
 /// <summary>Converts text cells to values, for training, prediction and devices alike.</summary>

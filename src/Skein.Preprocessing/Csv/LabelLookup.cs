@@ -1,5 +1,3 @@
-using System.Globalization;
-
 namespace Skein.Preprocessing.Csv;
 
 /// <summary>

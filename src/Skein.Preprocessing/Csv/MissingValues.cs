@@ -1,5 +1,3 @@
-using System.Globalization;
-
 namespace Skein.Preprocessing.Csv;
 
 /// <summary>The values that a user declares as missing. Numbers and dates match by value, so -999 matches -999.0. Thread-safe.</summary>

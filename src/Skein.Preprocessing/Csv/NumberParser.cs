@@ -1,5 +1,4 @@
 using System.Buffers;
-using System.Globalization;
 using csFastFloat;
 
 namespace Skein.Preprocessing.Csv;

@@ -1,4 +1,3 @@
-using System.Globalization;
 using Skein.Core.Notices;
 
 namespace Skein.Preprocessing.Csv;

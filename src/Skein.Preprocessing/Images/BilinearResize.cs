@@ -1,6 +1,5 @@
 using System.Buffers;
 using System.Numerics;
-using System.Runtime.CompilerServices;
 using System.Runtime.InteropServices;
 using Skein.Data.Images;
 using static Skein.Preprocessing.Images.RgbaPixels;

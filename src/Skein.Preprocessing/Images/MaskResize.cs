@@ -1,5 +1,3 @@
-using System.Runtime.CompilerServices;
-
 namespace Skein.Preprocessing.Images;
 
 /// <summary>Turns a segmenter's output into a mask of the image's own size.</summary>

@@ -1,7 +1,5 @@
 using System.Buffers;
-using System.Globalization;
 using System.Numerics;
-using System.Runtime.CompilerServices;
 using System.Text.Json.Nodes;
 using Skein.Preprocessing.Images;
 using static Skein.Preprocessing.Images.RgbaPixels;

@@ -1,4 +1,3 @@
-using System.Globalization;
 using Skein.Preprocessing.Csv;
 
 namespace Skein.Preprocessing.Inputs;

@@ -1,4 +1,3 @@
-using System.Globalization;
 using System.Text.Json.Nodes;
 using Skein.Core.Notices;
 using Skein.Data;

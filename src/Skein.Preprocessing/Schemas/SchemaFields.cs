@@ -1,4 +1,3 @@
-using System.Globalization;
 using System.Text.Json;
 using Skein.Core.Files;
 using Skein.Core.Notices;

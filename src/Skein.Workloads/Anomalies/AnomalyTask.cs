@@ -1,13 +1,11 @@
 using Skein.Data.Anomalies;
 using Skein.Data.Preprocessing.Encoders;
 using Skein.Data.Preprocessing.Plan;
-using Skein.Data.Preprocessing.Splitting;
 using Skein.Data.Schemas;
 using Skein.Preprocessing.Csv;
 using Skein.Workloads.Anomalies.Spikes;
 using Skein.Workloads.Tables;
 using Skein.Workloads.Tables.Streaming;
-using static TorchSharp.torch;
 
 namespace Skein.Workloads.Anomalies;
 

@@ -1,5 +1,3 @@
-using static TorchSharp.torch;
-
 namespace Skein.Workloads.Anomalies;
 
 /// <summary>Sets a detector's threshold from normal rows that it was not trained on, and measures it on such rows.</summary>

@@ -3,7 +3,6 @@ using Skein.Data.Preprocessing.Encoders;
 using Skein.Data.Preprocessing.Plan;
 using Skein.Workloads.Tables;
 using Skein.Workloads.Tables.Streaming;
-using static TorchSharp.torch;
 
 namespace Skein.Workloads.Anomalies;
 

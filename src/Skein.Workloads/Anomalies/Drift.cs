@@ -1,6 +1,5 @@
 using Skein.Data.Preprocessing.Encoders;
 using Skein.Preprocessing.Series;
-using static TorchSharp.torch;
 
 namespace Skein.Workloads.Anomalies;
 

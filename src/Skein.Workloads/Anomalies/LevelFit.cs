@@ -1,5 +1,3 @@
-using static TorchSharp.torch;
-
 namespace Skein.Workloads.Anomalies;
 
 /// <summary>Estimates the tables of <see cref="UsualLevels"/> from a sample of the training rows.</summary>

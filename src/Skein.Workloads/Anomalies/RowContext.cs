@@ -1,6 +1,5 @@
 using Skein.Data.Anomalies;
 using Skein.Data.Preprocessing.Encoders;
-using static TorchSharp.torch;
 
 namespace Skein.Workloads.Anomalies;
 

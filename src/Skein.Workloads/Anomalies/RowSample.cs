@@ -1,5 +1,3 @@
-using static TorchSharp.torch;
-
 namespace Skein.Workloads.Anomalies;
 
 /// <summary>Draws the same training rows on any number of ranks.</summary>

@@ -1,5 +1,3 @@
-using static TorchSharp.torch;
-
 namespace Skein.Workloads.Anomalies;
 
 /// <summary>The sizes of <see cref="UsualLevels"/>.</summary>

@@ -5,7 +5,6 @@ using Skein.Workloads.Scheduling;
 using Skein.Workloads.Tables;
 using Skein.Workloads.Tables.Streaming;
 using Skein.Workloads.Trees;
-using static TorchSharp.torch;
 
 namespace Skein.Workloads.Blending;
 

@@ -1,6 +1,5 @@
 using Skein.Workloads.Scheduling;
 using Skein.Workloads.Trees;
-using static TorchSharp.torch;
 
 namespace Skein.Workloads.Blending;
 

@@ -1,7 +1,6 @@
 using Skein.Collectives;
 using Skein.Workloads.Scheduling;
 using Skein.Workloads.Trees;
-using static TorchSharp.torch;
 
 namespace Skein.Workloads.Blending;
 

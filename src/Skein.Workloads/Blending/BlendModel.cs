@@ -3,7 +3,6 @@ using System.Text;
 using Skein.Training.Checkpointing;
 using Skein.Workloads.Scheduling;
 using TorchSharp.Modules;
-using static TorchSharp.torch;
 
 namespace Skein.Workloads.Blending;
 

@@ -1,9 +1,7 @@
 using Skein.Data.Preprocessing.Decisions;
-using Skein.Data.Preprocessing.Splitting;
 using Skein.Workloads.Tables;
 using Skein.Workloads.Tables.Streaming;
 using Skein.Workloads.Trees;
-using static TorchSharp.torch;
 
 namespace Skein.Workloads.Blending;
 

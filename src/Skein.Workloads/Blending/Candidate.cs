@@ -4,7 +4,6 @@ using Skein.Core.Units;
 using Skein.Workloads.Scheduling;
 using Skein.Workloads.Tables.Streaming;
 using Skein.Workloads.Trees;
-using static TorchSharp.torch;
 
 namespace Skein.Workloads.Blending;
 

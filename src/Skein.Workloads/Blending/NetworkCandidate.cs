@@ -6,7 +6,6 @@ using Skein.Training;
 using Skein.Training.Optimizers;
 using Skein.Workloads.Tables;
 using Skein.Workloads.Tables.Streaming;
-using static TorchSharp.torch;
 
 namespace Skein.Workloads.Blending;
 

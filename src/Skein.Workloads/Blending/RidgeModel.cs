@@ -1,6 +1,5 @@
 using Skein.Workloads.Tables;
 using TorchSharp.Modules;
-using static TorchSharp.torch;
 
 namespace Skein.Workloads.Blending;
 

@@ -1,6 +1,5 @@
 using System.Runtime.CompilerServices;
 using Skein.Workloads.Trees;
-using static TorchSharp.torch;
 using TensorPrimitives = System.Numerics.Tensors.TensorPrimitives;
 
 namespace Skein.Workloads.Blending;

@@ -2,7 +2,6 @@ using Skein.Core.Numerics;
 using Skein.Data.Detection;
 using Skein.Preprocessing.Images;
 using Skein.Training.LibTorch;
-using static TorchSharp.torch;
 
 namespace Skein.Workloads.Detection;
 

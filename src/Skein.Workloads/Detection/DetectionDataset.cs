@@ -5,7 +5,6 @@ using Skein.Data.Images;
 using Skein.Training.LibTorch;
 using Skein.Workloads.Images;
 using Skein.Workloads.Recovery;
-using static TorchSharp.torch;
 
 namespace Skein.Workloads.Detection;
 

@@ -1,7 +1,6 @@
 using Skein.Data.Detection;
 using Skein.Training;
 using Skein.Training.LibTorch;
-using static TorchSharp.torch;
 
 namespace Skein.Workloads.Detection;
 

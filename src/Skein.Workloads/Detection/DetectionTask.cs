@@ -2,12 +2,10 @@ using System.Numerics;
 using System.Text.Json.Nodes;
 using Skein.Data.Detection;
 using Skein.Data.Images;
-using Skein.Data.Preprocessing.Splitting;
 using Skein.Data.Schemas;
 using Skein.Training;
 using Skein.Workloads.Detection.Federated;
 using Skein.Workloads.Images;
-using static TorchSharp.torch;
 
 namespace Skein.Workloads.Detection;
 

@@ -3,7 +3,6 @@ using Skein.Training.LibTorch;
 using Skein.Workloads.Images;
 using Skein.Workloads.Models;
 using TorchSharp.Modules;
-using static TorchSharp.torch;
 using Layer = TorchSharp.torch.nn.Module<TorchSharp.torch.Tensor, TorchSharp.torch.Tensor>;
 
 namespace Skein.Workloads.Detection;

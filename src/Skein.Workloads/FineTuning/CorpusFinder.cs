@@ -1,5 +1,4 @@
 using Skein.Data;
-using Skein.Data.Preprocessing.Splitting;
 using Skein.Data.Tables;
 using Skein.Data.Tables.Formats;
 using Skein.Workloads.Language.Corpus;

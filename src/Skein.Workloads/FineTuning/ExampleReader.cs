@@ -1,5 +1,4 @@
 using Skein.Data;
-using Skein.Data.Preprocessing.Splitting;
 using Skein.Preprocessing.Csv;
 using Skein.Workloads.FineTuning.Jinja;
 

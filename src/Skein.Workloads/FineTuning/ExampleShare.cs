@@ -1,4 +1,3 @@
-using Skein.Data.Preprocessing.Splitting;
 using Skein.Workloads.Language.Corpus;
 using Skein.Workloads.Migrations;
 

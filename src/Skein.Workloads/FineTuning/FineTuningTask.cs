@@ -4,7 +4,6 @@ using Skein.Training;
 using Skein.Training.Checkpointing;
 using Skein.Workloads.Language.Corpus;
 using Skein.Workloads.Pretrained;
-using static TorchSharp.torch;
 
 namespace Skein.Workloads.FineTuning;
 

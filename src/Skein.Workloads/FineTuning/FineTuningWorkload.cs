@@ -1,4 +1,3 @@
-using Skein.Data.Preprocessing.Splitting;
 using Skein.Data.Texts;
 using Skein.Training;
 using Skein.Training.Models;
@@ -8,7 +7,6 @@ using Skein.Workloads.Pretrained;
 using Skein.Workloads.Pretrained.Families;
 using Skein.Workloads.Tables;
 using Skein.Workloads.Texts;
-using static TorchSharp.torch;
 
 namespace Skein.Workloads.FineTuning;
 

@@ -3,7 +3,6 @@ using Skein.Training.Adapters;
 using Skein.Training.Checkpointing;
 using Skein.Workloads.Pretrained;
 using TorchSharp.Modules;
-using static TorchSharp.torch;
 
 namespace Skein.Workloads.FineTuning;
 

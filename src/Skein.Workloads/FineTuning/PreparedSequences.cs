@@ -1,6 +1,5 @@
 using System.Diagnostics.CodeAnalysis;
 using Skein.Data.Migrations;
-using Skein.Data.Preprocessing.Splitting;
 using Skein.Workloads.Language.Corpus;
 using Skein.Workloads.Language.Splitting;
 using Skein.Workloads.Pretrained;

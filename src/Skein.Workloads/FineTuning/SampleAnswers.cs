@@ -3,7 +3,6 @@ using Skein.Workloads.FineTuning.Answers;
 using Skein.Workloads.Language;
 using Skein.Workloads.Language.Corpus;
 using Skein.Workloads.Pretrained;
-using static TorchSharp.torch;
 
 namespace Skein.Workloads.FineTuning;
 

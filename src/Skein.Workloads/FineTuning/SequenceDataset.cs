@@ -1,6 +1,5 @@
 using Skein.Training.LibTorch;
 using Skein.Workloads.Language.Corpus;
-using static TorchSharp.torch;
 
 namespace Skein.Workloads.FineTuning;
 

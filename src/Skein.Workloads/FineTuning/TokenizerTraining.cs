@@ -1,7 +1,6 @@
 using Skein.Data;
 using Skein.Data.Preprocessing.Decisions;
 using Skein.Data.Preprocessing.Plan;
-using Skein.Data.Preprocessing.Splitting;
 using Skein.Workloads.Language;
 using Skein.Workloads.Language.Corpus;
 

@@ -1,4 +1,3 @@
-using Skein.Data.Preprocessing.Splitting;
 using Skein.Data.Tables.Inference;
 using Skein.Preprocessing.Series.Forecasting;
 

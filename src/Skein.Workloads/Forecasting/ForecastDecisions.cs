@@ -1,6 +1,5 @@
 using Skein.Data;
 using Skein.Data.Preprocessing.Decisions;
-using Skein.Data.Preprocessing.Splitting;
 using Skein.Preprocessing.Csv;
 using Skein.Preprocessing.Series.Forecasting;
 

@@ -3,7 +3,6 @@ using System.Text.Json.Nodes;
 using Skein.Core.Numerics;
 using Skein.Data;
 using Skein.Data.Preprocessing.Plan;
-using Skein.Data.Preprocessing.Splitting;
 using Skein.Data.Tables.Inference;
 using Skein.Data.Tables.Series;
 using Skein.Data.Tables.Shares;

@@ -1,5 +1,4 @@
 using Skein.Preprocessing.Series.Forecasting;
-using static TorchSharp.torch;
 
 namespace Skein.Workloads.Forecasting;
 

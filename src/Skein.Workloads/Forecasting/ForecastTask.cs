@@ -3,7 +3,6 @@ using Skein.Preprocessing.Series.Forecasting;
 using Skein.Workloads.Recovery;
 using Skein.Workloads.Scheduling;
 using Skein.Workloads.Trees;
-using static TorchSharp.torch;
 
 namespace Skein.Workloads.Forecasting;
 

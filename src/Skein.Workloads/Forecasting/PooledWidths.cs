@@ -1,4 +1,3 @@
-using Skein.Data.Preprocessing.Splitting;
 using Skein.Preprocessing.Series.Forecasting;
 
 namespace Skein.Workloads.Forecasting;

@@ -4,7 +4,6 @@ using Skein.Data.Images;
 using Skein.Data.Images.Cases;
 using Skein.Data.Images.Streamed;
 using Skein.Data.Schemas;
-using static TorchSharp.torch;
 
 namespace Skein.Workloads.Images;
 

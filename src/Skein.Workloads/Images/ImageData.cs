@@ -1,6 +1,5 @@
 using Skein.Data.Images;
 using Skein.Data.Images.Streamed;
-using Skein.Data.Preprocessing.Splitting;
 
 namespace Skein.Workloads.Images;
 

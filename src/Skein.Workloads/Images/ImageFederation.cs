@@ -1,6 +1,5 @@
 using Skein.Data.Images;
 using Skein.Data.Schemas;
-using static TorchSharp.torch;
 
 namespace Skein.Workloads.Images;
 

@@ -1,7 +1,6 @@
 using Skein.Data.Images;
 using Skein.Workloads.Models;
 using TorchSharp.Modules;
-using static TorchSharp.torch;
 
 namespace Skein.Workloads.Images;
 

@@ -1,6 +1,5 @@
 using Skein.Data.Images;
 using Skein.Training.LibTorch;
-using static TorchSharp.torch;
 
 namespace Skein.Workloads.Images;
 

@@ -2,9 +2,7 @@ using Skein.Data.Images;
 using Skein.Data.Images.Cases;
 using Skein.Data.Images.Volumes;
 using Skein.Data.Migrations;
-using Skein.Data.Preprocessing.Splitting;
 using Skein.Data.Schemas;
-using static TorchSharp.torch;
 
 namespace Skein.Workloads.Images;
 

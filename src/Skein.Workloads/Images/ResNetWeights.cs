@@ -1,6 +1,5 @@
 using Skein.Training.Checkpointing;
 using Skein.Workloads.Models;
-using static TorchSharp.torch;
 
 namespace Skein.Workloads.Images;
 

@@ -1,5 +1,4 @@
 using Skein.Data.Images;
-using static TorchSharp.torch;
 
 namespace Skein.Workloads.Images;
 

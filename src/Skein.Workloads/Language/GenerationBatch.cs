@@ -1,6 +1,5 @@
 using System.Runtime.InteropServices;
 using Skein.Workloads.Transformers;
-using static TorchSharp.torch;
 
 namespace Skein.Workloads.Language;
 

@@ -2,7 +2,6 @@ using System.Text.Json;
 using Skein.Training;
 using Skein.Training.LibTorch;
 using Skein.Workloads.Transformers;
-using static TorchSharp.torch;
 
 namespace Skein.Workloads.Language;
 

@@ -1,6 +1,5 @@
 using Microsoft.Extensions.Logging;
 using Skein.Training.Models;
-using static TorchSharp.torch;
 
 namespace Skein.Workloads.Language;
 

@@ -1,12 +1,10 @@
 using Skein.Data;
 using Skein.Data.Migrations;
-using Skein.Data.Preprocessing.Splitting;
 using Skein.Data.Tables.Shares;
 using Skein.Preprocessing.Csv;
 using Skein.Workloads.Language.Corpus;
 using Skein.Workloads.Language.Splitting;
 using Skein.Workloads.Migrations;
-using static TorchSharp.torch;
 
 namespace Skein.Workloads.Language;
 

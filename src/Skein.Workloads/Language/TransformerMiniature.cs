@@ -1,7 +1,6 @@
 using Skein.Training;
 using Skein.Training.Planning;
 using Skein.Workloads.Transformers;
-using static TorchSharp.torch;
 
 namespace Skein.Workloads.Language;
 

@@ -2,7 +2,6 @@ using System.Runtime.InteropServices;
 using Skein.Core.Numerics;
 using Skein.Training.LibTorch;
 using Skein.Workloads.Language.Corpus;
-using static TorchSharp.torch;
 
 namespace Skein.Workloads.Language;
 

@@ -1,4 +1,3 @@
-using Skein.Data.Preprocessing.Splitting;
 using Skein.Data.Tables;
 using Skein.Workloads.Language.Corpus;
 using Skein.Workloads.Language.Splitting;

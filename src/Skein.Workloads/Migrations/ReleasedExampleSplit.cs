@@ -1,4 +1,3 @@
-using Skein.Data.Preprocessing.Splitting;
 using Skein.Workloads.FineTuning;
 
 namespace Skein.Workloads.Migrations;

@@ -1,5 +1,3 @@
-using static TorchSharp.torch;
-
 namespace Skein.Workloads.Models;
 
 /// <summary>A small convolutional network for [n, 1, 28, 28]: 206,922 parameters.</summary>

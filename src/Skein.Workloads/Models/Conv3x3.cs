@@ -1,7 +1,6 @@
 using Skein.Training.Models.Fused;
 using TorchSharp;
 using TorchSharp.Modules;
-using static TorchSharp.torch;
 
 namespace Skein.Workloads.Models;
 

@@ -1,5 +1,3 @@
-using static TorchSharp.torch;
-
 namespace Skein.Workloads.Models;
 
 /// <summary>Linear layers with ReLU between them.</summary>

@@ -1,5 +1,4 @@
 using Skein.Training.Models;
-using static TorchSharp.torch;
 
 namespace Skein.Workloads;
 

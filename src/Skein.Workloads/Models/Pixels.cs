@@ -3,7 +3,6 @@ using System.Runtime.Intrinsics;
 using Skein.Training.LibTorch;
 using Skein.Training.Models.Fused;
 using TorchSharp;
-using static TorchSharp.torch;
 
 namespace Skein.Workloads.Models;
 

@@ -1,6 +1,5 @@
 using Skein.Training;
 using TorchSharp.Modules;
-using static TorchSharp.torch;
 
 namespace Skein.Workloads.Models;
 

@@ -2,7 +2,6 @@ using System.Text.Json.Nodes;
 using Skein.Training;
 using Skein.Training.Adapters;
 using Skein.Training.Checkpointing;
-using static TorchSharp.torch;
 
 namespace Skein.Workloads.Pretrained;
 

@@ -4,7 +4,6 @@ using Skein.Training.Models;
 using Skein.Training.Planning;
 using Skein.Training.Strategies.Pipeline;
 using Skein.Workloads.Transformers;
-using static TorchSharp.torch;
 
 namespace Skein.Workloads.Pretrained;
 

@@ -7,7 +7,6 @@ using Skein.Training;
 using Skein.Training.Adapters;
 using Skein.Training.Checkpointing;
 using TorchSharp;
-using static TorchSharp.torch;
 
 namespace Skein.Workloads.Pretrained;
 

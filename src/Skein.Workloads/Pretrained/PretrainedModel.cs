@@ -7,7 +7,6 @@ using Skein.Training;
 using Skein.Workloads.Language;
 using Skein.Workloads.Pretrained.Families;
 using Skein.Workloads.Transformers;
-using static TorchSharp.torch;
 
 namespace Skein.Workloads.Pretrained;
 

@@ -1,5 +1,3 @@
-using static TorchSharp.torch;
-
 namespace Skein.Workloads.Pretrained;
 
 /// <summary>The settings of <see cref="PretrainedModel.Save"/> and <see cref="PretrainedModel.SaveAdapter"/>.</summary>

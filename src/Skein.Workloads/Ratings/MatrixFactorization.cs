@@ -1,5 +1,4 @@
 using Skein.Training;
-using static TorchSharp.torch;
 
 namespace Skein.Workloads.Ratings;
 

@@ -1,5 +1,4 @@
 using Skein.Core.Numerics;
-using static TorchSharp.torch;
 
 namespace Skein.Workloads.Ratings;
 

@@ -1,6 +1,4 @@
-using Skein.Data.Preprocessing.Splitting;
 using TorchSharp;
-using static TorchSharp.torch;
 
 namespace Skein.Workloads.Ratings;
 

@@ -1,7 +1,6 @@
 using Skein.Training;
 using Skein.Workloads.Models;
 using TorchSharp.Modules;
-using static TorchSharp.torch;
 
 namespace Skein.Workloads.Ratings;
 

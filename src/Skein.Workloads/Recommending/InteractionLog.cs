@@ -1,5 +1,4 @@
 using Skein.Data.Preprocessing.Decisions;
-using Skein.Data.Preprocessing.Splitting;
 using Skein.Preprocessing.Csv;
 
 namespace Skein.Workloads.Recommending;

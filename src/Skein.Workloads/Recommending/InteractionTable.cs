@@ -1,7 +1,6 @@
 using System.Runtime.CompilerServices;
 using System.Runtime.InteropServices;
 using Skein.Data;
-using Skein.Data.Preprocessing.Splitting;
 using Skein.Data.Tables;
 using Skein.Data.Tables.Formats;
 using Skein.Preprocessing.Csv;

@@ -1,6 +1,5 @@
 using System.Text.Json.Nodes;
 using Skein.Training;
-using static TorchSharp.torch;
 
 namespace Skein.Workloads.Recommending;
 

@@ -1,10 +1,8 @@
 using System.Text.Json.Nodes;
 using System.Text.Json.Serialization;
 using Skein.Data;
-using Skein.Data.Preprocessing.Splitting;
 using Skein.Preprocessing.Csv;
 using TorchSharp.Modules;
-using static TorchSharp.torch;
 
 namespace Skein.Workloads.Recommending;
 

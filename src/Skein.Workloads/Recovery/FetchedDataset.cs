@@ -1,7 +1,6 @@
 using System.Runtime.InteropServices;
 using Skein.Collectives;
 using Skein.Workloads.Language.Corpus;
-using static TorchSharp.torch;
 
 namespace Skein.Workloads.Recovery;
 

@@ -1,6 +1,5 @@
 using System.Buffers;
 using Skein.Training.LibTorch;
-using static TorchSharp.torch;
 
 namespace Skein.Workloads.Recovery;
 

@@ -1,5 +1,4 @@
 using System.Buffers;
-using static TorchSharp.torch;
 
 namespace Skein.Workloads.Recovery;
 

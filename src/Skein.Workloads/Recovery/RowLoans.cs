@@ -1,5 +1,4 @@
 using Skein.Workloads.Language.Corpus;
-using static TorchSharp.torch;
 
 namespace Skein.Workloads.Recovery;
 

@@ -1,6 +1,5 @@
 using System.Diagnostics;
 using Skein.Collectives.Primitives;
-using static TorchSharp.torch;
 
 namespace Skein.Workloads.Scheduling;
 

@@ -1,5 +1,3 @@
-using static TorchSharp.torch;
-
 namespace Skein.Workloads.Scheduling;
 
 /// <summary>Copies rows that all ranks have divided to teams, each of which then has them as a job of its size would.</summary>

@@ -7,7 +7,6 @@ using Skein.Data.Segmentation;
 using Skein.Training.LibTorch;
 using Skein.Workloads.Images;
 using Skein.Workloads.Recovery;
-using static TorchSharp.torch;
 
 namespace Skein.Workloads.Segmentation;
 

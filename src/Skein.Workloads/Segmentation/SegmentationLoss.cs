@@ -1,5 +1,4 @@
 using Skein.Data.Segmentation;
-using static TorchSharp.torch;
 
 namespace Skein.Workloads.Segmentation;
 

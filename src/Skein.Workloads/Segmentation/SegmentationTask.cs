@@ -1,11 +1,9 @@
 using Skein.Data.Images;
-using Skein.Data.Preprocessing.Splitting;
 using Skein.Data.Schemas;
 using Skein.Data.Segmentation;
 using Skein.Training;
 using Skein.Workloads.Images;
 using Skein.Workloads.Segmentation.Federated;
-using static TorchSharp.torch;
 
 namespace Skein.Workloads.Segmentation;
 

@@ -1,7 +1,6 @@
 using Skein.Data.Segmentation;
 using Skein.Workloads.Models;
 using TorchSharp.Modules;
-using static TorchSharp.torch;
 using Layer = TorchSharp.torch.nn.Module<TorchSharp.torch.Tensor, TorchSharp.torch.Tensor>;
 
 namespace Skein.Workloads.Segmentation;

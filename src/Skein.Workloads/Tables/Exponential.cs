@@ -1,5 +1,3 @@
-using static TorchSharp.torch;
-
 namespace Skein.Workloads.Tables;
 
 /// <summary>The last layer for a skewed amount: the network learns its logarithm, so no prediction is negative.</summary>

@@ -1,6 +1,5 @@
 using Skein.Data.Preprocessing.Encoders;
 using Skein.Training.LibTorch;
-using static TorchSharp.torch;
 
 namespace Skein.Workloads.Tables;
 

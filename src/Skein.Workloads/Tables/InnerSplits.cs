@@ -1,5 +1,4 @@
 using Skein.Data.Preprocessing.Decisions;
-using Skein.Data.Preprocessing.Splitting;
 
 namespace Skein.Workloads.Tables;
 

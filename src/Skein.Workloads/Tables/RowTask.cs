@@ -5,7 +5,6 @@ using Skein.Data.Preprocessing.Plan;
 using Skein.Data.Schemas;
 using Skein.Workloads.Tables.Recovery;
 using Skein.Workloads.Tables.Streaming;
-using static TorchSharp.torch;
 
 namespace Skein.Workloads.Tables;
 

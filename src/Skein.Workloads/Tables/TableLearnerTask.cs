@@ -1,6 +1,5 @@
 using Skein.Data.Schemas;
 using Skein.Workloads.Tables.Streaming;
-using static TorchSharp.torch;
 
 namespace Skein.Workloads.Tables;
 

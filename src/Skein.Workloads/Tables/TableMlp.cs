@@ -2,7 +2,6 @@ using Skein.Training;
 using Skein.Training.Models;
 using Skein.Workloads.Models;
 using TorchSharp.Modules;
-using static TorchSharp.torch;
 
 namespace Skein.Workloads.Tables;
 

@@ -1,7 +1,6 @@
 using System.Text.Json.Nodes;
 using Skein.Data.Preprocessing.Encoders;
 using Skein.Workloads.Models;
-using static TorchSharp.torch;
 
 namespace Skein.Workloads.Tables;
 

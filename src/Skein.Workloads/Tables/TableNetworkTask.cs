@@ -3,7 +3,6 @@ using Skein.Data.Preprocessing.Plan;
 using Skein.Data.Preprocessing.Stages;
 using Skein.Data.Schemas;
 using Skein.Workloads.Tables.Streaming;
-using static TorchSharp.torch;
 
 namespace Skein.Workloads.Tables;
 

@@ -2,7 +2,6 @@ using Skein.Core.Migrations;
 using Skein.Data.Migrations;
 using Skein.Data.Preprocessing.Encoders;
 using Skein.Workloads.Tables.Streaming;
-using static TorchSharp.torch;
 
 namespace Skein.Workloads.Tables;
 

@@ -1,6 +1,5 @@
 using Skein.Data.Preprocessing.Encoders;
 using TorchSharp.Modules;
-using static TorchSharp.torch;
 
 namespace Skein.Workloads.Tables;
 

@@ -1,5 +1,3 @@
-using static TorchSharp.torch;
-
 namespace Skein.Workloads.Tasks;
 
 /// <summary>Asks a job to compare a language model with the weights that it starts from, on the test split.</summary>

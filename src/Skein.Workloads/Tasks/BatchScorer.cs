@@ -1,5 +1,3 @@
-using static TorchSharp.torch;
-
 namespace Skein.Workloads.Tasks;
 
 /// <summary>Runs a classifier or a regression model, in evaluation mode, on this rank's share of some rows.</summary>

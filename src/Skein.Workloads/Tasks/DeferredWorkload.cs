@@ -1,5 +1,3 @@
-using static TorchSharp.torch;
-
 namespace Skein.Workloads.Tasks;
 
 /// <summary>Creates workloads that can be validated before their data is read.</summary>

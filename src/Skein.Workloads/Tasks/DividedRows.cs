@@ -1,5 +1,3 @@
-using static TorchSharp.torch;
-
 namespace Skein.Workloads.Tasks;
 
 /// <summary>Reads a dataset in the same way whether the ranks have divided it or each has all of it.</summary>

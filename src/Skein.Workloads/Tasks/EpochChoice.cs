@@ -1,8 +1,6 @@
 using System.Runtime.InteropServices;
-using Skein.Data.Preprocessing.Splitting;
 using Skein.Training;
 using Skein.Training.Loop;
-using static TorchSharp.torch;
 
 namespace Skein.Workloads.Tasks;
 

@@ -1,11 +1,9 @@
 using Skein.Data;
 using Skein.Data.Images;
 using Skein.Data.Preprocessing.Plan;
-using Skein.Data.Preprocessing.Splitting;
 using Skein.Data.Schemas;
 using Skein.Data.Tables;
 using Skein.Training;
-using static TorchSharp.torch;
 
 namespace Skein.Workloads.Tasks;
 

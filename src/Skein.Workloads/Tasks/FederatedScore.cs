@@ -1,6 +1,3 @@
-using Skein.Data.Preprocessing.Splitting;
-using static TorchSharp.torch;
-
 namespace Skein.Workloads.Tasks;
 
 /// <summary><see cref="LearningTask.Score"/> in two halves, between which a federation adds up the parties' sums.</summary>

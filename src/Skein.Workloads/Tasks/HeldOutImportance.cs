@@ -1,6 +1,5 @@
 using Skein.Core.Numerics;
 using Skein.Data.Prediction.Explaining;
-using static TorchSharp.torch;
 
 namespace Skein.Workloads.Tasks;
 

@@ -1,5 +1,4 @@
 using Skein.Training.Checkpointing;
-using static TorchSharp.torch;
 
 namespace Skein.Workloads.Tasks;
 

@@ -1,5 +1,3 @@
-using static TorchSharp.torch;
-
 namespace Skein.Workloads.Tasks;
 
 /// <summary>Keeps this rank's predictions from a model's calibration, so that scoring the same rows needs no second pass.</summary>

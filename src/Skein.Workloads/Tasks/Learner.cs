@@ -1,6 +1,5 @@
 using Skein.Collectives;
 using Skein.Workloads.Scheduling;
-using static TorchSharp.torch;
 
 namespace Skein.Workloads.Tasks;
 

@@ -2,7 +2,6 @@ using Skein.Data.Schemas;
 using Skein.Training;
 using Skein.Training.Checkpointing;
 using Skein.Workloads.Scheduling;
-using static TorchSharp.torch;
 
 namespace Skein.Workloads.Tasks;
 

@@ -4,7 +4,6 @@ using System.Text.Json.Serialization;
 using Skein.Core.Files;
 using Skein.Training;
 using Skein.Training.Checkpointing;
-using static TorchSharp.torch;
 
 namespace Skein.Workloads;
 

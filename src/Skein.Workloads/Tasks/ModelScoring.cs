@@ -1,6 +1,5 @@
 using System.Runtime.InteropServices;
 using Skein.Training;
-using static TorchSharp.torch;
 
 namespace Skein.Workloads.Tasks;
 

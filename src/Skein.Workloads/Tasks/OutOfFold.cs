@@ -1,6 +1,5 @@
 using System.Runtime.InteropServices;
 using Skein.Data.Preprocessing.Plan;
-using Skein.Data.Preprocessing.Splitting;
 
 namespace Skein.Workloads.Tasks;
 

@@ -2,9 +2,7 @@ using System.Numerics;
 using System.Runtime.InteropServices;
 using Skein.Data.Images;
 using Skein.Data.Preprocessing.Decisions;
-using Skein.Data.Preprocessing.Splitting;
 using Skein.Training;
-using static TorchSharp.torch;
 
 namespace Skein.Workloads.Tasks;
 

@@ -1,5 +1,3 @@
-using static TorchSharp.torch;
-
 namespace Skein.Workloads.Tasks;
 
 /// <summary>Why a model is measured: for the test or the validation metrics, or because it is the model of <c>--init-from</c>.</summary>

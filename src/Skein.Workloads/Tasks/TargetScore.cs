@@ -1,6 +1,3 @@
-using Skein.Data.Preprocessing.Splitting;
-using static TorchSharp.torch;
-
 namespace Skein.Workloads.Tasks;
 
 /// <summary>Calibrates and scores the models that predict a class or a number, whichever task has fitted them.</summary>

@@ -6,7 +6,6 @@ using Skein.Data;
 using Skein.Data.Migrations;
 using Skein.Data.Preprocessing.Decisions;
 using Skein.Data.Preprocessing.Plan;
-using Skein.Data.Preprocessing.Splitting;
 using Skein.Data.Preprocessing.Stages;
 using Skein.Data.Tables.Inference;
 using Skein.Preprocessing.Records;

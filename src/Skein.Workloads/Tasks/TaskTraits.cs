@@ -1,5 +1,3 @@
-using Skein.Data.Preprocessing.Splitting;
-
 namespace Skein.Workloads.Tasks;
 
 /// <summary>What a task declares about itself. Code outside its folder reads these instead of asking for its type.</summary>

@@ -3,9 +3,7 @@ using System.Security.Cryptography;
 using System.Text.Json;
 using Skein.Core.Files;
 using Skein.Core.Runs;
-using Skein.Data.Preprocessing.Splitting;
 using Skein.Preprocessing.Csv;
-using static TorchSharp.torch;
 
 namespace Skein.Workloads.Tasks;
 

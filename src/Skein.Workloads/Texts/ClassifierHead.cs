@@ -1,5 +1,4 @@
 using Skein.Workloads.Pretrained;
-using static TorchSharp.torch;
 
 namespace Skein.Workloads.Texts;
 

@@ -2,7 +2,6 @@ using Skein.Data.Texts;
 using Skein.Workloads.FineTuning;
 using Skein.Workloads.Pretrained;
 using Skein.Workloads.Transformers;
-using static TorchSharp.torch;
 
 namespace Skein.Workloads.Texts;
 

@@ -2,7 +2,6 @@ using System.Globalization;
 using Skein.Preprocessing.Csv;
 using Skein.Training;
 using Skein.Workloads.Pretrained;
-using static TorchSharp.torch;
 
 namespace Skein.Workloads.Texts;
 

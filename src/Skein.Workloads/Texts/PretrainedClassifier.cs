@@ -5,7 +5,6 @@ using Skein.Preprocessing.Csv;
 using Skein.Workloads.FineTuning;
 using Skein.Workloads.Pretrained;
 using TorchSharp;
-using static TorchSharp.torch;
 
 namespace Skein.Workloads.Texts;
 

@@ -6,7 +6,6 @@ using Skein.Data.Texts;
 using Skein.Workloads.FineTuning;
 using Skein.Workloads.Language.Corpus;
 using Skein.Workloads.Pretrained;
-using static TorchSharp.torch;
 
 namespace Skein.Workloads.Texts;
 

@@ -2,7 +2,6 @@ using Skein.Preprocessing.Inputs;
 using Skein.Training.LibTorch;
 using Skein.Workloads.FineTuning;
 using Skein.Workloads.Language.Corpus;
-using static TorchSharp.torch;
 
 namespace Skein.Workloads.Texts;
 

@@ -2,7 +2,6 @@ using Skein.Preprocessing.Inputs;
 using Skein.Training.Checkpointing;
 using Skein.Workloads.Pretrained;
 using Tokenizers.HuggingFace.Tokenizer;
-using static TorchSharp.torch;
 
 namespace Skein.Workloads.Texts;
 

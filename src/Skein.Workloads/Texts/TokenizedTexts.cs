@@ -1,4 +1,3 @@
-using Skein.Data.Preprocessing.Splitting;
 using Skein.Data.Texts;
 using Skein.Workloads.FineTuning;
 using Skein.Workloads.Language.Corpus;

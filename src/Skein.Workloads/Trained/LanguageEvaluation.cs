@@ -3,7 +3,6 @@ using Skein.Workloads.Language;
 using Skein.Workloads.Language.Corpus;
 using Skein.Workloads.Pretrained;
 using Skein.Workloads.Trained.Language;
-using static TorchSharp.torch;
 
 namespace Skein.Workloads.Trained;
 

@@ -4,7 +4,6 @@ using Skein.Training;
 using Skein.Training.Checkpointing;
 using Skein.Workloads.Trained;
 using Skein.Workloads.Trained.Checkpoints;
-using static TorchSharp.torch;
 
 namespace Skein.Workloads;
 

@@ -5,7 +5,6 @@ using Skein.Core.Runs;
 using Skein.Data;
 using Skein.Data.Images;
 using Skein.Workloads.Images;
-using static TorchSharp.torch;
 
 namespace Skein.Workloads.Trained;
 

@@ -2,7 +2,6 @@ using Skein.Core.Files;
 using Skein.Training.Checkpointing;
 using Skein.Workloads.FineTuning;
 using Skein.Workloads.Pretrained;
-using static TorchSharp.torch;
 
 namespace Skein.Workloads.Trained;
 

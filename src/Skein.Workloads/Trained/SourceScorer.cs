@@ -1,7 +1,6 @@
 using Skein.Training;
 using Skein.Workloads.FineTuning;
 using Skein.Workloads.Language;
-using static TorchSharp.torch;
 
 namespace Skein.Workloads.Trained;
 

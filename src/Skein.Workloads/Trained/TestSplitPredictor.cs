@@ -1,5 +1,4 @@
 using Skein.Collectives.Primitives;
-using static TorchSharp.torch;
 
 namespace Skein.Workloads.Trained;
 

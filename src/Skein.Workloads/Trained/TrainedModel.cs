@@ -7,7 +7,6 @@ using Skein.Workloads.Tables;
 using Skein.Workloads.Trained;
 using Skein.Workloads.Trained.Checkpoints;
 using Skein.Workloads.Trained.Language;
-using static TorchSharp.torch;
 
 namespace Skein.Workloads;
 

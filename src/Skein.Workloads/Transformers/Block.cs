@@ -1,7 +1,6 @@
 using Skein.Training.Models;
 using Skein.Training.Models.Fused;
 using TorchSharp.Modules;
-using static TorchSharp.torch;
 
 namespace Skein.Workloads.Transformers;
 

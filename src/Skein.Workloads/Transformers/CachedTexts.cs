@@ -1,5 +1,3 @@
-using static TorchSharp.torch;
-
 namespace Skein.Workloads.Transformers;
 
 /// <summary>The texts that one pass of a <see cref="Gpt"/> continues. Its tensor belongs to the current dispose scope.</summary>

@@ -1,6 +1,5 @@
 using Skein.Training.Models.Fused;
 using TorchSharp;
-using static TorchSharp.torch;
 
 namespace Skein.Workloads.Transformers;
 

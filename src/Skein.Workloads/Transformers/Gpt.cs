@@ -1,7 +1,6 @@
 using Skein.Training;
 using Skein.Training.Models;
 using TorchSharp.Modules;
-using static TorchSharp.torch;
 
 namespace Skein.Workloads.Transformers;
 

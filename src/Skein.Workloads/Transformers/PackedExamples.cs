@@ -1,7 +1,6 @@
 using System.Numerics;
 using Skein.Core;
 using Skein.Training.LibTorch;
-using static TorchSharp.torch;
 
 namespace Skein.Workloads.Transformers;
 

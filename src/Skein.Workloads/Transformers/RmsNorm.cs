@@ -2,7 +2,6 @@ using Skein.Training.LibTorch;
 using Skein.Training.Models;
 using Skein.Training.Models.Fused;
 using TorchSharp.Modules;
-using static TorchSharp.torch;
 
 namespace Skein.Workloads.Transformers;
 

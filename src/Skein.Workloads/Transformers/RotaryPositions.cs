@@ -1,6 +1,5 @@
 using Skein.Training.LibTorch;
 using Skein.Training.Models.Fused;
-using static TorchSharp.torch;
 
 namespace Skein.Workloads.Transformers;
 

@@ -1,5 +1,3 @@
-using static TorchSharp.torch;
-
 namespace Skein.Workloads.Transformers;
 
 /// <summary>Phi-3's scaling with one divisor for each frequency (Ding et al. 2024, "LongRoPE").</summary>

@@ -2,7 +2,6 @@ using Skein.Collectives;
 using Skein.Core.Memory;
 using Skein.Core.Platform;
 using Skein.Workloads.Trees.Federated;
-using static TorchSharp.torch;
 
 namespace Skein.Workloads.Trees;
 

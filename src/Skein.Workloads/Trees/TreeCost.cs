@@ -1,5 +1,4 @@
 using Skein.Workloads.Scheduling;
-using static TorchSharp.torch;
 
 namespace Skein.Workloads.Trees;
 

@@ -3,14 +3,12 @@ using Skein.Core.Files;
 using Skein.Data;
 using Skein.Data.Preprocessing.Encoders;
 using Skein.Data.Preprocessing.Plan;
-using Skein.Data.Preprocessing.Splitting;
 using Skein.Data.Schemas;
 using Skein.Training.Checkpointing;
 using Skein.Workloads.Scheduling;
 using Skein.Workloads.Tables;
 using Skein.Workloads.Tables.Streaming;
 using Skein.Workloads.Trees.Federated;
-using static TorchSharp.torch;
 
 namespace Skein.Workloads.Trees;
 

@@ -1,5 +1,4 @@
 using System.Buffers;
-using System.Diagnostics;
 using Skein.Collectives.Connections;
 
 namespace Skein.Collectives.Transports.Emulated;

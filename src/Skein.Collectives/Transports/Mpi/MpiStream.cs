@@ -1,5 +1,3 @@
-using System.Diagnostics;
-using System.Runtime.InteropServices;
 using Skein.Collectives.Native;
 using Skein.Core.Memory;
 

@@ -1,4 +1,3 @@
-using System.Runtime.InteropServices;
 using Skein.Collectives.Native;
 
 namespace Skein.Collectives.Transports.Mpi;

@@ -1,5 +1,3 @@
-using Skein.Collectives.Operations;
-using Skein.Collectives.Primitives;
 using Skein.Collectives.Reduction;
 
 namespace Skein.Collectives.Transports.SharedMemory;

@@ -1,6 +1,3 @@
-using System.Runtime.CompilerServices;
-using Skein.Collectives.Operations;
-using Skein.Collectives.Primitives;
 using Skein.Collectives.Recording;
 using Skein.Collectives.Reduction;
 

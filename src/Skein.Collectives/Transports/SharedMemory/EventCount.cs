@@ -1,6 +1,3 @@
-using System.Runtime.InteropServices;
-using Skein.Core.Platform;
-
 namespace Skein.Collectives.Transports.SharedMemory;
 
 /// <summary>

@@ -1,6 +1,4 @@
 using System.Numerics;
-using System.Runtime.InteropServices;
-using Skein.Collectives.Operations;
 
 namespace Skein.Collectives.Transports.SharedMemory;
 

@@ -1,5 +1,3 @@
-using Skein.Core.Platform;
-
 namespace Skein.Collectives.Transports.SharedMemory;
 
 /// <summary>Streams through rings in memory that all ranks of a host have mapped.</summary>

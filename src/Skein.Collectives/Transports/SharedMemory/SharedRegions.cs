@@ -1,5 +1,3 @@
-using Skein.Core.Platform;
-
 namespace Skein.Collectives.Transports.SharedMemory;
 
 /// <summary>

@@ -1,7 +1,5 @@
 using Skein.Collectives.Connections;
-using Skein.Collectives.Primitives;
 using Skein.Core.Chaos;
-using Skein.Core.Platform;
 
 namespace Skein.Collectives.Transports.Tcp;
 

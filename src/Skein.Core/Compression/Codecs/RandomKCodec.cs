@@ -1,5 +1,4 @@
 using System.Buffers.Binary;
-using System.Runtime.InteropServices;
 using Skein.Core.Numerics;
 using Skein.Training.Compression;
 

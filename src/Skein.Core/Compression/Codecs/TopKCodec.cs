@@ -1,6 +1,5 @@
 using System.Buffers.Binary;
 using System.Numerics.Tensors;
-using System.Runtime.InteropServices;
 using Skein.Core.Numerics;
 using Skein.Training.Compression;
 

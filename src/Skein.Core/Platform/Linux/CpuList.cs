@@ -1,5 +1,3 @@
-using System.Globalization;
-
 namespace Skein.Core.Platform.Linux;
 
 /// <summary>Reads the kernel's lists of processors or NUMA nodes, such as <c>0-3,8</c>.</summary>

@@ -1,5 +1,3 @@
-using System.Globalization;
-
 namespace Skein.Core.Platform.Linux;
 
 /// <summary>Reads a process's CPU quota from its control groups, of version 1 or 2.</summary>

@@ -1,5 +1,3 @@
-using System.Runtime.InteropServices;
-
 namespace Skein.Core.Platform.Linux;
 
 /// <summary>Linux's Landlock, with which a thread gives up its own right to change files. It needs no privileges.</summary>

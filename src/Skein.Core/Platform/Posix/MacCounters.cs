@@ -1,5 +1,3 @@
-using System.Runtime.InteropServices;
-
 namespace Skein.Core.Platform.Posix;
 
 internal sealed unsafe partial class MacCounters : SystemCounters

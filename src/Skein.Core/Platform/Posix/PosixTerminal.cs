@@ -1,5 +1,3 @@
-using System.Runtime.InteropServices;
-
 namespace Skein.Core.Platform.Posix;
 
 /// <summary>The terminal that is this process's standard input. Not for Windows.</summary>

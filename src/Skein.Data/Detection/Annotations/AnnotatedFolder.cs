@@ -3,7 +3,6 @@ using Skein.Core.Files;
 using Skein.Data.Images;
 using Skein.Data.Images.Volumes;
 using Skein.Data.Migrations;
-using Skein.Data.Preprocessing.Splitting;
 using Skein.Data.Tables;
 using Skein.Preprocessing.Video;
 

@@ -1,7 +1,6 @@
 using System.Globalization;
 using Skein.Data.Images;
 using Skein.Data.Images.Cases;
-using Skein.Data.Preprocessing.Splitting;
 using Skein.Data.Tables;
 
 namespace Skein.Data.Detection.Annotations;

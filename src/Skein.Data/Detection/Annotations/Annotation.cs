@@ -1,5 +1,4 @@
 using Skein.Data.Images;
-using Skein.Data.Preprocessing.Splitting;
 
 namespace Skein.Data.Detection.Annotations;
 

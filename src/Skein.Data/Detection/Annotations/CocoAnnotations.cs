@@ -1,5 +1,4 @@
 using System.Text.Json;
-using Skein.Data.Preprocessing.Splitting;
 
 namespace Skein.Data.Detection.Annotations;
 

@@ -1,6 +1,5 @@
 using System.Text.Json;
 using Skein.Core.Files;
-using Skein.Data.Preprocessing.Splitting;
 
 namespace Skein.Data.Detection.Annotations;
 

@@ -1,5 +1,3 @@
-using Skein.Data.Preprocessing.Splitting;
-
 namespace Skein.Data.Detection.Annotations;
 
 /// <summary>Reads the splits that a dataset states in files: in lists such as <c>ImageSets/Main/val.txt</c>, or in its YAML file.</summary>

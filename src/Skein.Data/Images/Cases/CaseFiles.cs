@@ -1,5 +1,4 @@
 using Skein.Data.Images.Volumes;
-using Skein.Data.Preprocessing.Splitting;
 using Skein.Data.Tables;
 
 namespace Skein.Data.Images.Cases;

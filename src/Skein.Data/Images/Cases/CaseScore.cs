@@ -1,5 +1,4 @@
 using Skein.Data.Prediction;
-using Skein.Data.Preprocessing.Splitting;
 
 namespace Skein.Data.Images.Cases;
 

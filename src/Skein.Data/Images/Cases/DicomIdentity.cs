@@ -1,6 +1,5 @@
 using System.Text.RegularExpressions;
 using Skein.Data.Images.Volumes;
-using Skein.Data.Preprocessing.Splitting;
 
 namespace Skein.Data.Images.Cases;
 

@@ -1,5 +1,4 @@
 using System.Runtime.InteropServices;
-using Skein.Data.Preprocessing.Splitting;
 using Skein.Data.Tables;
 using Skein.Data.Tables.Shares;
 

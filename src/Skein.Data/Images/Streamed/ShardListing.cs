@@ -1,4 +1,3 @@
-using Skein.Data.Preprocessing.Splitting;
 using Skein.Data.Tables;
 using Skein.Data.Tables.Shares;
 

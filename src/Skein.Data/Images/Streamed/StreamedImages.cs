@@ -2,7 +2,6 @@ using System.Numerics;
 using Skein.Data.Migrations;
 using Skein.Data.Prediction;
 using Skein.Data.Preprocessing;
-using Skein.Data.Preprocessing.Splitting;
 
 namespace Skein.Data.Images.Streamed;
 

@@ -1,5 +1,4 @@
 using System.Security.Cryptography;
-using Skein.Data.Preprocessing.Splitting;
 
 namespace Skein.Data.Images.Streamed;
 

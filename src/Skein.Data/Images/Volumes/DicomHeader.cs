@@ -2,7 +2,6 @@ using System.Buffers.Binary;
 using System.Globalization;
 using System.Numerics;
 using System.Text;
-using Skein.Data.Preprocessing.Splitting;
 
 namespace Skein.Data.Images.Volumes;
 

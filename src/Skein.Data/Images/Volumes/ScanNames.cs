@@ -1,5 +1,4 @@
 using Skein.Data.Tables;
-using Skein.Data.Tables.Formats;
 
 namespace Skein.Data.Images.Volumes;
 

@@ -1,5 +1,4 @@
 using Skein.Data.Prediction;
-using Skein.Data.Preprocessing.Driver;
 
 namespace Skein.Data.Preprocessing.Checks;
 

@@ -1,6 +1,5 @@
 using System.Globalization;
 using Skein.Data.Prediction;
-using Skein.Data.Preprocessing.Splitting;
 
 namespace Skein.Data.Preprocessing.Checks;
 

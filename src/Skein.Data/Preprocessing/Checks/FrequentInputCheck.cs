@@ -1,6 +1,3 @@
-using Skein.Data.Preprocessing.Driver;
-using Skein.Data.Preprocessing.Splitting;
-
 namespace Skein.Data.Preprocessing.Checks;
 
 /// <summary>Notes when a split holds out all copies of some <see cref="FrequentInputs"/>.</summary>

@@ -1,7 +1,5 @@
 using System.Runtime.CompilerServices;
 using System.Runtime.InteropServices;
-using Skein.Data.Preprocessing.Driver;
-using Skein.Data.Preprocessing.Splitting;
 
 namespace Skein.Data.Preprocessing.Checks;
 

@@ -1,5 +1,3 @@
-using Skein.Data.Preprocessing.Splitting;
-
 namespace Skein.Data.Preprocessing.Checks;
 
 /// <summary>How much the targets of neighbouring rows differ, once the rows are sorted by a column.</summary>

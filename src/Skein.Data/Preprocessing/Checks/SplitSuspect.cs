@@ -1,4 +1,3 @@
-using Skein.Data.Preprocessing.Splitting;
 using Skein.Data.Preprocessing.Stages;
 
 namespace Skein.Data.Preprocessing.Checks;

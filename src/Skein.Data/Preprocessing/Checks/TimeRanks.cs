@@ -1,5 +1,3 @@
-using Skein.Data.Preprocessing.Splitting;
-
 namespace Skein.Data.Preprocessing.Checks;
 
 /// <summary>Estimates how many rows of a table precede a time, by interpolating between sampled times.</summary>

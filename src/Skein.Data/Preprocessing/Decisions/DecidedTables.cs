@@ -1,6 +1,4 @@
-using Skein.Data.Preprocessing.Driver;
 using Skein.Data.Preprocessing.Plan;
-using Skein.Data.Preprocessing.Splitting;
 using Skein.Data.Preprocessing.Stages;
 
 namespace Skein.Data.Preprocessing.Decisions;

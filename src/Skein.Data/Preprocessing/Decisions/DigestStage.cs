@@ -1,6 +1,3 @@
-using Skein.Data.Preprocessing.Driver;
-using Skein.Data.Preprocessing.Splitting;
-
 namespace Skein.Data.Preprocessing.Decisions;
 
 /// <summary>Hashes the cells on which a table's decisions rest, as they are read, in a pass that other stages need anyway.</summary>

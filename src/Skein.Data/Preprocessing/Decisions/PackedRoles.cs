@@ -1,5 +1,3 @@
-using Skein.Data.Preprocessing.Splitting;
-
 namespace Skein.Data.Preprocessing.Decisions;
 
 /// <summary>The roles of all ranks' rows. A rank packs and unpacks only those of its own rows. Immutable.</summary>

@@ -2,7 +2,6 @@ using System.Collections.Immutable;
 using System.Text.Json;
 using System.Text.Json.Serialization;
 using Skein.Core.Files;
-using Skein.Data.Preprocessing.Splitting;
 
 namespace Skein.Data.Preprocessing.Decisions;
 

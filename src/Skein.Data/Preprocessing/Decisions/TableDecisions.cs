@@ -2,7 +2,6 @@ using System.Security.Cryptography;
 using System.Text.Json;
 using System.Text.Json.Nodes;
 using Skein.Data.Prediction;
-using Skein.Data.Preprocessing.Driver;
 using Skein.Data.Preprocessing.Plan;
 using Skein.Data.Preprocessing.Stages;
 

@@ -1,5 +1,3 @@
-using Skein.Data.Preprocessing.Splitting;
-
 namespace Skein.Data.Preprocessing.Driver;
 
 /// <summary>Consecutive rows of a pass, as one <see cref="IRowCollector"/> sees them.</summary>

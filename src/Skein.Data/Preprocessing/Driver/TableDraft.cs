@@ -1,6 +1,5 @@
 using Skein.Data.Prediction;
 using Skein.Data.Preprocessing.Plan;
-using Skein.Data.Preprocessing.Splitting;
 using Skein.Data.Tables.Inference;
 
 namespace Skein.Data.Preprocessing.Driver;

@@ -1,5 +1,3 @@
-using Skein.Data.Preprocessing.Splitting;
-
 namespace Skein.Data.Preprocessing.Driver;
 
 /// <summary>The passes over a table. All stages that name one share it, and it is skipped if none of them needs rows.</summary>

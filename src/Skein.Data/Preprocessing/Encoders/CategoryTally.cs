@@ -1,5 +1,4 @@
 using System.Runtime.InteropServices;
-using Skein.Data.Preprocessing.Driver;
 using Skein.Data.Tables.Shares;
 
 namespace Skein.Data.Preprocessing.Encoders;

@@ -1,5 +1,4 @@
 using Skein.Data.Migrations;
-using Skein.Data.Preprocessing.Driver;
 using Skein.Data.Tables.Inference;
 using Skein.Preprocessing.Inputs;
 

@@ -1,5 +1,4 @@
 using Skein.Data.Preprocessing.Checks;
-using Skein.Data.Preprocessing.Driver;
 using Skein.Data.Preprocessing.Stages;
 
 namespace Skein.Data.Preprocessing.Plan;

@@ -2,7 +2,6 @@ using System.Numerics.Tensors;
 using Skein.Data.Prediction;
 using Skein.Data.Preprocessing.Encoders;
 using Skein.Data.Preprocessing.Plan;
-using Skein.Data.Preprocessing.Splitting;
 
 namespace Skein.Data.Preprocessing.Probing;
 

@@ -1,5 +1,3 @@
-using Skein.Data.Preprocessing.Driver;
-
 namespace Skein.Data.Preprocessing.Splitting;
 
 /// <summary>The inputs in which two rows must agree to be duplicates, and whether chance alone would make rows agree in them.</summary>

@@ -1,5 +1,3 @@
-using Skein.Data.Preprocessing.Driver;
-
 namespace Skein.Data.Preprocessing.Splitting;
 
 /// <summary>The inputs that occur so often in a table that new data will have them again, such as a regular payee.</summary>

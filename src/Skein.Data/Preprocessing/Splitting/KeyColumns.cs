@@ -1,5 +1,3 @@
-using Skein.Data.Preprocessing.Driver;
-
 namespace Skein.Data.Preprocessing.Splitting;
 
 /// <summary>The columns that a <see cref="RowScan"/> reads.</summary>

@@ -1,5 +1,4 @@
 using System.Runtime.CompilerServices;
-using Skein.Data.Preprocessing.Driver;
 using Skein.Data.Preprocessing.Stages;
 
 namespace Skein.Data.Preprocessing.Splitting;

@@ -1,4 +1,3 @@
-using Skein.Data.Preprocessing.Driver;
 using Skein.Data.Preprocessing.Stages;
 
 namespace Skein.Data.Preprocessing.Splitting;

@@ -1,6 +1,5 @@
 using System.Runtime.InteropServices;
 using Skein.Data.Preprocessing.Decisions;
-using Skein.Data.Preprocessing.Driver;
 using Skein.Data.Preprocessing.Plan;
 using Skein.Data.Preprocessing.Stages;
 

@@ -1,6 +1,5 @@
 using System.Runtime.CompilerServices;
 using Skein.Core.Numerics;
-using Skein.Data.Preprocessing.Splitting;
 
 namespace Skein.Data.Preprocessing;
 

@@ -1,6 +1,5 @@
 using Skein.Data.Prediction;
 using Skein.Data.Preprocessing.Checks;
-using Skein.Data.Preprocessing.Driver;
 
 namespace Skein.Data.Preprocessing.Stages;
 

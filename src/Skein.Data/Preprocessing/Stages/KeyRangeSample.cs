@@ -1,6 +1,4 @@
 using System.Runtime.CompilerServices;
-using Skein.Data.Preprocessing.Driver;
-using Skein.Data.Preprocessing.Splitting;
 
 namespace Skein.Data.Preprocessing.Stages;
 

@@ -1,8 +1,6 @@
 using System.Runtime.CompilerServices;
 using System.Runtime.InteropServices;
 using Skein.Data.Preprocessing.Checks;
-using Skein.Data.Preprocessing.Driver;
-using Skein.Data.Preprocessing.Splitting;
 
 namespace Skein.Data.Preprocessing.Stages;
 

@@ -1,5 +1,3 @@
-using Skein.Data.Preprocessing.Driver;
-using Skein.Data.Preprocessing.Splitting;
 using Skein.Data.Tables.Shares;
 
 namespace Skein.Data.Preprocessing.Stages;

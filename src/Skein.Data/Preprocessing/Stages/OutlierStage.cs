@@ -1,5 +1,4 @@
 using System.Globalization;
-using Skein.Data.Preprocessing.Driver;
 using Skein.Data.Preprocessing.Encoders;
 
 namespace Skein.Data.Preprocessing.Stages;

@@ -1,4 +1,3 @@
-using Skein.Data.Preprocessing.Driver;
 using Skein.Data.Preprocessing.Plan;
 
 namespace Skein.Data.Preprocessing.Stages;

@@ -1,5 +1,3 @@
-using Skein.Data.Preprocessing.Driver;
-
 namespace Skein.Data.Preprocessing.Stages;
 
 /// <summary>Refuses a target, group or time column that is absent or has two purposes, before any row is read.</summary>

@@ -1,6 +1,3 @@
-using Skein.Data.Preprocessing.Driver;
-using Skein.Data.Preprocessing.Splitting;
-
 namespace Skein.Data.Preprocessing.Stages;
 
 /// <summary>Splits the rows, and warns if the split leaves too little to learn from or to score.</summary>

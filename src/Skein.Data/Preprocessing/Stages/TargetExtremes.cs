@@ -1,4 +1,3 @@
-using Skein.Data.Preprocessing.Driver;
 using Skein.Data.Preprocessing.Encoders;
 
 namespace Skein.Data.Preprocessing.Stages;

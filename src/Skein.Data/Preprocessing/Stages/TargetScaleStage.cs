@@ -1,9 +1,7 @@
 using System.Runtime.InteropServices;
 using Skein.Data.Prediction;
-using Skein.Data.Preprocessing.Driver;
 using Skein.Data.Preprocessing.Encoders;
 using Skein.Data.Preprocessing.Plan;
-using Skein.Data.Preprocessing.Splitting;
 using Skein.Data.Tables.Inference;
 using Skein.Data.Tables.Shares;
 

@@ -1,7 +1,6 @@
 using System.Globalization;
 using Skein.Data.Prediction;
 using Skein.Data.Preprocessing.Checks;
-using Skein.Data.Preprocessing.Driver;
 using Skein.Data.Preprocessing.Plan;
 
 namespace Skein.Data.Preprocessing.Stages;

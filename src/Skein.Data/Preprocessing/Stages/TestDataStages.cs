@@ -1,6 +1,4 @@
-using Skein.Data.Preprocessing.Driver;
 using Skein.Data.Preprocessing.Encoders;
-using Skein.Data.Preprocessing.Splitting;
 using Skein.Data.Tables.Shares;
 
 namespace Skein.Data.Preprocessing.Stages;

@@ -1,5 +1,3 @@
-using Skein.Data.Preprocessing.Driver;
-
 namespace Skein.Data.Preprocessing.Stages;
 
 /// <summary>Infers the <see cref="TableDraft.Profile"/>.</summary>

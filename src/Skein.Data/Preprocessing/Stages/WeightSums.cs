@@ -1,6 +1,4 @@
 using Skein.Data.Prediction;
-using Skein.Data.Preprocessing.Driver;
-using Skein.Data.Preprocessing.Splitting;
 using Skein.Data.Tables.Inference;
 using Skein.Data.Tables.Shares;
 

@@ -4,7 +4,6 @@ using Skein.Data.Detection.Annotations;
 using Skein.Data.Images;
 using Skein.Data.Images.Cases;
 using Skein.Data.Images.Volumes;
-using Skein.Data.Preprocessing.Splitting;
 
 namespace Skein.Data.Segmentation.Layouts;
 

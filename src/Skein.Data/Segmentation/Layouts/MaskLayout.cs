@@ -1,6 +1,5 @@
 using System.Text.RegularExpressions;
 using Skein.Data.Images;
-using Skein.Data.Preprocessing.Splitting;
 
 namespace Skein.Data.Segmentation.Layouts;
 

@@ -1,7 +1,6 @@
 using Skein.Data.Detection.Annotations;
 using Skein.Data.Images;
 using Skein.Data.Images.Cases;
-using Skein.Data.Preprocessing.Splitting;
 
 namespace Skein.Data.Segmentation.Layouts;
 

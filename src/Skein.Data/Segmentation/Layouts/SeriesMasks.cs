@@ -1,7 +1,6 @@
 using Skein.Data.Images;
 using Skein.Data.Images.Cases;
 using Skein.Data.Images.Volumes;
-using Skein.Data.Preprocessing.Splitting;
 
 namespace Skein.Data.Segmentation.Layouts;
 

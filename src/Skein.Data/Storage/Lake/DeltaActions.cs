@@ -3,7 +3,6 @@ using Apache.Arrow;
 using Apache.Arrow.Ipc;
 using ParquetSharp;
 using Skein.Data.Tables;
-using Skein.Data.Tables.Formats;
 
 namespace Skein.Data.Storage.Lake;
 

@@ -1,7 +1,6 @@
 using System.Text.Json;
 using Apache.Arrow;
 using Skein.Data.Tables;
-using Skein.Data.Tables.Formats;
 
 namespace Skein.Data.Storage.Lake;
 

@@ -1,5 +1,4 @@
 using Apache.Arrow;
-using Skein.Data.Tables.Formats;
 
 namespace Skein.Data.Storage.Lake;
 

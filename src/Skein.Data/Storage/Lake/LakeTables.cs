@@ -1,7 +1,6 @@
 using System.Collections.Concurrent;
 using System.Text.RegularExpressions;
 using Skein.Data.Tables;
-using Skein.Data.Tables.Formats;
 
 namespace Skein.Data.Storage.Lake;
 

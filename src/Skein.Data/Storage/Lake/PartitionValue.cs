@@ -1,6 +1,5 @@
 using System.Globalization;
 using Apache.Arrow.Types;
-using Skein.Data.Tables.Formats;
 using Skein.Preprocessing.Records;
 
 namespace Skein.Data.Storage.Lake;

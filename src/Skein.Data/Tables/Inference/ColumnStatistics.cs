@@ -2,7 +2,6 @@ using System.Buffers;
 using System.Runtime.CompilerServices;
 using System.Runtime.InteropServices;
 using System.Text.RegularExpressions;
-using Skein.Data.Tables.Formats;
 using Skein.Data.Tables.Notation;
 using Skein.Preprocessing.Inputs;
 

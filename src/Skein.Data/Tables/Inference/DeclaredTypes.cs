@@ -1,5 +1,4 @@
 using Skein.Data.Storage.Lake;
-using Skein.Data.Tables.Formats;
 
 namespace Skein.Data.Tables.Inference;
 

@@ -2,7 +2,6 @@ using System.Globalization;
 using System.Text.Json.Serialization;
 using System.Text.RegularExpressions;
 using Apache.Arrow.Types;
-using Skein.Data.Tables.Formats;
 using Skein.Preprocessing.Records;
 
 namespace Skein.Data.Tables.Inference;

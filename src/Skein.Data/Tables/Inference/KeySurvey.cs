@@ -1,5 +1,3 @@
-using Skein.Data.Tables.Formats;
-
 namespace Skein.Data.Tables.Inference;
 
 /// <summary>Finds the stored type that holds every cell of a column that is read as text.</summary>

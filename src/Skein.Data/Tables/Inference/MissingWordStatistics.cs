@@ -1,5 +1,3 @@
-using Skein.Data.Tables.Formats;
-
 namespace Skein.Data.Tables.Inference;
 
 /// <summary>Records which words such as NA a column has, as values or as missing cells.</summary>

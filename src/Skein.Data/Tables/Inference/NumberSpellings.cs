@@ -1,5 +1,4 @@
 using Skein.Core.Numerics;
-using Skein.Data.Tables.Formats;
 
 namespace Skein.Data.Tables.Inference;
 

@@ -1,5 +1,4 @@
 using Skein.Data.Tables;
-using Skein.Data.Tables.Formats;
 using Skein.Data.Tables.Inference;
 using Skein.Data.Tables.Notation;
 

@@ -1,7 +1,6 @@
 using System.Buffers;
 using System.Text;
 using Skein.Core.Files;
-using Skein.Data.Tables.Formats;
 
 namespace Skein.Data.Tables.Notation;
 

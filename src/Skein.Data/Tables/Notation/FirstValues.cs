@@ -1,5 +1,4 @@
 using System.Collections.Concurrent;
-using Skein.Data.Tables.Formats;
 using Skein.Data.Tables.Inference;
 
 namespace Skein.Data.Tables.Notation;

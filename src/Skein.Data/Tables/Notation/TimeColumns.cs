@@ -1,5 +1,4 @@
 using System.Collections.Concurrent;
-using Skein.Data.Tables.Formats;
 
 namespace Skein.Data.Tables.Notation;
 

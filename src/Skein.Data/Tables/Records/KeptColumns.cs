@@ -1,7 +1,6 @@
 using Apache.Arrow;
 using Apache.Arrow.Ipc;
 using Apache.Arrow.Types;
-using Skein.Data.Tables.Formats;
 using Skein.Data.Tables.Inference;
 using Skein.Data.Tables.Writing;
 

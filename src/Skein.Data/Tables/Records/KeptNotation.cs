@@ -1,5 +1,4 @@
 using Apache.Arrow.Types;
-using Skein.Data.Tables.Formats;
 
 namespace Skein.Data.Tables.Records;
 

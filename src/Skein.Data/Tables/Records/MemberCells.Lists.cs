@@ -1,7 +1,6 @@
 using System.Globalization;
 using System.Numerics;
 using Apache.Arrow.Types;
-using Skein.Data.Tables.Formats;
 using Skein.Preprocessing.Records;
 
 namespace Skein.Data.Tables.Records;

@@ -2,7 +2,6 @@ using System.Globalization;
 using System.Numerics;
 using System.Runtime.CompilerServices;
 using Apache.Arrow.Types;
-using Skein.Data.Tables.Formats;
 using Skein.Preprocessing.Records;
 
 namespace Skein.Data.Tables.Records;

@@ -2,7 +2,6 @@ using System.Collections;
 using System.Linq.Expressions;
 using System.Reflection;
 using Apache.Arrow.Types;
-using Skein.Data.Tables.Formats;
 using Skein.Data.Tables.Writing;
 using Skein.Preprocessing.Records;
 

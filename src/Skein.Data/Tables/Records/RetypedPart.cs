@@ -1,5 +1,4 @@
 using Apache.Arrow.Types;
-using Skein.Data.Tables.Formats;
 using Skein.Data.Tables.Shares;
 using Skein.Data.Tables.Writing;
 

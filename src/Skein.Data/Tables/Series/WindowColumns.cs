@@ -1,4 +1,3 @@
-using Skein.Data.Tables.Formats;
 using Skein.Preprocessing.Series;
 
 namespace Skein.Data.Tables.Series;

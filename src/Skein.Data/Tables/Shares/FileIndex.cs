@@ -1,5 +1,3 @@
-using Skein.Data.Tables.Formats;
-
 namespace Skein.Data.Tables.Shares;
 
 /// <summary>What a process must know to read a file from any row, without scanning it first.</summary>

@@ -1,6 +1,5 @@
 using System.Collections.Concurrent;
 using Skein.Core.Memory;
-using Skein.Data.Tables.Formats;
 
 namespace Skein.Data.Tables.Shares;
 

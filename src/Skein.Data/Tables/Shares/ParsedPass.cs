@@ -1,5 +1,3 @@
-using Skein.Data.Tables.Formats;
-
 namespace Skein.Data.Tables.Shares;
 
 /// <summary>Some columns of all rows of a slice, as <see cref="ParsedColumns"/> keeps them.</summary>

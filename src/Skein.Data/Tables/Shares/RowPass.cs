@@ -1,5 +1,4 @@
 using System.Text;
-using Skein.Data.Tables.Formats;
 
 namespace Skein.Data.Tables.Shares;
 

@@ -1,5 +1,3 @@
-using Skein.Data.Tables.Formats;
-
 namespace Skein.Data.Tables.Shares;
 
 /// <summary>This rank's share of a table that is read only once. For JSON Lines, it can do without the survey of the files.</summary>

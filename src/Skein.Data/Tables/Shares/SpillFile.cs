@@ -1,7 +1,6 @@
 using System.Runtime.InteropServices;
 using Microsoft.Win32.SafeHandles;
 using Skein.Core.Platform;
-using Skein.Data.Tables.Formats;
 
 namespace Skein.Data.Tables.Shares;
 

@@ -1,7 +1,6 @@
 using System.Runtime.InteropServices;
 using Apache.Arrow;
 using Apache.Arrow.Types;
-using Skein.Data.Tables.Formats;
 
 namespace Skein.Data.Tables.Writing;
 

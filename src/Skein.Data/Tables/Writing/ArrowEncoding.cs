@@ -1,6 +1,5 @@
 using Apache.Arrow;
 using Apache.Arrow.Types;
-using Skein.Data.Tables.Formats;
 
 namespace Skein.Data.Tables.Writing;
 

@@ -1,7 +1,6 @@
 using Apache.Arrow;
 using Apache.Arrow.Types;
 using ParquetSharp;
-using Skein.Data.Tables.Formats;
 
 namespace Skein.Data.Tables.Writing;
 

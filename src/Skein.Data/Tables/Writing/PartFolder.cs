@@ -1,7 +1,6 @@
 using System.Text.RegularExpressions;
 using Skein.Core.Files;
 using Skein.Core.Platform;
-using Skein.Data.Tables.Formats;
 
 namespace Skein.Data.Tables.Writing;
 

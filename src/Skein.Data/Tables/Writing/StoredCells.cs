@@ -4,7 +4,6 @@ using System.Numerics;
 using System.Text.Json;
 using Apache.Arrow;
 using Apache.Arrow.Types;
-using Skein.Data.Tables.Formats;
 
 namespace Skein.Data.Tables.Writing;
 

@@ -1,6 +1,5 @@
 using Apache.Arrow.Types;
 using Skein.Core.Files;
-using Skein.Data.Tables.Formats;
 using Skein.Data.Tables.Inference;
 using Skein.Preprocessing.Series;
 

@@ -1,4 +1,3 @@
-using System.Security.Cryptography;
 using Org.BouncyCastle.Crypto.Parameters;
 
 namespace Skein.Federated.Devices.Privacy.SecureAggregation;

@@ -1,6 +1,3 @@
-using System.Runtime.InteropServices;
-using System.Security.Cryptography;
-
 namespace Skein.Federated.Devices.Privacy.SecureAggregation;
 
 /// <summary>Numbers that look random and follow from a key (AES-256 in counter mode).</summary>

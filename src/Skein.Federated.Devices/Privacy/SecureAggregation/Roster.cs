@@ -1,5 +1,4 @@
 using System.Buffers.Binary;
-using System.Security.Cryptography;
 using Skein.Federated.Privacy.SecureAggregation;
 
 namespace Skein.Federated.Devices.Privacy.SecureAggregation;

@@ -1,5 +1,4 @@
 using System.Numerics.Tensors;
-using System.Runtime.InteropServices;
 using Skein.Federated.Privacy.SecureAggregation;
 
 namespace Skein.Federated.Devices.Privacy.SecureAggregation;

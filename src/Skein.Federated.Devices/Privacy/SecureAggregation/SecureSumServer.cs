@@ -1,5 +1,3 @@
-using System.Security.Cryptography;
-
 namespace Skein.Federated.Devices.Privacy.SecureAggregation;
 
 /// <summary>

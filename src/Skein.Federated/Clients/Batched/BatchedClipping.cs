@@ -5,7 +5,6 @@ using Skein.Training.LibTorch;
 using Skein.Training.Models;
 using TorchSharp;
 using TorchSharp.Modules;
-using static TorchSharp.torch;
 
 namespace Skein.Federated.Clients.Batched;
 

@@ -1,5 +1,3 @@
-using static TorchSharp.torch;
-
 namespace Skein.Federated.Clients.Batched;
 
 /// <summary>The gradients of an embedding table. An id that occurs several times gets the sum of its positions' gradients.</summary>

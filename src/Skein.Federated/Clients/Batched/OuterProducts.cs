@@ -1,6 +1,5 @@
 using System.Numerics;
 using System.Numerics.Tensors;
-using static TorchSharp.torch;
 using Tensor = TorchSharp.torch.Tensor;
 
 namespace Skein.Federated.Clients.Batched;

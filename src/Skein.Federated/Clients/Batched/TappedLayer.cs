@@ -1,7 +1,6 @@
 using Skein.Core;
 using TorchSharp;
 using TorchSharp.Modules;
-using static TorchSharp.torch;
 
 namespace Skein.Federated.Clients.Batched;
 

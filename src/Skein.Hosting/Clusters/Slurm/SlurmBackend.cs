@@ -1,10 +1,8 @@
 using System.Collections.Concurrent;
 using System.Diagnostics;
-using System.Globalization;
 using System.Runtime.CompilerServices;
 using Skein.Core;
 using Skein.Core.Files;
-using Skein.Core.Platform;
 using Skein.Hosting.Clusters.Slurm;
 using Skein.Hosting.Launching;
 

@@ -1,4 +1,3 @@
-using System.Globalization;
 using Skein.Core;
 
 namespace Skein.Hosting.Clusters.Slurm;

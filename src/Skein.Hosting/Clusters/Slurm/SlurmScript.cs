@@ -1,5 +1,3 @@
-using System.Globalization;
-
 namespace Skein.Hosting.Clusters.Slurm;
 
 /// <summary>Writes a job's batch script: one launcher per node, which saves before the time limit, and a requeue that resumes.</summary>

@@ -1,6 +1,4 @@
 using System.Formats.Tar;
-using Skein.Core.Notices;
-using Skein.Core.Platform;
 
 namespace Skein.Hosting.Clusters.Ssh;
 

@@ -1,6 +1,4 @@
-using System.Net;
 using System.Text.Json;
-using Skein.Collectives.Rendezvous;
 
 namespace Skein.Hosting.Clusters.Ssh;
 

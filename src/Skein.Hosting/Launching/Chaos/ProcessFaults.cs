@@ -1,5 +1,4 @@
 using Skein.Core.Chaos;
-using Skein.Core.Platform;
 
 namespace Skein.Hosting.Launching.Chaos;
 

@@ -1,7 +1,5 @@
 using Microsoft.Extensions.Logging;
-using Skein.Collectives.Recording;
 using Skein.Core.Files;
-using Skein.Core.Runs;
 using Skein.Hosting.Observability;
 
 namespace Skein.Hosting.Launching.Hangs;

@@ -1,6 +1,5 @@
 using System.ComponentModel;
 using Microsoft.Diagnostics.Runtime;
-using Skein.Core.Platform;
 
 namespace Skein.Hosting.Launching.Hangs;
 

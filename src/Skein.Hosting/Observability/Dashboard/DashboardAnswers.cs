@@ -1,10 +1,8 @@
-using System.Globalization;
 using System.Text.Json;
 using System.Text.Json.Nodes;
 using System.Text.Json.Serialization;
 using Microsoft.AspNetCore.Http;
 using Microsoft.Extensions.Primitives;
-using Skein.Core.Runs;
 using Skein.Hosting.Observability.Traces;
 
 namespace Skein.Hosting.Observability.Dashboard;

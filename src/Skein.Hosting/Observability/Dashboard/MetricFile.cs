@@ -1,6 +1,5 @@
 using System.Buffers;
 using Microsoft.Win32.SafeHandles;
-using Skein.Core.Runs;
 
 namespace Skein.Hosting.Observability.Dashboard;
 

@@ -1,5 +1,4 @@
 using System.Runtime.CompilerServices;
-using Skein.Core.Runs;
 
 namespace Skein.Hosting.Observability.Dashboard;
 

@@ -1,5 +1,3 @@
-using Skein.Collectives.Recording;
-using Skein.Core.Runs;
 using Skein.Hosting.Observability.Traces;
 
 namespace Skein.Hosting.Observability.Dashboard;

@@ -1,6 +1,5 @@
 using System.Collections.Concurrent;
 using System.Diagnostics;
-using Skein.Core.Runs;
 
 namespace Skein.Hosting.Observability.Dashboard;
 

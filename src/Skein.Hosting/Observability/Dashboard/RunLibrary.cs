@@ -1,5 +1,4 @@
 using System.Diagnostics;
-using Skein.Core.Runs;
 
 namespace Skein.Hosting.Observability.Dashboard;
 

@@ -1,5 +1,4 @@
 using System.Text.RegularExpressions;
-using Skein.Core.Notices;
 
 namespace Skein.Hosting.Observability.Dashboard;
 

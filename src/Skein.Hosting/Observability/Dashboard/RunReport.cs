@@ -1,12 +1,9 @@
-using System.Globalization;
-using System.Net;
 using System.Security.Cryptography;
 using System.Text;
 using System.Text.Json;
 using Microsoft.AspNetCore.Http;
 using Microsoft.Extensions.Primitives;
 using Skein.Core.Files;
-using Skein.Core.Runs;
 
 namespace Skein.Hosting.Observability.Dashboard;
 

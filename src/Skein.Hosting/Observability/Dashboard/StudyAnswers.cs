@@ -1,5 +1,4 @@
 using System.Text.Json;
-using Skein.Core.Runs;
 
 namespace Skein.Hosting.Observability.Dashboard;
 

@@ -1,5 +1,3 @@
-using Skein.Collectives.Recording;
-
 namespace Skein.Hosting.Observability.Traces;
 
 /// <summary>That one rank has come to a collective before another, which the clocks prove.</summary>

@@ -1,9 +1,6 @@
-using System.Globalization;
 using System.Text.Json;
-using Skein.Collectives.Recording;
 using Skein.Core.Chaos;
 using Skein.Core.Files;
-using Skein.Core.Runs;
 
 namespace Skein.Hosting.Observability.Traces;
 

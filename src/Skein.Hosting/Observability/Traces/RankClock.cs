@@ -1,5 +1,3 @@
-using Skein.Collectives.Recording;
-
 namespace Skein.Hosting.Observability.Traces;
 
 /// <summary>

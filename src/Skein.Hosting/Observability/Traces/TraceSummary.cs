@@ -1,5 +1,3 @@
-using Skein.Collectives.Recording;
-
 namespace Skein.Hosting.Observability.Traces;
 
 /// <summary>A breakdown of one rank's traced steps by phase, in seconds per step.</summary>

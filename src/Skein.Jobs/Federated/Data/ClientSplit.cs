@@ -1,6 +1,5 @@
 using Skein.Federated.Simulation;
 using Skein.Training.Data;
-using static TorchSharp.torch;
 
 namespace Skein.Jobs.Federated.Data;
 

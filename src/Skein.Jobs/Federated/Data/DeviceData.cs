@@ -5,9 +5,7 @@ using Skein.Federated.Devices;
 using Skein.Federated.Devices.Statistics;
 using Skein.Jobs.Federated.Scoring;
 using Skein.Jobs.Federated.Sites;
-using Skein.Jobs.Federated.Tasks;
 using Skein.Training.Data;
-using static TorchSharp.torch;
 
 namespace Skein.Jobs.Federated.Data;
 

@@ -3,8 +3,6 @@ using Skein.Federated.Devices.Statistics;
 using Skein.Federated.Privacy;
 using Skein.Federated.Simulation;
 using Skein.Jobs.Federated.Scoring;
-using Skein.Jobs.Federated.Tasks;
-using static TorchSharp.torch;
 
 namespace Skein.Jobs.Federated.Data;
 

@@ -3,9 +3,7 @@ using System.Security.Cryptography;
 using Skein.Data.Schemas;
 using Skein.Federated.Privacy;
 using Skein.Jobs.Federated.Sites;
-using Skein.Jobs.Federated.Tasks;
 using Skein.Preprocessing.Csv;
-using static TorchSharp.torch;
 
 namespace Skein.Jobs.Federated.Data;
 

@@ -1,6 +1,5 @@
 using Skein.Data.Preprocessing.Splitting;
 using Skein.Federated.Privacy;
-using Skein.Jobs.Federated.Tasks;
 
 namespace Skein.Jobs.Federated.Data;
 

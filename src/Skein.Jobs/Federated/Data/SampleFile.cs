@@ -3,7 +3,6 @@ using Skein.Data;
 using Skein.Preprocessing.Csv;
 using Skein.Training.Data;
 using Skein.Training.Models;
-using static TorchSharp.torch;
 
 namespace Skein.Jobs.Federated.Data;
 

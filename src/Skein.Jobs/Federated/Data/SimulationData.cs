@@ -1,9 +1,7 @@
 using Skein.Federated.Privacy;
 using Skein.Jobs.Federated.Results;
 using Skein.Jobs.Federated.Scoring;
-using Skein.Jobs.Federated.Tasks;
 using Skein.Training.Data;
-using static TorchSharp.torch;
 
 namespace Skein.Jobs.Federated.Data;
 

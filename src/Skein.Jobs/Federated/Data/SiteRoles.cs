@@ -1,6 +1,5 @@
 using Skein.Data.Preprocessing.Decisions;
 using Skein.Data.Preprocessing.Splitting;
-using Skein.Data.Storage;
 using Skein.Jobs.Federated.Sites;
 
 namespace Skein.Jobs.Federated.Data;

@@ -5,7 +5,6 @@ using Skein.Data.Migrations;
 using Skein.Data.Preprocessing.Plan;
 using Skein.Data.Preprocessing.Splitting;
 using Skein.Data.Tables;
-using Skein.Jobs.Federated.Tasks;
 using Skein.Jobs.Migrations;
 using Skein.Preprocessing.Csv;
 

@@ -7,11 +7,9 @@ using Skein.Data.Preprocessing.Driver;
 using Skein.Data.Preprocessing.Plan;
 using Skein.Data.Preprocessing.Splitting;
 using Skein.Data.Schemas;
-using Skein.Data.Storage;
 using Skein.Federated.Privacy;
 using Skein.Jobs.Federated.Scoring;
 using Skein.Jobs.Federated.Sites;
-using Skein.Jobs.Federated.Tasks;
 using Skein.Jobs.Migrations;
 using Skein.Training.Data;
 

@@ -1,5 +1,4 @@
 using Skein.Federated;
-using Skein.Jobs.Federated.Tasks;
 using Skein.Jobs.Resolving.Plan;
 
 namespace Skein.Jobs.Federated.Plan;

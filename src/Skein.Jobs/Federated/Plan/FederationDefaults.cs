@@ -1,5 +1,3 @@
-using Skein.Jobs.Federated.Tasks;
-
 namespace Skein.Jobs.Federated.Plan;
 
 /// <summary>The defaults of a federation's rounds. A simulation's <c>job.json</c> and a coordinator's state repeat them.</summary>

@@ -1,6 +1,5 @@
 using Skein.Federated;
 using Skein.Federated.Privacy;
-using Skein.Jobs.Federated.Tasks;
 
 namespace Skein.Jobs.Federated.Plan;
 

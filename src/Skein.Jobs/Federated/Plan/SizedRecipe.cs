@@ -1,5 +1,4 @@
 using Skein.Federated.Privacy;
-using Skein.Jobs.Federated.Tasks;
 
 namespace Skein.Jobs.Federated.Plan;
 

@@ -1,6 +1,5 @@
 using Skein.Federated;
 using Skein.Federated.Privacy;
-using Skein.Jobs.Federated.Tasks;
 using Skein.Jobs.Resolving.Plan;
 
 namespace Skein.Jobs.Federated.Plan;

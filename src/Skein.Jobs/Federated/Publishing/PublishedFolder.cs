@@ -7,7 +7,6 @@ using Skein.Federated.Devices.Scoring;
 using Skein.Jobs.Federated.Results;
 using Skein.Jobs.Federated.ScoreOnly;
 using Skein.Jobs.Federated.Sites;
-using Skein.Training.Checkpointing;
 
 namespace Skein.Jobs.Federated.Publishing;
 

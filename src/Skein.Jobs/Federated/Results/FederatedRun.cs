@@ -3,14 +3,11 @@ using Skein.Federated;
 using Skein.Federated.Privacy;
 using Skein.Jobs.Federated.Plan;
 using Skein.Jobs.Federated.Publishing;
-using Skein.Jobs.Federated.Tasks;
-using Skein.Jobs.Resolving;
 using Skein.Jobs.Resolving.Plan;
 using Skein.Jobs.Results;
 using Skein.Training.Data;
 using Skein.Training.Recording;
 using Skein.Workloads.Trained;
-using static TorchSharp.torch;
 
 namespace Skein.Jobs.Federated.Results;
 

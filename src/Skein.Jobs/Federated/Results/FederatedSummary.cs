@@ -1,8 +1,5 @@
 using System.Diagnostics;
 using Skein.Federated;
-using Skein.Jobs.Settings;
-using Skein.Training.Checkpointing;
-using static TorchSharp.torch;
 
 namespace Skein.Jobs.Federated.Results;
 

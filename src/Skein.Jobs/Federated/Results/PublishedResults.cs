@@ -4,7 +4,6 @@ using Skein.Federated;
 using Skein.Federated.Privacy;
 using Skein.Jobs.Results;
 using Skein.Training.Recording;
-using static TorchSharp.torch;
 
 namespace Skein.Jobs.Federated.Results;
 

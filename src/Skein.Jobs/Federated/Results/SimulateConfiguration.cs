@@ -1,6 +1,5 @@
 using Skein.Federated;
 using Skein.Jobs.Federated.Data;
-using Skein.Jobs.Federated.Tasks;
 
 namespace Skein.Jobs.Federated.Results;
 

@@ -4,7 +4,6 @@ using Skein.Federated;
 using Skein.Federated.Devices.Client;
 using Skein.Federated.Server;
 using Skein.Jobs.Federated.Results;
-using Skein.Jobs.Federated.Tasks;
 using Skein.Preprocessing.Csv;
 
 namespace Skein.Jobs.Federated.ScoreOnly;

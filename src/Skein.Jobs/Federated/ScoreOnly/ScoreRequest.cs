@@ -3,7 +3,6 @@ using Skein.Data.Images;
 using Skein.Data.Prediction;
 using Skein.Data.Preprocessing.Encoders;
 using Skein.Data.Schemas;
-using Skein.Jobs.Federated.Tasks;
 using Skein.Preprocessing.Csv;
 
 namespace Skein.Jobs.Federated.ScoreOnly;

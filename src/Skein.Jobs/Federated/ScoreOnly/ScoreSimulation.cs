@@ -2,7 +2,6 @@ using System.Diagnostics;
 using Skein.Data.Prediction;
 using Skein.Jobs.Federated.Data;
 using Skein.Jobs.Federated.Results;
-using Skein.Jobs.Federated.Tasks;
 using Skein.Training.Data;
 
 namespace Skein.Jobs.Federated.ScoreOnly;

@@ -4,7 +4,6 @@ using Skein.Jobs.Federated.Data;
 using Skein.Jobs.Federated.Results;
 using Skein.Jobs.Federated.Scoring;
 using Skein.Jobs.Federated.Sites;
-using Skein.Jobs.Federated.Tasks;
 using Skein.Jobs.Results;
 using Skein.Training.Data;
 using Skein.Training.Recording;

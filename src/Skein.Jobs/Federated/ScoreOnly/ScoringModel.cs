@@ -4,9 +4,7 @@ using Skein.Data.Preprocessing;
 using Skein.Federated;
 using Skein.Jobs.Federated.Results;
 using Skein.Jobs.Federated.Scoring;
-using Skein.Jobs.Federated.Tasks;
 using Skein.Preprocessing.Csv;
-using Skein.Training.Checkpointing;
 using Skein.Workloads.Trained;
 
 namespace Skein.Jobs.Federated.ScoreOnly;

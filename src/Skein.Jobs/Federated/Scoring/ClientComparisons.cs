@@ -1,9 +1,7 @@
 using Skein.Data.Prediction;
 using Skein.Jobs.Federated.Data;
-using Skein.Jobs.Federated.Tasks;
 using Skein.Training.Data;
 using Skein.Workloads.Trained;
-using static TorchSharp.torch;
 
 namespace Skein.Jobs.Federated.Scoring;
 

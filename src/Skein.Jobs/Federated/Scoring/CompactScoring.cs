@@ -4,9 +4,7 @@ using Skein.Data.Preprocessing;
 using Skein.Federated;
 using Skein.Federated.Devices.Scoring;
 using Skein.Federated.Privacy;
-using Skein.Jobs.Federated.Tasks;
 using Skein.Training.Data;
-using static TorchSharp.torch;
 using Tensor = TorchSharp.torch.Tensor;
 
 namespace Skein.Jobs.Federated.Scoring;

@@ -3,7 +3,6 @@ using Skein.Data.Preprocessing;
 using Skein.Federated.Devices.Scoring;
 using Skein.Jobs.Federated.Data;
 using Skein.Jobs.Federated.Sites;
-using Skein.Jobs.Federated.Tasks;
 
 namespace Skein.Jobs.Federated.Scoring;
 

@@ -1,9 +1,7 @@
 using System.Numerics.Tensors;
 using Skein.Federated;
 using Skein.Jobs.Federated.Data;
-using Skein.Jobs.Federated.Tasks;
 using Skein.Training.Data;
-using static TorchSharp.torch;
 using Tensor = TorchSharp.torch.Tensor;
 
 namespace Skein.Jobs.Federated.Scoring;

@@ -3,12 +3,9 @@ using Skein.Core.Numerics;
 using Skein.Data.Prediction;
 using Skein.Data.Prediction.Explaining;
 using Skein.Data.Preprocessing;
-using Skein.Data.Storage;
 using Skein.Jobs.Federated.Data;
 using Skein.Jobs.Federated.Sites;
-using Skein.Jobs.Federated.Tasks;
 using Skein.Training.Data;
-using static TorchSharp.torch;
 using Tensor = TorchSharp.torch.Tensor;
 
 namespace Skein.Jobs.Federated.Scoring;

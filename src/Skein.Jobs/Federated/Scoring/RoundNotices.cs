@@ -1,7 +1,6 @@
 using Skein.Data.Prediction;
 using Skein.Federated;
 using Skein.Federated.Devices.Scoring;
-using Skein.Jobs.Federated.Tasks;
 
 namespace Skein.Jobs.Federated.Scoring;
 

@@ -1,10 +1,6 @@
-using Skein.Collectives;
 using Skein.Data.Prediction;
 using Skein.Data.Preprocessing;
-using Skein.Jobs.Federated.Tasks;
-using Skein.Jobs.Resolving;
 using Skein.Training.Data;
-using static TorchSharp.torch;
 
 namespace Skein.Jobs.Federated.Scoring;
 

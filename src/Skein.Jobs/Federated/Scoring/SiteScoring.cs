@@ -1,7 +1,5 @@
 using Skein.Data.Prediction;
-using Skein.Jobs.Federated.Tasks;
 using Skein.Preprocessing.Csv;
-using static TorchSharp.torch;
 
 namespace Skein.Jobs.Federated.Scoring;
 

@@ -1,5 +1,4 @@
 using Skein.Data.Prediction;
-using Skein.Jobs.Federated.Tasks;
 using Skein.Training.Data;
 
 namespace Skein.Jobs.Federated.Scoring;

@@ -1,8 +1,6 @@
 using Skein.Data.Prediction;
-using Skein.Jobs.Federated.Tasks;
 using Skein.Training.Data;
 using Skein.Workloads.Trained;
-using static TorchSharp.torch;
 
 namespace Skein.Jobs.Federated.Scoring;
 

@@ -5,13 +5,10 @@ using Skein.Jobs.Federated.Data;
 using Skein.Jobs.Federated.Publishing;
 using Skein.Jobs.Federated.Results;
 using Skein.Jobs.Federated.Scoring;
-using Skein.Jobs.Federated.Tasks;
 using Skein.Jobs.Federated.Trees;
 using Skein.Jobs.Results;
-using Skein.Training.Checkpointing;
 using Skein.Training.Recording;
 using Skein.Workloads.Trained;
-using static TorchSharp.torch;
 
 namespace Skein.Jobs.Federated.Sites;
 

@@ -1,7 +1,6 @@
 using Skein.Data.Prediction;
 using Skein.Jobs.Federated.Scoring;
 using Skein.Training.Data;
-using static TorchSharp.torch;
 
 namespace Skein.Jobs.Federated.Sites;
 

@@ -2,8 +2,6 @@ using Skein.Data.Prediction;
 using Skein.Federated;
 using Skein.Jobs.Federated.Data;
 using Skein.Jobs.Federated.Results;
-using Skein.Jobs.Federated.Tasks;
-using Skein.Training.Checkpointing;
 
 namespace Skein.Jobs.Federated.Sites;
 

@@ -9,10 +9,7 @@ using Skein.Jobs.Federated.Data;
 using Skein.Jobs.Federated.Results;
 using Skein.Jobs.Federated.Scoring;
 using Skein.Jobs.Federated.Sites;
-using Skein.Jobs.Resolving;
-using Skein.Jobs.Settings;
 using Skein.Jobs.Workers;
-using static TorchSharp.torch;
 
 namespace Skein.Jobs.Federated.Tasks;
 

@@ -6,7 +6,6 @@ using Skein.Data.Prediction;
 using Skein.Data.Preprocessing;
 using Skein.Data.Preprocessing.Plan;
 using Skein.Data.Schemas;
-using Skein.Data.Storage;
 using Skein.Federated;
 using Skein.Federated.Devices.Scoring;
 using Skein.Federated.Devices.Statistics;
@@ -17,11 +16,7 @@ using Skein.Jobs.Federated.Results;
 using Skein.Jobs.Federated.ScoreOnly;
 using Skein.Jobs.Federated.Scoring;
 using Skein.Jobs.Federated.Sites;
-using Skein.Jobs.Resolving;
-using Skein.Jobs.Settings;
-using Skein.Training.Checkpointing;
 using Skein.Workloads.Trained;
-using static TorchSharp.torch;
 
 namespace Skein.Jobs.Federated.Tasks;
 

@@ -3,7 +3,6 @@ using Skein.Federated.Server;
 using Skein.Federated.Server.Sites;
 using Skein.Jobs.Federated.Results;
 using Skein.Jobs.Federated.Scoring;
-using Skein.Jobs.Federated.Tasks;
 
 namespace Skein.Jobs.Federated.Trees;
 

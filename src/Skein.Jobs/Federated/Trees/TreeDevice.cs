@@ -6,8 +6,6 @@ using Skein.Federated.Devices.Sites;
 using Skein.Jobs.Federated.Data;
 using Skein.Jobs.Federated.Scoring;
 using Skein.Jobs.Federated.Sites;
-using Skein.Jobs.Federated.Tasks;
-using static TorchSharp.torch;
 
 namespace Skein.Jobs.Federated.Trees;
 

@@ -2,9 +2,6 @@ using Skein.Federated;
 using Skein.Federated.Ledger;
 using Skein.Jobs.Federated.Results;
 using Skein.Jobs.Federated.Scoring;
-using Skein.Jobs.Federated.Tasks;
-using Skein.Training.Checkpointing;
-using static TorchSharp.torch;
 
 namespace Skein.Jobs.Federated.Trees;
 

@@ -1,8 +1,6 @@
 using Skein.Jobs.Federated.Data;
 using Skein.Jobs.Federated.Results;
-using Skein.Jobs.Federated.Tasks;
 using Skein.Training.Data;
-using static TorchSharp.torch;
 
 namespace Skein.Jobs.Federated.Trees;
 

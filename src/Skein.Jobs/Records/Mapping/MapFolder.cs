@@ -1,10 +1,6 @@
 using System.Text.Json;
-using Skein.Collectives;
-using Skein.Data.Storage;
 using Skein.Data.Tables.Writing;
 using Skein.Jobs.Launching;
-using Skein.Jobs.Settings;
-using Skein.Training.Checkpointing;
 
 namespace Skein.Jobs.Records.Mapping;
 

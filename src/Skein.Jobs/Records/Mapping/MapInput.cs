@@ -1,5 +1,4 @@
 using Skein.Data;
-using Skein.Data.Storage;
 using Skein.Data.Tables;
 using Skein.Data.Tables.Formats;
 using Skein.Data.Tables.Shares;

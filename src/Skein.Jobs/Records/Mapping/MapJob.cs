@@ -1,7 +1,5 @@
-using Skein.Collectives;
 using Skein.Data;
 using Skein.Data.Migrations;
-using Skein.Data.Storage;
 using Skein.Data.Storage.Lake;
 using Skein.Data.Tables.Records;
 using Skein.Data.Tables.Writing;

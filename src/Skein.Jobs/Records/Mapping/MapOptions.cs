@@ -1,5 +1,4 @@
 using System.Text.RegularExpressions;
-using Skein.Collectives;
 using Skein.Data;
 
 namespace Skein.Jobs;

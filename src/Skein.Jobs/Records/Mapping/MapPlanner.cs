@@ -1,5 +1,4 @@
 using Skein.Data;
-using Skein.Data.Storage;
 using Skein.Data.Tables.Records;
 using Skein.Data.Tables.Shares;
 using Skein.Jobs.Migrations;

@@ -1,5 +1,3 @@
-using Skein.Data.Storage;
-
 namespace Skein.Jobs.Records.Mapping;
 
 /// <summary>The collective calls with which ranks prepare a map.</summary>

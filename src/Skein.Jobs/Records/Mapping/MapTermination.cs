@@ -1,4 +1,3 @@
-using Skein.Collectives;
 using Skein.Core;
 using Skein.Core.Platform;
 

@@ -1,7 +1,5 @@
 using System.Collections.Concurrent;
 using System.Runtime.ExceptionServices;
-using Skein.Collectives;
-using Skein.Data.Storage;
 
 namespace Skein.Jobs.Records.Mapping;
 

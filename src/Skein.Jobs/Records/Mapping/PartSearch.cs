@@ -1,5 +1,4 @@
 using Skein.Data;
-using Skein.Data.Storage;
 
 namespace Skein.Jobs.Records.Mapping;
 

@@ -1,5 +1,4 @@
 using System.Runtime.CompilerServices;
-using Skein.Collectives;
 using Skein.Collectives.Rendezvous;
 using Skein.Data;
 using Skein.Data.Storage.Lake;

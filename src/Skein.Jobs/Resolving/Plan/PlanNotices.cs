@@ -1,5 +1,4 @@
 using System.Globalization;
-using Skein.Jobs.Strategies;
 
 namespace Skein.Jobs.Resolving.Plan;
 

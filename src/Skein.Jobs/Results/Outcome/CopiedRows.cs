@@ -1,5 +1,3 @@
-using Skein.Jobs.Resolving;
-
 namespace Skein.Jobs.Results.Outcome;
 
 /// <summary>Judges the test samples that repeat training samples, if they were too few for a warning before training.</summary>

@@ -1,7 +1,6 @@
 using System.Text.Json;
 using Skein.Data.Prediction;
 using Skein.Hosting.Observability;
-using Skein.Jobs.Resolving;
 using Skein.Jobs.Resolving.Plan;
 using Skein.Training.Data;
 using static Skein.Jobs.Results.Outcome.OutcomeEvidence;

@@ -1,6 +1,3 @@
-using Skein.Jobs.Resolving;
-using Skein.Training.Checkpointing;
-
 namespace Skein.Jobs.Strategies.Functions;
 
 /// <summary>The files of the driver's <see cref="BaseModel"/>, which it has put into the job's storage for its functions.</summary>

@@ -1,8 +1,6 @@
 using System.Diagnostics;
 using Skein.Collectives.Primitives;
-using Skein.Jobs.Resolving;
 using Skein.Jobs.Status;
-using Skein.Training.Checkpointing;
 using Skein.Training.Loop;
 using Skein.Training.Strategies.LocalUpdates;
 

@@ -1,6 +1,4 @@
 using Skein.Collectives.Rendezvous;
-using Skein.Jobs.Settings;
-using Skein.Training.Checkpointing;
 
 namespace Skein.Jobs.Strategies.Functions;
 

@@ -1,8 +1,5 @@
 using System.Globalization;
 using System.Text.Json;
-using Skein.Jobs.Resolving;
-using Skein.Training.Checkpointing;
-using static TorchSharp.torch;
 
 namespace Skein.Jobs.Strategies.Functions;
 

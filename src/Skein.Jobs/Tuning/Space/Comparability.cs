@@ -1,9 +1,6 @@
 using Skein.Data;
 using Skein.Data.Migrations;
 using Skein.Jobs.Migrations;
-using Skein.Jobs.Resolving;
-using Skein.Jobs.Settings;
-using Skein.Training.Checkpointing;
 
 namespace Skein.Jobs.Tuning.Space;
 

@@ -1,6 +1,4 @@
 using Skein.Core.Numerics;
-using Skein.Jobs.Resolving;
-using Skein.Jobs.Strategies;
 using Skein.Workloads.Trained;
 
 namespace Skein.Jobs.Tuning.Space;

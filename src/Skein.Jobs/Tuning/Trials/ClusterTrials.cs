@@ -3,7 +3,6 @@ using System.Security.Cryptography;
 using System.Text;
 using Skein.Core;
 using Skein.Hosting.Clusters;
-using Skein.Jobs.Resolving;
 
 namespace Skein.Jobs.Tuning.Trials;
 

@@ -1,5 +1,3 @@
-using Skein.Jobs.Resolving;
-using Skein.Jobs.Settings;
 using Skein.Jobs.Tuning.Space;
 
 namespace Skein.Jobs.Tuning.Trials;

@@ -2,7 +2,6 @@ using System.Text.Json.Nodes;
 using Skein.Core;
 using Skein.Data.Migrations;
 using Skein.Jobs.Migrations;
-using Skein.Jobs.Settings;
 using Skein.Workloads.Migrations;
 
 namespace Skein.Jobs.Tuning.Trials;

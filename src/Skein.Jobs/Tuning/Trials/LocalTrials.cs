@@ -1,7 +1,6 @@
 using System.Diagnostics;
 using System.Globalization;
 using Skein.Core.Platform;
-using Skein.Jobs.Resolving;
 
 namespace Skein.Jobs.Tuning.Trials;
 

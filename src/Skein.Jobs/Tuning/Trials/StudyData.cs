@@ -3,9 +3,7 @@ using System.Text;
 using System.Text.Json.Nodes;
 using Skein.Data.Images;
 using Skein.Data.Migrations;
-using Skein.Data.Storage;
 using Skein.Data.Tables;
-using Skein.Jobs.Settings;
 using Skein.Workloads.Language.Corpus;
 
 namespace Skein.Jobs.Tuning.Trials;

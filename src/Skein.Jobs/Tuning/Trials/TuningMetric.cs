@@ -1,4 +1,3 @@
-using Skein.Jobs.Resolving;
 using Skein.Workloads.Trained;
 
 namespace Skein.Jobs.Tuning.Trials;

@@ -1,5 +1,3 @@
-using System.Runtime.CompilerServices;
-
 namespace Skein.Preprocessing.Series.Forecasting;
 
 /// <summary>A number, or one value of a category, with a linear effect on the transformed target.</summary>

@@ -1,5 +1,3 @@
-using System.Runtime.CompilerServices;
-
 namespace Skein.Preprocessing.Series.Forecasting;
 
 /// <summary>One forecast of a series.</summary>

@@ -1,5 +1,3 @@
-using System.Runtime.CompilerServices;
-
 namespace Skein.Preprocessing.Series.Forecasting;
 
 /// <summary>A small regression that grows row by row, and keeps each slope at its prior unless the rows clearly contradict it.</summary>

@@ -1,5 +1,3 @@
-using System.Runtime.CompilerServices;
-
 namespace Skein.Preprocessing.Series.Forecasting;
 
 /// <summary>The season of a classical decomposition, shrunk by the share of it that noise would explain. Immutable.</summary>

@@ -1,5 +1,3 @@
-using System.Runtime.CompilerServices;
-
 namespace Skein.Preprocessing.Series.Forecasting;
 
 /// <summary>The parameters of exponential smoothing with a damped trend and a season (Winters 1960; Gardner and McKenzie 1985).</summary>

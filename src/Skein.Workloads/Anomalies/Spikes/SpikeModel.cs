@@ -2,7 +2,6 @@ using Skein.Data.Preprocessing.Encoders;
 using Skein.Preprocessing.Series;
 using Skein.Workloads.Tables;
 using TorchSharp.Modules;
-using static TorchSharp.torch;
 
 namespace Skein.Workloads.Anomalies.Spikes;
 

@@ -2,7 +2,6 @@ using Skein.Data.Anomalies;
 using Skein.Data.Preprocessing.Plan;
 using Skein.Preprocessing.Series;
 using Skein.Workloads.Tables.Streaming;
-using static TorchSharp.torch;
 
 namespace Skein.Workloads.Anomalies.Spikes;
 

@@ -3,7 +3,6 @@ using Skein.Data.Images;
 using Skein.Data.Schemas;
 using Skein.Data.Tables;
 using Skein.Workloads.Images;
-using static TorchSharp.torch;
 
 namespace Skein.Workloads.Detection.Federated;
 

@@ -1,7 +1,6 @@
 using Skein.Data.Detection;
 using Skein.Data.Detection.Annotations;
 using Skein.Data.Images;
-using Skein.Data.Preprocessing.Splitting;
 using Skein.Data.Schemas;
 using Skein.Workloads.Images;
 

@@ -1,5 +1,4 @@
 using Skein.Data.Detection;
-using static TorchSharp.torch;
 
 namespace Skein.Workloads.Detection.Federated;
 

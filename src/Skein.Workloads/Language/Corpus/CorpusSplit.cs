@@ -1,6 +1,5 @@
 using System.Runtime.InteropServices;
 using Skein.Core.Numerics;
-using static TorchSharp.torch;
 
 namespace Skein.Workloads.Language.Corpus;
 

@@ -1,5 +1,4 @@
 using Skein.Data.Images;
-using Skein.Data.Preprocessing.Splitting;
 using Skein.Data.Segmentation;
 using Skein.Preprocessing.Csv;
 using Skein.Workloads.Images;

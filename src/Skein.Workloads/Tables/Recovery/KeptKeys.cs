@@ -1,4 +1,3 @@
-using Skein.Data.Preprocessing.Splitting;
 using Skein.Workloads.Recovery;
 
 namespace Skein.Workloads.Tables.Recovery;

@@ -1,9 +1,7 @@
 using Skein.Data.Preprocessing.Plan;
-using Skein.Data.Preprocessing.Splitting;
 using Skein.Data.Tables.Shares;
 using Skein.Workloads.Recovery;
 using Skein.Workloads.Tables.Streaming;
-using static TorchSharp.torch;
 
 namespace Skein.Workloads.Tables.Recovery;
 

@@ -1,5 +1,4 @@
 using Skein.Data.Preprocessing.Plan;
-using Skein.Data.Preprocessing.Splitting;
 using Skein.Workloads.Recovery;
 using Skein.Workloads.Tables.Streaming;
 

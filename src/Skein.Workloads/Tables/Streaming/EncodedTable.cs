@@ -7,9 +7,7 @@ using Skein.Data;
 using Skein.Data.Migrations;
 using Skein.Data.Preprocessing.Decisions;
 using Skein.Data.Preprocessing.Plan;
-using Skein.Data.Preprocessing.Splitting;
 using Skein.Workloads.Tables.Recovery;
-using static TorchSharp.torch;
 
 namespace Skein.Workloads.Tables.Streaming;
 

@@ -1,6 +1,5 @@
 using System.Runtime.InteropServices;
 using Skein.Core.Numerics;
-using Skein.Data.Preprocessing.Splitting;
 using Skein.Workloads.Tables.Recovery;
 
 namespace Skein.Workloads.Tables.Streaming;

@@ -1,6 +1,5 @@
 using System.Runtime.InteropServices;
 using System.Text.Json;
-using Skein.Data.Preprocessing.Splitting;
 using Skein.Workloads.Tables.Recovery;
 
 namespace Skein.Workloads.Tables.Streaming;

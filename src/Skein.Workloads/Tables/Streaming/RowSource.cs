@@ -1,6 +1,5 @@
 using Skein.Data.Migrations;
 using Skein.Data.Preprocessing.Decisions;
-using Skein.Data.Preprocessing.Splitting;
 using Skein.Workloads.Tables.Recovery;
 
 namespace Skein.Workloads.Tables.Streaming;

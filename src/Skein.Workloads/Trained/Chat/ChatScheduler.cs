@@ -1,7 +1,6 @@
 using System.Threading.Channels;
 using Skein.Collectives.Primitives;
 using Skein.Workloads.Language;
-using static TorchSharp.torch;
 
 namespace Skein.Workloads.Trained.Chat;
 

@@ -4,7 +4,6 @@ using Microsoft.Extensions.Logging;
 using Skein.Workloads.Language;
 using Skein.Workloads.Trained.Chat;
 using Skein.Workloads.Trained.Language;
-using static TorchSharp.torch;
 
 namespace Skein.Workloads;
 

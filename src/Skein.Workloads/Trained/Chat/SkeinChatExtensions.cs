@@ -2,7 +2,6 @@ using Microsoft.Extensions.AI;
 using Microsoft.Extensions.Logging;
 using Skein.Workloads;
 using Skein.Workloads.Trained.Language;
-using static TorchSharp.torch;
 
 namespace Microsoft.Extensions.DependencyInjection;
 

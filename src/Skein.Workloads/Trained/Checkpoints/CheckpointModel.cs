@@ -5,7 +5,6 @@ using Skein.Training;
 using Skein.Training.Checkpointing;
 using Skein.Training.LibTorch;
 using Skein.Workloads.Pretrained;
-using static TorchSharp.torch;
 
 namespace Skein.Workloads.Trained.Checkpoints;
 

@@ -4,7 +4,6 @@ using System.Text.Json.Nodes;
 using Skein.Training;
 using Skein.Training.Checkpointing;
 using Skein.Workloads.Pretrained;
-using static TorchSharp.torch;
 
 namespace Skein.Workloads.Trained.Checkpoints;
 

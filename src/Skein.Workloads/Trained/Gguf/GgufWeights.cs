@@ -2,7 +2,6 @@ using System.Runtime.InteropServices;
 using Skein.Core.Memory;
 using Skein.Workloads.Pretrained;
 using Skein.Workloads.Transformers;
-using static TorchSharp.torch;
 using TensorPrimitives = System.Numerics.Tensors.TensorPrimitives;
 
 namespace Skein.Workloads.Trained.Gguf;

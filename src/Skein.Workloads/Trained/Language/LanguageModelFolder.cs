@@ -5,7 +5,6 @@ using Skein.Workloads.Language;
 using Skein.Workloads.Language.Constraints;
 using Skein.Workloads.Migrations;
 using Skein.Workloads.Pretrained;
-using static TorchSharp.torch;
 
 namespace Skein.Workloads.Trained.Language;
 

@@ -2,7 +2,6 @@ using Skein.Core.Numerics;
 using Skein.Data;
 using Skein.Workloads.FineTuning.Answers;
 using Skein.Workloads.Language;
-using static TorchSharp.torch;
 
 namespace Skein.Workloads.Trained.Language;
 

@@ -1,6 +1,5 @@
 using System.Text.Json;
 using Skein.Core.Units;
-using static TorchSharp.torch;
 
 namespace Skein.Workloads.Trees.Federated;
 
