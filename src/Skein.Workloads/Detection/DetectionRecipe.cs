@@ -50,7 +50,8 @@ internal static class DetectionRecipe
         long steps = Math.Max(MuonSteps, (long)epochs * CountEpochSteps(images, MuonBatch));
         double decay = Math.Round(TotalDecay / (MuonRate * steps), digits: 4);
         var settings = new Hyperparameters(epochs, MuonBatch, "muon", MuonRate, MuonWarmupSteps, decay);
-        return new(settings with { MaxGradientNorm = FromScratch.MaxGradientNorm }, Recipe.Trapezoid, Patience: null);
+        // After Muon's steps, a detector's int8 export is further from its model.
+        return new(settings with { MaxGradientNorm = FromScratch.MaxGradientNorm }, Recipe.Trapezoid, Patience: null) { SuitsInt8 = false };
     }
 
     private static int CountEpochSteps(int images, int batch) => (images + batch - 1) / batch;

@@ -36,6 +36,9 @@ internal sealed record Recipe(Hyperparameters Settings, Func<long, long, double>
     /// <summary>The most <c>--epochs</c> for which jobs prefer this recipe; null for any number.</summary>
     public int? MaxEpochs { get; init; }
 
+    /// <summary>Whether jobs prefer this recipe with <c>--quantization-aware</c> too.</summary>
+    public bool SuitsInt8 { get; init; } = true;
+
     /// <summary>Creates the model with initial weights that suit this recipe, deferred if the argument says so; or null.</summary>
     public Func<bool, nn.Module<Tensor, Tensor>>? CreateModel { get; init; }
 

@@ -1,7 +1,6 @@
 using System.Globalization;
 using Skein.Jobs.Resolving;
 using Skein.Jobs.Resolving.Plan;
-using Skein.TestKit;
 
 namespace Skein.Cli.Tests;
 
@@ -14,14 +13,6 @@ public sealed class PlanGridTests : IDisposable
     private readonly string folder = Directory.CreateTempSubdirectory("skein-plans-").FullName;
 
     public void Dispose() => Directory.Delete(folder, recursive: true);
-
-    [Fact]
-    public void The_manual_names_every_option_that_selects_the_classic_recipe()
-    {
-        string manual = File.ReadAllText(Repository.PathOf("docs/reference/recipes.md"));
-
-        Assert.All(MuonObstacles.Options, option => Assert.Contains($"`{option}`", manual));
-    }
 
     [Fact]
     public void The_workers_change_no_default_plan_and_the_advised_batch_gives_each_several_samples() =>

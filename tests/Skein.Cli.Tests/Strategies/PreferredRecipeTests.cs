@@ -28,6 +28,9 @@ public sealed class PreferredRecipeTests : IDisposable
     [InlineData("warmup-steps 40", "muon", 0.018, 384, 1)]
     [InlineData("lr-schedule cosine decay-steps 1875", "muon", 0.018, 384, 1)]
     [InlineData("optimizer muon lr-schedule cosine", "muon", 0.018, 384, 1)]
+    [InlineData("model mlp lora 4", "muon", 0.016, 1536, 1)]
+    [InlineData("quantization-aware true", "muon", 0.018, 384, 1)]
+    [InlineData("sparsity 0.9", "momentum", 0.04, 96, 3)]
     [InlineData("optimizer momentum", "momentum", 0.04, 96, 3)]
     [InlineData("optimizer adamw", "adamw", 0.001, 96, 3)]
     [InlineData("resolved defaults=released", "momentum", 0.04, 96, 3)]
@@ -94,6 +97,7 @@ public sealed class PreferredRecipeTests : IDisposable
     [InlineData("workers 4 gradient-accumulation 3", "muon", 8)]
     [InlineData("workers 2 elastic 2:10", "muon", 8)]
     [InlineData("workers 12 batch-size 12", "muon", 12)]
+    [InlineData("workers 8 quantization-aware true", "adamw", 12)]
     [Trait("Tier", "Full")]
     public void A_detectors_recipe_does_not_follow_its_workers(string options, string optimizer, int batch)
     {

@@ -11,24 +11,20 @@ namespace Skein.Jobs.Resolving.Plan;
 /// </remarks>
 internal static class MuonObstacles
 {
+    private const string Sparsity = "--sparsity", QuantizationAware = "--quantization-aware";
+
     // The other methods send most of a gradient only after many steps, and some of Muon's recipes have just 40.
     private static readonly string[] MildCompressions = ["none", "fp16", "bf16", "int8", "qsgd"];
 
-    /// <summary>The options that are such features. <c>--optimizer muon</c> overrules them.</summary>
-    public static IReadOnlyList<string> Options { get; } =
-    [
-        // Muon's recipes are tuned for a few large steps of the whole model, which leave pruning no time to recover.
-        "--sparsity", "--lora",
-        // After Muon's steps, a detector's int8 export was further from its model.
-        "--quantization-aware",
-    ];
-
-    /// <summary>Returns a job's first obstacle, or null.</summary>
+    /// <summary>Returns a job's first obstacle, or null. <c>--optimizer muon</c> overrules all but a strategy's.</summary>
     public static string? Find(ValidatedJob job, Recipe muon)
     {
         if (job.Strategy.Traits.ObstacleToMuon is { } ofStrategy) return ofStrategy;
         if (job.Spec.Epochs > muon.MaxEpochs) return $"more than {muon.MaxEpochs} epochs on so little data";
         CompressionSpec? strong = job.Compression?.Rules.Specs.FirstOrDefault(static method => !MildCompressions.Contains(method.Name));
-        return strong is null ? Options.FirstOrDefault(job.Spec.Has) : $"--compression {strong}";
+        if (strong is not null) return $"--compression {strong}";
+        // Muon's recipes are tuned for a few large steps of the whole model, which leave pruning no time to recover.
+        if (job.Spec.Has(Sparsity)) return Sparsity;
+        return !muon.SuitsInt8 && job.Spec.Has(QuantizationAware) ? QuantizationAware : null;
     }
 }
