@@ -5,11 +5,8 @@ using Skein.Federated.Privacy;
 using Skein.Jobs.Federated;
 using Skein.Jobs.Federated.Plan;
 using Skein.Jobs.Federated.Scoring;
-using Skein.Jobs.Federated.Tasks;
 using Skein.Jobs.Federated.Trees;
 using Skein.Jobs.Migrations;
-using Skein.Jobs.Resolving;
-using Skein.Jobs.Settings;
 using Skein.Training.Compression;
 
 namespace Skein.Jobs;
@@ -228,7 +225,8 @@ public abstract record FederatedJob
         following = following with { Sized = SizedRecipe.Choose(following, task, values) };
         if (job.Model is null)
         {
-            string model = following.OpenFederation().Choose(ResolvedJob.ModelName, following.Sized?.Model ?? task.Model);
+            string usualModel = following.Sized?.Model ?? SizedRecipe.ChooseClassicModel(following, task, values);
+            string model = following.OpenFederation().Choose(ResolvedJob.ModelName, usualModel);
             if (model != task.Model) following = following with { Model = model };
         }
 

@@ -6,7 +6,6 @@ using Skein.Data.Prediction;
 using Skein.Data.Preprocessing;
 using Skein.Data.Preprocessing.Plan;
 using Skein.Data.Schemas;
-using Skein.Data.Storage;
 using Skein.Federated;
 using Skein.Federated.Devices.Scoring;
 using Skein.Federated.Devices.Statistics;
@@ -17,11 +16,7 @@ using Skein.Jobs.Federated.Results;
 using Skein.Jobs.Federated.ScoreOnly;
 using Skein.Jobs.Federated.Scoring;
 using Skein.Jobs.Federated.Sites;
-using Skein.Jobs.Resolving;
-using Skein.Jobs.Settings;
-using Skein.Training.Checkpointing;
 using Skein.Workloads.Trained;
-using static TorchSharp.torch;
 
 namespace Skein.Jobs.Federated.Tasks;
 
@@ -206,11 +201,6 @@ internal sealed class SchemaFederation : FederatedTask
 
     /// <summary>Converts a model's description to the text that devices receive.</summary>
     public static string TextOf(ModelDescription description) => Encoding.UTF8.GetString(description.ToJson());
-
-    /// <summary>Reads and checks all labeled data of a path; <see cref="PartyFile"/> describes the arguments.</summary>
-    /// <inheritdoc cref="Read(PartyFile)" path="/exception"/>
-    public PartySamples Read(string path, TableOptions options, string? sourceColumn = null, ColumnRoles? roles = null) =>
-        Read(new PartyFile(path, options, sourceColumn, NoticeLog.Raise) { Roles = roles });
 
     /// <summary>Reads and checks labeled data.</summary>
     /// <exception cref="UsageException">A column is missing, a label is unknown, or a row is bad; names the file.</exception>
