@@ -1,3 +1,4 @@
+using System.Runtime.CompilerServices;
 using Skein.Training.CustomLoops;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
@@ -161,17 +162,21 @@ public sealed class DistributedLoop : IDisposable
     /// The same on every rank. Its batch size is global. If it shuffles, the order follows its seed, or else <c>manual_seed</c>, and
     /// changes with every pass that trains.
     /// </param>
+    /// <param name="caller">The calling member, which the compiler fills in.</param>
+    /// <param name="line">The calling line, which the compiler fills in. With the member, it tells the program's loops apart.</param>
     /// <remarks>
-    /// If a batch has fewer samples than there are ranks, the others get one sample that has no weight, or skip it. If the program uses
-    /// none of <c>Mean</c>, <c>Sum</c>, <c>Gather</c> and <see cref="Rank"/>, every rank gets the whole batches of an evaluation.
+    /// If a batch has fewer samples than there are ranks, the others get one sample that has no weight, or skip it. Every rank gets the
+    /// whole batches of an evaluation whose results reach none of <c>Mean</c>, <c>Sum</c> and <c>Gather</c>, unless the program reads
+    /// <see cref="Rank"/>.
     /// </remarks>
     /// <exception cref="InvalidOperationException">The ranks' loaders differ in their samples or batch size.</exception>
     /// <exception cref="InvalidDataException">The ranks' data sets have different values.</exception>
     /// <exception cref="NotSupportedException">The loader's sampler is endless, or draws samples from a generator of its own.</exception>
-    public IEnumerable<TBatch> Batches<TSample, TBatch>(DataLoader<TSample, TBatch> loader)
+    public IEnumerable<TBatch> Batches<TSample, TBatch>(
+        DataLoader<TSample, TBatch> loader, [CallerMemberName] string caller = "", [CallerLineNumber] int line = 0)
     {
         ArgumentNullException.ThrowIfNull(loader);
-        return batches.Enumerate(loader);
+        return batches.Enumerate(loader, new LoopCall(caller, line));
     }
 
     /// <summary>Enumerates this rank's part of each batch of any other sequence. Every rank reads the whole batches.</summary>
@@ -180,11 +185,14 @@ public sealed class DistributedLoop : IDisposable
     /// shuffles, as in <c>loader.Select(Augment)</c>, its order follows its seed, or else <c>manual_seed</c>.
     /// </param>
     /// <param name="dimension">The tensors' batch dimension; null for 0, with a note if their shapes would also allow 1.</param>
+    /// <param name="caller">The calling member, which the compiler fills in.</param>
+    /// <param name="line">The calling line, which the compiler fills in. With the member, it tells the program's loops apart.</param>
     /// <inheritdoc cref="Batch" path="/exception"/>
-    public IEnumerable<TBatch> Batches<TBatch>(IEnumerable<TBatch> source, int? dimension = null)
+    public IEnumerable<TBatch> Batches<TBatch>(
+        IEnumerable<TBatch> source, int? dimension = null, [CallerMemberName] string caller = "", [CallerLineNumber] int line = 0)
     {
         ArgumentNullException.ThrowIfNull(source);
-        return batches.Enumerate(source, dimension);
+        return batches.Enumerate(source, dimension, new LoopCall(caller, line));
     }
 
     /// <summary>Draws a global batch, with the same random numbers on every rank, and returns this rank's part of it.</summary>

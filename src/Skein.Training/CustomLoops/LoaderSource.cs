@@ -16,8 +16,8 @@ namespace Skein.Training.CustomLoops;
 /// <see cref="Read"/> for this rank's slice of it. Their <see cref="LoopLevel"/> is the loop's progress: the index of the batch, and the
 /// number of samples before it.
 /// </remarks>
-internal sealed class LoaderSource<TSample, TBatch>(LoopBatches batches, DataLoader<TSample, TBatch> loader)
-    : LoopBatchSource<TBatch>(batches)
+internal sealed class LoaderSource<TSample, TBatch>(LoopBatches batches, DataLoader<TSample, TBatch> loader, LoopCall call)
+    : LoopBatchSource<TBatch>(batches, call)
 {
     private DistributedSampler? sampler;
     // The samples that the loader's own sampler selects, and whether it shuffles them.

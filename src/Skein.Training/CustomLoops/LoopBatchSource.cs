@@ -12,14 +12,18 @@ namespace Skein.Training.CustomLoops;
 /// It would count the dummy sample, so an idle rank skips the iteration instead.
 /// </para>
 /// <para>
-/// If the program never combines the ranks' results, every rank gets an evaluation's batches <em>whole</em>. Should such a pass train after
-/// all, its first step is still right, because every rank computes the gradient of the whole batch. The later batches are then split.
+/// If the program does not combine an evaluation's results, every rank gets its batches <em>whole</em>. Should such a pass train after all,
+/// its first step is still right, because every rank computes the gradient of the whole batch. The later batches are then split.
 /// </para>
 /// </remarks>
-internal abstract class LoopBatchSource<TBatch>(LoopBatches batches) : LoopSource<TBatch>
+internal abstract class LoopBatchSource<TBatch>(LoopBatches batches, LoopCall call) : LoopSource<TBatch>
 {
     private readonly long reductionsBefore = batches.Results.ReductionCount;
     private readonly LoopPass pass = new();
+
+    // Whether the program combines other results, but not those of this evaluation.
+    private readonly bool isUncombined = batches.Job.Review.Findings.WholeEvaluations.Contains(call);
+    private readonly ReducedSamples samplesBefore = batches.Results.Samples;
 
     protected LoopBatches Batches => batches;
 
@@ -55,6 +59,13 @@ internal abstract class LoopBatchSource<TBatch>(LoopBatches batches) : LoopSourc
     /// <summary>Ends the pass, which the program's next metrics describe.</summary>
     public override void Complete(LoopLevel level)
     {
+        if (isUncombined && !level.HasTrained)
+        {
+            // A reduction that follows describes the training before this evaluation.
+            batches.Results.Samples = samplesBefore;
+            return;
+        }
+
         pass.IsLeft = level.Index == LoopPosition.AfterBreak;
         pass.HasTrained = level.HasTrained;
         pass.HasReduced = HasReducedDuringPass;
@@ -77,6 +88,7 @@ internal abstract class LoopBatchSource<TBatch>(LoopBatches batches) : LoopSourc
     private bool IsBatchWhole(LoopLevel level)
     {
         if (level.HasTrained || Job.Group.WorldSize == 1) return false;
+        if (isUncombined) return true;
         // A restarted rank repeats alone an evaluation that the others have finished.
         if (level.Depth == 1 && batches.IsBehind) return true;
         bool seemsEvaluation = pass.Parts.Count > 0 ? pass.IsWhole : Job.Models.AreEvaluating || batches.FollowsTraining(level);

@@ -35,14 +35,14 @@ internal sealed class LoopBatches(
         var parent => parent.TrainedInnerLoops.Count > 0 || (parent.HasTrained && parent.BatchSizes is not null),
     };
 
-    public IEnumerable<TBatch> Enumerate<TSample, TBatch>(DataLoader<TSample, TBatch> loader) =>
-        iterations.Run(LoopKind.Batches, () => new LoaderSource<TSample, TBatch>(this, loader));
+    public IEnumerable<TBatch> Enumerate<TSample, TBatch>(DataLoader<TSample, TBatch> loader, LoopCall call) =>
+        iterations.Run(LoopKind.Batches, () => new LoaderSource<TSample, TBatch>(this, loader, call));
 
-    public IEnumerable<TBatch> Enumerate<TBatch>(IEnumerable<TBatch> source, int? dimension)
+    public IEnumerable<TBatch> Enumerate<TBatch>(IEnumerable<TBatch> source, int? dimension, LoopCall call)
     {
         // The program may pass its DataLoader as a plain IEnumerable.
-        if (source is DataLoader<TBatch, TBatch> loader && dimension is null or 0) return Enumerate(loader);
-        return iterations.Run(LoopKind.Batches, () => new SequenceSource<TBatch>(this, source, dimension));
+        if (source is DataLoader<TBatch, TBatch> loader && dimension is null or 0) return Enumerate(loader, call);
+        return iterations.Run(LoopKind.Batches, () => new SequenceSource<TBatch>(this, source, dimension, call));
     }
 
     /// <summary>Calls the program's function for a global batch, and returns this rank's slice along a dimension.</summary>
@@ -118,3 +118,6 @@ internal sealed class LoopBatches(
             + "compute the batches from the step, or register their Generator or counter in ExtraState");
     }
 }
+
+/// <summary>The place in the program that calls <c>Batches</c>.</summary>
+internal readonly record struct LoopCall(string Member, int Line);

@@ -201,9 +201,9 @@ internal sealed class LoopIterations(LoopJob job, LoopNegotiator negotiator, Loo
                 + "Step, Mean or Sum");
         }
 
-        // Under local SGD, the other ranks have taken further steps, and have stepped their schedulers.
+        // The other ranks have stepped their schedulers: at the end of this epoch or, under local SGD, in their further steps.
         bool hasLeftEarly = !negotiator.IsUnanimous && negotiator.IsParticipant(negotiator.Proposals[job.Group.Rank]);
-        if (hasLeftEarly && job.LocalSteps.AreActive) negotiator.CountSkippedStep();
+        if (hasLeftEarly && (job.LocalSteps.AreActive || level.Kind == LoopKind.Epochs)) negotiator.CountSkippedStep();
 
         // The ranks may have been in different iterations. All move to the same position, just after the loop.
         negotiator.PendingBreak = null;

@@ -184,7 +184,7 @@ internal sealed class LoopNegotiator(LoopJob job)
         SynchronizeSchedules();
     }
 
-    /// <summary>Records a step of local SGD that this rank has skipped, and with it perhaps its scheduler's step.</summary>
+    /// <summary>Records a step or an epoch's end that this rank has skipped, and perhaps its scheduler's step.</summary>
     public void CountSkippedStep() => skippedSteps++;
 
     /// <summary>Ends the job. In the background it only throws, because the program's thread is still using the strategy.</summary>

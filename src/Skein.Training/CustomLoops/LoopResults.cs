@@ -39,6 +39,13 @@ internal sealed class LoopResults(LoopJob job, LoopNegotiator negotiator, LoopRe
     /// <summary>The number of the program's calls of <c>Mean</c>, <c>Sum</c> and <c>Gather</c> so far.</summary>
     public long ReductionCount { get; private set; }
 
+    /// <summary>The samples that the next reduction describes.</summary>
+    public ReducedSamples Samples
+    {
+        get => new(completedPass, isBatchWhole);
+        set => (completedPass, isBatchWhole) = value;
+    }
+
     // The number of this rank's samples that a reduction describes.
     private double LocalSamples => completedPass?.LocalSamples ?? job.Position.BatchSizes?.Local ?? 1;
 
@@ -284,3 +291,8 @@ internal sealed class LoopResults(LoopJob job, LoopNegotiator negotiator, LoopRe
     /// <param name="IsShared">Whether the ranks have combined it, instead of this rank alone.</param>
     private readonly record struct Reduction(double Value, double LocalFactor, bool IsShared);
 }
+
+/// <summary>The samples that a reduction describes: those of a pass that has ended, or else those of the current batch.</summary>
+/// <param name="Pass">The pass; or null.</param>
+/// <param name="IsBatchWhole">Whether this rank has the whole batch.</param>
+internal readonly record struct ReducedSamples(LoopPass? Pass, bool IsBatchWhole);

@@ -77,7 +77,7 @@ internal sealed class LoopStepChecks(LoopJob job, LoopNegotiator negotiator)
 
         if (job.Group.WorldSize > 1 && hasLoss && job.Position.BatchSizes is null)
         {
-            if (job.Review.UnsplitLoader is { } refusal) Refuse(refusal);
+            if (job.Review.Findings.UnsplitLoader is { } refusal) Refuse(refusal);
             job.Warn("a step has no batch from Batches or Batch, so each rank trains on a whole batch, and more ranks save no time: use "
                 + "loop.Batches(loader), or loop.Batch(() => ...) around the code that draws the batch"
                 + (job.Position.Current.Depth == 0 ? $". {SecondLoopRemedy}" : ""));

@@ -11,10 +11,10 @@ namespace Skein.Training.CustomLoops;
 /// </summary>
 internal sealed class ProgramReview(LoopJob job)
 {
-    private ProgramFindings? findings;
+    private bool isDone;
 
-    /// <inheritdoc cref="ProgramFindings.UnsplitLoader"/>
-    public string? UnsplitLoader => findings?.UnsplitLoader;
+    /// <summary>The findings; empty before the first loop.</summary>
+    public ProgramFindings Findings { get; private set; } = new();
 
     /// <summary>Called with the program on the stack, before an outermost loop attaches the models or restores their state.</summary>
     public void BeginOutermostLoop() => ReviewOnce();
@@ -26,7 +26,7 @@ internal sealed class ProgramReview(LoopJob job)
     /// <param name="isWithinPass">Whether that is in the middle of a loop over batches.</param>
     public void ReportResume(bool isWithinPass)
     {
-        string[] names = [.. from sum in findings?.PrintedSums ?? [] where isWithinPass || sum.Kind != LoopKind.Batches select sum.Name];
+        string[] names = [.. from sum in Findings.PrintedSums where isWithinPass || sum.Kind != LoopKind.Batches select sum.Name];
         if (names.Distinct().ToArray() is not [_, ..] distinct) return;
         job.Inform($"the checkpoint lacks {string.Join(", ", distinct.Select(static name => $"'{name}'"))}, so the program's next output "
             + $"may leave out the first {job.Generation.Steps} steps. No model depends on that. For an exact output, add "
@@ -37,7 +37,7 @@ internal sealed class ProgramReview(LoopJob job)
     /// <param name="callers">The program's methods on the stack, from the innermost.</param>
     /// <param name="registeredNames">The names in the loop's extra state.</param>
     /// <param name="isRestorable">Whether the job is elastic, or saves checkpoints.</param>
-    /// <param name="isDistributed">Whether the job has several ranks.</param>
+    /// <param name="isDistributed">Whether the job has or may get several ranks.</param>
     public static ProgramFindings Read(
         MethodBase[] callers, IReadOnlyCollection<string> registeredNames, bool isRestorable, bool isDistributed)
     {
@@ -50,6 +50,7 @@ internal sealed class ProgramReview(LoopJob job)
             found.Mistakes.AddRange([.. new LeftoverCalls(program).FindMistakes(isDistributed), .. optimizers.FindIgnored()]);
             if (found.Mistakes.Count == 0) found.Mistakes.AddRange(optimizers.FindStepped(isRestorable, isDistributed));
             found.Mistakes.AddRange(UnnamedSaves.FindMistakes(program));
+            found.HasUnseededOrder = UnsplitLoaders.MayShuffle(program);
             if (isDistributed) ReviewRanks(program, found);
             if (isRestorable) ReviewResume(program, found);
             return found;
@@ -63,7 +64,8 @@ internal sealed class ProgramReview(LoopJob job)
 
     private static void ReviewRanks(ReviewedProgram program, ProgramFindings found)
     {
-        (List<string> mistakes, List<string> notes) = new LocalValues(program).Find();
+        found.WholeEvaluations.UnionWith(WholeEvaluations.Find(program));
+        (List<string> mistakes, List<string> notes) = new LocalValues(program, found.WholeEvaluations).Find();
         found.Mistakes.AddRange(mistakes);
         found.Notes.AddRange(notes);
         found.Mistakes.AddRange(SharedFiles.FindMistakes(program));
@@ -75,34 +77,23 @@ internal sealed class ProgramReview(LoopJob job)
         var carried = new CarriedVariables(program);
         found.Mistakes.AddRange(carried.FindMistakes());
         found.Mistakes.AddRange(new CountedBatches(program).FindMistakes());
+        found.LostOutputs.AddRange(carried.FindWritten());
+        found.LostOutputs.AddRange(EmptiedLogs.FindMistakes(program));
         found.PrintedSums.AddRange(carried.FindPrinted());
     }
 
     private void ReviewOnce()
     {
-        if (findings is not null) return;
+        if (isDone) return;
+        isDone = true;
         // The check's own tests need programs that lose a variable, to see that the comparison of the runs finds it.
         bool isTestOfCheck = job.Probe is not null && CheckPlan.OfProcess is null;
         bool isRestorable = job.Generation.IsRestorable && !isTestOfCheck;
-        findings = Read(ProgramCode.ListCallers(), job.Extra.Names, isRestorable, job.Group.WorldSize > 1);
-        string[] errors = [.. findings.Mistakes.Distinct().Select(static mistake => $"error: {mistake}")];
+        Findings = Read(ProgramCode.ListCallers(), job.Extra.Names, isRestorable, isDistributed: job.Group.WorldSize > 1 || job.IsElastic);
+        // A check resumes even if the job never will, so a file that only a resume would spoil does not fail it.
+        if (job.Probe is null || Findings.Mistakes.Count > 0) Findings.Mistakes.AddRange(Findings.LostOutputs);
+        string[] errors = [.. Findings.Mistakes.Distinct().Select(static mistake => $"error: {mistake}")];
         if (errors.Length > 0) job.Fail(StopExit.Refuse(string.Join(Environment.NewLine, errors)));
-        findings.Notes.ForEach(job.Inform);
+        Findings.Notes.ForEach(job.Inform);
     }
-}
-
-/// <summary>The result of a <see cref="ProgramReview"/>.</summary>
-internal sealed class ProgramFindings
-{
-    /// <summary>A message for each reason to refuse the program.</summary>
-    public List<string> Mistakes { get; } = [];
-
-    /// <summary>A message for each printed sum that covers only one rank.</summary>
-    public List<string> Notes { get; } = [];
-
-    /// <summary>The printed variables that a resume would reset, each with the kind of the loop that carries it.</summary>
-    public List<(string Name, LoopKind Kind)> PrintedSums { get; } = [];
-
-    /// <summary>The refusal for a step without a split batch, if the program trains on a loader's whole batches; otherwise null.</summary>
-    public string? UnsplitLoader { get; set; }
 }

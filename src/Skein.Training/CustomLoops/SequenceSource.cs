@@ -8,8 +8,8 @@ namespace Skein.Training.CustomLoops;
 /// One pass of <see cref="DistributedLoop"/> over any <c>IEnumerable</c> of global batches. Every rank reads every batch, with the same
 /// random numbers, and takes its slice. After a restore, the sequence is read again from its start up to the restored batch.
 /// </summary>
-internal sealed class SequenceSource<TBatch>(LoopBatches batches, IEnumerable<TBatch> source, int? dimension)
-    : LoopBatchSource<TBatch>(batches)
+internal sealed class SequenceSource<TBatch>(LoopBatches batches, IEnumerable<TBatch> source, int? dimension, LoopCall call)
+    : LoopBatchSource<TBatch>(batches, call)
 {
     private readonly WrappedLoaders loaders = new(source);
     private IEnumerator<TBatch>? enumerator;

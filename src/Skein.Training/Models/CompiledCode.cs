@@ -15,6 +15,9 @@ internal readonly record struct Instruction(int Offset, OpCode Code, MemberInfo?
     /// <summary>The 32-bit integer that it loads; otherwise null.</summary>
     public int? Constant { get; init; }
 
+    /// <summary>The string that it loads; otherwise null.</summary>
+    public string? Text { get; init; }
+
     /// <summary>The offsets that a <c>switch</c> jumps to; otherwise null.</summary>
     public int[]? Cases { get; init; }
 }
@@ -59,6 +62,7 @@ internal static class CompiledCode
                     found with { Member = method.Module.ResolveMember(BitConverter.ToInt32(code, at), typeArguments, methodArguments) },
                 OperandType.ShortInlineBrTarget => found with { Target = at + 1 + (sbyte)code[at] },
                 OperandType.InlineBrTarget => found with { Target = at + 4 + BitConverter.ToInt32(code, at) },
+                OperandType.InlineString => found with { Text = method.Module.ResolveString(BitConverter.ToInt32(code, at)) },
                 OperandType.InlineSwitch => found with { Cases = ReadCases(code, at) },
                 _ => found,
             };

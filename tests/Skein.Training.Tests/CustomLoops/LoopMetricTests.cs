@@ -54,6 +54,70 @@ public sealed class LoopMetricTests : IDisposable
         Assert.All(ranks, rank => AssertClose(ValuesOf(expected), rank));
     }
 
+    [Fact]
+    [Trait("Tier", "Full")]
+    public async Task An_evaluation_that_is_not_combined_is_right_beside_a_combined_training_sum()
+    {
+        List<float> expected = [];
+        using Sequential alone = CreateModel();
+        using var ofAlone = optim.SGD(alone.parameters(), 0.05);
+        for (int epoch = 0; epoch < 2; epoch++)
+        {
+            expected.Add(CreateLoader(5).Sum(batch => StepAlone(Loss(alone, batch), ofAlone) * batch[0].shape[0]));
+            expected.Add(CreateLoader().Sum(batch => Loss(alone, batch).ToSingle()));
+        }
+
+        List<float>[] ranks = await kit.RunAsync(3, static options =>
+        {
+            using Sequential model = CreateModel();
+            using var optimizer = optim.SGD(model.parameters(), 0.05);
+            using var loop = new DistributedLoop(model, optimizer, null, options);
+            List<float> losses = [];
+            foreach (int epoch in loop.Epochs(2))
+            {
+                float training = 0, validation = 0;
+                foreach (IList<Tensor> batch in loop.Batches(CreateLoader(5)))
+                {
+                    training += StepAlone(Loss(model, batch), optimizer) * batch[0].shape[0];
+                }
+
+                foreach (IList<Tensor> batch in loop.Batches(CreateLoader())) validation += Loss(model, batch).ToSingle();
+                losses.Add((float)loop.Sum(training));
+                losses.Add(validation);
+                if (validation < 1e-6) break;
+            }
+
+            return losses;
+        });
+
+        Assert.All(ranks, rank => AssertClose(expected, rank));
+    }
+
+    [Fact]
+    [Trait("Tier", "Full")]
+    public async Task One_ranks_break_before_the_epochs_scheduler_step_ends_the_training_on_all()
+    {
+        int[] epochs = await kit.RunAsync(3, static options =>
+        {
+            using Sequential model = CreateModel();
+            using var optimizer = optim.SGD(model.parameters(), 0.05);
+            var scheduler = optim.lr_scheduler.StepLR(optimizer, 1, 0.5);
+            using var loop = new DistributedLoop(model, optimizer, scheduler, options);
+            int trained = 0;
+            foreach (int epoch in loop.Epochs(5))
+            {
+                foreach (IList<Tensor> batch in loop.Batches(CreateLoader())) StepAlone(Loss(model, batch), optimizer);
+                trained++;
+                if (epoch == 1 && loop.Rank == 1) break;
+                scheduler.step();
+            }
+
+            return trained;
+        });
+
+        Assert.Equal([2, 2, 2], epochs);
+    }
+
     [Theory]
     [InlineData("uncombined", 0, "correct = loop.Sum(correct)")]
     [InlineData("main-in-epoch", 0, "ranks 1")]

@@ -32,6 +32,9 @@ internal sealed class CheckTrace
     /// <summary>Whether the ranks draw from a seeded <see cref="Random"/> for their samples, which no control run can vary.</summary>
     public bool DrawsFromSystemRandom { get; set; }
 
+    /// <inheritdoc cref="ProgramFindings.HasUnseededOrder"/>
+    public bool HasUnseededOrder { get; set; }
+
     /// <summary>Why the program cannot pass the check, with the remedy; null if it can.</summary>
     public string? Obstacle { get; set; }
 

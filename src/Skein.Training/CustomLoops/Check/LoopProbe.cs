@@ -102,6 +102,7 @@ internal sealed class LoopProbe(LoopJob job, CheckPlan plan)
     {
         if (job.Group.Rank == 0) plan.ReportProgress();
         Trace.HasOwnCheckpoints |= job.HasOwnCheckpoints;
+        Trace.HasUnseededOrder |= job.Review.Findings.HasUnseededOrder;
         if (level is { Depth: 1, HasIterated: false }) BeginOutermostLoop();
         if (plan.LastStep is not null) return plan.Cuts.Contains(Describe(level));
         bool isNewLoop = level.Kind != LoopKind.Epochs && readLoops.Add((level.Depth, level.Ordinal));

@@ -39,7 +39,9 @@ internal sealed class TraceComparison
             TracedUpdate? second = actual.Updates.ElementAtOrDefault(i);
             if (first is null || second is null || (first.Position, first.Optimizer) != (second.Position, second.Optimizer))
             {
-                strayStep = (first ?? second)!.Step;
+                // A validation in another order may stop any two runs early in different epochs.
+                bool mayStopByChance = expected.HasUnseededOrder && (first is null || second is null);
+                if (!mayStopByChance) strayStep = (first ?? second)!.Step;
                 break;
             }
 

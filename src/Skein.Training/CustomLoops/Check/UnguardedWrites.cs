@@ -1,5 +1,4 @@
 using System.Reflection;
-using System.Reflection.Emit;
 using Skein.Training.Optimizers;
 
 namespace Skein.Training.CustomLoops.Check;
@@ -56,12 +55,8 @@ internal sealed class UnguardedWrites(ProgramCalls calls)
         return Path.IsPathFullyQualified(text) && parts is [var root, { Length: > 0 } top, ..] && Directory.Exists($"{root}/{top}");
     }
 
-    private static IEnumerable<string> ListLiterals(MethodBase method)
-    {
-        byte[] code = method.GetMethodBody()?.GetILAsByteArray() ?? [];
-        return ReachableCode.ReadBody(method).Where(static instruction => instruction.Code == OpCodes.Ldstr)
-            .Select(instruction => method.Module.ResolveString(BitConverter.ToInt32(code, instruction.Offset + 1)));
-    }
+    private static IEnumerable<string> ListLiterals(MethodBase method) =>
+        ReachableCode.ReadBody(method).Select(static instruction => instruction.Text).OfType<string>();
 
     private string? FindFixedPath()
     {

@@ -14,31 +14,14 @@ internal sealed class CarriedVariables(ReviewedProgram program)
 {
     private const string Place = "after its declaration and new DistributedLoop";
 
-    /// <summary>Returns a message for each variable.</summary>
-    public IEnumerable<string> FindMistakes()
-    {
-        HashSet<Slot> reported = [];
-        foreach (SourceLoop loop in program.ResumableLoops)
-        {
-            foreach (Slot slot in program.Graph.Slots.Where(slot => MayBeLost(slot, loop)))
-            {
-                // The file of a history would lose its earlier epochs.
-                var influence = new Influence(program.Setup) { IncludesFiles = slot.IsContents && slot.Owner!.IsContainer };
-                if (FindLoss(slot, loop, influence.FindEffect) is not var (write, effect)) continue;
-                if (SourceVariable.Find(program, slot, loop) is { } variable && StoredValue.CanStore(variable.Slot.Type))
-                {
-                    if (reported.Add(variable.Slot)) yield return Describe(variable, write, effect, loop);
-                }
-                else if (IsFieldOfPlainObject(slot) && reported.Add(slot.Owner!.Contents))
-                {
-                    // The program reaches the object only through an interface, as in a list of callbacks.
-                    string type = slot.Owner.Type.Name;
-                    yield return $"{DescribeLoss($"'{type}.{slot.Name}'", write, effect)}: keep the object in a variable, as in "
-                        + $"{type} tracker = new(...); and add loop.ExtraState.Register(() => tracker);";
-                }
-            }
-        }
-    }
+    private readonly HashSet<Slot> reported = [];
+
+    /// <summary>Returns a message for each variable on which the training or a saved model depends.</summary>
+    public IEnumerable<string> FindMistakes() => Find(uses => new Influence(program.Setup).FindEffect(uses));
+
+    /// <summary>Returns a message for each further variable that ends in a file, such as a history of losses.</summary>
+    public IEnumerable<string> FindWritten() =>
+        Find(uses => new Influence(program.Setup).Trace(uses).FirstOrDefault(static use => use.IsFileOutput));
 
     /// <summary>Returns each carried variable that the program prints, with the kind of the loop that carries it.</summary>
     public IEnumerable<(string Name, LoopKind Kind)> FindPrinted()
@@ -53,6 +36,28 @@ internal sealed class CarriedVariables(ReviewedProgram program)
         }
 
         Operation? FindOutput(IEnumerable<Operation> uses) => new Influence(program.Setup).Trace(uses).FirstOrDefault(use => use.IsOutput);
+    }
+
+    private IEnumerable<string> Find(Func<IEnumerable<Operation>, Operation?> findEffect)
+    {
+        foreach (SourceLoop loop in program.ResumableLoops)
+        {
+            foreach (Slot slot in program.Graph.Slots.Where(slot => MayBeLost(slot, loop)))
+            {
+                if (FindLoss(slot, loop, findEffect) is not var (write, effect)) continue;
+                if (SourceVariable.Find(program, slot, loop) is { } variable && StoredValue.CanStore(variable.Slot.Type))
+                {
+                    if (reported.Add(variable.Slot)) yield return Describe(variable, write, effect, loop);
+                }
+                else if (IsFieldOfPlainObject(slot) && reported.Add(slot.Owner!.Contents))
+                {
+                    // The program reaches the object only through an interface, as in a list of callbacks.
+                    string type = slot.Owner.Type.Name;
+                    yield return $"{DescribeLoss($"'{type}.{slot.Name}'", write, effect)}: keep the object in a variable, as in "
+                        + $"{type} tracker = new(...); and add loop.ExtraState.Register(() => tracker);";
+                }
+            }
+        }
     }
 
     private bool MayBeLost(Slot slot, SourceLoop loop)
@@ -151,9 +156,12 @@ internal sealed class CarriedVariables(ReviewedProgram program)
         bool isRandom = changed is not null && (changed.Is<Random>() || changed.Is<Generator>());
         if (isRandom && PrecedesInnerLoop(write.Operation, loop))
         {
-            return $"{subject} would repeat its random numbers after a resume: create it inside the loop from the epoch, as in "
-                + $"var {name} = new {changed!.Type.Name}({(changed.Is<Random>() ? "epoch" : "(ulong)epoch")}); and if it shuffles, let it "
-                + "shuffle a new copy of the samples";
+            string creation = $"new {changed!.Type.Name}({(changed.Is<Random>() ? "epoch" : "(ulong)epoch")})";
+            string remedy = variable.Slot.Type == changed.Type
+                ? $"create it inside the loop from the epoch, as in var {name} = {creation};"
+                : $"at the start of each epoch, replace its {changed.Type.Name} by {creation},";
+            return $"{subject} would repeat its random numbers after a resume: {remedy} and if it shuffles, let it shuffle a new copy of "
+                + "the samples";
         }
 
         // Other variables may refer to a tensor that lives through all loops, so it is restored in place.

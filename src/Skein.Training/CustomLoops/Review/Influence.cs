@@ -12,9 +12,6 @@ internal sealed class Influence(LoopSetup setup)
     private readonly HashSet<Write> followedWrites = [];
     private readonly Queue<Operation> pending = [];
 
-    /// <summary>Whether replacing a file is an effect too.</summary>
-    public bool IncludesFiles { get; init; }
-
     /// <summary>Selects the operations that are reached, but pass nothing on: neither their result, nor a branch's decision.</summary>
     public Func<Operation, bool> EndsAt { get; init; } = static _ => false;
 
@@ -48,6 +45,7 @@ internal sealed class Influence(LoopSetup setup)
     {
         string name = effect.Called!.Name;
         if (effect.Called.DeclaringType == typeof(DistributedLoop)) return $"loop.{name}";
+        if (effect.IsFileOutput) return "a file";
         if (effect.IsSchedulerStep) return "the scheduler's step";
         if (effect.IsOptimizerStep) return "the optimizer's step";
         return name == "set_LearningRate" ? "the learning rate" : $"the call of {name}";
@@ -56,11 +54,8 @@ internal sealed class Influence(LoopSetup setup)
     private bool IsEffect(Operation operation)
     {
         if (operation.Called is not { } called) return false;
-        if (operation.IsStep || operation.IsBackward || operation.IsSchedulerStep) return true;
-        if (operation.CallsLoop(nameof(DistributedLoop.Backward)) || operation.SavesModel) return true;
+        if (operation.IsTraining || operation.IsSchedulerStep || operation.SavesModel) return true;
         if (operation.CallsTorch && called.Name is "set_LearningRate" or "clip_grad_norm_" or "clip_grad_value_") return true;
-        bool replacesFile = called.DeclaringType == typeof(File) && called.Name.StartsWith("WriteAll", StringComparison.Ordinal);
-        if (replacesFile && IncludesFiles) return true;
         return operation.Writes.Exists(write => write.Slot.IsContents && setup.IsTrained(write.Slot.Owner!));
     }
 

@@ -5,11 +5,11 @@ namespace Skein.Training.CustomLoops.Review;
 
 /// <summary>
 /// Finds the numbers that cover only this rank's part of the batches, and that the program takes for those of the whole data. Such a number
-/// is a mistake if it decides when to save or to stop, or sets the learning rate. So is a printed sum over an evaluation. A printed sum
-/// over a training pass only gets a note, because no model depends on it.
+/// is a mistake if it decides when to save or to stop, or sets the learning rate. So is a sum that ends in a file, and a printed sum over
+/// an evaluation. A printed sum over a training pass only gets a note, because nothing that lasts depends on it.
 /// </summary>
 /// <remarks>A program that reads <c>Rank</c> may work for each rank on purpose, and is left alone.</remarks>
-internal sealed class LocalValues(ReviewedProgram program)
+internal sealed class LocalValues(ReviewedProgram program, IReadOnlySet<LoopCall> wholeEvaluations)
 {
     private const string OfThisRank = "covers only this rank's part of each batch";
 
@@ -21,12 +21,13 @@ internal sealed class LocalValues(ReviewedProgram program)
     /// <summary>Returns a message for each mistake, and one for each printed sum.</summary>
     public (List<string> Mistakes, List<string> Notes) Find()
     {
-        if (program.ListCalls($"get_{nameof(DistributedLoop.Rank)}").Count > 0) return ([], []);
+        if (program.ReadsRank) return ([], []);
         // Without any reduction in the program, every rank gets the whole batches of an evaluation.
-        bool splitsEvaluations = program.Graph.Operations.Exists(static operation => operation.IsReduction);
+        bool splitsEvaluations = program.Reductions.Count > 0;
         List<Operation> numbers = ListNumbers(TraceData(program.ListCalls(nameof(DistributedLoop.Batch))));
         foreach (SourceLoop loop in program.Loops.Where(static loop => loop.Kind == LoopKind.Batches))
         {
+            if (wholeEvaluations.Contains(WholeEvaluations.Locate(loop.Call))) continue;
             bool mayTrain = steps.Exists(loop.Contains);
             bool isAlwaysSplit = splitsEvaluations || program.ResumableLoops.Contains(loop);
             if (!isAlwaysSplit && !mayTrain) continue;
@@ -92,19 +93,15 @@ internal sealed class LocalValues(ReviewedProgram program)
 
     private bool SkipsStep(Operation branch)
     {
-        if (!branch.IsBranch || LeavesTrainingLoop(branch)) return false;
+        if (!branch.IsBranch || program.LeavesTrainingLoop(branch)) return false;
         HashSet<int> region = branch.Frame.Flow.Regions.Find(branch.Index);
         return steps.Exists(step => step.FindCallIn(branch.Frame) is { } call && region.Contains(call.Index));
     }
 
-    private bool LeavesTrainingLoop(Operation branch) => branch.IsBranch && program.ResumableLoops.Exists(loop =>
-        loop.Frame == branch.Frame && branch.Index < loop.Head.Index && loop.Contains(branch)
-        && branch.Frame.Flow.Regions.Find(branch.Index).Contains(loop.Head.Index));
-
     /// <summary>Enumerates a pass's writes that add a value of the current batch to a variable from outside the pass.</summary>
     private IEnumerable<Write> ListSums(SourceLoop loop, HashSet<Operation> data)
     {
-        bool namesDimension = loop.Call.Operands[^1] is [{ Called: ConstructorInfo }] && loop.Call.Operands.Length == 3;
+        bool namesDimension = loop.Call.FindArgument("dimension") is [{ Called: ConstructorInfo }];
         IEnumerable<Operation> sizes = namesDimension ? [] : data.Where(IsBatchSize);
         HashSet<Operation> local = [.. TraceNumbers([.. ListNumbers(data), .. sizes]).Where(operation => !IsLoopCall(operation))];
         foreach (Write write in program.Graph.Slots.Where(slot => !loop.Contains(slot.Origin)).SelectMany(static slot => slot.Writes))
@@ -127,7 +124,7 @@ internal sealed class LocalValues(ReviewedProgram program)
 
         string subject = $"{variable.Description} ({program.Source.Locate(sum.Operation)}) {OfThisRank}";
         string advice = Advise(variable.SourceName, variable.Slot.Type);
-        if (isAlwaysSplit && FindDecision(uses) is { } decision)
+        if (isAlwaysSplit && FindLastingUse(uses, static use => IsDecision(use) || use.IsFileOutput) is { } decision)
         {
             if (reported.Add(subject)) mistakes.Add($"{subject}, but {decision} depends on it: {advice}");
         }
@@ -141,17 +138,17 @@ internal sealed class LocalValues(ReviewedProgram program)
     {
         foreach (Operation number in numbers)
         {
-            if (FindDecision([number]) is not { } decision) continue;
+            if (FindLastingUse([number], IsDecision) is not { } decision) continue;
             mistakes.Add($"the number that is read at {program.Source.Locate(number)} {OfThisRank}, but {decision} depends on it: combine "
                 + "it on every rank, as in loop.Mean(loss.ToDouble()) for a mean, or loop.Sum(correct) for a sum");
             return;
         }
     }
 
-    /// <summary>Describes the nearest decision that depends on some operations; returns null if there is none.</summary>
-    private string? FindDecision(IEnumerable<Operation> sources)
+    /// <summary>Describes the nearest use of some results that lasts or ends the training; returns null if there is none.</summary>
+    private string? FindLastingUse(IEnumerable<Operation> sources, Func<Operation, bool> lasts)
     {
-        if (TraceNumbers(sources).FirstOrDefault(use => IsDecision(use) || LeavesTrainingLoop(use)) is not { } found) return null;
+        if (TraceNumbers(sources).FirstOrDefault(use => lasts(use) || program.LeavesTrainingLoop(use)) is not { } found) return null;
         return $"{(found.IsBranch ? "the end of the loop" : Influence.Describe(found))} ({program.Source.Locate(found)})";
     }
 }

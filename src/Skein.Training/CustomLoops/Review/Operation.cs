@@ -61,6 +61,9 @@ internal sealed class Operation(Frame frame, int index)
     /// <summary>Whether it is the program's own backward pass.</summary>
     public bool IsBackward => Calls(typeof(Tensor), "backward") || Calls(typeof(autograd), "backward");
 
+    /// <summary>Whether it computes gradients, or updates a model.</summary>
+    public bool IsTraining => IsStep || IsBackward || CallsLoop(nameof(DistributedLoop.Backward));
+
     /// <summary>Whether it calls <c>loop.Mean</c>, <c>loop.Sum</c> or <c>loop.Gather</c>.</summary>
     public bool IsReduction =>
         CallsLoop(nameof(DistributedLoop.Mean)) || CallsLoop(nameof(DistributedLoop.Sum)) || CallsLoop(nameof(DistributedLoop.Gather));
@@ -73,6 +76,10 @@ internal sealed class Operation(Frame frame, int index)
     public bool IsOutput => CallsLoop(nameof(DistributedLoop.Log)) || (Called?.DeclaringType is { } type
         && (type == typeof(Console) || type == typeof(File) || type.IsAssignableTo(typeof(TextWriter))));
 
+    /// <summary>Whether it writes text to a file.</summary>
+    public bool IsFileOutput => IsOutput && Operands.Length > 1
+        && (Called!.DeclaringType == typeof(File) || ListObjects(0).Exists(static writer => writer.Is<StreamWriter>()));
+
     public bool CallsTorch => Called?.Module.Assembly == typeof(Tensor).Assembly;
 
     /// <summary>Returns whether it calls a method of a type, or of a type derived from it.</summary>
@@ -82,6 +89,14 @@ internal sealed class Operation(Frame frame, int index)
 
     /// <summary>Returns the objects that an operand may refer to. An address stands for the objects at that address.</summary>
     public List<Instance> ListObjects(int operand) => Instance.Dereference(Operands[operand]);
+
+    /// <summary>Returns the operations that may compute a call's argument; none if the method has no such parameter.</summary>
+    public Operation[] FindArgument(string name)
+    {
+        ParameterInfo[] parameters = Called?.GetParameters() ?? [];
+        int position = Array.FindIndex(parameters, parameter => parameter.Name == name);
+        return position < 0 ? [] : Operands[Operands.Length - parameters.Length + position];
+    }
 
     /// <summary>Returns the operation of an enclosing frame during which this one runs; null if the frame does not enclose it.</summary>
     public Operation? FindCallIn(Frame outer)

@@ -13,15 +13,13 @@ namespace Skein.Training.CustomLoops.Review;
 /// </remarks>
 internal sealed class ProgramGraph
 {
-    // A larger program is not reviewed, which bounds the delay before training.
-    private const int MaxInstructions = 50_000;
-
+    private readonly int maxInstructions;
     private readonly List<Frame> roots = [];
     private readonly Dictionary<FieldInfo, Slot> statics = [];
     private int instructions;
     private bool hasChanged;
 
-    private ProgramGraph() { }
+    private ProgramGraph(int maxInstructions) => this.maxInstructions = maxInstructions;
 
     public List<Operation> Operations { get; } = [];
 
@@ -29,9 +27,9 @@ internal sealed class ProgramGraph
     public HashSet<Slot> Slots { get; } = [];
 
     /// <exception cref="NotSupportedException">The program is too large, or calls a function pointer.</exception>
-    public static ProgramGraph Read(MethodBase root)
+    public static ProgramGraph Read(MethodBase root, int maxInstructions)
     {
-        var graph = new ProgramGraph();
+        var graph = new ProgramGraph(maxInstructions);
         graph.roots.Add(graph.CreateFrame(root, caller: null));
         do
         {
@@ -53,7 +51,7 @@ internal sealed class ProgramGraph
         var frame = new Frame(method, caller);
         instructions += frame.Operations.Length;
         hasChanged = true;
-        return instructions <= MaxInstructions ? frame : throw new NotSupportedException("the program is too large to review");
+        return instructions <= maxInstructions ? frame : throw new NotSupportedException("the program is too large to review");
     }
 
     public void Add(HashSet<Instance> values, IEnumerable<Instance> added)

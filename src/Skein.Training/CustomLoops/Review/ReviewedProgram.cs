@@ -8,6 +8,9 @@ internal sealed class ReviewedProgram : IDisposable
     // The search for the method that creates the loop ends after this many callers.
     private const int MaxCallers = 6;
 
+    // These bound the delay before training. A larger program is read only from the loop's creation on, or else not at all.
+    private const int MaxInstructionsFromMain = 10_000, MaxInstructions = 50_000;
+
     private readonly HashSet<Instance> loopObjects;
 
     private ReviewedProgram(ProgramGraph graph, MethodBase caller, IReadOnlyCollection<string> registeredNames)
@@ -31,21 +34,30 @@ internal sealed class ReviewedProgram : IDisposable
     /// <summary>The loops between whose iterations a job can resume. They exclude those that may be evaluations.</summary>
     public List<SourceLoop> ResumableLoops => field ??= Loops.FindAll(IsResumable);
 
-    /// <summary>Reads the program from the method that creates the loop. Returns null if no method of a program is on the stack.</summary>
+    /// <summary>The calls of <c>Mean</c>, <c>Sum</c> and <c>Gather</c>.</summary>
+    public List<Operation> Reductions => field ??= Graph.Operations.FindAll(call => call.IsReduction && IsOfThisLoop(call));
+
+    /// <summary>Whether the program reads <c>Rank</c>, and so may work for each rank on purpose.</summary>
+    public bool ReadsRank => ListCalls($"get_{nameof(DistributedLoop.Rank)}").Count > 0;
+
+    /// <summary>
+    /// Reads the program from <c>Main</c>, or else from the method that creates the loop. Returns null if no method of a program is on the
+    /// stack.
+    /// </summary>
     /// <param name="callers">The program's methods on the stack, from the innermost.</param>
     /// <param name="registeredNames">The names in the loop's extra state.</param>
     public static ReviewedProgram? Read(MethodBase[] callers, IReadOnlyCollection<string> registeredNames)
     {
         if (callers is not [MethodBase caller, ..]) return null;
+        if (ReadFromMain(caller) is { } ofMain) return new ReviewedProgram(ofMain, caller, registeredNames);
         ProgramGraph? innermost = null;
         // After an await, the stack no longer leads back to Main.
         IEnumerable<MethodBase?> roots = callers.Take(MaxCallers).Append(caller.Module.Assembly.EntryPoint);
         foreach (MethodBase root in roots.OfType<MethodBase>().Distinct())
         {
-            ProgramGraph graph = ProgramGraph.Read(root);
+            ProgramGraph graph = ProgramGraph.Read(root, MaxInstructions);
             innermost ??= graph;
-            bool isWhole = graph.Operations.Exists(LoopSetup.CreatesLoop) && graph.Operations.Exists(one => one.Frame.Runs(caller));
-            if (isWhole) return new ReviewedProgram(graph, caller, registeredNames);
+            if (IsWhole(graph, caller)) return new ReviewedProgram(graph, caller, registeredNames);
         }
 
         return new ReviewedProgram(innermost!, caller, registeredNames);
@@ -55,7 +67,31 @@ internal sealed class ReviewedProgram : IDisposable
     public List<Operation> ListCalls(string method) =>
         Graph.Operations.FindAll(call => call.CallsLoop(method) && IsOfThisLoop(call));
 
+    /// <summary>Returns whether an operation is a branch that may end a loop which trains.</summary>
+    public bool LeavesTrainingLoop(Operation branch) => branch.IsBranch && ResumableLoops.Exists(loop =>
+        loop.Frame == branch.Frame && branch.Index < loop.Head.Index && loop.Contains(branch)
+        && branch.Frame.Flow.Regions.Find(branch.Index).Contains(loop.Head.Index));
+
     public void Dispose() => Source.Dispose();
+
+    // The callers of the training often write its results.
+    private static ProgramGraph? ReadFromMain(MethodBase caller)
+    {
+        if (caller.Module.Assembly.EntryPoint is not { } main) return null;
+        try
+        {
+            ProgramGraph graph = ProgramGraph.Read(main, MaxInstructionsFromMain);
+            // The rules would mix up the variables of several loops.
+            return IsWhole(graph, caller) && graph.Operations.Count(LoopSetup.CreatesLoop) == 1 ? graph : null;
+        }
+        catch (Exception error) when (error is NotSupportedException || CompiledCode.IsUnreadable(error))
+        {
+            return null;
+        }
+    }
+
+    private static bool IsWhole(ProgramGraph graph, MethodBase caller) =>
+        graph.Operations.Exists(LoopSetup.CreatesLoop) && graph.Operations.Exists(one => one.Frame.Runs(caller));
 
     private static bool UsesLoop(Operation call) => call.Called is MethodInfo method && method.DeclaringType == typeof(DistributedLoop);
 

@@ -22,6 +22,7 @@ internal static class SharedFiles
         List<Operation> operations = program.Graph.Operations;
         List<Operation> writes = [.. Operation.Walk(operations.Where(LoopSetup.CreatesLoop)).Where(WritesFile)];
         if (writes.Count == 0) yield break;
+        List<Operation> loopCalls = operations.FindAll(static use => use.Called?.DeclaringType == typeof(DistributedLoop));
         var influence = new Influence(program.Setup) { MayMixValues = true };
         HashSet<Operation> guarded = [.. influence.Trace(operations.Where(static call => OfOneRank.Contains(call.Called?.Name)))];
         foreach (Operation write in writes.Where(write => !guarded.Contains(write)))
@@ -34,6 +35,8 @@ internal static class SharedFiles
                     + "new StreamWriter(path) : TextWriter.Null;";
             }
 
+            bool isInScope = loopCalls.Exists(use => write.FindCallIn(use.Frame) is not null);
+            if (!isInScope) remedy = "store loop.IsMain in a field while the loop exists, and put the call under if (thatField)";
             string call = called.IsConstructor ? $"new {called.DeclaringType!.Name}" : $"{called.DeclaringType!.Name}.{called.Name}";
             yield return $"{call} ({program.Source.Locate(write)}) would write the same file on every rank at once: {remedy}";
         }

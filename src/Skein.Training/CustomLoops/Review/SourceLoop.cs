@@ -23,7 +23,7 @@ internal sealed record SourceLoop(Operation Call, Operation Head, int First, int
 
     /// <summary>Returns whether an operation reads the current epoch, step or batch.</summary>
     public bool IsItem(Operation operation) =>
-        operation.Called?.Name == "get_Current" && operation.ListObjects(0).Exists(source => source.LoopCall == Call);
+        operation.Called?.Name == "get_Current" && Contains(operation) && operation.ListObjects(0).Exists(source => source.LoopCall == Call);
 
     /// <summary>Returns the kind of loop that an operation creates; or null.</summary>
     public static LoopKind? FindKind(Operation call)
@@ -38,7 +38,7 @@ internal sealed record SourceLoop(Operation Call, Operation Head, int First, int
     {
         foreach (Operation head in operations.Where(static operation => operation.Calls(typeof(IEnumerator), nameof(IEnumerator.MoveNext))))
         {
-            if (head.ListObjects(0).Find(static source => source.LoopCall is not null)?.LoopCall is not { } call) continue;
+            if (ListEnumerators(head).Find(static source => source.LoopCall is not null)?.LoopCall is not { } call) continue;
             MethodFlow flow = head.Frame.Flow;
             int last = Array.FindIndex(flow.Code, head.Index, static instruction => instruction.Target is not null);
             bool jumpsBack = last > 0 && last - head.Index <= MaxConditionLength && flow.Code[last].Target < head.Instruction.Offset;
@@ -66,5 +66,14 @@ internal sealed record SourceLoop(Operation Call, Operation Head, int First, int
         }
 
         return conditions;
+    }
+
+    // A Release build keeps the enumerators of consecutive loops in one variable, which it sets just before it jumps to the head.
+    private static List<Instance> ListEnumerators(Operation head)
+    {
+        IEnumerable<Write> writes = head.Operands[0].SelectMany(static load => load.Reads).SelectMany(static slot => slot.Writes);
+        Write? latest = writes.Where(write => write.Operation.Frame == head.Frame && write.Operation.Index < head.Index)
+            .MaxBy(static write => write.Operation.Index);
+        return latest is null ? head.ListObjects(0) : Instance.Dereference(latest.Sources);
     }
 }

@@ -140,8 +140,11 @@ public sealed class ProgramReviewTests : IDisposable
         }
     }
 
-    private static string[] FindMistakes(MethodInfo program, bool isRestorable, bool isDistributed) =>
-        [.. ProgramReview.Read([program], [], isRestorable, isDistributed).Mistakes.Distinct()];
+    private static string[] FindMistakes(MethodInfo program, bool isRestorable, bool isDistributed)
+    {
+        ProgramFindings findings = ProgramReview.Read([program], [], isRestorable, isDistributed);
+        return [.. findings.Mistakes.Union(findings.LostOutputs)];
+    }
 
     private static TheoryData<string> ListNames(Type programs) =>
         [.. programs.GetMethods(BindingFlags.Public | BindingFlags.Static).Select(static method => method.Name)];

@@ -605,6 +605,20 @@ internal static class RightPrograms
         }
     }
 
+    public static void Logs_that_a_resume_continues()
+    {
+        var (model, optimizer, loop) = SetUp();
+        if (loop.IsMain && !File.Exists("log.csv")) File.WriteAllText("log.csv", "epoch\n");
+        if (loop.IsMain) File.WriteAllText("settings.txt", "");
+        using TextWriter log = loop.IsMain ? new StreamWriter("log.txt", append: true) : TextWriter.Null;
+        foreach (int epoch in loop.Epochs(10))
+        {
+            Console.WriteLine(Train(loop, model, optimizer));
+            log.WriteLine(Validate(loop, model));
+            if (loop.IsMain) File.AppendAllText("log.csv", $"{epoch}\n");
+        }
+    }
+
     public static async Task Async_epochs()
     {
         var (model, optimizer, loop) = SetUp();

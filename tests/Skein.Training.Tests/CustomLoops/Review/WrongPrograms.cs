@@ -520,6 +520,41 @@ internal static class WrongPrograms
         if (loop.IsMain) File.WriteAllLines("losses.txt", history.Select(static loss => $"{loss}"));
     }
 
+    [Description("Register(() => total)")]
+    public static void Sum_that_ends_in_a_file()
+    {
+        var (model, optimizer, loop) = SetUp();
+        foreach (int epoch in loop.Epochs(10))
+        {
+            double loss = loop.Mean(Train(loop, model, optimizer));
+            if (loop.IsMain) File.AppendAllText("losses.txt", $"{loss}\n");
+        }
+    }
+
+    [Description("append: true")]
+    public static void Log_that_every_start_empties()
+    {
+        var (model, optimizer, loop) = SetUp();
+        using TextWriter log = loop.IsMain ? new StreamWriter("log.txt") : TextWriter.Null;
+        foreach (int epoch in loop.Epochs(10))
+        {
+            Train(loop, model, optimizer);
+            log.WriteLine(Validate(loop, model));
+        }
+    }
+
+    [Description("if (!File.Exists(path))")]
+    public static void Header_that_replaces_the_earlier_lines()
+    {
+        var (model, optimizer, loop) = SetUp();
+        if (loop.IsMain) File.WriteAllText("log.csv", "epoch\n");
+        foreach (int epoch in loop.Epochs(10))
+        {
+            Train(loop, model, optimizer);
+            if (loop.IsMain) File.AppendAllText("log.csv", $"{epoch}\n");
+        }
+    }
+
     [Description("as in loop.Save(path, generator)")]
     public static void Shortcut_that_saves_the_first_model_twice()
     {

@@ -68,17 +68,12 @@ internal static class WrongRankPrograms
         Console.WriteLine($"test loss {loop.Sum(sum) / count}");
     }
 
-    [Description("'validation'")]
-    public static void Evaluation_beside_a_combined_training_loss()
+    [Description("but a file")]
+    public static void Training_loss_that_ends_in_a_file()
     {
         var (model, optimizer, loop) = SetUp();
-        foreach (int epoch in loop.Epochs(10))
-        {
-            double training = Train(loop, model, optimizer);
-            double validation = 0;
-            foreach (IList<Tensor> batch in loop.Batches(Loader)) validation += Loss(model, batch).ToDouble();
-            Console.WriteLine($"{loop.Mean(training)} {validation}");
-        }
+        using TextWriter log = loop.IsMain ? new StreamWriter("losses.csv", append: true) : TextWriter.Null;
+        foreach (int epoch in loop.Epochs(10)) log.WriteLine($"{epoch},{Train(loop, model, optimizer)}");
     }
 
     [Description("loop.Save(path, model)")]

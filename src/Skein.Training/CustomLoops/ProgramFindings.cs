@@ -1,0 +1,26 @@
+namespace Skein.Training.CustomLoops;
+
+/// <summary>The result of a <see cref="ProgramReview"/>.</summary>
+internal sealed class ProgramFindings
+{
+    /// <summary>A message for each reason to refuse the program.</summary>
+    public List<string> Mistakes { get; } = [];
+
+    /// <summary>A message for each text file that a resume would spoil.</summary>
+    public List<string> LostOutputs { get; } = [];
+
+    /// <summary>The calls of <c>Batches</c> whose results the program does not combine, although it combines others.</summary>
+    public HashSet<LoopCall> WholeEvaluations { get; } = [];
+
+    /// <summary>Whether the program iterates over a loader that may shuffle without the loop's seed.</summary>
+    public bool HasUnseededOrder { get; set; }
+
+    /// <summary>A message for each printed sum that covers only one rank.</summary>
+    public List<string> Notes { get; } = [];
+
+    /// <summary>The printed variables that a resume would reset, each with the kind of the loop that carries it.</summary>
+    public List<(string Name, LoopKind Kind)> PrintedSums { get; } = [];
+
+    /// <summary>The refusal for a step without a split batch, if the program trains on a loader's whole batches; otherwise null.</summary>
+    public string? UnsplitLoader { get; set; }
+}
