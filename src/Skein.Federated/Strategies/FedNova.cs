@@ -1,11 +1,11 @@
-namespace Skein.Federated;
+namespace Skein.Federated.Strategies;
 
 /// <summary>
 /// Normalized averaging: clients that make more steps than others do not count more (Wang et al. 2020, "Tackling the objective
 /// inconsistency problem in heterogeneous federated optimization"). Each change is divided by its number of steps, and their mean
 /// multiplied by the mean number of steps.
 /// </summary>
-public sealed class FedNova : FedAvg
+internal sealed class FedNova : FedAvg
 {
     private long samples;
     private long samplesTimesSteps;

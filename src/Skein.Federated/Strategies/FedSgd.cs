@@ -1,10 +1,10 @@
-namespace Skein.Federated;
+namespace Skein.Federated.Strategies;
 
 /// <summary>
 /// Federated SGD: every client takes one full-batch step, so a round with all clients equals a gradient descent step on the pooled data
 /// (McMahan et al. 2017, "Communication-efficient learning of deep networks from decentralized data").
 /// </summary>
-public sealed class FedSgd : FedAvg
+internal sealed class FedSgd : FedAvg
 {
     /// <inheritdoc/>
     public override string? NeedsSgd => "each client's change must be proportional to its gradient";

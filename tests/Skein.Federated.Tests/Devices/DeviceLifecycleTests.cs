@@ -1,4 +1,5 @@
 using Skein.Federated.Server;
+using Skein.Federated.Strategies;
 using Skein.TestKit;
 using Skein.Training.Data;
 using static Skein.Federated.Tests.Devices.LocalFederation;
