@@ -85,7 +85,7 @@ internal sealed class SiteRounds(LoopJob job, LoopSite site, FederatedClientOpti
     /// </summary>
     public override void Complete(LoopLevel level)
     {
-        if (round is null || job.HasEnded || LoopJob.IsExceptionInFlight) return;
+        if (round is null || job.HasEnded || job.IsExceptionInFlight) return;
         bool wasLastEpoch = round.Round >= plan.Rounds && epochsBegun == plan.LocalEpochs;
         if (wasLastEpoch && !site.Run(Advance)) return;
         site.Fail(new FederatedException(

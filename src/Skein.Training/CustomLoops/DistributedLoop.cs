@@ -356,7 +356,7 @@ public sealed class DistributedLoop : IDisposable
     {
         using (job)
         {
-            if (job.HasEnded || LoopJob.IsExceptionInFlight) return;
+            if (job.HasEnded || job.IsExceptionInFlight) return;
             job.Updates.Settle();
             saves.Finish();
             results.Checks.Finish();

@@ -80,7 +80,7 @@ internal sealed class LoopIterations(LoopJob job, LoopNegotiator negotiator, Loo
         finally
         {
             // If the enumeration is disposed early without an exception, the program has left the loop with break.
-            if (!isComplete && !job.HasEnded && !LoopJob.IsExceptionInFlight) BroadcastBreak(level);
+            if (!isComplete && !job.HasEnded && !job.IsExceptionInFlight) BroadcastBreak(level);
             source.Complete(level);
             ExitLoop(level);
         }
@@ -89,6 +89,7 @@ internal sealed class LoopIterations(LoopJob job, LoopNegotiator negotiator, Loo
     /// <summary>Does the work between two iterations, and returns whether the loop has another iteration. Collective.</summary>
     private bool CrossBoundary<T>(LoopLevel level, LoopSource<T> source)
     {
+        job.RecordHandledException();
         if (position.Current != level)
         {
             job.Fail(new InvalidOperationException(

@@ -41,9 +41,11 @@ internal sealed class LoopJob(DistributedLoopOptions options) : IDisposable
     // The reason for MustRegroup; null if the ranks pause for new ranks.
     private PeerLostException? peerLoss;
     private LoopGeneration? current;
+    // The exception whose catch block the program runs in, as when it trains again with a smaller batch; or 0.
+    private nint handledException = Marshal.GetExceptionPointers();
 
     /// <summary>Whether the caller runs in a <c>finally</c> block because of an exception, rather than after a <c>break</c>.</summary>
-    public static bool IsExceptionInFlight => Marshal.GetExceptionPointers() != 0;
+    public bool IsExceptionInFlight => Marshal.GetExceptionPointers() is not 0 and var thrown && thrown != handledException;
 
     public LoopModels Models { get; } = new();
 
@@ -174,6 +176,9 @@ internal sealed class LoopJob(DistributedLoopOptions options) : IDisposable
             return supervisor.FitAsync(new LoopGeneration(this, group, createStrategy, nextGeneration), token);
         }
     }
+
+    /// <summary>Called while the program runs normally. After an <c>await</c>, it may be inside another <c>catch</c> block.</summary>
+    public void RecordHandledException() => handledException = Marshal.GetExceptionPointers();
 
     /// <summary>Writes a warning on the main rank, once.</summary>
     public void Warn(string message) => WriteOnce($"warning: {message}");

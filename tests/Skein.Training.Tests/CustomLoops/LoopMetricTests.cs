@@ -118,6 +118,37 @@ public sealed class LoopMetricTests : IDisposable
         Assert.Equal([2, 2, 2], epochs);
     }
 
+    [Fact]
+    [Trait("Tier", "Full")]
+    public async Task A_loop_inside_a_catch_block_ends_like_any_other()
+    {
+        kit.Checkpoints = kit.SaveEvery(100);
+
+        await kit.RunAsync(2, static options =>
+        {
+            try
+            {
+                throw new InsufficientMemoryException();
+            }
+            catch (InsufficientMemoryException)
+            {
+                using Sequential model = CreateModel();
+                using var loop = new DistributedLoop(model, optim.SGD(model.parameters(), 0.05), null, options);
+                foreach (int step in loop.Steps(10))
+                {
+                    loop.Step(Loss(model, loop.Batch<IList<Tensor>>(static () => [Features, Labels])));
+                    if (step == 2) break;
+                }
+
+                return 0;
+            }
+        });
+
+        Assert.DoesNotContain(kit.Lines, static line => line.Contains("cannot continue", StringComparison.Ordinal));
+        Assert.Empty(kit.Warnings);
+        Assert.True(Directory.Exists(Path.Combine(kit.Folder, "checkpoints", "step-00000003")));
+    }
+
     [Theory]
     [InlineData("uncombined", 0, "correct = loop.Sum(correct)")]
     [InlineData("main-in-epoch", 0, "ranks 1")]

@@ -178,7 +178,7 @@ internal sealed class LoopProbe(LoopJob job, CheckPlan plan)
     /// <summary>Ends the process if the program is about to run the code after its training loop. Collective.</summary>
     public void ExitLoop(LoopLevel level)
     {
-        if (level.Depth > 1 || LoopJob.IsExceptionInFlight) return;
+        if (level.Depth > 1 || job.IsExceptionInFlight) return;
         // A loop with gradients, but without a step, trains by its own means.
         if (level.HasTrained || level.Kind == LoopKind.Epochs || job.Models.HaveGradients) Stop(lastStep: step + 1);
     }

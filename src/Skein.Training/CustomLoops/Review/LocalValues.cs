@@ -33,7 +33,7 @@ internal sealed class LocalValues(ReviewedProgram program, IReadOnlySet<LoopCall
             if (!isAlwaysSplit && !mayTrain) continue;
             HashSet<Operation> data = TraceData(program.Graph.Operations.Where(loop.IsItem));
             if (isAlwaysSplit) numbers.AddRange(ListNumbers(data));
-            foreach (Write sum in ListSums(loop, data)) JudgeSum(sum, loop, mayTrain, isAlwaysSplit);
+            foreach (LocalSum sum in ListSums(loop, data)) JudgeSum(sum, loop, mayTrain, isAlwaysSplit);
         }
 
         // A sum's name says more than the place of one of its terms.
@@ -51,6 +51,8 @@ internal sealed class LocalValues(ReviewedProgram program, IReadOnlySet<LoopCall
     private static bool IsBatchSize(Operation operation) => operation.Operands is [[var tensor], [{ Instruction.Constant: 0 }]]
         && (operation.Calls(typeof(Tensor), "size") || (operation.Verb == "ldelem" && tensor.Calls(typeof(Tensor), "get_shape")));
 
+    private static bool ReadsSum(Operation number) => number.Operands[0] is [{ Called.Name: "sum" }];
+
     // The results of these calls are the same on all ranks.
     private static bool IsLoopCall(Operation operation) =>
         operation.Called?.DeclaringType == typeof(DistributedLoop) && !operation.CallsLoop(nameof(DistributedLoop.Batch));
@@ -58,7 +60,7 @@ internal sealed class LocalValues(ReviewedProgram program, IReadOnlySet<LoopCall
     private static bool IsDecision(Operation operation) =>
         operation.SavesModel || operation.IsSchedulerStep || (operation.CallsTorch && operation.Called!.Name == "set_LearningRate");
 
-    private static string Advise(string? name, Type type)
+    private static string Advise(string? name, Type type, bool addsSamples)
     {
         if (name is null || !type.IsPrimitive)
         {
@@ -71,8 +73,9 @@ internal sealed class LocalValues(ReviewedProgram program, IReadOnlySet<LoopCall
         }
 
         string cast = type == typeof(float) ? "(float)" : "";
-        return $"after that loop, write {name} = {cast}loop.Mean({name}); if it adds up the batches' means, or with loop.Sum if it adds up "
-            + "samples";
+        return addsSamples
+            ? $"after that loop, write {name} = {cast}loop.Sum({name});"
+            : $"after that loop, write {name} = {cast}loop.Mean({name}); if it adds up the batches' means, or else use loop.Sum";
     }
 
     private HashSet<Operation> TraceData(IEnumerable<Operation> items)
@@ -99,31 +102,42 @@ internal sealed class LocalValues(ReviewedProgram program, IReadOnlySet<LoopCall
     }
 
     /// <summary>Enumerates a pass's writes that add a value of the current batch to a variable from outside the pass.</summary>
-    private IEnumerable<Write> ListSums(SourceLoop loop, HashSet<Operation> data)
+    private IEnumerable<LocalSum> ListSums(SourceLoop loop, HashSet<Operation> data)
     {
         bool namesDimension = loop.Call.FindArgument("dimension") is [{ Called: ConstructorInfo }];
-        IEnumerable<Operation> sizes = namesDimension ? [] : data.Where(IsBatchSize);
-        HashSet<Operation> local = [.. TraceNumbers([.. ListNumbers(data), .. sizes]).Where(operation => !IsLoopCall(operation))];
+        Operation[] sizes = namesDimension ? [] : [.. data.Where(IsBatchSize)];
+        List<Operation> numbers = ListNumbers(data);
+        HashSet<Operation> local = [.. TraceNumbers([.. numbers, .. sizes]).Where(operation => !IsLoopCall(operation))];
+        HashSet<Operation> ofSamples = TraceProducts([.. sizes, .. numbers.Where(ReadsSum)]);
         foreach (Write write in program.Graph.Slots.Where(slot => !loop.Contains(slot.Origin)).SelectMany(static slot => slot.Writes))
         {
             HashSet<Operation> terms = write.Slot.Type.IsAssignableTo(typeof(Tensor)) ? data : local;
             if (!loop.Contains(write.Operation) || !Array.Exists(write.Sources, terms.Contains)) continue;
             bool adds = write.Kind == WriteKind.Update || new Dependencies(loop, write.Sources, followsConditions: false).Reads(write.Slot);
-            if (adds && !IsOfModel(write)) yield return write;
+            if (adds && !IsOfModel(write)) yield return new LocalSum(write, AddsSamples: Array.Exists(write.Sources, ofSamples.Contains));
         }
     }
 
-    private void JudgeSum(Write sum, SourceLoop loop, bool mayTrain, bool isAlwaysSplit)
+    // The values that grow with the number of samples, such as a mean loss times the batch's size.
+    private HashSet<Operation> TraceProducts(Operation[] counts)
     {
-        Slot slot = sum.Slot;
+        var influence = new Influence(program.Setup) { EndsAt = use => EndsProduct(use) && !counts.Contains(use) };
+        return [.. influence.Trace(counts).Where(use => !EndsProduct(use) || counts.Contains(use))];
+
+        static bool EndsProduct(Operation use) => use.CallsTorch || use.IsBranch || use.Verb == "div";
+    }
+
+    private void JudgeSum(LocalSum sum, SourceLoop loop, bool mayTrain, bool isAlwaysSplit)
+    {
+        Slot slot = sum.Write.Slot;
         HashSet<Operation> later = Operation.Walk([loop.Head], operation => operation == slot.Origin
             || (!loop.Contains(operation) && operation.Writes.Exists(write => write.Slot == slot && write.Kind == WriteKind.Replace)));
         List<Operation> uses = slot.Readers.FindAll(use => !loop.Contains(use) && later.Contains(use));
         if (TraceNumbers(uses, mayMixValues: true).Any(static use => use.IsReduction)) return;
         if (SourceVariable.Find(program, slot, loop) is not { } variable) return;
 
-        string subject = $"{variable.Description} ({program.Source.Locate(sum.Operation)}) {OfThisRank}";
-        string advice = Advise(variable.SourceName, variable.Slot.Type);
+        string subject = $"{variable.Description} ({program.Source.Locate(sum.Write.Operation)}) {OfThisRank}";
+        string advice = Advise(variable.SourceName, variable.Slot.Type, sum.AddsSamples);
         if (isAlwaysSplit && FindLastingUse(uses, static use => IsDecision(use) || use.IsFileOutput) is { } decision)
         {
             if (reported.Add(subject)) mistakes.Add($"{subject}, but {decision} depends on it: {advice}");
@@ -151,4 +165,7 @@ internal sealed class LocalValues(ReviewedProgram program, IReadOnlySet<LoopCall
         if (TraceNumbers(sources).FirstOrDefault(use => lasts(use) || program.LeavesTrainingLoop(use)) is not { } found) return null;
         return $"{(found.IsBranch ? "the end of the loop" : Influence.Describe(found))} ({program.Source.Locate(found)})";
     }
+
+    /// <summary>A write that adds to a variable, and whether its terms are sums over samples instead of means.</summary>
+    private sealed record LocalSum(Write Write, bool AddsSamples);
 }

@@ -68,6 +68,18 @@ internal static class WrongRankPrograms
         Console.WriteLine($"test loss {loop.Sum(sum) / count}");
     }
 
+    [Description("write total = loop.Sum(total);")]
+    public static void Sum_over_samples_that_stops_early()
+    {
+        var (model, _, loop) = SetUp();
+        foreach (int epoch in loop.Epochs(10))
+        {
+            double total = 0;
+            foreach (IList<Tensor> batch in loop.Batches(Loader)) total += loop.Step(Loss(model, batch)) * batch[0].size(0);
+            if (total / 32 < 0.1) break;
+        }
+    }
+
     [Description("but a file")]
     public static void Training_loss_that_ends_in_a_file()
     {
