@@ -179,8 +179,8 @@ internal sealed class CarriedVariables(ReviewedProgram program)
     }
 
     private string DescribeLoss(string variable, Write write, Operation effect) =>
-        $"{variable} ({program.Source.Locate(write.Operation)}) is carried from one iteration to the next, and {Influence.Describe(effect)} "
-        + $"({program.Source.Locate(effect)}) depends on it, but a resume would reset it";
+        $"{variable} ({program.Source.Locate(write.Operation)}) is carried from one iteration to the next, and "
+        + $"{Influence.Describe(effect)} ({program.Source.Locate(effect)}) depends on it, but a resume would reset it";
 
     private bool PrecedesInnerLoop(Operation operation, SourceLoop loop)
     {

@@ -22,8 +22,8 @@ internal sealed record SourceLoop(Operation Call, Operation Head, int First, int
     public IEnumerable<Operation> Starts => Frame.ListFirst(First);
 
     /// <summary>Returns whether an operation reads the current epoch, step or batch.</summary>
-    public bool IsItem(Operation operation) =>
-        operation.Called?.Name == "get_Current" && Contains(operation) && operation.ListObjects(0).Exists(source => source.LoopCall == Call);
+    public bool IsItem(Operation operation) => operation.Called?.Name == "get_Current" && Contains(operation)
+        && operation.ListObjects(0).Exists(source => source.LoopCall == Call);
 
     /// <summary>Returns the kind of loop that an operation creates; or null.</summary>
     public static LoopKind? FindKind(Operation call)
