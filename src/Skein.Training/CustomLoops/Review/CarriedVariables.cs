@@ -17,11 +17,12 @@ internal sealed class CarriedVariables(ReviewedProgram program)
     private readonly HashSet<Slot> reported = [];
 
     /// <summary>Returns a message for each variable on which the training or a saved model depends.</summary>
-    public IEnumerable<string> FindMistakes() => Find(uses => new Influence(program.Setup).FindEffect(uses));
+    public IEnumerable<string> FindMistakes() => Find(static (_, _) => true, uses => new Influence(program.Setup).FindEffect(uses));
 
-    /// <summary>Returns a message for each further variable that ends in a file, such as a history of losses.</summary>
+    /// <summary>Returns a message for each further metric that ends in a file, such as a history of losses.</summary>
+    /// <remarks>A mere counter may be meant to describe only this process.</remarks>
     public IEnumerable<string> FindWritten() =>
-        Find(uses => new Influence(program.Setup).Trace(uses).FirstOrDefault(static use => use.IsFileOutput));
+        Find(IsMetric, uses => new Influence(program.Setup).Trace(uses).FirstOrDefault(static use => use.IsFileOutput));
 
     /// <summary>Returns each carried variable that the program prints, with the kind of the loop that carries it.</summary>
     public IEnumerable<(string Name, LoopKind Kind)> FindPrinted()
@@ -38,11 +39,11 @@ internal sealed class CarriedVariables(ReviewedProgram program)
         Operation? FindOutput(IEnumerable<Operation> uses) => new Influence(program.Setup).Trace(uses).FirstOrDefault(use => use.IsOutput);
     }
 
-    private IEnumerable<string> Find(Func<IEnumerable<Operation>, Operation?> findEffect)
+    private IEnumerable<string> Find(Func<Slot, SourceLoop, bool> qualifies, Func<IEnumerable<Operation>, Operation?> findEffect)
     {
         foreach (SourceLoop loop in program.ResumableLoops)
         {
-            foreach (Slot slot in program.Graph.Slots.Where(slot => MayBeLost(slot, loop)))
+            foreach (Slot slot in program.Graph.Slots.Where(slot => MayBeLost(slot, loop) && qualifies(slot, loop)))
             {
                 if (FindLoss(slot, loop, findEffect) is not var (write, effect)) continue;
                 if (SourceVariable.Find(program, slot, loop) is { } variable && StoredValue.CanStore(variable.Slot.Type))
@@ -72,6 +73,9 @@ internal sealed class CarriedVariables(ReviewedProgram program)
         // An object from outside may be a part of the model.
         return program.Setup.IsComplete && (owner.IsNew || (owner.Origin is null && owner.Is<LRScheduler>()));
     }
+
+    private static bool IsMetric(Slot slot, SourceLoop loop) =>
+        new Dependencies(loop, slot.Writes.SelectMany(static write => write.Sources), followsConditions: false).UsesData;
 
     private static bool IsFieldOfPlainObject(Slot slot) => slot is { Name: not null, Owner: { IsNew: true } owner }
         && !owner.Is<nn.Module>() && !slot.Type.IsAssignableTo(typeof(nn.Module)) && StoredValue.CanStore(owner.Type);

@@ -57,6 +57,9 @@ internal sealed class Dependencies
     public bool UsesClock => Operations.Any(static operation => operation.Called?.DeclaringType is { } type
         && (type == typeof(Stopwatch) || type == typeof(DateTime) || type == typeof(DateTimeOffset) || type == typeof(Environment)));
 
+    /// <summary>Whether a value depends on a tensor, a random number or a result of the loop.</summary>
+    public bool UsesData => Operations.Any(IsData);
+
     /// <summary>Whether a value is compared by size, rather than only for equality.</summary>
     public bool UsesOrder => Operations.Any(static operation =>
         operation.Verb is "blt" or "ble" or "bgt" or "bge" or "clt" || operation.Instruction.Code.Name == "cgt");
@@ -72,7 +75,7 @@ internal sealed class Dependencies
 
     public Variation FindVariation()
     {
-        if (Operations.Any(IsData)) return Variation.Data;
+        if (UsesData) return Variation.Data;
         bool usesItem = Operations.Any(loop.IsItem);
         if (usesItem && loop.Kind == LoopKind.Batches) return Variation.Data;
         if (Operations.SelectMany(static operation => operation.Reads).Distinct().Any(DependsOnItself)) return Variation.Data;

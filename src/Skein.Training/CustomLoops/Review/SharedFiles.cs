@@ -13,7 +13,7 @@ internal static class SharedFiles
     private static readonly string[] OfOneRank =
     [
         "get_IsMain", "get_Rank", "get_WorldSize", "get_ProcessId", "GetCurrentProcess", "GetEnvironmentVariable", "NewGuid",
-        "GetTempFileName", "GetRandomFileName", "CreateTempSubdirectory",
+        "GetTempFileName", "GetRandomFileName", "CreateTempSubdirectory", nameof(File.Exists),
     ];
 
     /// <summary>Returns a message for each call.</summary>

@@ -619,6 +619,24 @@ internal static class RightPrograms
         }
     }
 
+    public static void Marker_and_the_steps_of_this_process_in_files()
+    {
+        var (model, _, loop) = SetUp();
+        int steps = 0;
+        foreach (int epoch in loop.Epochs(10))
+        {
+            foreach (IList<Tensor> batch in loop.Batches(Loader))
+            {
+                loop.Step(Loss(model, batch));
+                steps++;
+            }
+
+            if (!File.Exists("started")) File.WriteAllText("started", "");
+        }
+
+        if (loop.IsMain) File.WriteAllText("steps.txt", $"{steps}");
+    }
+
     public static async Task Async_epochs()
     {
         var (model, optimizer, loop) = SetUp();
