@@ -51,8 +51,9 @@ internal sealed class ProgramReview(LoopJob job)
             if (found.Mistakes.Count == 0) found.Mistakes.AddRange(optimizers.FindStepped(isRestorable, isDistributed));
             found.Mistakes.AddRange(UnnamedSaves.FindMistakes(program));
             found.HasUnseededOrder = UnsplitLoaders.MayShuffle(program);
-            if (isDistributed) ReviewRanks(program, found);
-            if (isRestorable) ReviewResume(program, found);
+            using ReviewedProgram? fromMain = isDistributed || isRestorable ? program.ReadFromMain() : null;
+            if (isDistributed) ReviewRanks(fromMain ?? program, found);
+            if (isRestorable) ReviewResume(program, fromMain ?? program, found);
             return found;
         }
         catch (SystemException error) when (error is not OutOfMemoryException)
@@ -72,13 +73,13 @@ internal sealed class ProgramReview(LoopJob job)
         found.UnsplitLoader = UnsplitLoaders.FindMistake(program);
     }
 
-    private static void ReviewResume(ReviewedProgram program, ProgramFindings found)
+    private static void ReviewResume(ReviewedProgram program, ReviewedProgram withCallers, ProgramFindings found)
     {
-        var carried = new CarriedVariables(program);
-        found.Mistakes.AddRange(carried.FindMistakes());
+        found.Mistakes.AddRange(new CarriedVariables(program).FindMistakes());
         found.Mistakes.AddRange(new CountedBatches(program).FindMistakes());
+        var carried = new CarriedVariables(withCallers);
         found.LostOutputs.AddRange(carried.FindWritten());
-        found.LostOutputs.AddRange(EmptiedLogs.FindMistakes(program));
+        found.LostOutputs.AddRange(EmptiedLogs.FindMistakes(withCallers));
         found.PrintedSums.AddRange(carried.FindPrinted());
     }
 

@@ -14,15 +14,13 @@ internal sealed class CarriedVariables(ReviewedProgram program)
 {
     private const string Place = "after its declaration and new DistributedLoop";
 
-    private readonly HashSet<Slot> reported = [];
-
     /// <summary>Returns a message for each variable on which the training or a saved model depends.</summary>
-    public IEnumerable<string> FindMistakes() => Find(static (_, _) => true, uses => new Influence(program.Setup).FindEffect(uses));
+    public IEnumerable<string> FindMistakes() => Find(static (_, _) => true, FindEffect);
 
     /// <summary>Returns a message for each further metric that ends in a file, such as a history of losses.</summary>
     /// <remarks>A mere counter may be meant to describe only this process.</remarks>
     public IEnumerable<string> FindWritten() =>
-        Find(IsMetric, uses => new Influence(program.Setup).Trace(uses).FirstOrDefault(static use => use.IsFileOutput));
+        Find(IsOnlyMetric, uses => new Influence(program.Setup).Trace(uses).FirstOrDefault(static use => use.IsFileOutput));
 
     /// <summary>Returns each carried variable that the program prints, with the kind of the loop that carries it.</summary>
     public IEnumerable<(string Name, LoopKind Kind)> FindPrinted()
@@ -41,6 +39,7 @@ internal sealed class CarriedVariables(ReviewedProgram program)
 
     private IEnumerable<string> Find(Func<Slot, SourceLoop, bool> qualifies, Func<IEnumerable<Operation>, Operation?> findEffect)
     {
+        HashSet<Slot> reported = [];
         foreach (SourceLoop loop in program.ResumableLoops)
         {
             foreach (Slot slot in program.Graph.Slots.Where(slot => MayBeLost(slot, loop) && qualifies(slot, loop)))
@@ -74,8 +73,13 @@ internal sealed class CarriedVariables(ReviewedProgram program)
         return program.Setup.IsComplete && (owner.IsNew || (owner.Origin is null && owner.Is<LRScheduler>()));
     }
 
-    private static bool IsMetric(Slot slot, SourceLoop loop) =>
-        new Dependencies(loop, slot.Writes.SelectMany(static write => write.Sources), followsConditions: false).UsesData;
+    private Operation? FindEffect(IEnumerable<Operation> uses) => new Influence(program.Setup).FindEffect(uses);
+
+    private bool IsOnlyMetric(Slot slot, SourceLoop loop)
+    {
+        var value = new Dependencies(loop, slot.Writes.SelectMany(static write => write.Sources), followsConditions: false);
+        return value.UsesData && FindLoss(slot, loop, FindEffect) is null;
+    }
 
     private static bool IsFieldOfPlainObject(Slot slot) => slot is { Name: not null, Owner: { IsNew: true } owner }
         && !owner.Is<nn.Module>() && !slot.Type.IsAssignableTo(typeof(nn.Module)) && StoredValue.CanStore(owner.Type);

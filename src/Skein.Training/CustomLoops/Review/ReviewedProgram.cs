@@ -11,10 +11,14 @@ internal sealed class ReviewedProgram : IDisposable
     // These bound the delay before training. A larger program is read only from the loop's creation on, or else not at all.
     private const int MaxInstructionsFromMain = 10_000, MaxInstructions = 50_000;
 
+    private readonly MethodBase caller;
+    private readonly IReadOnlyCollection<string> registeredNames;
     private readonly HashSet<Instance> loopObjects;
 
     private ReviewedProgram(ProgramGraph graph, MethodBase caller, IReadOnlyCollection<string> registeredNames)
     {
+        this.caller = caller;
+        this.registeredNames = registeredNames;
         Graph = graph;
         Setup = new LoopSetup(graph, registeredNames);
         // The graph may contain other DistributedLoops, with other options.
@@ -40,16 +44,12 @@ internal sealed class ReviewedProgram : IDisposable
     /// <summary>Whether the program reads <c>Rank</c>, and so may work for each rank on purpose.</summary>
     public bool ReadsRank => ListCalls($"get_{nameof(DistributedLoop.Rank)}").Count > 0;
 
-    /// <summary>
-    /// Reads the program from <c>Main</c>, or else from the method that creates the loop. Returns null if no method of a program is on the
-    /// stack.
-    /// </summary>
+    /// <summary>Reads the program from the method that creates the loop. Returns null if no method of a program is on the stack.</summary>
     /// <param name="callers">The program's methods on the stack, from the innermost.</param>
     /// <param name="registeredNames">The names in the loop's extra state.</param>
     public static ReviewedProgram? Read(MethodBase[] callers, IReadOnlyCollection<string> registeredNames)
     {
         if (callers is not [MethodBase caller, ..]) return null;
-        if (ReadFromMain(caller) is { } ofMain) return new ReviewedProgram(ofMain, caller, registeredNames);
         ProgramGraph? innermost = null;
         // After an await, the stack no longer leads back to Main.
         IEnumerable<MethodBase?> roots = callers.Take(MaxCallers).Append(caller.Module.Assembly.EntryPoint);
@@ -63,6 +63,26 @@ internal sealed class ReviewedProgram : IDisposable
         return new ReviewedProgram(innermost!, caller, registeredNames);
     }
 
+    /// <summary>
+    /// Reads the program again from <c>Main</c>, because the training's callers often write its results. Returns null if that adds nothing,
+    /// or is impossible. Those callers may also train without the loop, which would mislead the rules about gradients and optimizers.
+    /// </summary>
+    public ReviewedProgram? ReadFromMain()
+    {
+        if (caller.Module.Assembly.EntryPoint is not { } main || Graph.Operations[0].Frame.Runs(main)) return null;
+        try
+        {
+            ProgramGraph graph = ProgramGraph.Read(main, MaxInstructionsFromMain);
+            // The rules would mix up the variables of several loops.
+            bool hasOnlyThisLoop = IsWhole(graph, caller) && graph.Operations.Count(LoopSetup.CreatesLoop) == 1;
+            return hasOnlyThisLoop ? new ReviewedProgram(graph, caller, registeredNames) : null;
+        }
+        catch (Exception error) when (error is NotSupportedException || CompiledCode.IsUnreadable(error))
+        {
+            return null;
+        }
+    }
+
     /// <summary>Returns the calls of one of this loop's methods.</summary>
     public List<Operation> ListCalls(string method) =>
         Graph.Operations.FindAll(call => call.CallsLoop(method) && IsOfThisLoop(call));
@@ -73,22 +93,6 @@ internal sealed class ReviewedProgram : IDisposable
         && branch.Frame.Flow.Regions.Find(branch.Index).Contains(loop.Head.Index));
 
     public void Dispose() => Source.Dispose();
-
-    // The callers of the training often write its results.
-    private static ProgramGraph? ReadFromMain(MethodBase caller)
-    {
-        if (caller.Module.Assembly.EntryPoint is not { } main) return null;
-        try
-        {
-            ProgramGraph graph = ProgramGraph.Read(main, MaxInstructionsFromMain);
-            // The rules would mix up the variables of several loops.
-            return IsWhole(graph, caller) && graph.Operations.Count(LoopSetup.CreatesLoop) == 1 ? graph : null;
-        }
-        catch (Exception error) when (error is NotSupportedException || CompiledCode.IsUnreadable(error))
-        {
-            return null;
-        }
-    }
 
     private static bool IsWhole(ProgramGraph graph, MethodBase caller) =>
         graph.Operations.Exists(LoopSetup.CreatesLoop) && graph.Operations.Exists(one => one.Frame.Runs(caller));
