@@ -93,7 +93,11 @@ internal sealed class AutomaticCheck
     {
         try
         {
-            return await new LoopCheckRuns(Ranks, launcher.StartAsync) { ComparesResume = IsRestorable }.RunAsync();
+            var runs = new LoopCheckRuns(Ranks, (plan, ranks) => launcher.StartAsync(plan with { PrecedesJob = true }, ranks))
+            {
+                ComparesResume = IsRestorable,
+            };
+            return await runs.RunAsync();
         }
         catch (Exception error) when (error is IOException or UnauthorizedAccessException or ArgumentException)
         {

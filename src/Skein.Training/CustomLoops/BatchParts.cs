@@ -51,9 +51,9 @@ internal static class BatchParts
     /// <summary>Returns whether any of a batch's tensors has been disposed.</summary>
     public static bool IsDisposed(object? batch) => ListLeaves(batch).Any(static leaf => leaf is Tensor { IsInvalid: true });
 
-    /// <summary>Returns a batch of the same type with a range of the samples. Its tensors are views.</summary>
+    /// <summary>Returns a batch of the same type with a range of the samples. A tensor is a view, if that is contiguous.</summary>
     public static object? Slice(object? batch, int dimension, int start, int count) =>
-        MapColumns(batch, tensor => tensor.narrow(dimension, start, count), samples => samples.Skip(start).Take(count));
+        MapColumns(batch, tensor => Narrow(tensor, dimension, start, count), samples => samples.Skip(start).Take(count));
 
     /// <summary>Returns a batch of the same type with the samples in the opposite order.</summary>
     public static object? Reverse(object? batch, int dimension) => MapColumns(batch, tensor => tensor.flip(dimension), Enumerable.Reverse);
@@ -105,6 +105,14 @@ internal static class BatchParts
 
         static bool IsFixedValue(FieldInfo field) =>
             field.IsInitOnly && (field.FieldType == typeof(Tensor) || field.FieldType.GetElementType() is { IsPrimitive: true });
+    }
+
+    // The program may call view on its part, as it did on the whole batch.
+    private static Tensor Narrow(Tensor tensor, int dimension, int start, int count)
+    {
+        Tensor part = tensor.narrow(dimension, start, count);
+        if (dimension == 0 || !tensor.is_contiguous()) return part;
+        using (part) return part.contiguous();
     }
 
     private static object? MapColumns(object? batch, Func<Tensor, Tensor> ofTensor, Func<IEnumerable<object?>, IEnumerable<object?>> ofList)

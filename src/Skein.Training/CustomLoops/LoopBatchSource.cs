@@ -1,3 +1,5 @@
+using Skein.Training.CustomLoops.Review;
+
 namespace Skein.Training.CustomLoops;
 
 /// <summary>
@@ -21,8 +23,10 @@ internal abstract class LoopBatchSource<TBatch>(LoopBatches batches, LoopCall ca
     private readonly long reductionsBefore = batches.Results.ReductionCount;
     private readonly LoopPass pass = new();
 
-    // Whether the program combines other results, but not those of this evaluation.
-    private readonly bool isUncombined = batches.Job.Review.Findings.WholeEvaluations.Contains(call);
+    // Why the review has found that every rank needs the whole batches; or null.
+    private readonly WholeEvaluation? reviewed =
+        batches.Job.Review.Findings.WholeEvaluations.TryGetValue(call, out WholeEvaluation reason) ? reason : null;
+
     private readonly ReducedSamples samplesBefore = batches.Results.Samples;
 
     protected LoopBatches Batches => batches;
@@ -59,7 +63,7 @@ internal abstract class LoopBatchSource<TBatch>(LoopBatches batches, LoopCall ca
     /// <summary>Ends the pass, which the program's next metrics describe.</summary>
     public override void Complete(LoopLevel level)
     {
-        if (isUncombined && !level.HasTrained)
+        if (reviewed == WholeEvaluation.Uncombined && !level.HasTrained)
         {
             // A reduction that follows describes the training before this evaluation.
             batches.Results.Samples = samplesBefore;
@@ -88,7 +92,7 @@ internal abstract class LoopBatchSource<TBatch>(LoopBatches batches, LoopCall ca
     private bool IsBatchWhole(LoopLevel level)
     {
         if (level.HasTrained || Job.Group.WorldSize == 1) return false;
-        if (isUncombined) return true;
+        if (reviewed is not null) return true;
         // A restarted rank repeats alone an evaluation that the others have finished.
         if (level.Depth == 1 && batches.IsBehind) return true;
         bool seemsEvaluation = pass.Parts.Count > 0 ? pass.IsWhole : Job.Models.AreEvaluating || batches.FollowsTraining(level);

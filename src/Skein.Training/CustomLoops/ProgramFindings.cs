@@ -1,3 +1,5 @@
+using Skein.Training.CustomLoops.Review;
+
 namespace Skein.Training.CustomLoops;
 
 /// <summary>The result of a <see cref="ProgramReview"/>.</summary>
@@ -9,8 +11,8 @@ internal sealed class ProgramFindings
     /// <summary>A message for each text file that a resume would spoil.</summary>
     public List<string> LostOutputs { get; } = [];
 
-    /// <summary>The calls of <c>Batches</c> whose results the program does not combine, although it combines others.</summary>
-    public HashSet<LoopCall> WholeEvaluations { get; } = [];
+    /// <summary>The calls of <c>Batches</c> whose batches every rank must get whole, although the program has reductions.</summary>
+    public Dictionary<LoopCall, WholeEvaluation> WholeEvaluations { get; set; } = [];
 
     /// <summary>Whether the program iterates over a loader that may shuffle without the loop's seed.</summary>
     public bool HasUnseededOrder { get; set; }

@@ -29,7 +29,7 @@ internal sealed class ProgramReview(LoopJob job)
         string[] names = [.. from sum in Findings.PrintedSums where isWithinPass || sum.Kind != LoopKind.Batches select sum.Name];
         if (names.Distinct().ToArray() is not [_, ..] distinct) return;
         job.Inform($"the checkpoint lacks {string.Join(", ", distinct.Select(static name => $"'{name}'"))}, so the program's next output "
-            + $"may leave out the first {job.Generation.Steps} steps. No model depends on that. For an exact output, add "
+            + "may lack earlier iterations. No model depends on that. For an exact output, add "
             + $"loop.ExtraState.Register({string.Join(", ", distinct.Select(static name => $"() => {name}"))});");
     }
 
@@ -65,7 +65,7 @@ internal sealed class ProgramReview(LoopJob job)
 
     private static void ReviewRanks(ReviewedProgram program, ProgramFindings found)
     {
-        found.WholeEvaluations.UnionWith(WholeEvaluations.Find(program));
+        found.WholeEvaluations = new WholeEvaluations(program).Find();
         (List<string> mistakes, List<string> notes) = new LocalValues(program, found.WholeEvaluations).Find();
         found.Mistakes.AddRange(mistakes);
         found.Notes.AddRange(notes);
@@ -91,8 +91,9 @@ internal sealed class ProgramReview(LoopJob job)
         bool isTestOfCheck = job.Probe is not null && CheckPlan.OfProcess is null;
         bool isRestorable = job.Generation.IsRestorable && !isTestOfCheck;
         Findings = Read(ProgramCode.ListCallers(), job.Extra.Names, isRestorable, isDistributed: job.Group.WorldSize > 1 || job.IsElastic);
-        // A check resumes even if the job never will, so a file that only a resume would spoil does not fail it.
-        if (job.Probe is null || Findings.Mistakes.Count > 0) Findings.Mistakes.AddRange(Findings.LostOutputs);
+        // --check resumes even if the job never will, so a file that only a resume would spoil does not fail it.
+        bool mayResume = CheckPlan.Current is null or { PrecedesJob: true };
+        if (mayResume || Findings.Mistakes.Count > 0) Findings.Mistakes.AddRange(Findings.LostOutputs);
         string[] errors = [.. Findings.Mistakes.Distinct().Select(static mistake => $"error: {mistake}")];
         if (errors.Length > 0) job.Fail(StopExit.Refuse(string.Join(Environment.NewLine, errors)));
         Findings.Notes.ForEach(job.Inform);

@@ -95,6 +95,43 @@ public sealed class LoopMetricTests : IDisposable
 
     [Fact]
     [Trait("Tier", "Full")]
+    public async Task A_mean_of_an_evaluations_batch_means_is_that_of_one_process_despite_a_short_last_batch()
+    {
+        float expected = CreateLoader().Sum(static batch => Loss(CreateModel(), batch).ToSingle());
+
+        float[][] ranks = await kit.RunAsync<float[]>(3, static options =>
+        {
+            using Sequential model = CreateModel();
+            using var loop = new DistributedLoop(model, optim.SGD(model.parameters(), 0.05), null, options);
+            double sum = 0;
+            long count = 0;
+            foreach (IList<Tensor> batch in loop.Batches(CreateLoader()))
+            {
+                sum += Loss(model, batch).ToDouble();
+                count += batch[0].shape[0];
+            }
+
+            return [(float)loop.Mean(sum), (float)loop.Sum(count)];
+        });
+
+        Assert.All(ranks, rank => AssertClose([expected, Samples], rank));
+    }
+
+    [Fact]
+    public async Task A_part_along_another_dimension_can_be_viewed_like_the_whole_batch()
+    {
+        float[][] ranks = await kit.RunAsync<float[]>(2, static options =>
+        {
+            using Sequential model = CreateModel();
+            using var loop = new DistributedLoop(model, optim.SGD(model.parameters(), 0.05), null, options);
+            return [.. loop.Batch(static () => arange(8, float32).reshape(2, 4), dimension: 1).view(-1).data<float>()];
+        });
+
+        Assert.Equal([[0f, 1, 4, 5], [2f, 3, 6, 7]], ranks);
+    }
+
+    [Fact]
+    [Trait("Tier", "Full")]
     public async Task One_ranks_break_before_the_epochs_scheduler_step_ends_the_training_on_all()
     {
         int[] epochs = await kit.RunAsync(3, static options =>

@@ -42,6 +42,9 @@ internal sealed record CheckPlan(string Folder)
     /// <summary>Whether the program's random numbers are turned off, with the <see cref="NoiseSwitch"/>.</summary>
     public bool IsNoiseOff { get; init; }
 
+    /// <summary>Whether a job follows the check. The run then has a checkpoint only if that job can be restored.</summary>
+    public bool PrecedesJob { get; init; }
+
     /// <summary>The longest time without an iteration; null for the launch's timeout.</summary>
     public TimeSpan? Patience { get; init; }
 

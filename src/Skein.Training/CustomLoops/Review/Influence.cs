@@ -82,7 +82,10 @@ internal sealed class Influence(LoopSetup setup)
     {
         Slot slot = write.Slot;
         if (!followedWrites.Add(write) || (!MayMixValues && MixesValues(slot))) return;
-        HashSet<Operation> reached = Operation.Walk(write.Operation.Next, operation => operation == slot.Origin
+        // A constructor runs before the operation that creates its object.
+        bool isOfConstructor = slot is { IsContents: false, Origin: { Verb: "newobj" } origin }
+            && write.Operation != origin && write.Operation.FindCallIn(origin.Frame) == origin;
+        HashSet<Operation> reached = Operation.Walk(write.Operation.Next, operation => (operation == slot.Origin && !isOfConstructor)
             || operation == slot.Frame?.Caller
             || operation.Writes.Exists(other => other.Slot == slot && other.Kind == WriteKind.Replace));
         foreach (Operation reader in slot.Readers.Where(reached.Contains)) Add(reader);

@@ -87,6 +87,12 @@ internal sealed class ReviewedProgram : IDisposable
     public List<Operation> ListCalls(string method) =>
         Graph.Operations.FindAll(call => call.CallsLoop(method) && IsOfThisLoop(call));
 
+    /// <summary>Enumerates the operations that read a loop's current epoch, step or batch.</summary>
+    public IEnumerable<Operation> ListItems(SourceLoop loop) => Graph.Operations.Where(loop.IsItem);
+
+    /// <summary>Returns whether a loop contains a backward pass or a step.</summary>
+    public bool MayTrain(SourceLoop loop) => Graph.Operations.Exists(call => call.IsTraining && loop.Contains(call));
+
     /// <summary>Returns whether an operation is a branch that may end a loop which trains.</summary>
     public bool LeavesTrainingLoop(Operation branch) => branch.IsBranch && ResumableLoops.Exists(loop =>
         loop.Frame == branch.Frame && branch.Index < loop.Head.Index && loop.Contains(branch)

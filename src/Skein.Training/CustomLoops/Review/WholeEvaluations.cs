@@ -1,35 +1,44 @@
 namespace Skein.Training.CustomLoops.Review;
 
-/// <summary>
-/// Finds the evaluations whose results a program leaves as they are, although it combines others, such as its training loss. Every rank
-/// must get their batches whole.
-/// </summary>
-/// <remarks>
-/// A sum over whole batches would count each sample once for each rank. So an evaluation qualifies only if its data reaches no reduction
-/// and no unread code, and if the data of other loops explains every reduction.
-/// </remarks>
-internal static class WholeEvaluations
+/// <summary>Why every rank gets the whole batches of an evaluation.</summary>
+internal enum WholeEvaluation
 {
+    /// <summary>The program combines other results, such as its training loss, but leaves this evaluation's as they are.</summary>
+    Uncombined,
+
+    /// <summary>It passes a sum of the batches' means to <c>Mean</c>, which is exact only if all batches are split alike.</summary>
+    Averaged,
+}
+
+/// <summary>Finds the evaluations whose results would be wrong if their batches were split, in a program that has reductions.</summary>
+/// <remarks>
+/// A reduction must know whether its value covers whole batches. So an evaluation counts as uncombined only if its data reaches no
+/// reduction and no unread code, and if the data of other loops explains every reduction. It counts as averaged only if its own reductions
+/// are exactly those that can run before the next pass.
+/// </remarks>
+internal sealed class WholeEvaluations(ReviewedProgram program)
+{
+    private readonly List<SourceLoop> passes = program.Loops.FindAll(static loop => loop.Kind == LoopKind.Batches);
+
     /// <summary>Returns the places of their calls of <c>Batches</c>.</summary>
-    public static HashSet<LoopCall> Find(ReviewedProgram program)
+    public Dictionary<LoopCall, WholeEvaluation> Find()
     {
         if (program.Reductions.Count == 0 || program.ReadsRank) return [];
-        List<SourceLoop> passes = program.Loops.FindAll(static loop => loop.Kind == LoopKind.Batches);
-        List<SourceLoop> whole = passes.FindAll(loop => !Trace(ListItems(loop)).Any(MayCombine) && !Trains(loop));
-        IEnumerable<Operation> split = passes.Except(whole).SelectMany(ListItems).Concat(program.ListCalls(nameof(DistributedLoop.Batch)));
-        if (whole.Count == 0 || program.Reductions.Except(Trace(split)).Any()) return [];
+        List<SourceLoop> evaluations = passes.FindAll(loop => !program.MayTrain(loop));
+        List<SourceLoop> uncombined = evaluations.FindAll(loop => !Trace(program.ListItems(loop)).Any(MayCombine));
+        if (!ExplainReductions(passes.Except(uncombined))) uncombined.Clear();
+        List<SourceLoop> averaged = evaluations.FindAll(IsAveraged);
 
-        // A helper's loop may be an evaluation only for some of its callers.
-        IEnumerable<Operation> others = program.ListCalls(nameof(DistributedLoop.Batches)).Except(whole.Select(static loop => loop.Call));
-        return [.. whole.Select(static loop => Locate(loop.Call)).Except(others.Select(Locate)).Where(static call => call.Line > 0)];
+        Dictionary<LoopCall, WholeEvaluation> found = [];
+        foreach (IGrouping<LoopCall, Operation> place in program.ListCalls(nameof(DistributedLoop.Batches)).GroupBy(Locate))
+        {
+            if (place.Key.Line == 0) continue;
+            // A helper's loop may be such an evaluation only for some of its callers.
+            if (place.All(call => uncombined.Exists(loop => loop.Call == call))) found[place.Key] = WholeEvaluation.Uncombined;
+            else if (place.All(call => averaged.Exists(loop => loop.Call == call))) found[place.Key] = WholeEvaluation.Averaged;
+        }
 
-        IEnumerable<Operation> ListItems(SourceLoop loop) => program.Graph.Operations.Where(loop.IsItem);
-
-        bool Trains(SourceLoop loop) => program.Graph.Operations.Exists(call => call.IsTraining && loop.Contains(call));
-
-        // A decision to stop controls all later reductions, but passes no value to them.
-        IEnumerable<Operation> Trace(IEnumerable<Operation> items) =>
-            new Influence(program.Setup) { MayMixValues = true, EndsAt = program.LeavesTrainingLoop }.Trace(items);
+        return found;
     }
 
     /// <summary>Returns the place that the compiler passes to a call of <c>Batches</c>; its line is 0 if that is unknown.</summary>
@@ -42,4 +51,26 @@ internal static class WholeEvaluations
         if (use is not { Called: { Name: not ("forward" or "call") } called, Callees: [] }) return false;
         return use.Calls(typeof(Delegate), nameof(Action.Invoke)) || (called.IsAbstract && ProgramCode.IsProgram(called));
     }
+
+    private bool ExplainReductions(IEnumerable<SourceLoop> split)
+    {
+        IEnumerable<Operation> batches = split.SelectMany(program.ListItems).Concat(program.ListCalls(nameof(DistributedLoop.Batch)));
+        return !program.Reductions.Except(Trace(batches)).Any();
+    }
+
+    private bool IsAveraged(SourceLoop loop)
+    {
+        var sums = new LocalSums(program);
+        IEnumerable<Operation> usesOfMeans = sums.List(loop).Where(static sum => !sum.AddsSamples).SelectMany(static sum => sum.Uses);
+        if (!sums.Trace(usesOfMeans).Any(static use => use.CallsLoop(nameof(DistributedLoop.Mean)))) return false;
+
+        HashSet<Operation> following = Operation.Walk([loop.Head], next => next.CallsLoop(nameof(DistributedLoop.Batch))
+            || passes.Exists(other => other.Head == next && other.Head != loop.Head));
+        HashSet<Operation> own = [.. Trace(program.ListItems(loop)).Where(static use => use.IsReduction)];
+        return own.SetEquals(following.Where(static next => next.IsReduction));
+    }
+
+    // A decision to stop controls all later reductions, but passes no value to them.
+    private IEnumerable<Operation> Trace(IEnumerable<Operation> batches) =>
+        new Influence(program.Setup) { MayMixValues = true, EndsAt = program.LeavesTrainingLoop }.Trace(batches);
 }

@@ -531,6 +531,16 @@ internal static class WrongPrograms
         }
     }
 
+    [Description("Register(() => total)")]
+    public static void Sum_that_reaches_a_file_through_a_record()
+    {
+        var (model, optimizer, loop) = SetUp();
+        List<EpochResult> results = [];
+        loop.ExtraState.Register(() => results);
+        foreach (int epoch in loop.Epochs(10)) results.Add(new EpochResult(epoch, loop.Mean(Train(loop, model, optimizer))));
+        if (loop.IsMain) File.WriteAllLines("losses.txt", results.Select(static result => $"{result.Epoch},{result.Loss}"));
+    }
+
     [Description("append: true")]
     public static void Log_that_every_start_empties()
     {
@@ -571,6 +581,8 @@ internal static class WrongPrograms
         loop.Save("generator.bin");
         loop.Save("critic.bin");
     }
+
+    private sealed record EpochResult(int Epoch, double Loss);
 
     private sealed class Experiment
     {

@@ -1,0 +1,91 @@
+using System.Reflection;
+using static TorchSharp.torch;
+
+namespace Skein.Training.CustomLoops.Review;
+
+/// <summary>A variable to which a pass adds a value of each batch.</summary>
+/// <param name="Write">The addition.</param>
+/// <param name="Uses">The operations that read the variable after the pass.</param>
+/// <param name="AddsSamples">Whether the terms are sums over samples, instead of means.</param>
+internal sealed record LocalSum(Write Write, List<Operation> Uses, bool AddsSamples);
+
+/// <summary>Follows the values that come from this rank's part of a batch, and finds the variables that add them up.</summary>
+internal sealed class LocalSums(ReviewedProgram program)
+{
+    private readonly List<Operation> steps = program.Graph.Operations.FindAll(static operation => operation.IsStep);
+
+    /// <summary>Returns the operations that read a number from a tensor of some batches.</summary>
+    public List<Operation> ListNumbers(IEnumerable<Operation> batches) => [.. TraceData(batches).Where(ReadsNumber)];
+
+    /// <summary>Enumerates the operations that depend on some numbers, up to those that are the same on all ranks.</summary>
+    /// <param name="numbers">The numbers.</param>
+    /// <param name="mayMixValues">See <see cref="Influence.MayMixValues"/>.</param>
+    public IEnumerable<Operation> Trace(IEnumerable<Operation> numbers, bool mayMixValues = false) =>
+        new Influence(program.Setup) { EndsAt = EndsLocality, MayMixValues = mayMixValues }.Trace(numbers);
+
+    /// <summary>Enumerates the sums of a pass.</summary>
+    public IEnumerable<LocalSum> List(SourceLoop loop)
+    {
+        HashSet<Operation> data = TraceData(program.ListItems(loop));
+        bool namesDimension = loop.Call.FindArgument("dimension") is [{ Called: ConstructorInfo }];
+        Operation[] sizes = namesDimension ? [] : [.. data.Where(IsBatchSize)];
+        Operation[] numbers = [.. data.Where(ReadsNumber)];
+        HashSet<Operation> local = [.. Trace([.. numbers, .. sizes]).Where(static operation => !IsLoopCall(operation))];
+        HashSet<Operation> ofSamples = TraceProducts([.. sizes, .. numbers.Where(ReadsSum)]);
+        foreach (Write write in program.Graph.Slots.Where(slot => !loop.Contains(slot.Origin)).SelectMany(static slot => slot.Writes))
+        {
+            HashSet<Operation> terms = write.Slot.Type.IsAssignableTo(typeof(Tensor)) ? data : local;
+            if (!loop.Contains(write.Operation) || !Array.Exists(write.Sources, terms.Contains)) continue;
+            bool adds = write.Kind == WriteKind.Update || new Dependencies(loop, write.Sources, followsConditions: false).Reads(write.Slot);
+            if (!adds || IsOfModel(write)) continue;
+            yield return new LocalSum(write, ListLaterUses(write.Slot, loop), Array.Exists(write.Sources, ofSamples.Contains));
+        }
+    }
+
+    private static bool ReadsNumber(Operation operation) => operation.CallsTorch
+        && operation.Called!.Name is "item" or "data" or "op_Explicit" or "ToDouble" or "ToSingle" or "ToInt32" or "ToInt64" or "ToBoolean";
+
+    private static bool ReadsSum(Operation number) => number.Operands[0] is [{ Called.Name: "sum" }];
+
+    // As in input.shape[0] or input.size(0).
+    private static bool IsBatchSize(Operation operation) => operation.Operands is [[var tensor], [{ Instruction.Constant: 0 }]]
+        && (operation.Calls(typeof(Tensor), "size") || (operation.Verb == "ldelem" && tensor.Calls(typeof(Tensor), "get_shape")));
+
+    // The results of these calls are the same on all ranks.
+    private static bool IsLoopCall(Operation operation) =>
+        operation.Called?.DeclaringType == typeof(DistributedLoop) && !operation.CallsLoop(nameof(DistributedLoop.Batch));
+
+    private static List<Operation> ListLaterUses(Slot slot, SourceLoop loop)
+    {
+        HashSet<Operation> later = Operation.Walk([loop.Head], operation => operation == slot.Origin
+            || (!loop.Contains(operation) && operation.Writes.Exists(write => write.Slot == slot && write.Kind == WriteKind.Replace)));
+        return slot.Readers.FindAll(use => !loop.Contains(use) && later.Contains(use));
+    }
+
+    private HashSet<Operation> TraceData(IEnumerable<Operation> batches)
+    {
+        var influence = new Influence(program.Setup) { EndsAt = operation => operation.IsBranch || EndsLocality(operation) };
+        return [.. influence.Trace(batches).Where(static operation => !IsLoopCall(operation))];
+    }
+
+    // The values that grow with the number of samples, such as a mean loss times the batch's size.
+    private HashSet<Operation> TraceProducts(Operation[] counts)
+    {
+        var influence = new Influence(program.Setup) { EndsAt = EndsProduct };
+        return [.. influence.Trace(counts).Where(use => !EndsProduct(use))];
+
+        bool EndsProduct(Operation use) => (use.CallsTorch || use.IsBranch || use.Verb == "div") && !counts.Contains(use);
+    }
+
+    // The loop keeps the models equal, and handles a step that only some ranks skip.
+    private bool EndsLocality(Operation operation) => IsLoopCall(operation) || SkipsStep(operation) || operation.Writes.Exists(IsOfModel);
+
+    private bool IsOfModel(Write write) => write.Slot.IsContents && program.Setup.IsTrained(write.Slot.Owner!);
+
+    private bool SkipsStep(Operation branch)
+    {
+        if (!branch.IsBranch || program.LeavesTrainingLoop(branch)) return false;
+        HashSet<int> region = branch.Frame.Flow.Regions.Find(branch.Index);
+        return steps.Exists(step => step.FindCallIn(branch.Frame) is { } call && region.Contains(call.Index));
+    }
+}
