@@ -37,6 +37,9 @@ internal static class RunFiles
     /// <summary>The folder of the trained model.</summary>
     public const string ModelFolder = "model";
 
+    /// <summary>The folder with the model and the records of the last run that was too poor to replace the directory's model.</summary>
+    public const string RejectedFolder = "rejected";
+
     /// <summary>The weights, in <see cref="ModelFolder"/>. Language-model runs also have this file at the top level.</summary>
     public const string ModelWeights = "model.safetensors";
 

@@ -1,3 +1,4 @@
+using Skein.Core;
 using Skein.Hosting.Launching;
 using Skein.Jobs.Status;
 
@@ -16,6 +17,12 @@ internal static class LaunchStatus
         {
             LaunchOutcome outcome = await Launcher.RunAsync(launch, cancellationToken);
             WorkerReport[] reports = WorkerReport.ReadLast(path);
+            // An elastic launch counts as done once any worker has finished.
+            if (outcome.ExitCode == ExitCodes.Done && Array.Find(reports, static report => report.Rejection is not null) is { } judge)
+            {
+                outcome = outcome with { ExitCode = ExitCodes.Failed, Failure = judge.Rejection, Cause = FailureCause.Job };
+            }
+
             Record(launch, outcome, reports);
             return outcome with
             {

@@ -545,12 +545,14 @@ public sealed record TrainSummary
     public IReadOnlyList<CandidateSummary>? Candidates { get; init; }
 
     /// <summary>Reads the <c>summary.json</c> of a run directory; null if there is none or it lacks fields, as under privacy.</summary>
-    public static TrainSummary? Read(string directory)
+    public static TrainSummary? Read(string directory) => ReadFile(Path.Combine(directory, RunFiles.Summary));
+
+    /// <summary>Reads a summary from a file of any name; null as for <see cref="Read"/>.</summary>
+    internal static TrainSummary? ReadFile(string path)
     {
         try
         {
-            return JsonSerializer.Deserialize<TrainSummary>(
-                BoundedFile.ReadAllBytes(Path.Combine(directory, RunFiles.Summary), Array.MaxLength), Json);
+            return JsonSerializer.Deserialize<TrainSummary>(BoundedFile.ReadAllBytes(path, Array.MaxLength), Json);
         }
         catch (Exception error) when (error is FileNotFoundException or DirectoryNotFoundException or JsonException)
         {

@@ -31,6 +31,9 @@ internal sealed record WorkerReport(int Rank, StatusPlace Place)
     /// <summary>Whether this worker has committed the job's model.</summary>
     public bool IsDone { get; init; }
 
+    /// <summary>Why this worker has not let the job's model replace an earlier one.</summary>
+    public string? Rejection { get; init; }
+
     public string? Error { get; init; }
 
     /// <summary>Returns each rank's last report.</summary>
@@ -42,7 +45,10 @@ internal sealed record WorkerReport(int Rank, StatusPlace Place)
         {
             try
             {
-                if (JsonSerializer.Deserialize(line, StatusJson.Default.WorkerReport) is { } report) reports[report.Rank] = report;
+                if (JsonSerializer.Deserialize(line, StatusJson.Default.WorkerReport) is not { } report) continue;
+                // A rank that is started again does not know the verdict.
+                string? rejection = report.IsDone ? null : report.Rejection ?? reports.GetValueOrDefault(report.Rank)?.Rejection;
+                reports[report.Rank] = report with { Rejection = rejection };
             }
             catch (JsonException)
             {

@@ -77,6 +77,16 @@ internal sealed class WorkerStatus
         }
     }
 
+    /// <summary>Tells the launcher that the model was rejected, which fails the job however its workers end.</summary>
+    public void Reject(string reason)
+    {
+        lock (gate)
+        {
+            report = report! with { Rejection = LocalPath.HidePasswords(reason) };
+            report.Send();
+        }
+    }
+
     /// <summary>Records this worker's error if it ends the job, or leaves that decision to the launcher.</summary>
     public void Fail(string message)
     {

@@ -44,6 +44,13 @@ internal sealed class RunPublisher : IDisposable
         status.Finish();
     }
 
+    /// <summary>Records that the job has failed, because its model must not replace the earlier one.</summary>
+    public void Reject(string reason)
+    {
+        file.Fail(status.Step, reason, replacesPreviousRun: true);
+        status.Reject(reason);
+    }
+
     public void Dispose() => heartbeat.Dispose();
 
     private void WithdrawPreviousRun()

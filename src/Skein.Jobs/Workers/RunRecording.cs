@@ -145,6 +145,9 @@ internal sealed class RunRecording(Worker worker, JoinedStrategy job, string? di
     /// <exception cref="IOException">The upload failed. The bucket still has a whole model, if it had one.</exception>
     public void Commit() => publisher!.Commit();
 
+    /// <inheritdoc cref="RunPublisher.Reject"/>
+    public void Reject(string reason) => publisher!.Reject(reason);
+
     public void Dispose()
     {
         publisher?.Dispose();

@@ -7,7 +7,7 @@ namespace Skein.Jobs.Workers;
 /// <summary>A scored model, with the record of the rows that it was trained on.</summary>
 internal sealed record ScoredModel(SavedModel Saved, TrainedSamples? Samples);
 
-/// <summary>Rank 0's work after a fit: it writes the summary, commits the run, and deletes the spent checkpoints.</summary>
+/// <summary>Rank 0's work after a fit: it judges the model, commits the run, and deletes the spent checkpoints.</summary>
 /// <param name="fit">The finished fit.</param>
 /// <param name="checksum">The checksum of its parameters.</param>
 /// <param name="usage">What the fit has cost each rank.</param>
@@ -15,31 +15,79 @@ internal sealed record ScoredModel(SavedModel Saved, TrainedSamples? Samples);
 internal sealed class RunResult(WorkerFit fit, string checksum, RankUsage[] usage, Func<TrainSummary, TrainSummary> addFigures)
 {
     private readonly string directory = fit.Recording.OwnedDirectory!;
+    private ModelGate? gate;
 
-    public string ModelDirectory => Path.Combine(directory, ModelFolder.Name);
+    /// <summary>Why the model has not replaced the directory's earlier one, which fails the job; null if it has.</summary>
+    public string? Rejection { get; private set; }
 
     private PreparedJob Options => fit.Worker.Options;
 
-    /// <summary>Writes the summary beside the saved model. When it returns, both are in the run's final place.</summary>
-    public async Task<TrainSummary> CommitAsync(ScoredModel model, CancellationToken cancellationToken)
+    /// <summary>Returns the folder to save the model in. It is a temporary one if the model may have to yield to an earlier one.</summary>
+    public string PrepareModelFolder()
     {
-        model.Samples?.Write(directory);
-        StoredDecisions.WriteToRun(Options, directory);
+        gate = ModelGate.Open(directory);
+        return gate?.Candidate ?? Path.Combine(directory, ModelFolder.Name);
+    }
+
+    /// <summary>Judges the saved model, and writes the summary beside it. When it returns, both are in their final place.</summary>
+    /// <returns>Null after a <see cref="Rejection"/>.</returns>
+    public async Task<TrainSummary?> CommitAsync(ScoredModel model, CancellationToken cancellationToken)
+    {
+        // Without a gate, the model is in its place already.
+        if (gate is null) WriteRecords(model, directory);
         TrainSummary summary = await SummarizeAsync(model.Saved, cancellationToken);
         if (model.Saved.Test is { Loss: { } loss } test) fit.Recording.Add(new(loss, summary.TestAccuracy, test.Rows), fit.Report!.Steps);
+        if (gate?.FindObjection(summary) is { } objection)
+        {
+            StoreRejected(model, summary);
+            await fit.Progress!.DisposeAsync();
+            Rejection = gate.Explain(objection, Options.RunUrl);
+            fit.Recording.Reject(Rejection);
+            return null;
+        }
+
+        if (gate is not null) Store(model, directory);
         fit.Recording.Finish(usage, summary);
         await fit.Progress!.DisposeAsync();
         fit.Recording.Commit();
         return summary;
     }
 
-    /// <summary>Tidies up after the commit, and shows the summary.</summary>
-    public void Conclude(TrainSummary summary)
+    /// <summary>Tidies up after the commit, and shows any summary.</summary>
+    public void Conclude(TrainSummary? summary)
     {
+        // A rejected run is finished too, or the next --resume would train on the same files again.
         if (fit.Report!.End != FitEnd.Paused) CloseCheckpoints();
+        if (summary is null) return;
         fit.PrintDetails();
         Options.Context.Finished?.Invoke(summary);
     }
+
+    private void Store(ScoredModel model, string run)
+    {
+        gate!.MoveTo(run);
+        WriteRecords(model, run);
+    }
+
+    private void WriteRecords(ScoredModel model, string run)
+    {
+        model.Samples?.Write(run);
+        StoredDecisions.WriteToRun(Options, run);
+    }
+
+    private void StoreRejected(ScoredModel model, TrainSummary summary)
+    {
+        using var rejected = new RunWriter(Path.Combine(directory, RunFiles.RejectedFolder));
+        Directory.CreateDirectory(rejected.FullPath);
+        rejected.Delete([RunFiles.Summary, TrainedSamples.FileName]);
+        Store(model, rejected.FullPath);
+        File.Copy(Path.Combine(directory, RunFiles.Job), rejected.PathOf(RunFiles.Job), overwrite: true);
+        summary = summary with { ModelDirectory = Locate(RunFiles.RejectedFolder, ModelFolder.Name) };
+        rejected.Write(RunFiles.Summary, summary, TrainSummary.Json);
+    }
+
+    private string Locate(params string[] names) =>
+        Options.RunUrl is { } url ? $"{url}/{string.Join('/', names)}" : Path.Combine([directory, .. names]);
 
     private async Task<TrainSummary> SummarizeAsync(SavedModel saved, CancellationToken cancellationToken)
     {
@@ -52,7 +100,7 @@ internal sealed class RunResult(WorkerFit fit, string checksum, RankUsage[] usag
         summary = summary.WithEarlier(EarlierAttempts.Read(directory));
         summary = TrainingOutcome.Judge(Options, summary, saved.Test);
         summary = Verdict.CompareWithGuessing(summary, Options.Data);
-        if (Options.RunUrl is { } url) summary = summary with { RunDirectory = url, ModelDirectory = $"{url}/{ModelFolder.Name}" };
+        summary = summary with { RunDirectory = Options.RunUrl ?? summary.RunDirectory, ModelDirectory = Locate(ModelFolder.Name) };
         summary = summary.WithJobNotices() with { FitWorkers = fit.FitWorkers ?? summary.Workers };
         return summary with { PhaseSeconds = Options.Context.Phases.Read() };
     }

@@ -2,6 +2,7 @@ using Skein.Core;
 using Skein.Core.Platform;
 using Skein.Hosting.Launching;
 using Skein.Jobs.Results;
+using Skein.Jobs.Status;
 using Skein.Training.Elastic;
 using Skein.Training.LibTorch;
 using Skein.Training.Loop;
@@ -25,6 +26,7 @@ internal sealed class WorkerJob : IAsyncDisposable
     private IDisposable? saveSignal;
     private FitWatch watch = null!;
     private TrainSummary? summary;
+    private string? rejection;
 
     private WorkerJob(ValidatedJob options, ProcessGroupOptions place, Device device, Interruption interruption)
     {
@@ -53,6 +55,7 @@ internal sealed class WorkerJob : IAsyncDisposable
     /// <param name="place">The worker's rank and rendezvous.</param>
     /// <param name="device">The device that trains.</param>
     /// <param name="interruption">Stops the job, after a save.</param>
+    /// <exception cref="JobFailedException">The model is too poor to replace the one in the run directory.</exception>
     public static async Task<TrainSummary?> RunAsync(
         ValidatedJob options, ProcessGroupOptions place, Device device, Interruption interruption)
     {
@@ -68,6 +71,9 @@ internal sealed class WorkerJob : IAsyncDisposable
         }
 
         await running;
+        // An elastic launcher would restart a worker that fails, and train again. It learns of the rejection from the worker's report.
+        bool leavesFailureToLauncher = place.Elastic is not null && WorkerReport.LauncherFile is not null && HostProcess.IsSkeins;
+        if (job.rejection is not null && !leavesFailureToLauncher) throw new JobFailedException(job.rejection);
         return job.summary;
     }
 
@@ -93,7 +99,7 @@ internal sealed class WorkerJob : IAsyncDisposable
         if (!await supervisor.FitAsync(fit, watch.Token)) return watch.Pause();
         supervisor.HoldFinishedFit();
         RunResult? result = await MeasureAsync(worker, fit);
-        ScoredModel? model = await ScoreAndSaveAsync(worker, fit, result?.ModelDirectory);
+        ScoredModel? model = await ScoreAndSaveAsync(worker, fit, result?.PrepareModelFolder());
         await CommitAsync(worker, result, model);
         return true;
     }
@@ -253,6 +259,7 @@ internal sealed class WorkerJob : IAsyncDisposable
         if (result is not null)
         {
             summary = await result.CommitAsync(model!, Token);
+            rejection = result.Rejection;
             supervisor.MarkModelStored();
             result.Conclude(summary);
         }

@@ -114,6 +114,21 @@ public static class ModelFolder
     /// <exception cref="InvalidDataException">The file is damaged, of another format, or from a newer version of Skein.</exception>
     public static ModelDescription Describe(string path) => ModelDescription.Read(Find(path));
 
+    /// <summary>Moves the files of a written model into another folder, and replaces a model there as a write does.</summary>
+    internal static void Move(string source, string folder) =>
+        ModelFiles.Stage(folder, FilesOfEarlierModel(folder), staged => MoveFiles(source, staged));
+
+    // File by file, because the destination may be a link to another disk.
+    private static void MoveFiles(string source, string destination)
+    {
+        foreach (string file in Directory.GetFiles(source, "*", SearchOption.AllDirectories))
+        {
+            string target = Path.Combine(destination, Path.GetRelativePath(source, file));
+            Directory.CreateDirectory(Path.GetDirectoryName(target)!);
+            File.Move(file, target);
+        }
+    }
+
     private static string SuggestCheckpoint(string run)
     {
         string checkpoints = Path.Combine(run, RunFiles.CheckpointFolder);
