@@ -48,7 +48,11 @@ internal static class StudyReport
         return result.BeatsDefaults switch
         {
             true => [$"the search beat the default options: {figures}"],
-            false => [$"the search did not beat the default options: {figures}", $"use their model, in {defaults.RunDirectory}"],
+            false =>
+            [
+                $"the search did not beat the default options: {figures}",
+                $"the study's folder therefore stands for their model, in {defaults.RunDirectory}",
+            ],
             null => [$"the default options have no score: {defaults.Failure}"],
         };
     }

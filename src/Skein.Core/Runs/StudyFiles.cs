@@ -1,7 +1,6 @@
 using System.Text.Json;
 using Skein.Core.Files;
 using Skein.Core.Migrations;
-using Skein.Core.Notices;
 
 namespace Skein.Core.Runs;
 
@@ -82,6 +81,7 @@ internal static class StudyFiles
         : TrialFolder(directory, id: null, number);
 
     /// <summary>Returns the path or URL of a study's best completed trial. Any other path is returned unchanged.</summary>
+    /// <remarks>The run with the default options counts as a trial, and wins a tie.</remarks>
     /// <exception cref="FileNotFoundException">No trial has completed, or its folder is not on this machine.</exception>
     /// <exception cref="InvalidDataException">The journal is unreadable or has a newer format.</exception>
     public static string ResolveBestTrial(string path)
@@ -93,15 +93,14 @@ internal static class StudyFiles
             .OrderBy(trial => sign * trial.Value.Number("value"))
             .Select(static trial => (int?)trial.Key).FirstOrDefault()
             ?? throw new FileNotFoundException($"the study {path} has no completed trial: continue it with skein tune --resume");
-        if (sign * RunReader.ReadObject(path, Defaults).Number("value") < sign * trials[best].Number("value"))
-        {
-            NoticeLog.Raise(NoticeCode.ModelChoice,
-                $"the study {path} stands for its best trial, {best}, but the default options scored better: for their model, pass "
-                + TrialFolder(path, header, DefaultsNumber));
-        }
+        JsonElement defaults = RunReader.ReadObject(path, Defaults);
+        bool prefersDefaults = defaults.Text("state") == "completed"
+            && sign * defaults.Number("value") <= sign * trials[best].Number("value");
+        if (prefersDefaults) best = DefaultsNumber;
 
         string folder = TrialFolder(path, header, best);
+        string name = prefersDefaults ? "the one with the default options" : $"trial {best}";
         return LocalPath.SchemeOf(folder) is not null || Directory.Exists(folder) ? folder : throw new FileNotFoundException(
-            $"the best trial of the study {path} is trial {best}, but {folder} is not on this machine: pass that trial's run directory");
+            $"the best trial of the study {path} is {name}, but {folder} is not on this machine: pass that trial's run directory");
     }
 }

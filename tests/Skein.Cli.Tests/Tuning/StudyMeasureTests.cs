@@ -106,8 +106,7 @@ public sealed class StudyMeasureTests : IDisposable
         Assert.Equal(plain.Summary!.TestMetrics![metric], result.Defaults!.Value);
         Assert.Equal((isBetter, 1, 2), (result.BeatsDefaults, result.Trials.Count, cluster.Submitted.Count));
         Assert.Equal(!isBetter, StudyReport.Of(result).Contains(PathOf("study/defaults")));
-        (_, _, string[] notes) = await InProcess.RunAsync("evaluate", PathOf("study"), PathOf("data.csv"));
-        Assert.Equal(trees < job.Trees, notes.Any(note => note.Contains(PathOf("study/defaults"))));
+        Assert.Equal(PathOf(isBetter ? "study/trial-0/model" : "study/defaults/model"), Workloads.ModelFolder.Find(PathOf("study")));
     }
 
     [Fact]
