@@ -137,8 +137,7 @@ internal enum NoticeCode
 
     /// <summary>
     /// Skein has adapted the model to the data, or has left a candidate out of a blend. The note also says when a model is not the one that
-    /// you might expect. For example, a study's default options may have beaten its best trial, and the message then gives the path of the
-    /// better model.
+    /// you might expect.
     /// </summary>
     [Note] ModelChoice,
 
@@ -709,15 +708,6 @@ internal enum NoticeCode
     /// checkpoint was deleted, and Skein uses the copy of its model in the cache.
     /// </summary>
     [Warning(IsOperational = true)] PreviousModel,
-
-    // Warnings about mapping a table
-
-    /// <summary>
-    /// A <see href="../tasks/features.md">map</see> has kept the finished parts of an earlier run. Skein cannot see whether a captured
-    /// value, a file or a service that your function uses has changed since then. If the function would now give other results, delete the
-    /// output folder and run the map again.
-    /// </summary>
-    [Warning(IsOperational = true)] ReusedOutput,
 
     // Warnings about options and privacy
 

@@ -99,7 +99,8 @@ public sealed partial class MappedTypeTests
         using var file = new ParquetSharp.ParquetFileReader(part);
         Assert.Equal(ParquetSharp.PhysicalType.Double, file.FileMetaData.Schema.Column(0).PhysicalType);
 
-        Task MapAsync() => new JobRunner().MapAsync<Cell<int>, Cell<long[]>>(csv, output, static row => [new([row.Value])], null, Token);
+        Task MapAsync() => new JobRunner().MapAsync<Cell<int>, Cell<long[]>>(
+            csv, output, static row => [new([row.Value])], new() { Incremental = true }, Token);
     }
 
     [Fact]
@@ -109,17 +110,17 @@ public sealed partial class MappedTypeTests
         string output = Path.Combine(folder, "mapped");
         await MapAsync(new() { AllowRounding = true });
         await File.WriteAllTextAsync(Directory.GetFiles(output)[0], "truncated", Token);
-        await AssertRefusedAsync("AllowRounding", MapAsync(null));
+        await AssertRefusedAsync("AllowRounding", MapAsync(new() { Incremental = true }));
         string path = Path.Combine(output, "_skein", "map.json");
         JsonObject manifest = JsonNode.Parse(await File.ReadAllTextAsync(path, Token))!.AsObject();
         Assert.True(manifest.Remove("exact_values"));
         await File.WriteAllTextAsync(path, manifest.ToJsonString(), Token);
 
-        await MapAsync(null);
+        await MapAsync(new() { Incremental = true });
 
         Assert.Equal([new(0.333333333333333333m), new(0.666666666666666667m)], await ReadAsync<Cell<decimal>>(output));
 
-        Task MapAsync(MapOptions? options) =>
+        Task MapAsync(MapOptions options) =>
             new JobRunner().MapAsync<Cell<int>, Cell<decimal>>(csv, output, static row => [new(row.Value / 3m)], options, Token);
     }
 

@@ -46,7 +46,8 @@ public sealed partial class MappedTypeTests
 
         Task<MapResult> MapAsync(string lastRow) => new JobRunner().MapAsync(
             WriteCsv($"value,zip,price,late\n1,7,2,\n{lastRow}\n"), output,
-            static (Cell<int> row) => new[] { new { List = new[] { row.Value, float.NaN } } }, new() { KeepColumns = true }, Token);
+            static (Cell<int> row) => new[] { new { List = new[] { row.Value, float.NaN } } },
+            new() { KeepColumns = true, Incremental = true }, Token);
     }
 
     [Fact]

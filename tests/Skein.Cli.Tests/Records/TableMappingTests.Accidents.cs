@@ -45,7 +45,7 @@ public sealed partial class TableMappingTests
         await MapAsync(Repeat);
         File.Copy(Directory.GetFiles(Output)[0], Path.Combine(Output, MappedParts.NameOf(3, 50)));
 
-        await MapAsync(static _ => null!);
+        await MapAsync(static _ => null!, Incremental);
 
         Assert.Equal(Expected, ReadIds());
     }

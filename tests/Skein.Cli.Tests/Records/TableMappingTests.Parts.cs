@@ -98,7 +98,7 @@ public sealed partial class TableMappingTests
         Assert.Equal(Expected, ReadIds());
 
         Task<MapResult> RunAsync(TableOptions reading) =>
-            new JobRunner().MapAsync<Optional, Copy>(input, Output, Count, new() { Reading = reading }, Token);
+            new JobRunner().MapAsync<Optional, Copy>(input, Output, Count, Incremental with { Reading = reading }, Token);
 
         IEnumerable<Copy> Count(Optional row)
         {
@@ -136,7 +136,8 @@ public sealed partial class TableMappingTests
     {
         await MapAsync(Repeat);
         WriteInput("in/rows.csv", 3, Rows - 3);
-        await OnRanksAsync(2, options => Assert.ThrowsAsync<JobFailedException>(() => MapAsync(static _ => null!, options)));
+        await OnRanksAsync(2, options => Assert.ThrowsAsync<JobFailedException>(
+            () => MapAsync(static _ => null!, options with { Incremental = true })));
         MessageAssert.Names("unfinished", Assert.Throws<InvalidDataException>(() => Table.Open(Output)).Message);
 
         await OnRanksAsync(3, async options => Assert.InRange((await MapAsync(Repeat, options)).ReusedRows, Rows * 0.95, Rows));
@@ -152,7 +153,7 @@ public sealed partial class TableMappingTests
         foreach ((string day, long[] months) in ((string, long[])[])[("13/05/2024", [2, 4, 5]), ("05/13/2024", [1, 3, 5])])
         {
             await File.WriteAllTextAsync(proof, $"day\n{day}\n", Token);
-            await new JobRunner().MapAsync<Dated, Copy>($"{folder}/in", Output, static row => [new(row.Day.Month)], null, Token);
+            await new JobRunner().MapAsync<Dated, Copy>($"{folder}/in", Output, static row => [new(row.Day.Month)], Incremental, Token);
             Assert.Equal(months, ReadIds());
         }
     }
@@ -186,7 +187,7 @@ public sealed partial class TableMappingTests
     private async Task<int> MapAndCompareAsync(List<long> expected)
     {
         ConcurrentBag<Copy> mapped = [];
-        MapResult result = await new JobRunner().MapAsync<Copy, Copy>(input, Output, Record, null, Token);
+        MapResult result = await new JobRunner().MapAsync<Copy, Copy>(input, Output, Record, Incremental, Token);
         Assert.Equal(expected, ReadIds());
         Assert.Equal(expected.Count - mapped.Count, result.ReusedRows);
         return mapped.Count;

@@ -19,6 +19,8 @@ public sealed partial class TableMappingTests : IDisposable
 
     public TableMappingTests() => input = WriteInput("in/rows.csv", 0, Rows);
 
+    private static MapOptions Incremental => new() { Incremental = true };
+
     private static CancellationToken Token => TestContext.Current.CancellationToken;
 
     private string Output => Path.Combine(folder, "out");
@@ -89,7 +91,38 @@ public sealed partial class TableMappingTests : IDisposable
         await OnRanksAsync(2, options => MapAsync(static row => row.Id < Rows / 2 ? null! : Repeat(row), options));
 
         Assert.Equal(Expected, ReadIds());
-        Assert.Equal(new(Rows, Expected.Length, 0), await MapAsync(static _ => null!));
+        Assert.Equal(new(Rows, Expected.Length, 0), await MapAsync(static _ => null!, Incremental));
+    }
+
+    [Theory]
+    [InlineData(1)]
+    [InlineData(2)]
+    public async Task A_finished_map_is_computed_again(int ranks)
+    {
+        input = WriteInput("in/rows.csv", 0, 30);
+
+        foreach (int rate in (int[])[2, 3])
+        {
+            if (ranks == 1) await ConvertAsync(new());
+            else await OnRanksAsync(ranks, ConvertAsync);
+            Assert.Equal(Enumerable.Range(0, 30).Select(id => (long)id * rate), ReadIds());
+
+            async Task ConvertAsync(MapOptions options) =>
+                Assert.Equal(0, (await MapAsync(row => [new(row.Id * rate)], options)).ReusedRows);
+        }
+    }
+
+    [Fact]
+    public async Task A_restarted_rank_passes_only_a_map_that_its_own_job_has_finished()
+    {
+        input = WriteInput("in/rows.csv", 0, 30);
+
+        foreach ((string job, int rate, int stored) in ((string, int, int)[])[("monday", 2, 2), ("monday", 3, 2), ("tuesday", 4, 4)])
+        {
+            await OnRanksAsync(1, options => MapAsync(
+                row => [new(row.Id * rate)], options with { Place = options.Place! with { JobId = job, Restarts = 1 } }));
+            Assert.Equal(Enumerable.Range(0, 30).Select(id => (long)id * stored), ReadIds());
+        }
     }
 
     [Fact]
@@ -98,7 +131,7 @@ public sealed partial class TableMappingTests : IDisposable
         await MapAsync(Repeat);
         await File.WriteAllTextAsync(Directory.GetFiles(Output)[0], "PAR1", Token);
 
-        await MapAsync(Repeat);
+        await MapAsync(Repeat, Incremental);
 
         Assert.Equal(Expected, ReadIds());
     }

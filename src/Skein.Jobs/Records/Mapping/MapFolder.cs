@@ -1,3 +1,4 @@
+using System.Text;
 using System.Text.Json;
 using Skein.Data.Tables.Writing;
 using Skein.Jobs.Launching;
@@ -10,7 +11,7 @@ namespace Skein.Jobs.Records.Mapping;
 /// </summary>
 internal sealed class MapFolder(string path, string? endpoint)
 {
-    private const string StateFolder = "_skein", ManifestFile = "map.json";
+    private const string StateFolder = "_skein", ManifestFile = "map.json", JobFile = "finished-by";
 
     private static readonly JsonSerializerOptions Json = new()
     {
@@ -25,6 +26,14 @@ internal sealed class MapFolder(string path, string? endpoint)
     public string Name => path;
 
     public bool IsFinished() => state.Files("").ContainsKey(ManifestFile) && !parts.Files("").ContainsKey(MappedParts.Unfinished);
+
+    /// <summary>Returns whether the output is finished, and the launched job of that name has finished it.</summary>
+    public bool IsFinishedBy(string job)
+    {
+        byte[] name = Encoding.UTF8.GetBytes(job);
+        if (!IsFinished() || !state.Files("").TryGetValue(JobFile, out long length) || length != name.Length) return false;
+        return state.ReadAll("", JobFile, length).SequenceEqual(name);
+    }
 
     /// <summary>Returns false if the folder has the marker, or a part of an earlier plan, which would repeat rows.</summary>
     public bool HoldsOnly(MapPart[] planned) => !ListOthers(planned).Any();
@@ -136,8 +145,11 @@ internal sealed class MapFolder(string path, string? endpoint)
         WritePart(name, receipt, file => convert(copy, file));
     }
 
+    /// <summary>Marks the folder as finished.</summary>
+    /// <param name="manifest">Its parts.</param>
+    /// <param name="job">The name of the launched job; null without a launcher.</param>
     /// <exception cref="IOException">The folder or a part was deleted during the map.</exception>
-    public void Finish(MapManifest manifest)
+    public void Finish(MapManifest manifest, string? job)
     {
         IReadOnlyDictionary<string, long> written = parts.Files("");
         if (!written.ContainsKey(MappedParts.Unfinished))
@@ -152,6 +164,12 @@ internal sealed class MapFolder(string path, string? endpoint)
 
         // A worker of an earlier launch may have outlived its rank 0.
         DeleteAllBut(manifest.Parts);
+        if (job is not null)
+        {
+            using var name = new MemoryStream(Encoding.UTF8.GetBytes(job));
+            state.Write("", JobFile, name);
+        }
+
         parts.Delete("", [MappedParts.Unfinished]);
     }
 

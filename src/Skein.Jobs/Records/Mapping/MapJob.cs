@@ -15,11 +15,14 @@ internal sealed class MapJob(string input, string output, IRecordFunction functi
     // Later generations also keep the parts that this call has written.
     private long? reusedRows;
 
-    /// <summary>Returns the result without the other ranks, if the output is finished and up to date; otherwise null.</summary>
+    /// <summary>The name of the launched job, which its restarted ranks share; null without a launcher.</summary>
+    public string? JobId { get; init; }
+
+    /// <summary>Returns the result without the other ranks, if this job has finished the output already; otherwise null.</summary>
     public MapResult? TryPass()
     {
-        if (!folder.IsFinished()) return null;
-        MapPlan plan = Plan(ReadingGroup.Alone, mayRecut: false);
+        if (!MayPass()) return null;
+        MapPlan plan = Plan(ReadingGroup.Alone, mayRecut: false, keepsFinished: true);
         return IsUpToDate(plan) ? Finish(plan, [], []) : null;
     }
 
@@ -44,7 +47,7 @@ internal sealed class MapJob(string input, string output, IRecordFunction functi
         CheckOptions();
         ReadingGroup ranks = SharedReading.Of(group);
         if (group is not null && !AreAtSameCall(ranks, group.Generation)) return null;
-        MapPlan plan = Plan(ranks, mayRecut: group is not { Generation: > 0 });
+        MapPlan plan = Plan(ranks, mayRecut: group is not { Generation: > 0 }, keepsFinished: options.Incremental);
         if (group is not null) folder.RefuseUnshared(group);
         reusedRows ??= plan.Kept.Values.Sum(static part => part.Rows);
         ranks.Together(() =>
@@ -87,9 +90,12 @@ internal sealed class MapJob(string input, string output, IRecordFunction functi
         string[] calls = ranks.AllGather($"({columns}) to {output}, reading with {MapManifest.Describe(options.Reading)}");
         int other = Array.FindIndex(calls, call => call != calls[0]);
         if (other < 0) return true;
-        if (generation > 0 && ranks.Run(folder.IsFinished).Contains(true)) return false;
+        if (generation > 0 && ranks.Run(MayPass).Contains(true)) return false;
         throw new UsageException($"rank 0 writes {calls[0]}, but rank {other} writes {calls[other]}: make the same call on every rank");
     }
+
+    // An earlier job's function may have given other records.
+    private bool MayPass() => options.Incremental ? folder.IsFinished() : JobId is not null && folder.IsFinishedBy(JobId);
 
     private Table OpenTable(ReadingGroup ranks)
     {
@@ -107,12 +113,12 @@ internal sealed class MapJob(string input, string output, IRecordFunction functi
         static bool LacksStore(string path) => LocalPath.SchemeOf(path) is not null && ObjectStore.Of(path) is null;
     }
 
-    private MapPlan Plan(ReadingGroup ranks, bool mayRecut)
+    private MapPlan Plan(ReadingGroup ranks, bool mayRecut, bool keepsFinished)
     {
         Table table = OpenTable(ranks);
         table.CheckCopies(ranks);
         if (ranks.Rank == 0) MapWarnings.WarnOfSplits(output, table.StoredFiles);
-        return new MapPlanner(folder, function, options, ranks).Plan(table, mayRecut, cancellationToken);
+        return new MapPlanner(folder, function, options, ranks).Plan(table, mayRecut, keepsFinished, cancellationToken);
     }
 
     private bool IsUpToDate(MapPlan plan) =>
@@ -131,7 +137,6 @@ internal sealed class MapJob(string input, string output, IRecordFunction functi
         if (plan.Change is not null) Messages.Inform($"{plan.Change}, so the affected parts are mapped again");
         string parts = Plural.Count(plan.Manifest.Parts.Length, "part");
         if (plan.Kept.Count > 0) Messages.Inform($"{output} already has {plan.Kept.Count} of {parts}");
-        MapWarnings.WarnOfReuse(output, reusedRows ?? 0);
     }
 
     private PartReceipt WritePart(MapPlan plan, MapCursor cursor, MapPart part, CancellationToken token)
@@ -151,7 +156,7 @@ internal sealed class MapJob(string input, string output, IRecordFunction functi
 
     private MapResult Finish(MapPlan plan, PartReceipt[] mapped, List<Notice> notices)
     {
-        if (folderLock is not null) folder.Finish(plan.Manifest);
+        if (folderLock is not null) folder.Finish(plan.Manifest, JobId);
         PartReceipt[] parts = [.. plan.Finished.Values, .. mapped];
         long rows = parts.Sum(static part => part.Rows);
         var result = new MapResult(rows, parts.Sum(static part => part.Records), parts.Sum(static part => part.SkippedRows))

@@ -34,9 +34,15 @@ public sealed partial record MapOptions
     public TableOptions Reading { get; init; } = new();
 
     /// <summary>
+    /// Whether a finished output is only updated, by mapping the parts whose rows have changed. Set it only if the function still gives the
+    /// same records: Skein cannot see a change in a captured value, a file or a service. Default false: a finished map is computed again,
+    /// and only an unfinished one keeps its parts.
+    /// </summary>
+    public bool Incremental { get; init; }
+
+    /// <summary>
     /// Whether to keep parts that another build of the function's assembly wrote, as after fixing an exception. By default they are
-    /// refused, since the function may have changed. Changes to captured values and other assemblies are never detected, so
-    /// keeping any part raises a warning, and sets <see cref="MapResult.ReusedRows"/>.
+    /// refused, since the function may have changed. It applies to an unfinished or <see cref="Incremental"/> map.
     /// </summary>
     public bool AllowChangedProgram { get; init; }
 

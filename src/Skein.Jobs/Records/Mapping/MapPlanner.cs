@@ -25,24 +25,28 @@ internal sealed class MapPlanner(MapFolder folder, IRecordFunction function, Map
     /// <summary>Plans the map of a table. Collective.</summary>
     /// <param name="table">The input.</param>
     /// <param name="mayRecut">Whether missing parts may be cut anew for more workers. A lost rank may still write its part.</param>
+    /// <param name="keepsFinished">Whether the parts of a finished output may be kept, and not only those of an unfinished one.</param>
     /// <param name="token">Stops all ranks.</param>
-    public MapPlan Plan(Table table, bool mayRecut, CancellationToken token)
+    public MapPlan Plan(Table table, bool mayRecut, bool keepsFinished, CancellationToken token)
     {
         MappedFile[] files = ranks.Collect(ranks.ShareOf(table.StoredFiles).Select(file => MappedFile.Read(file, token)), token);
         var wanted = new MapManifest(files, MapManifest.Describe(options.Reading), function.Signature);
         MapManifest? stored = ranks.RunOnFirst(() => folder.ReadManifest(wanted));
+        bool startsOver = stored is not null && !keepsFinished && ranks.RunOnFirst(folder.IsFinished);
+        MapManifest? continued = startsOver ? null : stored;
         FileIndex?[] known = stored?.Reading == wanted.Reading ? stored.FindIndexes(files) : new FileIndex?[files.Length];
         var input = MapInput.Open(table, known, ChooseColumns, ranks, token);
         int workers = int.CreateSaturating(ranks.Total(options.Workers));
         string place = LocalPath.HidePasswords(new FileListing(table.Name).Place);
         wanted = wanted with { Indexes = input.Indexes, Workers = workers, Place = place };
-        wanted = wanted with { ExactTypes = stored?.ExactTypes ?? true, ExactValues = stored?.ExactValues ?? true };
+        wanted = wanted with { ExactTypes = continued?.ExactTypes ?? true, ExactValues = continued?.ExactValues ?? true };
         wanted = wanted with { KeptTypes = function.KeptTypes };
-        if (stored is null) return new(input, wanted with { Parts = new PartCuts(wanted).Fill([]) }, null, [], null);
+        if (startsOver) RefuseOtherTable(ByteCutMap.Upgrade(stored!, wanted), wanted);
+        if (continued is null) return new(input, wanted with { Parts = new PartCuts(wanted).Fill([]) }, stored, [], null);
 
-        string? retyped = KeptColumns.FindChange(stored.KeptTypes, wanted.KeptTypes, function.Outputs);
+        string? retyped = KeptColumns.FindChange(continued.KeptTypes, wanted.KeptTypes, function.Outputs);
         if (retyped is not null) throw folder.RefuseEarlier(retyped);
-        MapManifest earlier = ByteCutMap.Upgrade(stored, wanted);
+        MapManifest earlier = ByteCutMap.Upgrade(continued, wanted);
         Dictionary<string, PartReceipt> receipts = ranks.RunOnFirst(() => folder.ReadReceipts(earlier.Parts));
         RefuseOtherBuild(receipts.Values);
         string? change = wanted.FindChange(earlier);
@@ -63,7 +67,7 @@ internal sealed class MapPlanner(MapFolder folder, IRecordFunction function, Map
 
         IReadOnlyList<ColumnSpec> ChooseColumns(Table share)
         {
-            function.Bind(share, stored, token);
+            function.Bind(share, continued, token);
             return function.Inputs;
         }
     }

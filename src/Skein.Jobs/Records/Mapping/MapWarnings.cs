@@ -7,14 +7,6 @@ namespace Skein.Jobs.Records.Mapping;
 /// <remarks>Without a logger, they go to standard error, as do the notes on cells that may be misread.</remarks>
 internal static class MapWarnings
 {
-    public static void WarnOfReuse(string output, long rows)
-    {
-        if (rows == 0) return;
-        JobHost.RaiseAlways(new(NoticeCode.ReusedOutput,
-            $"{output} keeps an earlier run's results for {Plural.Count(rows, "row")}: if a captured value, a file or a service that the "
-            + "function uses has changed, delete the folder"));
-    }
-
     public static void WarnOfSplits(string output, DataFile[] files)
     {
         bool hasTraining = files.Any(static file => SplitFiles.RoleOf(file, anywhere: true) == RowRole.Training);

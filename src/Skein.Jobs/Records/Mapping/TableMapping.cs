@@ -17,7 +17,8 @@ public static class TableMapping
 {
     /// <summary>
     /// Maps a table in parts, with bounded memory. The records have the order of their rows on any number of workers. If a launcher has
-    /// started this program, every rank must make the same call, and maps its share. A later call resumes with the missing parts.
+    /// started this program, every rank must make the same call, and maps its share. A later call resumes an unfinished map with the
+    /// missing parts, and computes a finished one again unless it is <see cref="MapOptions.Incremental"/>.
     /// </summary>
     /// <remarks>With <see cref="JobRunner.HandleSignals"/>, SIGTERM ends a rank's process with <see cref="ExitCodes.Saved"/>.</remarks>
     /// <typeparam name="TRow">A type whose constructor parameters and settable members name the columns to read.</typeparam>
@@ -94,7 +95,7 @@ public static class TableMapping
                 using var interruption = new Interruption(cancellationToken: cancellationToken);
                 using var termination = new MapTermination(runner.HandleSignals && place is not null, interruption.Token);
                 var records = new RecordFunction<TRow, TResult>(function, callAsync, options);
-                var job = new MapJob(input, output, records, options, termination.Token);
+                var job = new MapJob(input, output, records, options, termination.Token) { JobId = place?.JobId };
                 return place is null ? (await job.RunAsync(group: null))! : await RunAsRankAsync(job, place, termination);
             }
             catch (Exception error) when (error is not (OperationCanceledException or UsageException or JobFailedException))
