@@ -102,7 +102,8 @@ internal static class LaunchCheckpointSyntax
             throw new UsageException(error.Message);
         }
 
-        long last = options.Resume ? 0 : new CheckpointFolder(options.Storage).FindProtectedStep();
+        // Only the launched program knows whether it may replace optional checkpoints.
+        long last = options.Resume ? 0 : new CheckpointFolder(options.Storage).FindProtectedStep(replacesOptional: true);
         if (last == 0) return;
         throw new UsageException(
             $"{options.Storage.Name} has the checkpoints of an earlier run, up to step {last}: continue it with {Resume.Name}, or choose "

@@ -68,8 +68,8 @@ internal sealed record CheckpointSettings(CheckpointStorage? Storage, bool Resum
         && job.StrategyKind.Accepts("--checkpoint-interval");
 
     /// <summary>
-    /// Returns whether the checkpoint of a stop must not block the next job: nobody has asked for checkpoints, and only the host's token
-    /// can stop the job.
+    /// Returns whether the checkpoint of a stop must not block a program's next job: nobody has asked for checkpoints, and only the host's
+    /// token can stop the job.
     /// </summary>
     public static bool SavesOptionallyOnStop(ValidatedJob job) =>
         !job.Context.Host.HandleSignals && job.Spec.Keep is null && SavesByDefault(job) && !MayLoseHost(job);
@@ -116,13 +116,15 @@ internal sealed record CheckpointSettings(CheckpointStorage? Storage, bool Resum
         });
         if (settings.Resume) WarnOfChangedSettings(options);
         if (options is not { Checkpoints.Storage: null, RunDirectory: { } run } || settings.Continues(run)) return;
-        long last = new CheckpointFolder(settings.StorageOf(run)).FindProtectedStep();
-        if (last == 0) return;
+        var folder = new CheckpointFolder(settings.StorageOf(run));
+        long last = folder.FindProtectedStep(replacesOptional: RepeatedCall.IsOfProgram);
+        bool replacesFolds = options.Spec.Folds is not null && !RepeatedCall.IsOfProgram && folder.HasFolds();
+        if (last == 0 && !replacesFolds) return;
 
         // If the earlier job is still running, report that instead.
         RunDirectoryLock.Take(run).Dispose();
-        throw new UsageException(
-            $"{run} has the checkpoints of an earlier run, up to step {last}: continue it with --resume, or choose another --run-dir");
+        string work = last == 0 ? "the folds of an unfinished run" : $"the checkpoints of an earlier run, up to step {last}";
+        throw new UsageException($"{run} has {work}: continue it with --resume, or choose another --run-dir");
     }
 
     /// <summary>Returns the settings of a job that resumes, although it has not asked to.</summary>
@@ -177,6 +179,7 @@ internal sealed record CheckpointSettings(CheckpointStorage? Storage, bool Resum
             Interval = SavesByDefault(options) ? DefaultInterval : Interval,
             IsIntervalOptional = SavesByDefault(options) && !MayLoseHost(options),
             IsStopOptional = SavesOptionallyOnStop(options),
+            ReplacesOptional = RepeatedCall.IsOfProgram,
             SavesLastStep = ShouldSaveLastStep(options),
             DecayStart = FindDecayStart(options),
             Clock = Clock,
@@ -207,6 +210,7 @@ internal sealed record CheckpointSettings(CheckpointStorage? Storage, bool Resum
     private CheckpointOptions ToResumeOptions(string runDirectory) => new(StorageOf(runDirectory))
     {
         Resume = Resume,
+        IsResumeImplied = IsResumeImplied,
         ResumeFrom = ResumeFrom,
         RollbackSettings = string.Join(' ', Remedies.SelectMany(name => JobOption.Get(name).ToArguments(Spec))),
         ContinuesFinishedRun = index => RunExtension.ContinuesFinishedRun(Spec, index, runDirectory),

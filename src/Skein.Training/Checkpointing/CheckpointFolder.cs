@@ -155,8 +155,11 @@ internal sealed class CheckpointFolder(CheckpointStorage storage)
     public bool IsUsable(long step) => TryRead(step) is not null && !IsSuperseded(step);
 
     /// <summary>Returns whether there is a checkpoint, or any progress of cross-validation folds.</summary>
-    public bool HasWork() => CompletedSteps().Any()
-        || storage.Folders().Concat(storage.Files("").Keys).Any(static name => name.StartsWith(FoldPrefix, StringComparison.Ordinal));
+    public bool HasWork() => CompletedSteps().Any() || HasFolds();
+
+    /// <summary>Returns whether there is any progress of cross-validation folds, which only an unfinished job leaves.</summary>
+    public bool HasFolds() =>
+        storage.Folders().Concat(storage.Files("").Keys).Any(static name => name.StartsWith(FoldPrefix, StringComparison.Ordinal));
 
     /// <summary>Returns whether there are checkpoints, and all of them are automatic.</summary>
     public bool AreAllAutomatic()
@@ -165,20 +168,21 @@ internal sealed class CheckpointFolder(CheckpointStorage storage)
         return steps.Length > 0 && steps.All(step => TryRead(step) is { IsAutomatic: true });
     }
 
-    /// <summary>
-    /// Returns whether a new run may replace the checkpoints: all are automatic, and the latest is optional or ends a finished run.
-    /// </summary>
-    public bool AreReplaceable()
+    /// <summary>Returns whether a new run may replace the checkpoints: all are automatic, and the latest ends a finished run.</summary>
+    /// <param name="replacesOptional">Whether an unfinished run counts too, if its latest checkpoint is optional.</param>
+    public bool AreReplaceable(bool replacesOptional)
     {
         if (!AreAllAutomatic()) return false;
-        return FindLatestIntact(static _ => { }) is not { } latest || latest.IsOptional || IsFinished(latest.Step);
+        if (FindLatestIntact(static _ => { }) is not { } latest) return true;
+        return (replacesOptional && latest.IsOptional) || IsFinished(latest.Step);
     }
 
     /// <summary>Returns the last step of an earlier run that a new job must not overwrite; 0 if there is none.</summary>
-    public long FindProtectedStep()
+    /// <inheritdoc cref="AreReplaceable" path="/param"/>
+    public long FindProtectedStep(bool replacesOptional)
     {
         long last = CompletedSteps().FirstOrDefault();
-        return last > 0 && AreReplaceable() ? 0 : last;
+        return last > 0 && AreReplaceable(replacesOptional) ? 0 : last;
     }
 
     /// <summary>Refuses storage that has no checkpoints only because it is one folder level off.</summary>

@@ -136,7 +136,7 @@ internal sealed partial record CheckpointIndex
     [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingDefault)]
     internal bool IsAutomatic { get; init; }
 
-    /// <summary>Whether an optional interval or an optional stop has caused the checkpoint, so that it blocks no new run.</summary>
+    /// <summary>Whether an optional interval or an optional stop has caused the checkpoint, so that it blocks no program.</summary>
     [JsonInclude]
     [JsonPropertyName("optional")]
     [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingDefault)]

@@ -84,6 +84,9 @@ public sealed record CheckpointOptions(CheckpointStorage Storage)
     /// <summary>Called for each completed checkpoint, on one rank and from any thread. It must not throw.</summary>
     internal Action<CheckpointIndex>? Completed { get; init; }
 
+    /// <summary>Whether nobody has asked for <see cref="Resume"/>, so that a new run is better than a damaged checkpoint's error.</summary>
+    internal bool IsResumeImplied { get; init; }
+
     /// <summary>Whether the first fit looks for a checkpoint.</summary>
     internal bool Resumes => Resume || ResumeFrom is not null;
 
@@ -96,8 +99,11 @@ public sealed record CheckpointOptions(CheckpointStorage Storage)
     /// </summary>
     internal bool IsIntervalOptional { get; init; }
 
-    /// <summary>Whether the checkpoint of a stop blocks no new run, like one that an optional interval has caused.</summary>
+    /// <summary>Whether the checkpoint of a stop is optional, like one that an optional interval has caused.</summary>
     internal bool IsStopOptional { get; init; }
+
+    /// <summary>Whether a new run may replace an unfinished run's optional checkpoints, because nobody could answer a refusal.</summary>
+    internal bool ReplacesOptional { get; init; }
 
     /// <summary>
     /// Whether <see cref="Interval"/> and <see cref="Keep"/> are defaults. The checkpoints that the interval, a stop or a failure causes

@@ -15,7 +15,7 @@ internal sealed record ResumePoint(Checkpoint Checkpoint, bool IsNamed, bool IsF
 /// <item>One rank, the <em>chooser</em>, picks the run's latest checkpoint or the one that <c>--resume-from</c> names.</item>
 /// <item>It sends its choice to the other ranks, because they may see a shared folder a little later, and so would choose another.</item>
 /// <item>With shared storage, the ranks verify the checkpoint together. Otherwise the chooser sends it to them.</item>
-/// <item>If the checkpoint is damaged, the search repeats among the earlier ones.</item>
+/// <item>If the checkpoint is damaged, the search repeats among the earlier ones. Without any, an implied resume starts a new run.</item>
 /// </list>
 /// The chooser is rank 0 or, if the hosts share no storage, the rank whose disk has the latest checkpoint.
 /// </summary>
@@ -126,21 +126,21 @@ internal sealed class ResumeSearch(CheckpointOptions options, Strategy strategy,
         return true;
     }
 
-    /// <summary>Prepares a checkpoint that all ranks can read. Returns null to fall back to an earlier one.</summary>
+    /// <summary>Prepares a checkpoint that all ranks can read. Returns null to skip a damaged one.</summary>
     private Checkpoint? PrepareFromSharedStorage(Checkpoint checkpoint, bool hasEarlier)
     {
-        // Without an earlier checkpoint there is nothing to fall back to, and loading reports any damage.
-        if (hasEarlier && !Verify(checkpoint)) return null;
+        // If there is nothing to fall back to, loading reports any damage.
+        if (CanFallBack(hasEarlier) && !Verify(checkpoint, hasEarlier)) return null;
         return groups is [var group] && !strategy.ShardsParameters ? AverageCopies(checkpoint, group) : checkpoint;
     }
 
-    /// <summary>Sends the chooser's checkpoint to the other ranks. Returns null to fall back to an earlier one.</summary>
+    /// <summary>Sends the chooser's checkpoint to the other ranks. Returns null to skip a damaged one.</summary>
     private Checkpoint? ReceiveFromChooser(int chooser, Checkpoint? local, bool hasEarlier)
     {
         (Checkpoint checkpoint, string? damage) = new CheckpointDelivery(groups, chooser, strategy).Run(local, options.Storage);
         if (damage is null) return checkpoint;
-        if (!hasEarlier) throw new InvalidDataException(damage);
-        WarnOfFallback(damage);
+        if (!CanFallBack(hasEarlier)) throw new InvalidDataException(damage);
+        WarnOfFallback(damage, hasEarlier);
         return null;
     }
 
@@ -168,20 +168,23 @@ internal sealed class ResumeSearch(CheckpointOptions options, Strategy strategy,
         }
     }
 
-    private void WarnOfFallback(string damage)
+    private bool CanFallBack(bool hasEarlier) => hasEarlier || options.IsResumeImplied;
+
+    private void WarnOfFallback(string damage, bool hasEarlier)
     {
-        if (strategy.IsMain) options.Warn($"{damage}; falling back to the checkpoint before it");
+        string outcome = hasEarlier ? "falling back to the checkpoint before it" : "there is no other checkpoint, so a new run starts";
+        if (strategy.IsMain) options.Warn($"{damage}; {outcome}");
     }
 
     /// <summary>Returns whether every byte is intact, before any of them changes the model. Each rank reads a fraction.</summary>
-    private bool Verify(Checkpoint checkpoint)
+    private bool Verify(Checkpoint checkpoint, bool hasEarlier)
     {
         // Without a process group, the first rank verifies everything.
         bool reads = strategy.IsMain || groups.Length > 0;
         (int rank, IReadOnlyList<bool> readers) = ValueCollectives.AllGather(groups, reads);
         string local = reads ? checkpoint.FindDamage(rank, readers.Count) ?? "" : "";
         string? damage = ValueCollectives.AllGather(groups, local).Values.FirstOrDefault(static message => message.Length > 0);
-        if (damage is not null) WarnOfFallback(damage);
+        if (damage is not null) WarnOfFallback(damage, hasEarlier);
         return strategy.Others.BroadcastFromFirst(damage is null ? 1 : 0) == 1;
     }
 

@@ -63,7 +63,7 @@ public sealed partial class TrainingCheckpoints
     /// <list type="bullet">
     /// <item><em>Automatic</em>: the default interval or a stop has caused it. Skein may delete it.</item>
     /// <item><em>Optional</em>: the default interval of a job on one host has caused it, or the host's token has stopped a job that
-    /// asked for no checkpoint. It is automatic too, and a new run may replace it.</item>
+    /// asked for no checkpoint. It is automatic too, and a program's new run may replace it.</item>
     /// </list>
     /// </summary>
     private CheckpointIndex AddRetentionFlags(CheckpointIndex index)

@@ -184,6 +184,64 @@ public sealed class RepeatedCallTests : IDisposable
         Assert.Equal(StopStep, restored.Summary!.ResumedFromStep);
     }
 
+    [Theory]
+    [InlineData("trees")]
+    [InlineData("mlp")]
+    public async Task A_flipped_bit_in_the_only_checkpoint_starts_again(string model)
+    {
+        JobSpec job = Job(model);
+        await StopAsync((runner, token) => runner.TrainAsync(Rows(300), job, token));
+        string part = Assert.Single(Directory.GetFiles(Path.Combine(Run, "checkpoints"), "*.safetensors", SearchOption.AllDirectories));
+        byte[] bytes = await File.ReadAllBytesAsync(part, Token);
+        bytes[^20] ^= 4;
+        await File.WriteAllBytesAsync(part, bytes, Token);
+
+        using TableModel again = await Runner.TrainAsync(Rows(300), job, Token);
+
+        Assert.Null(again.Summary!.ResumedFromStep);
+        MessageAssert.Names(Path.GetFileName(part), Assert.Single(log, static line => line.Contains(NewRun, StringComparison.Ordinal)));
+        Assert.Equal(await TrainUndisturbedAsync(Rows(300), job), again.Summary.ParameterChecksum);
+    }
+
+    [Fact]
+    public async Task A_command_does_not_replace_the_default_checkpoint_of_an_unfinished_run()
+    {
+        string file = WriteFile(300);
+        await StopAsync((runner, token) => runner.TrainAsync(file, Job("trees"), token));
+        string[] command = ["train", file, "--target", "Cost", "--model", "trees", "--trees", "20", "--run-dir", Run];
+
+        (int code, _, string[] errors) = await InProcess.RunAsync(command);
+
+        Assert.Equal(ExitCodes.BadUsage, code);
+        MessageAssert.Names($"{Run}…step {StopStep}…--resume", errors[^1]);
+        await InProcess.SucceedsAsync([.. command, "--resume"]);
+        Assert.Equal(StopStep, TrainSummary.Read(Run)!.ResumedFromStep);
+        await InProcess.SucceedsAsync(command);
+    }
+
+    [Fact]
+    public async Task A_command_does_not_replace_the_folds_of_an_unfinished_run()
+    {
+        string file = WriteFile(300);
+        using var shutdown = new CancellationTokenSource();
+        var stopping = new JobRunner { Logger = new LineWatch(CancelAfterFirstFold) };
+        await Assert.ThrowsAnyAsync<OperationCanceledException>(
+            () => stopping.TrainAsync(file, Job("trees") with { Folds = 3 }, shutdown.Token));
+        string[] command = ["train", file, "--target", "Cost", "--model", "trees", "--trees", "20", "--folds", "3", "--run-dir", Run];
+
+        (int code, _, string[] errors) = await InProcess.RunAsync(command);
+
+        Assert.Equal(ExitCodes.BadUsage, code);
+        MessageAssert.Names($"{Run}…folds…--resume", errors[^1]);
+        await InProcess.SucceedsAsync([.. command, "--resume"]);
+        await InProcess.SucceedsAsync(command);
+
+        void CancelAfterFirstFold(string line)
+        {
+            if (line.StartsWith("fold 1 of 3", StringComparison.Ordinal)) shutdown.Cancel();
+        }
+    }
+
     [Fact]
     public async Task A_programs_rows_do_not_replace_the_checkpoints_of_a_file()
     {
