@@ -40,6 +40,7 @@ internal static class ReportCommand
     private static int Write(ParseResult parsed)
     {
         string output = parsed.GetRequiredValue(Output);
+        OutputGuard.Check(output);
         string run = RunArgument.Read(parsed);
         if (parsed.IsWritten(Output)) RunReport.Write(run, output);
         else WriteKeepingOther(run, output);

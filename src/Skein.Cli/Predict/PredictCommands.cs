@@ -77,6 +77,7 @@ internal static class PredictCommands
         static (parsed, _) => RunAsync(parsed, OpenAsync, (predictor, data, options) =>
         {
             string output = parsed.GetRequiredValue(Output);
+            OutputGuard.Check(output);
             string[] copied =
                 parsed.GetValue(Copy)?.Split(',', StringSplitOptions.TrimEntries | StringSplitOptions.RemoveEmptyEntries) ?? [];
             options = options with { CopyColumns = copied, Explain = parsed.GetValue(Explain), Top = parsed.GetValue(Top) };
