@@ -47,6 +47,7 @@ internal static class RunTable
         {
             new Markup($"[bold]{Markup.Escape(what)}[/][grey]{generation} · {state.Phase.ToString().ToLowerInvariant()}[/]"),
         };
+        if (state.Message is { } message) rows.Add(new Text(Notice.Printable(message)));
         if (state is { Phase: RunPhase.Running, Plan.HasKnownLength: true, Steps: { } steps })
         {
             double part = Math.Min(1, (double)state.Step / steps);

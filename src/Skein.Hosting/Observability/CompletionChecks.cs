@@ -1,9 +1,14 @@
 namespace Skein.Hosting.Observability;
 
-/// <summary>Finds runs that ended early without an error, and the parts of a run that its files say nothing about.</summary>
+/// <summary>Finds runs that ended early, and the parts of a run that its files say nothing about.</summary>
 internal static class CompletionChecks
 {
     private const double StaleSeconds = 30;
+
+    /// <summary>Returns the error that the run's status records; null if there is none.</summary>
+    public static Finding? Failed(RunRecord run) => !HasSummary(run) && RunEnding.Read(run.Directory) is { IsFailure: true } ending
+        ? new Finding("failed", Notice.Printable(ending.Message ?? "no reason is recorded"), "remove that cause, and run the job again")
+        : null;
 
     /// <summary>Returns a finding if the run ended before its last step and has lost steps; else null.</summary>
     /// <param name="run">The run.</param>

@@ -15,6 +15,7 @@ namespace Skein.Hosting.Observability;
 /// store, and <c>cut-off</c> that one rank of an elastic job does not. <c>odd-loss</c> is a rank whose loss is consistently at least double
 /// the others', and <c>bad-batch</c> a spike of one rank in a single step. <c>replica-drift</c> comes from <c>--verify-replicas</c>. A
 /// <c>poisoned-client</c> sends updates that are many times larger than the others', and the finding's rank is that client.
+/// <c>failed</c> quotes the error in <c>status.json</c>, if no other cause explains the run's end.
 /// Speed is judged from the last 20,000 steps, or about 100 with 1,024 ranks. At most 131,072 calls are read from the flight recorders, but
 /// at least 64 of each rank. <c>skein recorder --json</c> reads all calls, which can take gigabytes of memory.
 /// </remarks>
@@ -37,12 +38,14 @@ internal static class Diagnosis
         string directory = run.Directory;
         if (run.Recordings.Count == 0 && run.Steps.Count == 0 && run.Rounds.Count == 0)
         {
+            if (CompletionChecks.Failed(run) is { } early) return [early];
             throw new InvalidDataException(
                 $"{directory} is not a run directory: it has neither flight recorders (rank-N.recorder) nor metrics ({RunFiles.Metrics})");
         }
 
         Finding[] found = [.. EndChecks.Find(run), .. ClientChecks.Find(run.Rounds)];
         List<string> notes = [];
+        if (found.Length == 0 && CompletionChecks.Failed(run) is { } failed) found = [failed];
         if (found.Length == 0 && CompletionChecks.Interrupted(run, notes.Add) is { } interrupted) found = [interrupted];
         StepReplay? replay = StepReplay.Of(run);
         (Finding Finding, LossSpike Steps)? spike = LossChecks.Find(run);

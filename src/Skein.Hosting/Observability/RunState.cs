@@ -4,7 +4,7 @@ using Skein.Core.Files;
 
 namespace Skein.Hosting.Observability;
 
-/// <summary>The status of a run: running, finished or stopped.</summary>
+/// <summary>The status of a run: running, finished, stopped or failed.</summary>
 [JsonConverter(typeof(JsonStringEnumConverter<RunPhase>))]
 internal enum RunPhase
 {
@@ -16,9 +16,13 @@ internal enum RunPhase
     [JsonStringEnumMemberName("finished")]
     Finished,
 
-    /// <summary>The run ended early, because of an error or a stop request.</summary>
+    /// <summary>The run ended early, because of a stop request or for an unknown reason.</summary>
     [JsonStringEnumMemberName("stopped")]
     Stopped,
+
+    /// <summary>The run ended with an error.</summary>
+    [JsonStringEnumMemberName("failed")]
+    Failed,
 }
 
 /// <summary>A snapshot of a live or finished run's progress and speed, read from its run directory. Immutable.</summary>
@@ -32,8 +36,11 @@ internal sealed class RunState
 
     private RunState(StepPlan plan) => Plan = plan;
 
-    /// <summary>Whether the run is running, finished or stopped.</summary>
+    /// <summary>Whether the run is running, finished, stopped or failed.</summary>
     public RunPhase Phase { get; private init; }
+
+    /// <summary>The message in the <c>status.json</c> of a stopped or failed run; otherwise null.</summary>
+    public string? Message { get; private init; }
 
     /// <summary>The workload's name; null if unknown.</summary>
     public string? Workload { get; private init; }
@@ -118,7 +125,9 @@ internal sealed class RunState
         double step = lines.Count == 0 ? 0 : Mean(static line => line.StepSeconds);
         var plan = StepPlan.Read(asked);
         long done = last?.Step ?? last?.Round ?? 0;
-        RunPhase phase = PhaseOf(directory, asked, result, changed);
+        bool hasResult = result.EnumerateObject().Any();
+        RunEnding? ending = hasResult ? null : RunEnding.Read(directory);
+        RunPhase phase = hasResult ? RunPhase.Finished : PhaseOf(ending) ?? InferPhase(directory, asked, changed);
         bool hasTimeLeft = phase == RunPhase.Running && plan.HasKnownDuration && step > 0 && plan.Steps > done;
         double? loss = result.Number("test_loss") ?? last?.Loss;
         double? accuracy = result.Number("test_accuracy") ?? last?.TestAccuracy;
@@ -129,6 +138,7 @@ internal sealed class RunState
         return new RunState(plan)
         {
             Phase = phase,
+            Message = ending?.Message,
             Workload = asked.Text("workload"),
             Model = asked.Text("model"),
             Strategy = asked.Text("strategy"),
@@ -152,6 +162,21 @@ internal sealed class RunState
             lines.Sum(line => perStep(line) * line.Steps) / lines.Sum(static line => (double)line.Steps);
     }
 
+    /// <summary>Returns the phase of a run or study that has ended without a result; null for any other.</summary>
+    internal static RunPhase? PhaseOf(RunEnding? ending) => ending switch
+    {
+        null => null,
+        { IsFailure: true } => RunPhase.Failed,
+        _ => RunPhase.Stopped,
+    };
+
+    // Ranks also leave in good order when they stop, and their launcher records that only afterwards.
+    private static RunPhase InferPhaseAfterFarewell(string directory, DateTimeOffset silent)
+    {
+        if (RunReader.ReadObject(directory, RunFiles.Status).Text("state") != "running") return RunPhase.Finished;
+        return File.GetLastWriteTimeUtc(Path.Combine(directory, RunFiles.Status)) > silent ? RunPhase.Running : RunPhase.Stopped;
+    }
+
     // A copy from a bucket has no lock, and its metrics and recorders may be minutes old.
     private static bool IsCopyOfLiveRun(string directory) => !File.Exists(Path.Combine(directory, RunFiles.Lock))
         && TimeProvider.System.GetUtcNow() - File.GetLastWriteTimeUtc(Path.Combine(directory, RunFiles.Status)) < StatusSilence
@@ -164,9 +189,8 @@ internal sealed class RunState
         return asked.Number("world_size") == 1 && leader.WorldSize > 1 && leader.Alive / 1_000_000 < started.ToUnixTimeMilliseconds();
     }
 
-    private static RunPhase PhaseOf(string directory, JsonElement asked, JsonElement result, DateTimeOffset changed)
+    private static RunPhase InferPhase(string directory, JsonElement asked, DateTimeOffset changed)
     {
-        if (result.EnumerateObject().Any()) return RunPhase.Finished;
         if (IsCopyOfLiveRun(directory)) return RunPhase.Running;
         DateTimeOffset silent = TimeProvider.System.GetUtcNow() - Silence;
         try
@@ -175,7 +199,8 @@ internal sealed class RunState
             FlightRecording? leader = File.Exists(recorder) ? FlightRecording.Read(recorder) : null;
             if (leader is not null && !IsOfPreviousRun(leader, directory, asked))
             {
-                if (leader.Ending is not null) return leader.Ending == EndChecks.RecorderFarewell ? RunPhase.Finished : RunPhase.Stopped;
+                if (leader.Ending == EndChecks.RecorderFarewell) return InferPhaseAfterFarewell(directory, silent);
+                if (leader.Ending is not null) return RunPhase.Stopped;
                 if (leader.Host == Environment.MachineName) return leader.IsRunning ? RunPhase.Running : RunPhase.Stopped;
                 return DateTimeOffset.FromUnixTimeMilliseconds(leader.Alive / 1_000_000) > silent ? RunPhase.Running : RunPhase.Stopped;
             }

@@ -7,8 +7,8 @@ namespace Skein.Jobs.Status;
 /// </summary>
 internal sealed class StatusFile(StatusPlace place)
 {
-    /// <summary>The message of a job that a signal or a cancellation has stopped without a checkpoint.</summary>
-    public const string Interrupted = "interrupted";
+    /// <inheritdoc cref="RunEnding.Interrupted"/>
+    public const string Interrupted = RunEnding.Interrupted;
 
     private readonly Lock gate = new();
     private bool hasTakenOver, hasEnded;

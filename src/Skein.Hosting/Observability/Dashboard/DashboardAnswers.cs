@@ -65,6 +65,7 @@ internal sealed class DashboardAnswers(RunLibrary library)
             {
                 run.Name,
                 state.Phase,
+                state.Message,
                 state.Workload,
                 state.Model,
                 state.Strategy,

@@ -9,6 +9,7 @@ internal static class StudyAnswers
     public static object Describe(RunFolder study, RunLibrary library)
     {
         bool isRunning = RunDirectoryLock.IsHeld(study.Directory);
+        RunEnding? ending = isRunning ? null : RunEnding.Read(study.Directory);
         // A running study sorts above its trials.
         DateTimeOffset changed = isRunning ? TimeProvider.System.GetUtcNow() : File.GetLastWriteTimeUtc(PathOf(study));
         object? details = null;
@@ -24,7 +25,8 @@ internal static class StudyAnswers
         return new
         {
             study.Name,
-            Phase = isRunning ? RunPhase.Running : RunPhase.Finished,
+            Phase = isRunning ? RunPhase.Running : RunState.PhaseOf(ending) ?? RunPhase.Finished,
+            ending?.Message,
             Strategy = "study",
             IsStudy = true,
             Study = details,

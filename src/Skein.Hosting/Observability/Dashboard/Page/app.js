@@ -63,6 +63,7 @@ function readAddress() {
   };
 }
 
+const ending = make('p.ending', { hidden: true });
 const list = make('ul'), title = make('h1'), facts = make('dl.facts'), banner = make('div.banner', { role: 'status' }), content = make('div');
 const progress = make('progress', { max: 1, 'aria-label': 'Progress' });
 const search = make('input', { type: 'search', placeholder: 'Search runs', 'aria-label': 'Search runs', oninput: () => listRuns() });
@@ -135,6 +136,8 @@ function describe() {
   if (!run) return;
   document.title = `${run.name} – Skein`;
   title.replaceChildren(run.name, make(`span.phase.${run.phase}`, run.phase));
+  ending.textContent = run.message ?? '';
+  ending.hidden = !run.message;
   const members = run.is_federated ? 'Clients' : 'Ranks';
   tabs.querySelector('[data-view=ranks]').textContent = members;
   const fact = (name, value, more) => value !== '–' && make('div', make('dt', name), make('dd', value, more && make('small', more)));
@@ -266,7 +269,7 @@ document.body.append(
   make('main', make('header.top', drawer, title,
     make('button.quiet', { onclick: switchTheme, 'aria-label': 'Toggle theme', title: 'Toggle theme (t)' }, '◐'),
     make('button.quiet', { onclick: () => help.showModal(), 'aria-label': 'Shortcuts', title: 'Shortcuts (?)' }, '?')),
-  tabs, facts, progress, banner, content), help);
+  ending, tabs, facts, progress, banner, content), help);
 if (!isReport) {
   document.documentElement.dataset.theme = localStorage.getItem('theme') ?? '';
   // The cookie lets in from now on.
