@@ -30,10 +30,10 @@ internal sealed class VideoDecoder : IDisposable
     private readonly TimeSpan timeout;
     private readonly CancellationToken cancellationToken;
     private readonly ConcurrentQueue<byte[]> buffers = [];
-    private readonly string? cut;
     private readonly Stopwatch clock = new();
     private FfmpegProcess ffmpeg;
     private NutReader reader;
+    private string? cut;
     private long count;
 
     /// <param name="input">The source.</param>
@@ -81,6 +81,7 @@ internal sealed class VideoDecoder : IDisposable
         }
 
         CheckEnd(failure);
+        cut ??= input.FindShortfall();
         return null;
     }
 

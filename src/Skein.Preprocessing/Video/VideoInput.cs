@@ -22,6 +22,9 @@ internal abstract class VideoInput(string name, bool isLive)
     /// <summary>Describes a cut that ffmpeg would not notice; null if there is none.</summary>
     public virtual string? FindCut() => null;
 
+    /// <summary>Describes the recorded frames that the source lacks, or returns null. It may read all through a file.</summary>
+    public virtual string? FindShortfall() => null;
+
     /// <summary>Makes a line of ffmpeg's log fit for a message.</summary>
     public virtual string Explain(string logged) => logged;
 }
@@ -51,6 +54,14 @@ internal sealed class FileInput(string path) : VideoInput(LocalPath.Checked(path
         file.ReadExactly(start);
         bool isTransportStream = start[0] == Sync && start[Packet] == Sync && start[2 * Packet] == Sync;
         return isTransportStream && file.Length % Packet != 0 ? "its last packet is incomplete" : null;
+    }
+
+    public override string? FindShortfall()
+    {
+        // A recorder may have deleted the clip while it was decoded, and a named pipe has no length.
+        if (!File.Exists(fullPath) || new FileInfo(fullPath).Length == 0) return null;
+        using var file = new FileStream(fullPath, FileMode.Open, FileAccess.Read, FileShare.ReadWrite);
+        return RecordedLength.FindShortfall(file);
     }
 
     public override string Explain(string logged)

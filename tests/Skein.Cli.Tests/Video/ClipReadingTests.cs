@@ -111,6 +111,38 @@ public sealed class ClipReadingTests : IDisposable
     }
 
     [Theory]
+    [InlineData("a.avi", "-c:v rawvideo", 1.0)]
+    [InlineData("b.avi", "-c:v rawvideo", 0.8)]
+    [InlineData("a.wmv", "-g 1 -q 1", 1.0)]
+    public async Task Zeros_in_place_of_recorded_frames_are_damage(string name, string codec, double until)
+    {
+        string clip = clips.Make(name, $"{TestClips.Pattern} {codec}");
+        TestClips.Erase(clip, 0.6, until);
+        int frames = 0;
+
+        InvalidDataException error = await Assert.ThrowsAsync<InvalidDataException>(
+            async () => await VideoSource.FromFile(clip).ReadFramesAsync().CountAsync(_ => ++frames > 0));
+
+        Assert.Contains("cut short", error.Message);
+        Assert.InRange(frames, 10, 19);
+    }
+
+    [Theory]
+    [InlineData("uneven.avi", "-vf setpts=N*N -vsync passthrough", 20)]
+    [InlineData("trimmed.avi", "-ss 1", 10)]
+    [InlineData("piped.avi", "-seekable 0", 20)]
+    [InlineData("sound.avi", "-c:a pcm_s16le", 20)]
+    [InlineData("sound.wmv", "-c:a wmav2", 20)]
+    public async Task An_intact_clip_is_read_whatever_its_timing_and_trailing_zeros(string name, string arguments, int frames)
+    {
+        string longerAudio = name.StartsWith("sound", StringComparison.Ordinal) ? "-f lavfi -i sine=d=5 " : "";
+        string clip = clips.Make(name, $"{longerAudio}{TestClips.Pattern} {arguments}");
+        await File.AppendAllBytesAsync(clip, new byte[5000]);
+
+        Assert.Equal(frames, await VideoSource.FromFile(clip).ReadFramesAsync().CountAsync());
+    }
+
+    [Theory]
     [InlineData("ffconcat version 1.0\nfile other.ts\n")]
     [InlineData("#EXTM3U\n#EXT-X-TARGETDURATION:2\n#EXTINF:2,\nother.ts\n#EXT-X-ENDLIST\n")]
     public async Task A_playlist_that_is_named_like_a_clip_opens_no_other_file(string playlist)

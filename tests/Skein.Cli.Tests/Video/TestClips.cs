@@ -32,6 +32,14 @@ internal sealed class TestClips : IDisposable
         file.SetLength((file.Length * 7 / 10) | 1);
     }
 
+    /// <summary>Replaces a part of a file with zeros, as a power cut or an unfinished download does.</summary>
+    public static void Erase(string path, double from, double until = 1)
+    {
+        byte[] content = File.ReadAllBytes(path);
+        content.AsSpan((int)(from * content.Length)..(int)(until * content.Length)).Clear();
+        File.WriteAllBytes(path, content);
+    }
+
     public string PathOf(string name) => folder.PathOf(name);
 
     public string Make(string name, string arguments = Pattern)
