@@ -51,6 +51,9 @@ internal sealed partial class FfmpegProcess : IDisposable
 
     public bool HasTimedOut => hasTimedOut;
 
+    /// <summary>Whether the process has exited by itself. A signal gives 128 and its number, or 255 if ffmpeg handles it.</summary>
+    public bool HasGivenUp => tree.Process.HasExited && tree.Process.ExitCode is not (-1 or (> 128 and < 160) or 255);
+
     /// <summary>Starts the timeout. When it expires, the process is killed, which ends a blocked read or write.</summary>
     public void BeginWait() => watchdog.Change(timeout, Timeout.InfiniteTimeSpan);
 

@@ -166,6 +166,9 @@ internal sealed class VideoDecoder : IDisposable
             return;
         }
 
+        // ffmpeg gives up on a file with too many bad frames. Its first error is then the file's damage.
+        if (count > 0 && !input.IsLive && ffmpeg is { HasGivenUp: true, FirstError: not null }) return;
+
         string reason = input.Explain(failure ?? ffmpeg.FirstError ?? "it has no frames");
         if (count > 0) throw new IOException($"decoding {input.Name} failed after frame {count - 1}: {reason}");
         if (input.IsLive) throw new IOException($"cannot open the camera {input.Name}: {reason}");

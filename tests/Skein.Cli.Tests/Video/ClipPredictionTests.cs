@@ -164,6 +164,21 @@ public sealed class ClipPredictionTests : IDisposable
     }
 
     [Fact]
+    public void A_clip_on_which_ffmpeg_gives_up_does_not_end_its_folder()
+    {
+        const string Arguments = "-f lavfi -i testsrc=s=32x32:r=10:d=2 -c:v mjpeg -movflags faststart";
+        clips.Make("all/a.mov", Arguments);
+        TestClips.Erase(clips.Make("all/b.mov", Arguments), 0.2);
+        string output = clips.PathOf("out.csv");
+
+        Assert.Throws<InvalidDataException>(() => classifier.Predict(clips.PathOf("all"), output));
+        classifier.Predict(clips.PathOf("all"), output, Options with { Table = new() { SkipBadRows = true } });
+
+        Assert.Equal(20, File.ReadLines(output).Count(static line => line.Contains("a.mov", StringComparison.Ordinal)));
+        Assert.Contains("b.mov", Assert.Single(notices, static notice => notice.Kind == NoticeCode.BadRows).Text);
+    }
+
+    [Fact]
     public void Unsuitable_options_outputs_and_uses_are_refused()
     {
         string clip = clips.Make("a.mp4");
