@@ -45,7 +45,7 @@ internal sealed class MetricIntervals(Target target, int rows, byte[]? blocks, R
         if (!target.IsClassification) peers.Sum(errors);
     }
 
-    /// <summary>Adds rows, given by their indices, like an <see cref="Evaluation"/>. Every row must have a known target.</summary>
+    /// <summary>Adds rows, given by their indices, like an <see cref="Evaluation"/>. Every row must have a target.</summary>
     public void Add(
         ReadOnlySpan<long> indices, ReadOnlySpan<float> predictions, ReadOnlySpan<double> truth, double[]? weights = null,
         int[]? decisions = null)
@@ -55,7 +55,7 @@ internal sealed class MetricIntervals(Target target, int rows, byte[]? blocks, R
             ulong random = ValidationSplit.Mix((ulong)indices[i]);
             if (weights?[i] == 0) continue;
             ReadOnlySpan<float> row = predictions.Slice(i * target.Width, target.Width);
-            int block = dependent?[indices[i] - firstRow]
+            int block = FindDependentBlock(indices[i], truth[i], random)
                 ?? (int)((rows <= RowKeys.UnitBlocks ? (ulong)indices[i] : random) % RowKeys.UnitBlocks);
             if (!target.IsClassification) AddErrors(block, row[0], truth[i], weights?[i] ?? 1);
             if ((random >> 32) % (ulong)interval != 0) continue;
@@ -170,7 +170,19 @@ internal sealed class MetricIntervals(Target target, int rows, byte[]? blocks, R
         return [Math.Max(0, (center - margin) / (1 + added)), Math.Min(1, (center + margin) / (1 + added))];
     }
 
-    private int RarestClass() => interval * kept.CountBy(static row => row.Truth).Select(static one => one.Value).DefaultIfEmpty().Min();
+    // A row with an unknown label has no key, so it joins the block of a random row.
+    private int? FindDependentBlock(long index, double truth, ulong random)
+    {
+        if (dependent is null) return null;
+        if (!target.IsClassification || truth >= 0) return dependent[index - firstRow];
+        return dependent.Length == 0 ? 0 : dependent[random % (ulong)dependent.Length];
+    }
+
+    // Unknown labels are counted after the classes.
+    private int SlotOf(double truth) => truth < 0 ? target.Width : (int)truth;
+
+    private int RarestClass() => interval * kept.Where(static row => row.Truth >= 0)
+        .CountBy(static row => row.Truth).Select(static one => one.Value).DefaultIfEmpty().Min();
 
     private int[] ListBlocks() => [.. kept.Select(static row => row.Block).Distinct().Order()];
 
@@ -203,15 +215,16 @@ internal sealed class MetricIntervals(Target target, int rows, byte[]? blocks, R
     private IEnumerable<Dictionary<string, double>> MeasureMajority()
     {
         int majority = target.Shares.Count == 0 ? 0 : target.Shares.Index().MaxBy(static share => (float)share.Item).Index;
-        var weights = new double[RowKeys.UnitBlocks * target.Width];
-        foreach ((double truth, _, int block, double weight) in kept) weights[(block * target.Width) + (int)truth] += weight;
-        double[][] byBlock = [.. weights.Chunk(target.Width)];
-        double[] all = [.. Enumerable.Range(0, target.Width).Select(label => byBlock.Sum(block => block[label]))];
+        int slots = target.Width + 1;
+        var weights = new double[RowKeys.UnitBlocks * slots];
+        foreach ((double truth, _, int block, double weight) in kept) weights[(block * slots) + SlotOf(truth)] += weight;
+        double[][] byBlock = [.. weights.Chunk(slots)];
+        double[] all = [.. Enumerable.Range(0, slots).Select(label => byBlock.Sum(block => block[label]))];
         foreach (int skipped in ListBlocks())
         {
             double[] rest = [.. all.Zip(byBlock[skipped], static (total, own) => total - own)];
             double accuracy = rest[majority] / rest.Sum();
-            int classes = rest.Where((weight, label) => weight > 0 || label == majority).Count();
+            int classes = rest.Take(target.Width).Where((weight, label) => weight > 0 || label == majority).Count();
             yield return new()
             {
                 ["accuracy"] = accuracy,
@@ -255,11 +268,11 @@ internal sealed class MetricIntervals(Target target, int rows, byte[]? blocks, R
         int[] scored = target.Labels.Count == 2 ? [target.PositiveClass] : [.. Enumerable.Range(0, target.Labels.Count)];
         (byte, byte, bool, float)[][] orders = Array.ConvertAll(scored, Ranked);
         int all = present.LastOrDefault() + 1;
-        var counts = new (double Actual, double Predicted, double Right)[all + 1, target.Width];
+        var counts = new (double Actual, double Predicted, double Right)[all + 1, target.Width + 1];
         foreach ((double truth, int decision, int block, double weight) in CollectionsMarshal.AsSpan(kept))
         {
-            Count(block, (int)truth, decision, weight);
-            Count(all, (int)truth, decision, weight);
+            Count(block, SlotOf(truth), decision, weight);
+            Count(all, SlotOf(truth), decision, weight);
         }
 
         return Array.ConvertAll(present, Without);
@@ -291,7 +304,7 @@ internal sealed class MetricIntervals(Target target, int rows, byte[]? blocks, R
             };
 
             double[] Rest(Func<(double Actual, double Predicted, double Right), double> part) =>
-                [.. Enumerable.Range(0, target.Width).Select(label => part(counts[all, label]) - part(counts[skipped, label]))];
+                [.. Enumerable.Range(0, target.Width + 1).Select(label => part(counts[all, label]) - part(counts[skipped, label]))];
         }
     }
 

@@ -24,7 +24,10 @@ internal sealed class UnseenScore(Target target, bool[] seen, long firstRow, Met
         intervals.Add(Take(batch.Rows)!, predictions, Take(batch.Truth)!, Take(batch.Weights), Take(batch.Decisions));
         return batch;
 
-        bool IsCounted(int row) => !seen[batch.Rows[row] - firstRow] && batch.Weights?[row] != 0;
+        // No training row has a label that the model lacks.
+        bool IsCounted(int row) => (IsUnknown(row) || !seen[batch.Rows[row] - firstRow]) && batch.Weights?[row] != 0;
+
+        bool IsUnknown(int row) => target.IsClassification && batch.Truth[row] < 0;
 
         T[]? Take<T>(T[]? all) => all is null ? null : Array.ConvertAll(rows, row => all[row]);
     }

@@ -77,7 +77,7 @@ internal sealed class TextTable(TableDraft draft)
         new NearCopyCheck(),
         new TargetScaleStage { MayBeSkewed = false },
         new EmptyTextStage(),
-        new TestDataStage(),
+        new TestDataStage { ScoresUnknownLabels = false },
     ];
 
     private sealed class RowReader(ColumnSpec column, Action<TextRow[]> take) : IRowCollector

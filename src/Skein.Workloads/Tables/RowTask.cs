@@ -77,6 +77,7 @@ internal abstract class RowTask : LearningTask
         };
         EncodedTable table = EncodedTable.Recover(OpenFiles, streaming) ?? EncodedTable.Open(Prepare, streaming, OpenFiles);
         options.Decisions?.Set(TableDecisions.Name, table.Decisions!);
+        table.OpenTest = () => OpenFiles().Test!;
         return table;
 
         // A run may later find these rows in the cache, and needs their decisions.

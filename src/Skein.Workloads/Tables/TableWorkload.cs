@@ -86,8 +86,18 @@ public static class TableWorkload
         // The cache must not return the rows that other rules have split.
         ProgramRules.FindForTable();
         if (streaming.Identify is { } identify) streaming = streaming with { Identify = () => $"{identify()}\n{ResumedData.Value}" };
-        var table = EncodedTable.Open(prepare, streaming);
+        Data.Table? test = null;
+        var table = EncodedTable.Open(Prepare, streaming);
+        // Cached rows come without their table.
+        table.OpenTest = () => (test ?? prepare().TestData)!.Whole;
         return Create(table, new TaskOptions { DataRules = table.Rules.Version });
+
+        PreparedTable Prepare()
+        {
+            PreparedTable prepared = prepare();
+            test = prepared.TestData;
+            return prepared;
+        }
     }
 
     private static Hyperparameters ChooseLinear(EncodedTable table, long rows)

@@ -74,6 +74,7 @@ internal static class TargetScore
             IEnumerable<ScoredBatch> batches = kept?.Batches ?? scorer.Predict(context.Rows, target);
             if (context.Epochs is { } epochs) batches = batches.Select(epochs.Replace);
             if (choseThreshold) batches = new CrossFit(blocks, owners).Decide([.. batches], target, context.Peers);
+            if (isTest) batches = batches.Concat(PredictUnknown(context, target, static features => features));
             bool[]? seen = isTest ? context.Seen ?? keys?.Seen : null;
             UnseenScore? unseen = seen is null ? null : new(target, seen, context.Rows.Owned.First, CreateIntervals());
             if (unseen is not null) batches = batches.Select(unseen.Observe);
@@ -109,12 +110,27 @@ internal static class TargetScore
     {
         Target target = context.Description.ReadTarget() with { WeightColumn = context.Splits.Target!.WeightColumn };
         Func<Tensor, Tensor> toInput = context.Data.Task.InputOf(context.Options.Initial!);
-        return new(CreateScorer(context, loss: null).Evaluate(context.Rows.Select(AsInitial), target));
+        IEnumerable<ScoredBatch> known = CreateScorer(context, loss: null).Predict(context.Rows.Select(AsInitial), target);
+        return new(ScoredBatch.Evaluate(known.Concat(PredictUnknown(context, target, toInput)), target, context.Peers));
 
         (Tensor Features, Tensor Labels) AsInitial((Tensor Features, Tensor Labels) batch) =>
             (toInput(batch.Features), RowLabels.Map(batch.Labels, target, Known));
 
         Tensor Known(Tensor labels) => target.IsClassification ? labels.masked_fill(labels >= target.Width, -1) : labels;
+    }
+
+    // Collective once it is enumerated.
+    private static IEnumerable<ScoredBatch> PredictUnknown(ScoreContext context, Target target, Func<Tensor, Tensor> toInput)
+    {
+        if (context.Splits.UnknownTest is { } unknown) yield return unknown.Predict(Predict, context.Peers);
+
+        float[] Predict(Tensor features)
+        {
+            using var noGradient = no_grad();
+            using var scope = NewDisposeScope();
+            Tensor outputs = ModelScoring.Run(context.Model, toInput(features), context.MicroBatch ?? BatchScorer.LearnerBatch);
+            return ModelScoring.Decode(outputs, target);
+        }
     }
 
     private static string? NoteCrossFit(bool ofEpoch, bool ofThreshold) => !ofEpoch && !ofThreshold ? null

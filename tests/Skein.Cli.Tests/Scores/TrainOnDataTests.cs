@@ -39,6 +39,43 @@ public sealed class TrainOnDataTests : IDisposable
         Assert.Equal(("classification", 100), (summary.GetProperty("task").GetString(), evaluated.GetProperty("rows").GetInt32()));
     }
 
+    [Theory]
+    [Trait("Tier", "Full")]
+    [InlineData("--model trees --trees 5")]
+    [InlineData("--model linear --max-steps 3 --weight-column w")]
+    [InlineData("--model trees --trees 5 --group-column shop")]
+    public async Task Test_rows_with_unknown_labels_count_as_wrong_as_they_do_in_evaluate(string options)
+    {
+        string train = WriteKinds("train.csv", 0, kinds: 3), test = WriteKinds("test.csv", 1000, kinds: 5);
+        string output = Path.Combine(folder, "out.csv");
+
+        JsonElement summary =
+            await JsonAsync(["train", train, "--target", "label", "--test-data", test, .. options.Split(' '), "--run-dir", Run]);
+
+        await JsonAsync("predict", Run, test, "--output", output);
+        bool isWeighted = options.Contains("--weight-column", StringComparison.Ordinal);
+        (double Weight, bool IsRight)[] rows =
+        [
+            .. from row in File.ReadLines(output).Zip(File.ReadLines(test)).Skip(1)
+               let cells = row.Second.Split(',')
+               select (isWeighted ? double.Parse(cells[1], CultureInfo.InvariantCulture) : 1, row.First.Split(',')[0] == cells[^1]),
+        ];
+        double accuracy = rows.Where(static row => row.IsRight).Sum(static row => row.Weight) / rows.Sum(static row => row.Weight);
+        JsonElement metrics = summary.GetProperty("test_metrics");
+        Assert.Equal(accuracy, metrics.GetProperty("accuracy").GetDouble(), 1e-6);
+        Assert.Equal(200, summary.GetProperty("test_rows").GetInt32());
+        Assert.All(
+            (await JsonAsync("evaluate", Run, test)).GetProperty("metrics").EnumerateObject(),
+            metric => Assert.Equal(metric.Value.GetDouble(), metrics.GetProperty(metric.Name).GetDouble(), 1e-4));
+
+        string WriteKinds(string name, int first, int kinds) => TaskSamples.Lines(folder, name,
+        [
+            "x,w,shop,label",
+            .. Enumerable.Range(first, 200).Select(row =>
+                FormattableString.Invariant($"{(row % kinds) + Math.Sin(row):F5},{1 + (row % 10)},s{row / 10},k{row % kinds}")),
+        ]);
+    }
+
     [Fact]
     [Trait("Tier", "Full")]
     public async Task Regression_predicts_in_the_units_of_the_target()

@@ -62,6 +62,9 @@ internal sealed class EncodedTable
     /// <summary>The defaults of a network for these rows.</summary>
     public Hyperparameters Defaults => TableWorkload.DefaultsFor(Preprocessor, TrainingRows, source.IsLarge);
 
+    /// <summary>Opens the whole test data again, for its <see cref="UnknownTestRows"/>.</summary>
+    public Func<Table>? OpenTest { get; set; }
+
     private RowFootprint Footprint => new(source, isStreamed: streamed is not null);
 
     /// <summary>Opens the cached rows, or else prepares the table and caches them if they are large or shared. Collective.</summary>
@@ -177,11 +180,13 @@ internal sealed class EncodedTable
         int patience = TableWorkload.IsLeastSquares(Preprocessor) ? Defaults.Epochs : Defaults.Patience();
         splits[0]!.IsLarge = source.IsLarge;
         splits[0]!.PreprocessingDigest = TableModels.Describe(Preprocessor).DigestPreprocessing();
+        bool hasUnknownLabels = Array.Exists(Report.Notices, static notice => notice.Kind == NoticeCode.UnknownLabels);
         return new TrainingData(splits[0]!, splits[^1] ?? splits[0]!)
         {
             Validation = splits[1] is { } heldOut ? new(heldOut) { Patience = patience, MinimumChange = 1e-4, KeepBest = true } : null,
             Audit = SplitAudit.OfTable(new(KeysOf)),
             Target = Preprocessor.Target,
+            UnknownTest = hasUnknownLabels && OpenTest is { } open ? new(Preprocessor, open) : null,
         };
 
         // Through views, because a span cannot cover a tensor of more than 2 GiB.
