@@ -118,6 +118,13 @@ public sealed class ImagePredictor(ImageShape shape, Target target, Func<byte[],
 
     private PredictedRows Run(ImageEntry[] images, TargetReader? labels, CaseScore? cases, IOverlapCheck? overlap)
     {
+        if (overlap is { LeavesOutTrained: true })
+        {
+            bool[] areTrained = [.. images.Chunk(ChunkImages).Select(Decode).SelectMany(overlap.Add)];
+            ImageEntry[] others = [.. images.Where((_, at) => !areTrained[at])];
+            return others is [] ? new([], [], []) : Run(others, labels, cases, overlap: null);
+        }
+
         float[] probabilities = [.. images.Chunk(ChunkImages).Select(Decode).SelectMany(PredictChunk)];
         if (labels is null && images[0].Case is { } name)
         {

@@ -71,16 +71,23 @@ public abstract class Predictor : IDisposable
         return PredictShare(data, output, options, write => write(output));
     });
 
-    /// <summary>Measures a model of any task and its baseline, and warns of rows that the model was trained on.</summary>
+    /// <summary>
+    /// Measures a model of any task and its baseline. If the run of a table or image model shows that it was trained on many of the rows,
+    /// only the others are scored. Where trained rows cannot be left out, the score has a warning.
+    /// </summary>
     /// <inheritdoc cref="Evaluate" path="/param"/>
-    /// <exception cref="InvalidDataException">The data lacks a column that is needed, or has a bad row or no rows.</exception>
+    /// <exception cref="InvalidDataException">The data lacks a column that is needed, or has a bad row or no new rows.</exception>
     /// <exception cref="ArgumentException">An option does not apply to the model.</exception>
     public TaskScore Score(string data, PredictionOptions? options = null) => PredictionBoundary.Run(options, options =>
     {
         RefuseFrameRate(options);
         options = ForRanks(options) with { Overlap = ChoosesHeldOutRows(options) ? null : StartOverlapCheck?.Invoke() };
         TaskScore score = CreateScore(data, options);
-        if (options.Overlap?.Conclude(data, score.Rows, options.Group) is { } overlap) score.Doubts = [.. score.Doubts, overlap];
+        // An anomaly detector has not learned the labels of its training rows.
+        Notice? leftOut = this is TaskPredictor ? null : options.Overlap?.StartLeavingOut(data, options.Group);
+        if (leftOut is not null) score = CreateScore(data, options with { Notice = null, NoticeRaised = null });
+        Notice? overlap = leftOut ?? options.Overlap?.Conclude(data, score.Rows, options.Group);
+        if (overlap is not null) score.Doubts = [.. score.Doubts, overlap];
         foreach (Notice notice in score.Notices) options.NoticeRaised?.Invoke(notice);
         return score;
     });

@@ -55,7 +55,7 @@ internal sealed class TableInput(Table table, IReadOnlyList<ColumnSpec> inputs, 
                     targets is null ? new(batch.Columns, new double[batch.RowCount]) : LabeledRows.Of(batch, targets, table.Options);
                 skipped += batch.SkippedRows + batch.RowCount - all.Targets.Length;
                 foreach (int i in monitored) Check(all.Columns[i], monitors[i]);
-                foreach (LabeledRows rows in all.Chunks(width))
+                foreach (LabeledRows rows in all.Chunks(width).Select(LeaveOutTrained).Where(static rows => rows.Targets.Length > 0))
                 {
                     Column[] given = [.. rows.Columns.Take(inputs.Count)], kept = [.. rows.Columns.Skip(inputs.Count).Take(copied.Length)];
                     yield return () => new(Predict(given), targets is null ? [] : rows.Targets, kept)
@@ -74,9 +74,16 @@ internal sealed class TableInput(Table table, IReadOnlyList<ColumnSpec> inputs, 
 
         float[] Predict(Column[] given)
         {
-            options.Overlap?.Add(given);
+            if (options.Overlap is { LeavesOutTrained: false } overlap) overlap.Add(given);
             return predict(given);
         }
+    }
+
+    private LabeledRows LeaveOutTrained(LabeledRows rows)
+    {
+        if (options.Overlap is not { LeavesOutTrained: true } overlap) return rows;
+        bool[] areTrained = overlap.Add([.. rows.Columns.Take(inputs.Count)]);
+        return rows.Take([.. Enumerable.Range(0, areTrained.Length).Where(row => !areTrained[row])]);
     }
 
     private static Column Empty(ColumnSpec spec, int rows) =>

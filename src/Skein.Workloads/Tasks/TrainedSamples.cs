@@ -20,7 +20,7 @@ internal sealed record TrainedSamples(int Samples, long[] Hashes)
 
     // A large run records one in so many samples, so that a few thousand scored ones still show an overlap.
     private const int SamplesPerHash = 256, MaxHashes = 32_768;
-    private const double NotableOverlap = 0.05;
+    private const double NotableOverlap = 0.05, NotableRepetition = 0.2;
 
     /// <summary>The smallest hashes of the groups that this run and its initial models trained on, sorted; null if unknown.</summary>
     public int[]? Groups { get; init; }
@@ -121,6 +121,9 @@ internal sealed record TrainedSamples(int Samples, long[] Hashes)
         return share < NotableOverlap ? null : new(NoticeCode.AlreadyTrained,
             $"the model was trained on about {100 * share:0}% of the scored rows, so the metrics are too good: score newer data");
     }
+
+    /// <summary>Returns whether inputs repeat so often among the samples that a new row may well match one.</summary>
+    public bool HasRepeatedInputs() => MeasureRepetition() > NotableRepetition;
 
     /// <summary>Returns whether scored rows without that warning are new, because trained ones would have got it.</summary>
     public bool ShowsAsNew(long matches, long scored)

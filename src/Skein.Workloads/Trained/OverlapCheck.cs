@@ -12,6 +12,11 @@ namespace Skein.Workloads.Trained;
 /// Judges an evaluation by the run directory around a model, which itself holds nothing of its rows. The rows of tables and of image
 /// classifiers are compared with the run's <see cref="TrainedSamples"/>. Where those cannot tell, the path of the data may.
 /// </summary>
+/// <remarks>
+/// A large run records only a sample of its rows, so its trained rows cannot be left out. Repeated inputs can inflate the estimate from
+/// that sample, so the data is refused only if its path is that of the training data too. Where inputs often repeat, a match does not
+/// prove that a row is old, so any other data only gets the warning.
+/// </remarks>
 internal sealed class OverlapCheck : IOverlapCheck
 {
     private readonly string? run;
@@ -39,6 +44,8 @@ internal sealed class OverlapCheck : IOverlapCheck
         if (description.PreprocessingKind == ImagePreprocessing.Kind) images = ImagePreprocessing.FromJson(description.Preprocessing);
     }
 
+    public bool LeavesOutTrained { get; private set; }
+
     /// <summary>Makes a predictor check each of its scores, and returns it.</summary>
     public static Predictor Attach(Predictor predictor, string model)
     {
@@ -46,24 +53,44 @@ internal sealed class OverlapCheck : IOverlapCheck
         return predictor;
     }
 
-    public void Add(IReadOnlyList<Column> inputs)
+    public bool[] Add(IReadOnlyList<Column> inputs)
     {
-        if (table is null) return;
+        if (table is null) return [];
         float[] features = table.Encode(inputs);
         for (int at = 0; at < features.Length && placeholders.Length > 0; at++)
         {
             if (placeholders[at % table.Width]) features[at] = 0;
         }
 
-        Count(MemoryMarshal.AsBytes(features.AsSpan()), table.Width * sizeof(float));
+        return Match(MemoryMarshal.AsBytes(features.AsSpan()), table.Width * sizeof(float));
     }
 
-    public void Add(byte[] pixels)
+    public bool[] Add(byte[] pixels)
     {
-        if (images is not { Shape: var shape }) return;
+        if (images is not { Shape: var shape }) return [];
         using var scope = NewDisposeScope();
         Tensor batch = tensor(pixels, [pixels.Length / shape.Length, shape.Height, shape.Width, shape.Channels]);
-        Count(ImageDataset.Standardize(batch, images).contiguous().bytes, shape.Length * sizeof(float));
+        return Match(ImageDataset.Standardize(batch, images).contiguous().bytes, shape.Length * sizeof(float));
+    }
+
+    public Notice? StartLeavingOut(string data, ReadingGroup ranks)
+    {
+        const string Remedy = "so its score would be too good: evaluate on newer data, or read the held-out score in the run's summary";
+        long allCompared = ranks.Total(compared);
+        long allMatches = ranks.Total(matches);
+        if (allCompared == 0 || trained?.WarnOfScored(allMatches, allCompared) is null) return null;
+
+        // Training has scored every row of its test data, and both commands give one file one score.
+        JsonElement job = ReadOfRun(RunFiles.Job);
+        if (IsSame(job.Text("test_data"), data)) return null;
+        bool isSample = trained.Hashes.Length < trained.Samples;
+        bool isTrainingData = IsSame(job.Text("workload"), data);
+        if (!isTrainingData && (isSample || trained.HasRepeatedInputs())) return null;
+        if (isSample) throw new InvalidDataException($"the model was trained on {data}, {Remedy}");
+        if (allMatches == allCompared) throw new InvalidDataException($"the model was trained on every row of {data}, {Remedy}");
+        LeavesOutTrained = true;
+        return new(NoticeCode.HeldOutRows,
+            $"left out {Plural.Count(allMatches, "row")} of {data} that the model was trained on, and scored the others");
     }
 
     public Notice? Conclude(string data, long? rows, ReadingGroup ranks)
@@ -103,13 +130,16 @@ internal sealed class OverlapCheck : IOverlapCheck
     private JsonElement ReadOfRun(string name) =>
         run is null ? JsonElement.Parse("{}") : RunReader.ReadObject(run, Path.GetFileName(RunFiles.OfModel(run, name)));
 
-    private void Count(ReadOnlySpan<byte> features, int rowBytes)
+    private bool[] Match(ReadOnlySpan<byte> features, int rowBytes)
     {
-        for (int start = 0; start < features.Length; start += rowBytes)
+        var areTrained = new bool[features.Length / rowBytes];
+        for (int row = 0; row < areTrained.Length; row++)
         {
-            if (hashes.Contains(TrainedSamples.Hash(features.Slice(start, rowBytes)))) Interlocked.Increment(ref matches);
+            areTrained[row] = hashes.Contains(TrainedSamples.Hash(features.Slice(row * rowBytes, rowBytes)));
         }
 
-        Interlocked.Add(ref compared, features.Length / rowBytes);
+        Interlocked.Add(ref matches, areTrained.AsSpan().Count(true));
+        Interlocked.Add(ref compared, areTrained.Length);
+        return areTrained;
     }
 }

@@ -75,7 +75,8 @@ public sealed class LakeCommandTests : IDisposable
         async Task CommitAsync(int version, int rows, params object[] actions)
         {
             string path = $"{version}.parquet";
-            File.WriteAllLines($"{folder}/t.csv", ["x,y", .. Enumerable.Range(0, rows).Select(static n => $"{n}.5,{n + (n % 7)}.25")]);
+            IEnumerable<int> numbers = Enumerable.Range(100 * version, rows);
+            File.WriteAllLines($"{folder}/t.csv", ["x,y", .. numbers.Select(static n => $"{n}.5,{n + (n % 7)}.25")]);
             await NewTaskTests.JsonAsync("data", "convert", $"{folder}/t.csv", $"{folder}/{path}");
             await container.GetBlobClient($"sales/{path}").UploadAsync($"{folder}/{path}");
             string lines = string.Join('\n', actions.Append(new { add = new { path } }).Select(one => JsonSerializer.Serialize(one)));

@@ -70,7 +70,7 @@ public sealed class ExplainCommandTests : IDisposable
 
         JsonElement[] stored = await PredictAsync(Run, Data);
         double[] probabilities = Array.ConvertAll(stored, static row => Number(row, "probability_1"));
-        JsonElement evaluated = await JsonAsync("evaluate", Run, Data, "--threshold", "0.4");
+        JsonElement evaluated = await JsonAsync("evaluate", onnx, Data, "--threshold", "0.4");
         JsonElement row = summary.GetProperty("test_charts").GetProperty("thresholds").EnumerateArray()
             .Single(static result => Number(result, "threshold") == 0.2);
 

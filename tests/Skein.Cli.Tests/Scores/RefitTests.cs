@@ -27,7 +27,9 @@ public sealed class RefitTests : IDisposable
         string[] job = ["train", data, "--target", "y", "--task", "regression", "--time-column", "day", "--refit", "--run-dir", run];
 
         JsonElement result = await NewTaskTests.JsonAsync([.. job, .. options.Split(' ')]);
-        JsonElement saved = await NewTaskTests.JsonAsync("evaluate", run, data);
+        // Within its run, the model would not be scored on its training rows.
+        Directory.Move(Path.Combine(run, "model"), federation.PathOf("shared"));
+        JsonElement saved = await NewTaskTests.JsonAsync("evaluate", federation.PathOf("shared"), data);
 
         Assert.True(result.GetProperty("refitted").GetBoolean());
         Assert.Equal(60, result.GetProperty("test_rows").GetInt32());

@@ -241,7 +241,7 @@ public sealed class CommonTaskTests(CommonTaskTests.Runs runs) : IClassFixture<C
 
         JsonElement score = await NewTaskTests.JsonAsync("evaluate", run.RunDirectory, job.Workload!);
 
-        bool scoresHeldOut = task is "ForecastTask" or "RecommendTask";
+        bool scoresHeldOut = ScoresOnlyHeldOutRows(task);
         Assert.Equal(!scoresHeldOut, OverlapTests.ListCodes(score).Contains("already-trained"));
         if (scoresHeldOut) Assert.Equal(run.TestRows, score.GetProperty("rows").GetInt64());
     }
@@ -255,7 +255,7 @@ public sealed class CommonTaskTests(CommonTaskTests.Runs runs) : IClassFixture<C
 
         JsonElement score = await NewTaskTests.JsonAsync("evaluate", run.RunDirectory, copy);
 
-        bool scoresHeldOut = task is "ForecastTask" or "RecommendTask";
+        bool scoresHeldOut = ScoresOnlyHeldOutRows(task);
         string notices = score.GetProperty("notices").GetRawText();
         Assert.Equal(!scoresHeldOut, notices.Contains("metrics are too good", StringComparison.Ordinal));
     }
@@ -411,6 +411,9 @@ public sealed class CommonTaskTests(CommonTaskTests.Runs runs) : IClassFixture<C
         Assert.Equal(before.DigestPreprocessing(), Workloads.ModelFolder.Describe(again.RunDirectory).DigestPreprocessing());
         if (takesGradientSteps) Assert.Equal(run.TestLoss, again.TestLoss, 1e-5);
     }
+
+    private static bool ScoresOnlyHeldOutRows(string task) => task is "ForecastTask" or "RecommendTask" or "TableNetworkTask" or "TreeTask"
+        or "AutoTask" or "ImageClassificationTask" or "SquaresTask" or "ClassMeansTask";
 
     private static void AssertAgree(TrainSummary one, TrainSummary three)
     {

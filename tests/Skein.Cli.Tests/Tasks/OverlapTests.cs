@@ -25,8 +25,9 @@ public sealed class OverlapTests : IDisposable
         await InProcess.SucceedsAsync(["train", data, "--target", "y", .. split, .. options.Split(' '), "--run-dir", Run]);
 
         // Half of these are in the data, of which three quarters are trained on.
-        string warning = await FindOverlapAsync(Run, WriteRows("mixed.csv", 0, 800)) ?? "";
-        Assert.Matches("trained on about 3[78]% of the scored rows", warning);
+        JsonElement mixed = await NewTaskTests.JsonAsync("evaluate", Run, WriteRows("mixed.csv", 0, 800));
+        Assert.Equal(500, mixed.GetProperty("rows").GetInt32());
+        Assert.Equal(["held-out-rows"], ListCodes(mixed));
         Assert.Null(await FindOverlapAsync(Run, WriteRows("data.csv", 400, 400)));
         string shared = Path.Combine(folder, "shared");
         Directory.Move(Path.Combine(Run, "model"), shared);
@@ -38,10 +39,35 @@ public sealed class OverlapTests : IDisposable
     {
         TaskSample sample = TaskSamples.All["ImageClassificationTask"];
         string images = sample.Write(folder);
-        await InProcess.SucceedsAsync("train", images, "--max-steps", "1", "--run-dir", Run);
+        JsonElement trained = await NewTaskTests.JsonAsync("train", images, "--max-steps", "1", "--run-dir", Run);
         Directory.Move(images, $"{images}-moved");
 
-        Assert.Matches("trained on about [0-9]+% of the scored rows", await FindOverlapAsync(Run, $"{images}-moved") ?? "");
+        JsonElement score = await NewTaskTests.JsonAsync("evaluate", Run, $"{images}-moved");
+
+        Assert.Equal(trained.GetProperty("test_rows").GetInt32(), score.GetProperty("rows").GetInt32());
+        Assert.Equal(GetAuc(trained, "test_metrics"), GetAuc(score, "metrics"), 1e-6);
+    }
+
+    [Fact]
+    public async Task The_score_of_mixed_rows_is_that_of_the_new_ones_and_trained_rows_alone_are_refused()
+    {
+        string data = WriteRows("data.csv", 0, 200);
+        await InProcess.SucceedsAsync("train", data, "--target", "y", "--model", "trees", "--trees", "3", "--refit", "--run-dir", Run);
+
+        JsonElement mixed = await NewTaskTests.JsonAsync("evaluate", Run, WriteRows("mixed.csv", 0, 300));
+
+        JsonElement alone = await NewTaskTests.JsonAsync("evaluate", Run, WriteRows("new.csv", 200, 100));
+        Assert.Equal(GetAuc(alone, "metrics"), GetAuc(mixed, "metrics"), 1e-9);
+        await InProcess.RefusesAsync("…trained on every row of …data.csv…", "evaluate", Run, data);
+    }
+
+    [Fact]
+    public async Task The_training_file_of_a_run_that_recorded_only_a_sample_is_refused()
+    {
+        string data = WriteRows("data.csv", 0, 2000);
+        await InProcess.SucceedsAsync("train", data, "--target", "y", "--model", "trees", "--trees", "2", "--run-dir", Run);
+
+        await InProcess.RefusesAsync("…trained on …data.csv…", "evaluate", Run, data);
     }
 
     [Fact]
@@ -71,6 +97,8 @@ public sealed class OverlapTests : IDisposable
         Assert.Equal(trained.GetProperty("test_loss").GetDouble(), score.GetProperty("metrics").GetProperty("loss").GetDouble(), 1e-4);
         Assert.Empty(ListCodes(score));
     }
+
+    private static double GetAuc(JsonElement result, string metrics) => result.GetProperty(metrics).GetProperty("auc").GetDouble();
 
     private static async Task<string?> FindOverlapAsync(string model, string data)
     {

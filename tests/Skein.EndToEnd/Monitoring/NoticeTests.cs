@@ -25,7 +25,7 @@ public sealed class NoticeTests : IDisposable
             [.. Train, "--max-steps", "1", "--resume"], "unused-column", "target-leakage", "few-held-out", "nothing-to-resume");
         await File.AppendAllLinesAsync(Data, ["1.5,1,new,other"]);
         await CheckAsync(["predict", Run, Data, "--output", Path.Combine(folder, "out.csv")], "unseen-values");
-        await CheckAsync(["evaluate", Run, Data], "unseen-values", "unknown-labels", "already-trained");
+        await CheckAsync(["evaluate", Run, Data], "unseen-values", "unknown-labels", "held-out-rows");
     }
 
     // Only the launcher's process checks the options, and only rank 0 the metrics.

@@ -104,7 +104,8 @@ internal sealed class ToolScenarios
         await TextAsync("train", "birds.csv --target species --epochs 10 --run-dir birds");
         await TextAsync("predict", "birds birds.csv --output species.csv");
         Assert.StartsWith("Adelie,", File.ReadLines(PathOf("species.csv")).ElementAt(1), StringComparison.Ordinal);
-        Assert.Equal(344, Number(await JsonAsync("evaluate", "birds birds.csv"), "rows"));
+        // Only the held-out fifth of the 344 birds is new to the model.
+        Assert.Equal(69, Number(await JsonAsync("evaluate", "birds birds.csv"), "rows"));
 
         // Trees also show that the installed tool finds LightGBM.
         await File.WriteAllLinesAsync(PathOf("line.csv"), ["a,b,y", .. Enumerable.Range(0, 100).Select(static i => $"{i % 7},{i},{i}.5")]);
