@@ -613,14 +613,6 @@ internal enum NoticeCode
     /// </summary>
     [Warning] UnlikeWorkers,
 
-    // Warnings about the model
-
-    /// <summary>
-    /// The run continues after <c>--decay-steps</c>, where the learning rate is 0 and the model can no longer change. Raise
-    /// <c>--decay-steps</c> to the run's length, or remove the option.
-    /// </summary>
-    [Warning] ZeroLearningRate,
-
     // Warnings about the running job
 
     /// <summary>

@@ -42,8 +42,11 @@ internal sealed record PreparedJob : ValidatedJob
     /// <summary>The multiple of its recipe's batch that the link has given this run; null until the workers have agreed on it.</summary>
     public int? BatchFactor { get; init; }
 
-    /// <summary>The step at which training ends before its epochs do: that of the option or of the plan's budget; or null.</summary>
-    public long? MaxSteps => NetworkPlan?.SampleBudget is null ? Spec.MaxSteps : Plan.Steps;
+    /// <summary>The step at which training ends before its epochs do: that of an option or of the plan's budget; or null.</summary>
+    public long? MaxSteps => NetworkPlan?.SampleBudget is not null || EndsAtDecay ? Plan.Steps : Spec.MaxSteps;
+
+    /// <summary>Whether the learning rate reaches 0 before the epochs or tokens are trained, which ends the run.</summary>
+    public bool EndsAtDecay => Spec.DecaySteps < NetworkPlan?.ScheduledSteps;
 
     /// <summary>Whether the compressor applies the plan's momentum, so that the optimizer must not.</summary>
     public bool CompressorHasMomentum { get; init; }

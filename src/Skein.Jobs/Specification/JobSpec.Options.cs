@@ -194,11 +194,11 @@ public sealed partial record JobSpec
         "Number of steps over which the learning rate rises linearly [default: chosen for the model]", AtLeast = 0)]
     public int? WarmupSteps { get; init; }
 
-    /// <summary>The step at which a decaying learning rate reaches 0.</summary>
+    /// <summary>The step at which a decaying learning rate reaches 0. Training ends there at the latest.</summary>
     [JobOption(
         HelpGroup.Schedule, Effect.Training, "--decay-steps", "N",
-        "Step at which the learning rate reaches 0; needs --lr-schedule linear or cosine [default: the end of the last epoch, whatever "
-        + "--max-steps is]")]
+        "Step at which the learning rate reaches 0 and training ends; needs --lr-schedule linear or cosine [default: the end of the last "
+        + "epoch, whatever --max-steps is]")]
     public long? DecaySteps { get; init; }
 
     /// <summary>The texts or the table to train a language model on: a file, folder, pattern or URL.</summary>

@@ -46,7 +46,7 @@ internal static class NetworkCost
         (TrialStep small, TrialStep large) = TimeGrowingBatches(trial.Time, microBatch, spareBytes);
 
         double perSample = EstimateSampleSeconds(small, large, isPartOfBatch: large.Samples < microBatch);
-        long steps = Math.Min((long)FoldFit.UnitOfLength(options), options.Spec.MaxSteps ?? long.MaxValue);
+        long steps = Math.Min((long)FoldFit.UnitOfLength(options), options.MaxSteps ?? long.MaxValue);
         double repeated = large.Seconds - (perSample * large.Samples);
         return new(steps, trial.WorkFactor * perSample * batch)
         {

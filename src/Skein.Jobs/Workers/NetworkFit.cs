@@ -76,7 +76,7 @@ internal sealed class NetworkFit : WorkerFit
         // The guard is last, so that the step that ends the run is recorded.
         ITrainerCallback?[] callbacks = [turns, quantization, pruning, pause, Recording, start, Progress, guard];
         bool isLimitedByFolds = worker.Folds is not null && worker.MaxSteps != spec.MaxSteps;
-        var budget = new FitBudget(options.Plan.SampleBudget, isLimitedByFolds ? worker.MaxSteps : null);
+        var budget = new FitBudget(options.Plan.SampleBudget, isLimitedByFolds ? worker.MaxSteps : null, spec.DecaySteps);
         Trainer = new Trainer(worker.Model, job.CreateOptimizer, objective)
         {
             Strategy = job.Strategy,

@@ -110,21 +110,19 @@ public sealed class PlannedRunTests : IDisposable
     }
 
     [Fact]
-    public async Task Steps_at_a_rate_of_zero_get_a_warning()
+    public async Task A_run_ends_where_its_rate_reaches_zero()
     {
         TrainSummary run = await NewTaskTests.TrainAsync(new() { LrSchedule = "linear", DecaySteps = 3, MaxSteps = 7, RunDirectory = Run });
 
-        Assert.Equal(4, ReadSteps().Count(static step => step.Rate == 0));
-        MessageAssert.Names("4 steps…rate of 0", Assert.Single(run.Warnings!));
+        Assert.Equal((3, 3), (run.Steps, run.TrainingPlan!.Steps));
+        Assert.DoesNotContain(ReadSteps(), static step => step.Rate == 0);
     }
 
     [Fact]
-    public async Task Steps_that_a_shrunken_batch_pushes_beyond_the_decay_get_a_warning()
+    public async Task A_shrunken_batch_pushes_no_step_beyond_the_decay()
     {
         var job = new JobSpec { Epochs = 1, LrSchedule = "linear", DecaySteps = 30, Elastic = "1:2", ElasticBatch = "sqrt" };
         await using var cluster = new ThreadCluster(job with { Workload = "digits", Strategy = "ddp", RunDirectory = Run }, workers: 2);
-        System.Collections.Concurrent.ConcurrentQueue<string> lines = [];
-        cluster.Logged = (_, line) => lines.Enqueue(line);
         cluster.Stepped = (worker, step) =>
         {
             if (worker == 0 && step == 10) cluster.Kill(worker);
@@ -132,8 +130,9 @@ public sealed class PlannedRunTests : IDisposable
 
         Assert.Null((await cluster.RunAsync())[1]);
 
-        int idle = ReadSteps().Count(static step => step.Rate == 0);
-        MessageAssert.Names($"{idle} steps…rate of 0", string.Join('\n', lines));
+        // The last step of the decay has a thirtieth of the peak rate, or less.
+        double[] rates = [.. ReadSteps().Select(static step => step.Rate)];
+        Assert.InRange(rates[^1], double.Epsilon, rates.Max() / 25);
     }
 
     [Fact]

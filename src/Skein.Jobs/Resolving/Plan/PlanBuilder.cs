@@ -120,6 +120,12 @@ internal sealed class PlanBuilder
     private long? LimitSteps(long? scheduled)
     {
         sources["steps"] = spec is { Tokens: null, Epochs: null } ? Default : Option;
+        if (spec.DecaySteps < scheduled)
+        {
+            Explain("steps", $"the rate is 0 after --decay-steps, so the rest of {scheduled:N0} would learn nothing");
+            scheduled = spec.DecaySteps;
+        }
+
         if (!(spec.MaxSteps < scheduled)) return scheduled;
         Explain("steps", $"--max-steps interrupts a schedule of {scheduled:N0}");
         return spec.MaxSteps;

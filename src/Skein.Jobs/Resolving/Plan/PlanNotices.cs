@@ -20,7 +20,7 @@ internal static class PlanNotices
         Notice?[] notices =
         [
             NoteClassic(job), NoteLowRate(job), NoteServerOptimizer(job), NoteEarlyEnd(job), NoteSmallShares(job), NoteMicroBatches(job),
-            NoteReplacedAccumulation(job), NoteUnfinishedPruning(job), NoteLargerBatch(job), WarnOfZeroRate(job), WarnOfMisfit(job),
+            NoteReplacedAccumulation(job), NoteUnfinishedPruning(job), NoteLargerBatch(job), WarnOfMisfit(job),
         ];
         return notices.OfType<Notice>();
     }
@@ -73,6 +73,7 @@ internal static class PlanNotices
     private static Notice? NoteUnfinishedPruning(PreparedJob job)
     {
         if (job is not { Spec: { Sparsity: { } sparsity, MaxSteps: { } limit }, Plan.ScheduledSteps: { } steps }) return null;
+        steps = Math.Min(steps, job.Spec.DecaySteps ?? long.MaxValue);
         long end = (long)Math.Ceiling(GradualPruning.DefaultEnd * steps);
         // A resumed run keeps the schedule that it began with.
         if (limit >= end || job.Continued is not null) return null;
@@ -149,15 +150,6 @@ internal static class PlanNotices
         return new(NoticeCode.OptionEffect,
             $"{option} is {given}, but it only splits the batch of {job.Plan.BatchSize:N0}, so a worker takes "
             + $"{Plural.Count(job.Plan.GradientAccumulation, "micro-batch", "micro-batches")}: for larger steps, raise --batch-size");
-    }
-
-    private static Notice? WarnOfZeroRate(PreparedJob job)
-    {
-        long idle = (job.Plan.Steps - job.Spec.DecaySteps) ?? 0;
-        if (idle <= 0) return null;
-        return new(NoticeCode.ZeroLearningRate,
-            $"--decay-steps is {job.Spec.DecaySteps}, so the last {Plural.Count(idle, "step has", "steps have")} a learning rate of 0, "
-            + $"and cannot change the model: raise it to {job.Plan.Steps}, or remove it");
     }
 
     // A repeated recipe may take far more or fewer steps than the one that the job's data would get.

@@ -83,7 +83,7 @@ public sealed record TrainingPlan
     /// <summary>The number of samples after which training ends; null if the epochs decide.</summary>
     internal long? SampleBudget { get; init; }
 
-    /// <summary>The steps of the whole schedule, which <c>--max-steps</c> only interrupts; null like <see cref="Steps"/>.</summary>
+    /// <summary>The steps of all epochs or tokens, whatever option ends the run earlier; null like <see cref="Steps"/>.</summary>
     internal long? ScheduledSteps { get; init; }
 
     internal TrainingPlan WithSteps(long steps, string reason) =>

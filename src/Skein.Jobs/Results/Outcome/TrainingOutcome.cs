@@ -96,7 +96,7 @@ internal sealed class TrainingOutcome(PreparedJob job, TrainSummary run, Guessin
     private bool IsCutShort()
     {
         if (run.Steps < FewestSteps) return true;
-        bool hasGivenLength = job.Spec is not { MaxSteps: null, Epochs: null, Tokens: null, PauseAt: null };
+        bool hasGivenLength = job.EndsAtDecay || job.Spec is not { MaxSteps: null, Epochs: null, Tokens: null, PauseAt: null };
         return hasGivenLength && (run.Steps <= job.Plan.WarmupSteps || evidence.Curve.IsStillFalling);
     }
 
@@ -126,6 +126,8 @@ internal sealed class TrainingOutcome(PreparedJob job, TrainSummary run, Guessin
 
         bool hasStoppedEarly = run.Steps < job.Plan.Steps;
         if (hasStoppedEarly || !evidence.Curve.IsStillFalling) return CheckInputs;
-        return $"the loss was still falling, so raise {(job.Plan.Steps < job.Plan.ScheduledSteps ? "--max-steps" : "--epochs")}";
+        string limit = job.Plan.Steps < job.Plan.ScheduledSteps ? "--max-steps" : "--epochs";
+        if (job.EndsAtDecay && job.Plan.Steps == job.Spec.DecaySteps) limit = "--decay-steps";
+        return $"the loss was still falling, so raise {limit}";
     }
 }
