@@ -21,7 +21,7 @@ namespace Skein.Jobs.Workers;
 /// </remarks>
 internal static class WorkerMemory
 {
-    private const string LimitVariable = "SKEIN_TRAIN_MEMORY";
+    private const string LimitVariable = MemoryUse.LimitVariable;
 
     // Keeping freed blocks is faster, but the fragmented heap may grow to three times the estimate.
     private const double Fragmentation = 3;

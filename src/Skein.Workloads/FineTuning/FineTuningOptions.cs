@@ -38,6 +38,9 @@ public sealed record FineTuningOptions
     /// <summary>The default of <see cref="Context"/> that the run began with.</summary>
     internal int UsualContext { get; init; } = DefaultContext;
 
+    /// <summary>Raises that default for a job's long examples; null keeps it.</summary>
+    internal ExampleContext? ExampleContext { get; init; }
+
     /// <inheritdoc cref="SplitRequest.Decisions"/>
     internal RunDecisions? Decisions { get; init; }
 

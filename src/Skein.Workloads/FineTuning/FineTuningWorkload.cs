@@ -25,8 +25,10 @@ public static class FineTuningWorkload
     /// <summary>The name of the workloads, and of the architecture in <c>model.json</c>.</summary>
     public const string Name = "pretrained";
 
+    internal const int LanguageBatch = 8;
+
     private const string AllLinear = "all-linear";
-    private const int LanguageBatch = 8, ClassifierBatch = 32, FewestSteps = 200, MaxEpochs = 20, MaxWarmup = 100;
+    private const int ClassifierBatch = 32, FewestSteps = 200, MaxEpochs = 20, MaxWarmup = 100;
     private const int FewestStepsOfOwnModel = 1000, LargestBatch = 128, FewestGrownEpochSteps = 1000;
 
     // Measured peaks, with the copies that preparation makes. A classifier's row also has the keys of its split.
@@ -59,7 +61,9 @@ public static class FineTuningWorkload
         PretrainedModel model, LanguageData data, FineTuningOptions options, Func<Workload, DataReport, TrainingData, Workload> fit)
     {
         model = model.ExtendContext(options.Context ?? options.UsualContext);
-        int context = ContextOf(model, options), width = model.Config.Shape.Width;
+        // A context that is out of range is refused before any data is read.
+        _ = ContextOf(model, options);
+        int width = model.Config.Shape.Width;
         InitialAdapter? adapter = InitialAdapter.Of(data.Initial), continued = adapter?.Base == model.Folder ? adapter : null;
         // Wider models need smaller steps: 1e-5 for 7B parameters, or 2e-4 with adapters. Muon leaves large weights.
         bool takesLargeSteps = options.ForLora || model.IsPretrainedBySkein;
@@ -79,6 +83,7 @@ public static class FineTuningWorkload
         return outline.FittedBy(() =>
         {
             var prepared = PreparedSequences.Prepare(model, data, options);
+            int context = prepared.Context;
             CorpusSplit[] splits = [.. new[] { prepared.Training, prepared.Validation, prepared.Test }.OfType<CorpusSplit>()];
             int longest = data.IsPacked ? context : splits.Max(static split => split.Longest) - 1;
             int? length = FixedLength(options, longest, context);

@@ -46,6 +46,8 @@ internal sealed class LanguageFineTuningTask : FineTuningTask
     {
         FineTuningOptions settings = SettingsOf(options);
         settings = settings with { Context = settings.Context ?? (int?)options.Initial?.Description.Input?.Shape[0] };
+        ExampleContext? fitting = ExampleContext.For(options);
+        if (settings.Context is null) settings = settings with { ExampleContext = fitting };
         return FineTuningWorkload.ForLanguageModel(Open(options), DescribeData(options), settings);
     }
 }

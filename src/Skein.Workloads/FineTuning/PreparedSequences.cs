@@ -24,6 +24,9 @@ internal sealed record PreparedSequences(
 
     public required SplitAudit Audit { get; init; }
 
+    /// <summary>The most tokens that the model reads of a sample.</summary>
+    public required int Context { get; init; }
+
     /// <summary>How the test samples were chosen.</summary>
     public required HeldOutRows HeldOut { get; init; }
 
@@ -32,8 +35,19 @@ internal sealed record PreparedSequences(
 
     /// <summary>Tokenizes and splits the data. Collective.</summary>
     /// <exception cref="InvalidDataException">The data is bad or too small, or the chat template is missing or unsupported.</exception>
-    public static PreparedSequences Prepare(PretrainedModel model, LanguageData data, FineTuningOptions options) =>
-        new Preparation(model, data, FineTuningWorkload.ContextOf(model, options), options, options.Rules.ValidatesFineTunes).Run();
+    public static PreparedSequences Prepare(PretrainedModel model, LanguageData data, FineTuningOptions options)
+    {
+        int usual = FineTuningWorkload.ContextOf(model, options);
+        Preparation first = Begin(usual);
+        if (options.ExampleContext is not { } fitting || usual == model.Context) return first.Run();
+
+        // Only data with longer examples is tokenized twice.
+        Contents? contents = first.ReadUnlessTooLong();
+        int context = first.Longest > usual ? fitting.Choose(model, usual, first.Longest, options) : usual;
+        return contents is not null && context == usual ? first.Split(contents) : Begin(context).Run();
+
+        Preparation Begin(int tokens) => new(model, data, tokens, options, options.Rules.ValidatesFineTunes);
+    }
 
     /// <summary>Prepares data without holding any of it out.</summary>
     /// <exception cref="ArgumentException">The model is an encoder, or the context length is out of range.</exception>
@@ -61,6 +75,10 @@ internal sealed record PreparedSequences(
 
     /// <summary>Tokenized files: either plain text, or this rank's rows.</summary>
     private sealed record Opened(string Name, TokenFindings Findings, PlainText? Text, ExampleShare? Rows);
+
+    /// <summary>All of a job's files, tokenized, and the format that the training files decide.</summary>
+    private sealed record Contents(
+        CorpusSources Sources, Opened Own, Opened? Given, Opened? Separate, string? Template, SavedFormat Saved);
 
     /// <summary>The sides of the training files. A side that was not asked for is null.</summary>
     /// <param name="Training">The samples to train on.</param>
@@ -98,7 +116,25 @@ internal sealed record PreparedSequences(
             Rules = options.Rules,
         };
 
-        public PreparedSequences Run()
+        /// <inheritdoc cref="SequenceTokenizer.Longest"/>
+        public int Longest => tokenizer.Longest;
+
+        public PreparedSequences Run() => Split(Read());
+
+        /// <summary>Returns null if files with truncated examples were refused, since a longer context may make them usable.</summary>
+        public Contents? ReadUnlessTooLong()
+        {
+            try
+            {
+                return Read();
+            }
+            catch (InvalidDataException) when (Longest > context)
+            {
+                return null;
+            }
+        }
+
+        private Contents Read()
         {
             if (model.Tokenizer.Difference is { } difference) notices.Add(NoticeCode.TokenizerDifference, difference);
             CorpusSources sources = finder.ChooseSources(Request);
@@ -118,6 +154,12 @@ internal sealed record PreparedSequences(
 
             Opened? given = sources.Validation is null ? null : Open(sources.Validation);
             Opened? separate = sources.Test is null || TestsOnTraining ? null : Open(sources.Test);
+            return new(sources, own, given, separate, template, saved);
+        }
+
+        public PreparedSequences Split(Contents contents)
+        {
+            (CorpusSources sources, Opened own, Opened? given, Opened? separate, string? template, SavedFormat saved) = contents;
             Sides sides = own.Text is null ? SplitRows(own.Rows!, sources, given?.Rows) : SplitText(own.Text, sources);
             Side training = sides.Training;
             Side test = separate is null ? sides.Test ?? training : CreateTestSide(sources.Test!, separate);
@@ -141,8 +183,9 @@ internal sealed record PreparedSequences(
             {
                 Validation = validated,
                 Audit = audit,
+                Context = context,
                 Saved = saved,
-                HeldOut = sources.DescribeHeldOut(files.IsText, Request),
+                HeldOut = sources.DescribeHeldOut(sources.Training.IsText, Request),
                 UnseenTest = unseenTest,
             };
         }

@@ -18,6 +18,9 @@ namespace Skein.Workloads.FineTuning;
 internal sealed record TokenFindings(string Format, Notice[] Notices, int[] EndTokens, bool UsedTemplate)
 {
     public PromptSurvey Survey { get; init; } = new();
+
+    /// <inheritdoc cref="ExampleTally.Longest"/>
+    public int Longest { get; init; }
 }
 
 /// <summary>Tokenizes texts or examples for a pretrained language model, unless their tokens are in the cache.</summary>
@@ -62,6 +65,9 @@ internal sealed class SequenceTokenizer
     /// Alpaca's once instructions were opened for a model without any.
     /// </summary>
     public string? TemplateSource { get; private set; }
+
+    /// <summary>The length of the longest truncated example so far, also of files that were refused because no answer remained.</summary>
+    public int Longest { get; private set; }
 
     public TokenSpelling Spelling => field ??= new(model.Tokenizer);
 
@@ -112,6 +118,7 @@ internal sealed class SequenceTokenizer
             ? new(settings, [files], width, writer => ReadTexts(files, isWhole, writer))
             : new(settings, [files], sizeof(int), writer => ReadTable(files, settings, writer));
         (TokenCorpus corpus, TokenFindings findings) = CorpusCache.Open(recipe, options.Corpus);
+        Longest = Math.Max(Longest, findings.Longest);
         template = ChooseTemplate(findings.Format);
         if (template is not null) TemplateSource = source;
         return (corpus, findings);
@@ -182,7 +189,9 @@ internal sealed class SequenceTokenizer
         Notice[] notices = [.. table.GatherFindings(), .. ofRows, .. Describe(all, path)];
         // The model records its format, by which later prompts are wrapped. Completions that hold messages were wrapped too.
         string format = reader.Format == ExampleReader.Completions && all.UsedTemplate ? ExampleReader.Instructions : reader.Format;
-        if (all.Rows > all.Dropped) return new(format, notices, all.EndTokens, all.UsedTemplate) { Survey = all.Survey };
+        Longest = Math.Max(Longest, all.Longest);
+        var found = new TokenFindings(format, notices, all.EndTokens, all.UsedTemplate) { Survey = all.Survey, Longest = all.Longest };
+        if (all.Rows > all.Dropped) return found;
         throw new InvalidDataException(
             all.Truncated > 0 ? notices[^1].Text : string.Join("; ", new DataReport([$"{path} has no usable rows"], ofRows)));
     }

@@ -13,6 +13,7 @@ internal static class EarlierPlans
     [
         ("model", "divides-images", "False"),
         ("model", "empty-cells", "False"),
+        ("model", "fits-context", "False"),
         ("model", "floor-at-zero", "False"),
         ("model", "group-norm", "True"),
         ("model", "object-pixels", "16"),

@@ -8,6 +8,9 @@ namespace Skein.Workloads.Tasks;
 /// <param name="OptimizerStates">The optimizer's values for each trained parameter: 2 for Adam.</param>
 internal sealed record MemoryUse(int Samples, int MicroBatches, int OptimizerStates)
 {
+    /// <summary>The environment variable that replaces a host's memory limit.</summary>
+    public const string LimitVariable = "SKEIN_TRAIN_MEMORY";
+
     /// <summary>The most samples in a forward pass.</summary>
     public int MicroBatch => ((Samples - 1) / MicroBatches) + 1;
 

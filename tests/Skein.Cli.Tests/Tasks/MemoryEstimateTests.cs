@@ -1,4 +1,5 @@
 using System.Globalization;
+using System.Text.Json.Nodes;
 using System.Text.RegularExpressions;
 using Skein.Data.Storage;
 using Skein.Jobs.Commands;
@@ -27,6 +28,36 @@ public sealed partial class MemoryEstimateTests : IDisposable
     {
         Environment.SetEnvironmentVariable(Limit, null);
         Directory.Delete(folder, recursive: true);
+    }
+
+    // A prompt has a token for each of its 600 characters, and the answer a few more.
+    [Theory]
+    [Trait("Tier", "Full")]
+    [InlineData(2, 1024, "8GiB", "", 601, 616)]
+    [InlineData(1, 1024, "8GiB", "", 601, 616)]
+    [InlineData(2, 560, "8GiB", "", 560, 560)]
+    [InlineData(2, 1024, "100MiB", "", 512, 512)]
+    [InlineData(2, 1024, "8GiB", "defaults=released", 512, 512)]
+    public void A_fine_tune_fits_its_context_to_the_examples_within_the_model_and_the_memory(
+        int oneLongIn, int modelContext, string memory, string resolved, int min, int max)
+    {
+        string model = Directory.CreateDirectory(Path.Combine(folder, "base")).FullName;
+        foreach (string file in Directory.GetFiles(Repository.PathOf("tests/Skein.Workloads.Tests/Pretrained/fixtures/llama2")))
+        {
+            File.Copy(file, Path.Combine(model, Path.GetFileName(file)));
+        }
+
+        string config = Path.Combine(model, "config.json");
+        JsonNode fields = JsonNode.Parse(File.ReadAllText(config))!;
+        fields["max_position_embeddings"] = modelContext;
+        File.WriteAllText(config, fields.ToJsonString());
+        IEnumerable<string> rows = Enumerable.Range(0, 20).Select(row => $"{row}{new string('~', row % oneLongIn == 0 ? 600 : 9)}!,~");
+        string data = TaskSamples.Lines(folder, "pairs.csv", ["prompt,completion", .. rows]);
+        SetLimit(memory);
+
+        PreparedJob job = Prepare(new JobSpec { Workload = data, Model = model, Resolved = resolved });
+
+        Assert.InRange(job.Data.Describe(job.Model).Input!.Shape[0], min, max);
     }
 
     [Theory]
