@@ -57,7 +57,7 @@ internal static class Sessions
             LogSeverityLevel = OrtLoggingLevel.ORT_LOGGING_LEVEL_FATAL,
         };
         options.AddSessionConfigEntry("session.intra_op.allow_spinning", "0");
-        // On x64 without VNNI, the default int8 kernels saturate at 16 bits. This selects exact ones there, and changes nothing elsewhere.
+        // On x64 without VNNI, the default int8 kernels saturate on weights of 8 bits, which earlier exports and other tools' files have.
         options.AddSessionConfigEntry("session.x64quantprecision", "1");
         try
         {

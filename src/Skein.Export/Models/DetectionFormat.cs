@@ -12,10 +12,7 @@ using Skein.Workloads.Images;
 namespace Skein.Export.Models;
 
 /// <summary>A detector's file: it takes pixels at the model's size, and returns the boxes that <see cref="BoxSelection"/> would.</summary>
-/// <remarks>
-/// In int8, the two heads stay float32, and the calibration images need annotations. The weights then have 7 bits, which avoids saturation
-/// on processors without VNNI, unless the detector was trained quantization-aware.
-/// </remarks>
+/// <remarks>In int8, the two heads stay float32, and the calibration images need annotations.</remarks>
 internal sealed class DetectionFormat(ModelDescription description) : TaskFormat
 {
     private const string Boxes = "boxes", Scores = "scores", Classes = "classes", Candidates = "candidates";
@@ -51,7 +48,6 @@ internal sealed class DetectionFormat(ModelDescription description) : TaskFormat
         {
             // They cost little, and rounded logits would tie.
             FloatModules = Detector.Heads,
-            LargestWeight = description.ActivationRanges is null ? IntegerWeights.ReducedRange : IntegerWeights.FullRange,
         };
         return BuildAround(Quantizer.Apply(Capture(model), options.Quantization, calibration, notices), metadata);
     }

@@ -7,16 +7,10 @@ namespace Skein.Export.Quantizing;
 /// <param name="Steps">The values of the scales.</param>
 internal sealed record IntegerWeight(string Values, string Scales, string ZeroPoints, float[] Steps);
 
-/// <summary>Rounds weights to the levels within ±<paramref name="largestLevel"/>. A tied weight is stored once.</summary>
-internal sealed class IntegerWeights(GraphRewrite rewrite, int largestLevel = IntegerWeights.FullRange)
+/// <summary>Rounds weights to the levels within ±<see cref="LargestLevel"/>. A tied weight is stored once.</summary>
+internal sealed class IntegerWeights(GraphRewrite rewrite)
 {
-    /// <summary>The range that quantization-aware training simulates.</summary>
-    public const int FullRange = 127;
-
-    /// <summary>
-    /// Two products with such weights fit into 16 bits, so x64 without VNNI keeps its fast kernels, which would otherwise saturate.
-    /// </summary>
-    public const int ReducedRange = 63;
+    private const int LargestLevel = Training.Models.FakeQuantization.LargestWeight;
 
     // A narrower table saves little beside its scales.
     private const int NarrowestTable = 16;
@@ -30,7 +24,7 @@ internal sealed class IntegerWeights(GraphRewrite rewrite, int largestLevel = In
     public IntegerWeight Of(TensorProto weight, int axis, Tensor? smallestScales = null)
     {
         using var scope = NewDisposeScope();
-        Tensor channels = GraphIndex.ToTensor(weight).transpose(0, axis), scales = channels.flatten(1).abs().amax([1]) / largestLevel;
+        Tensor channels = GraphIndex.ToTensor(weight).transpose(0, axis), scales = channels.flatten(1).abs().amax([1]) / LargestLevel;
         if (!scales.isfinite().all().item<bool>())
         {
             throw new ExportException(ExportFailure.InvalidModel, $"'{weight.Name}' has infinite values, which int8 cannot represent");

@@ -9,9 +9,6 @@ internal sealed record Calibration(IEnumerable<OnnxTensor[]> Batches, IReadOnlyD
 {
     /// <summary>The paths of the modules that stay float32.</summary>
     public IReadOnlyList<string> FloatModules { get; init; } = [];
-
-    /// <summary>The level of each channel's largest weight.</summary>
-    public int LargestWeight { get; init; } = IntegerWeights.FullRange;
 }
 
 /// <summary>Converts a verified float32 network to a smaller number format.</summary>

@@ -42,7 +42,7 @@ internal sealed class StaticInt8(ModelProto model, Calibration calibration)
             grids[source] = (rewrite.Constant($"{source}_scale", tensor(step)), rewrite.Constant($"{source}_zero", zero), step);
         }
 
-        var weights = new IntegerWeights(rewrite, calibration.LargestWeight);
+        var weights = new IntegerWeights(rewrite);
         foreach (NodeProto node in model.Graph.Node)
         {
             if ((node.OpType == "Relu" && fusedRelus.ContainsKey(node.Input[0])) || weights.TryLookUp(node)) continue;

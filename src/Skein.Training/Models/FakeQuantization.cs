@@ -12,7 +12,13 @@ internal interface IQuantizableLinear
 /// <summary>Rounds tensors to the levels of an int8 export. Gradients pass through the rounding unchanged (straight-through).</summary>
 internal static class FakeQuantization
 {
-    /// <summary>Rounds to the levels -127 to 127, with one scale for each output channel.</summary>
+    /// <summary>
+    /// The level of a channel's largest weight. Without VNNI, x64 kernels add two products of a weight and a byte in 16 bits. That sum
+    /// would saturate with weights of 8 bits.
+    /// </summary>
+    public const int LargestWeight = 63;
+
+    /// <summary>Rounds to the levels within ±<see cref="LargestWeight"/>, with one scale for each output channel.</summary>
     /// <param name="weight">[outputs, …]</param>
     /// <param name="combine">Replaces each channel's largest magnitude in place, where other ranks hold parts of the channel.</param>
     public static Tensor Weight(Tensor weight, Action<Tensor>? combine = null)
@@ -20,7 +26,7 @@ internal static class FakeQuantization
         using var scope = NewDisposeScope();
         Tensor largest = weight.detach().abs().flatten(1).amax([1]).to(float32);
         combine?.Invoke(largest);
-        Tensor scale = (largest / 127).clamp_min(1e-30).view([-1, .. Enumerable.Repeat(1L, (int)weight.dim() - 1)]);
+        Tensor scale = (largest / LargestWeight).clamp_min(1e-30).view([-1, .. Enumerable.Repeat(1L, (int)weight.dim() - 1)]);
         return StraightThrough(weight, scale).MoveToOuterDisposeScope();
     }
 

@@ -57,6 +57,21 @@ public sealed class QuantizationTests : ExportTest
         Assert.Equal(2, Kernels().Count(one => one == kernel));
     }
 
+    [Theory]
+    [InlineData(Quantization.Int8)]
+    [InlineData(Quantization.DynamicInt8)]
+    public void Two_products_of_a_weight_and_a_byte_fit_into_16_bits(Quantization format)
+    {
+        using var model = Networks.Seeded(nn.Linear(16, 8));
+
+        OnnxExporter.Export(model, OnnxPath, [Noise(8, 16)], new() { Quantization = format });
+
+        IEnumerable<TensorProto> stored = ModelProto.Parser.ParseFrom(File.ReadAllBytes(OnnxPath)).Graph.Initializer;
+        TensorProto weight = Assert.Single(stored, static one => one.Name.EndsWith("_int8", StringComparison.Ordinal));
+        int largest = weight.RawData.Max(static level => Math.Abs((int)(sbyte)level));
+        Assert.InRange(2 * largest * byte.MaxValue, short.MaxValue * 0.95, short.MaxValue);
+    }
+
     [Fact]
     public void Float16_halves_the_weights_and_survives_large_values()
     {
@@ -83,7 +98,7 @@ public sealed class QuantizationTests : ExportTest
     {
         var (first, second) = (nn.Linear(4, 8), nn.Linear(8, 3));
         using var model = Networks.Seeded(nn.Sequential(first, nn.ReLU(), second));
-        // Narrower than calibration would find, and on levels that keep the products within 16 bits on every processor.
+        // Narrower than calibration would find.
         Dictionary<string, ActivationRange> ranges = new() { ["0"] = new(-1, 24.5f), ["2"] = new(0, 25.5f) };
         OnnxExporter.Export(
             model, OnnxPath, [Noise(2, 4)], new() { Quantization = Quantization.Int8, ActivationRanges = ranges, CalibrationData = [] });
@@ -91,10 +106,10 @@ public sealed class QuantizationTests : ExportTest
         Assert.InRange((Run(input) - expected).abs().max().item<float>(), 0, 1e-5);
         Assert.InRange((Run(input) - model.call(input)).abs().median().item<float>(), 1e-2, 1);
 
-        // Inputs have steps of 0.1, weights 127 steps in each row, and biases steps of the product of the two.
+        // Inputs have steps of 0.1, weights 63 steps in each row, and biases steps of the product of the two.
         static Tensor Simulate(TorchSharp.Modules.Linear layer, Tensor x)
         {
-            Tensor step = layer.weight.abs().amax([1], true) / 127, biasStep = step.squeeze(1) / 10;
+            Tensor step = layer.weight.abs().amax([1], true) / 63, biasStep = step.squeeze(1) / 10;
             return nn.functional.linear(
                 (x * 10).round() / 10, (layer.weight / step).round() * step, (layer.bias! / biasStep).round() * biasStep);
         }

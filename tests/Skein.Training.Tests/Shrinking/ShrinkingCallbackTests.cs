@@ -25,11 +25,11 @@ public sealed class ShrinkingCallbackTests : IDisposable
     public void Rounding_uses_int8_levels_and_passes_gradients_straight_through()
     {
         using var scope = NewDisposeScope();
-        Tensor weight = tensor([1.27f, 0.014f, -0.5f, 127f], [2, 2], requires_grad: true);
+        Tensor weight = tensor([0.63f, 0.014f, -0.4f, 63f], [2, 2], requires_grad: true);
         Tensor input = tensor([-2f, 0.126f, 1f, 3f], requires_grad: true);
         (Tensor roundedWeight, Tensor roundedInput) = (FakeQuantization.Weight(weight), FakeQuantization.Activation(input, new(-0.55f, 2)));
         (roundedWeight.sum() + roundedInput.sum()).backward();
-        Assert.True(roundedWeight.allclose(tensor([1.27f, 0.01f, 0, 127], [2, 2]), atol: 1e-6));
+        Assert.True(roundedWeight.allclose(tensor([0.63f, 0.01f, 0, 63], [2, 2]), atol: 1e-6));
         Assert.True(roundedInput.allclose(tensor([-0.55f, 0.13f, 1, 2]), atol: 1e-6));
         Assert.Equal([1f, 1, 1, 1], weight.grad!.data<float>().ToArray());
         Assert.Equal([0f, 1, 1, 0], input.grad!.data<float>().ToArray());
@@ -39,7 +39,7 @@ public sealed class ShrinkingCallbackTests : IDisposable
     public async Task A_convolution_computes_with_rounded_weights_during_the_fit_only()
     {
         using var model = nn.Sequential(nn.Conv1d(1, 1, 2, bias: false), nn.Flatten());
-        using (no_grad()) model.parameters().Single().copy_(tensor([127f, 0.4f], [1, 1, 2]));
+        using (no_grad()) model.parameters().Single().copy_(tensor([63f, 0.4f], [1, 1, 2]));
         using var samples = new InMemoryDataset(tensor([0f, 2], [1, 1, 2]), zeros(1, 1));
         var quantization = new QuantizationAwareTraining();
         List<double> losses = [];
