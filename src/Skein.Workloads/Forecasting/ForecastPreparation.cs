@@ -50,13 +50,15 @@ internal sealed class ForecastPreparation
             Plan = ForecastPlan.Of(initial.Description.Preprocessing);
             // No later retraining could bring back a column that this one removed.
             Plan = Plan with { Columns = [.. Plan.Columns.Select(static column => column with { IsProvisional = false })] };
+            if (SkipsIncompletePeriod(options) && Plan.Sums is { IsAdditive: true }) Plan = Plan with { SkipsIncompletePeriod = true };
             (rows, sums) = (SeriesFiles.ReadRows(Plan, tables, notices.Add), Plan.Sums);
             candidates = Plan.Columns;
             PlanBacktest(rows, Plan.Horizon);
         }
         else
         {
-            sums = options.Frequency is { } period ? new(period, options.PerPeriod) : null;
+            bool skipsIncomplete = SkipsIncompletePeriod(options);
+            sums = options.Frequency is { } period ? new(period, options.PerPeriod) { SkipsIncomplete = skipsIncomplete } : null;
             (Plan, rows, reading) = Outline(tables);
         }
 
@@ -96,6 +98,9 @@ internal sealed class ForecastPreparation
     private double StoppingFrom { get; set; }
 
     private double TestFrom { get; set; }
+
+    /// <summary>Returns whether a run leaves out an incomplete last period. The run stores the answer, which decides its rows.</summary>
+    public static bool SkipsIncompletePeriod(TaskOptions options) => options.Resolved.Choose("whole-periods", true);
 
     /// <summary>Lists the files of the job's table, and of any test data. Without a reading, that of any initial model applies.</summary>
     public static Table[] OpenTables(TaskOptions options, TableReading? trained = null)
@@ -361,6 +366,7 @@ internal sealed class ForecastPreparation
             GroupColumns = groups.Length > 1 ? groups : null,
             SummedBy = options.Frequency,
             PerPeriod = options.PerPeriod,
+            SkipsIncompletePeriod = sums is { SkipsIncomplete: true, IsAdditive: true },
             SkipsClosedTimes = options.Rules.SkipsClosedTimes,
             Smoothing = new(1, 1, 0, 0, 0, 0),
             Cycles = [],

@@ -91,6 +91,7 @@ internal sealed class ForecastTask : LearningTask
     {
         // The run stores its values before the fit begins.
         ChoosePenalty(options);
+        ForecastPreparation.SkipsIncompletePeriod(options);
         var data = ForecastData.Open(options);
         SeriesOutline outline = data.Outline;
         ModelDescription description =

@@ -49,7 +49,7 @@ internal static class SeriesFiles
             let cells = rows.Columns.First(one => one.Name == column.Name)
             select column.Categories is null ? cells.Numbers.ToArray() : column.IdsOf(cells.Texts.ToArray());
         History history = rows.Group.Together(() => HistoryOf(rows, [.. columns]));
-        double? end = plan.Sums is { } sums ? rows.Group.Concat(sums.EndOf(history)).Max() : null;
+        double? end = plan.Sums is { } sums ? sums.FindEnd(rows.Group.Concat(sums.ListLatest(history))) : null;
         (TimeSeries[] series, SeriesCounts counts) = rows.Group.Together(() => TimeSeries.Divide(plan, history, end));
         SeriesCounts.Report(plan, rows.Group.AllGather(counts), notice);
         return series;
@@ -61,7 +61,7 @@ internal static class SeriesFiles
         History history = HistoryOf(rows, []);
         if (sums is not null)
         {
-            double end = rows.Group.Concat(sums.EndOf(history)).Max();
+            double end = sums.FindEnd(rows.Group.Concat(sums.ListLatest(history)));
             history = rows.Group.Together(() => sums.Sum(history, [], end, new()));
         }
 

@@ -20,6 +20,7 @@ internal static class EarlierPlans
         ("model", "qsgd-feedback", "False"),
         ("model", "shared-pixel-range", "False"),
         ("model", "va-folders", "trained"),
+        ("model", "whole-periods", "False"),
         ("size", "embeddings", "0"),
         ("size", "wide-heads", "False"),
         ("federation", "compact-score", "False"),

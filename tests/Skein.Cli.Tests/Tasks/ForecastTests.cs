@@ -338,6 +338,23 @@ public sealed class ForecastTests : IDisposable
     }
 
     /// <summary>Returns the lines of a file of daily sales: a level and a trend for each shop, a week, promotions and noise.</summary>
+    // The 200 days end on Sunday, 25 February.
+    [Theory]
+    [InlineData(200, 7, "2024-02-26")]
+    [InlineData(197, 7, "2024-02-19")]
+    [InlineData(198, 5, "2024-02-26")]
+    public async Task An_incomplete_last_week_is_forecast_instead_of_learned(int days, int openDays, string next)
+    {
+        IEnumerable<string> rows = Sales(shops: 1, days).Skip(1).Where(row => (DayOf(row) + 3) % 7 < openDays);
+        string data = TaskSamples.Lines(folder, "sold.csv", ["shop,day,sales", .. rows.Select(static row => $"{row[..12]},10")]);
+        await TrainAsync(data, "--trees", "3", "--frequency", "week");
+
+        string[] first = (await PredictAsync(At("run"), data))[1];
+
+        Assert.Equal(next, first[1]);
+        Assert.Equal(10.0 * openDays, Number(first[2]), 2.0);
+    }
+
     internal static string[] Sales(int shops, int days)
     {
         var random = new Random(1);

@@ -63,6 +63,7 @@ internal sealed record ForecastPlan(
 
     private const int LongestSeason = 20_000;
     private const string FirstField = "series", SecondField = "series_v2", ThirdField = "series_v3", FourthField = "series_v4";
+    private const string FifthField = "series_v5";
 
     /// <summary>The forecast that the trees correct.</summary>
     public required Smoothing Smoothing { get; init; }
@@ -94,6 +95,10 @@ internal sealed record ForecastPlan(
     [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
     public string? PerPeriod { get; init; }
 
+    /// <inheritdoc cref="PeriodSums.SkipsIncomplete"/>
+    [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingDefault)]
+    public bool SkipsIncompletePeriod { get; init; }
+
     /// <summary>Whether <see cref="CoverageTracking"/> adapts the intervals to each series.</summary>
     [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingDefault)]
     public bool TracksCoverage { get; init; }
@@ -118,7 +123,7 @@ internal sealed record ForecastPlan(
     [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
     public IReadOnlyList<string>? OmittedColumns { get; init; }
 
-    internal PeriodSums? Sums => SummedBy is null ? null : new(SummedBy, PerPeriod);
+    internal PeriodSums? Sums => SummedBy is null ? null : new(SummedBy, PerPeriod) { SkipsIncomplete = SkipsIncompletePeriod };
 
     /// <summary>The <see cref="Target"/>, or null if it is no column.</summary>
     internal string? TargetColumn => PerPeriod == PeriodSums.Count && Target == RowCount ? null : Target;
@@ -134,6 +139,7 @@ internal sealed record ForecastPlan(
     [JsonIgnore]
     public string Field => this switch
     {
+        { SkipsIncompletePeriod: true } => FifthField,
         { SkipsClosedTimes: true } or { FollowsLevelShifts: true } => FourthField,
         { PerPeriod: not (null or "sum") } or { TracksCoverage: true } => ThirdField,
         { ClassicalSeason: null, SummedBy: null } => FirstField,
@@ -168,7 +174,7 @@ internal sealed record ForecastPlan(
         [.. Groups(), .. Time.ReadColumns(), .. Columns.Select(static one => one.Name).Prepend(TargetColumn).OfType<string>()];
 
     private static string FindField(JsonNode? preprocessing) =>
-        Array.Find([FourthField, ThirdField, SecondField], name => preprocessing?[name] is not null) ?? FirstField;
+        Array.Find([FifthField, FourthField, ThirdField, SecondField], name => preprocessing?[name] is not null) ?? FirstField;
 }
 
 [JsonSourceGenerationOptions(

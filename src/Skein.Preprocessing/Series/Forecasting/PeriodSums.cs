@@ -2,8 +2,8 @@ namespace Skein.Preprocessing.Series.Forecasting;
 
 /// <summary>Implements <c>--frequency</c>: turns transactions into one row for each series and period. Immutable.</summary>
 /// <remarks>
-/// A period is named by its start. To append empty periods, a user adds a row with a target of 0. The other columns of an empty period get
-/// the median of the previous five periods.
+/// A period is named by its start. To append empty periods, a user adds a row with a target of 0 at the end of the last. The other columns
+/// of an empty period get the median of the previous five periods.
 /// </remarks>
 /// <param name="period">Hour, day, week (from Monday) or month, in lower case.</param>
 /// <param name="perPeriod">The value of <c>--per-period</c>, or null. For a count, the reader gives each row a target of 1.</param>
@@ -12,6 +12,10 @@ internal sealed class PeriodSums(string period, string? perPeriod = null)
     public const string Count = "count";
 
     private const int Neighbours = 5;
+
+    // Two weeks of days, so that a weekday on which a shop closes early is among them twice.
+    private const int ComparedPeriods = 14, FewestCompared = 3, PeriodsPerException = 10;
+    private const double NegligibleShare = 0.05;
 
     /// <summary>The name of a period's value in messages.</summary>
     public string Noun { get; } = perPeriod switch
@@ -53,9 +57,26 @@ internal sealed class PeriodSums(string period, string? perPeriod = null)
         _ => SeriesTime.Of(new(time.Date.Year, time.Date.Month, 1)),
     };
 
-    /// <summary>Returns the instant at which the last period with a target starts.</summary>
-    public double EndOf(History rows) => rows.Times.Where((_, row) => !double.IsNaN(rows.Targets[row]))
-        .Select(time => StartOf(time).Instant).DefaultIfEmpty(double.MinValue).Max();
+    /// <summary>Whether a last sum or count is left out if the rows end well before those of nearly all recent periods did.</summary>
+    public bool SkipsIncomplete { get; init; }
+
+    /// <summary>Returns the latest time with a target in each of the last periods, for <see cref="FindEnd"/>.</summary>
+    public SeriesTime[] ListLatest(History rows) => ListLatest(rows.Times.Where((_, row) => !double.IsNaN(rows.Targets[row])));
+
+    /// <summary>Returns the start of the last period with a target, or the instant before it if that period is left out.</summary>
+    /// <param name="times">The <see cref="ListLatest(History)"/> of all parts of a table.</param>
+    public double FindEnd(IEnumerable<SeriesTime> times)
+    {
+        if (ListLatest(times) is not [var last, .. var earlier]) return double.MinValue;
+        double start = StartOf(last).Instant;
+        if (!SkipsIncomplete || !IsAdditive || earlier.Length < FewestCompared) return start;
+
+        // Months differ in length, so a period reaches further only if it does so from both of its ends.
+        int reachingFurther = earlier.Count(time =>
+            ShareBefore(time) > ShareBefore(last) + NegligibleShare && ShareAfter(time) < ShareAfter(last) - NegligibleShare);
+        bool isIncomplete = reachingFurther >= earlier.Length - (earlier.Length / PeriodsPerException);
+        return isIncomplete ? start - 1 : start;
+    }
 
     /// <summary>
     /// Combines the targets of each period, and takes the mean of its numbers and the rarest of its categories. From a series' first target
@@ -63,7 +84,7 @@ internal sealed class PeriodSums(string period, string? perPeriod = null)
     /// </summary>
     /// <param name="rows">The transactions.</param>
     /// <param name="columns">Describes their columns.</param>
-    /// <param name="end">The <see cref="EndOf"/> the whole table.</param>
+    /// <param name="end">The <see cref="FindEnd"/> of the whole table. Later periods get no target.</param>
     /// <param name="counts">Receives the numbers of zeros and of empty targets.</param>
     /// <exception cref="InvalidDataException">A time is implausibly far from the others.</exception>
     public History Sum(History rows, IReadOnlyList<ForecastColumn> columns, double end, SeriesCounts counts)
@@ -102,6 +123,12 @@ internal sealed class PeriodSums(string period, string? perPeriod = null)
         Period Total(IGrouping<double, int> some)
         {
             double[] targets = Sorted(some.Select(row => rows.Targets[row]));
+            if (some.Key > end)
+            {
+                counts.Incomplete += targets.Length;
+                targets = [];
+            }
+
             if (targets.Length > 0) counts.Unsummed += some.Count() - targets.Length;
             IEnumerable<double> cells = columns.Select((column, at) => Sorted(some.Select(row => rows.Columns[at][row])) switch
             {
@@ -132,6 +159,20 @@ internal sealed class PeriodSums(string period, string? perPeriod = null)
         start.Date.Year == DateTime.MaxValue.Year ? new(double.MaxValue) : Frequency.Add(start, 1, new(1));
 
     private double ShareBefore(SeriesTime time) => (time.Clock - StartOf(time).Clock) / Frequency.Length;
+
+    private double ShareAfter(SeriesTime time) => (Next(StartOf(time)).Clock - time.Clock) / Frequency.Length;
+
+    private SeriesTime[] ListLatest(IEnumerable<SeriesTime> times)
+    {
+        Dictionary<double, SeriesTime> latest = [];
+        foreach (SeriesTime time in times)
+        {
+            double period = StartOf(time).Instant;
+            if (!latest.TryGetValue(period, out SeriesTime known) || ShareBefore(time) > ShareBefore(known)) latest[period] = time;
+        }
+
+        return [.. latest.OrderByDescending(static one => one.Key).Take(ComparedPeriods + 1).Select(static one => one.Value)];
+    }
 
     private readonly record struct Period(int Row, SeriesTime Start, double Target, double[] Cells);
 }

@@ -119,7 +119,8 @@ internal sealed class TimeSeries
     /// <exception cref="InvalidDataException">A time is repeated or does not fit the frequency, or no target is known.</exception>
     public static TimeSeries[] Of(ForecastPlan plan, History history, Action<Notice>? notice)
     {
-        (TimeSeries[] series, SeriesCounts counts) = Divide(plan, history, plan.Sums?.EndOf(history));
+        double? end = plan.Sums is { } sums ? sums.FindEnd(sums.ListLatest(history)) : null;
+        (TimeSeries[] series, SeriesCounts counts) = Divide(plan, history, end);
         SeriesCounts.Report(plan, [counts], notice);
         return series;
     }
@@ -127,7 +128,7 @@ internal sealed class TimeSeries
     /// <summary>Like <see cref="Of"/>, for some of a table's series. The caller reports the counts of all.</summary>
     /// <param name="plan">The plan.</param>
     /// <param name="history">The rows of these series.</param>
-    /// <param name="end">The <see cref="PeriodSums.EndOf"/> the whole table; null if the plan sums nothing.</param>
+    /// <param name="end">The <see cref="PeriodSums.FindEnd"/> of the whole table; null if the plan sums nothing.</param>
     public static (TimeSeries[] Series, SeriesCounts Counts) Divide(ForecastPlan plan, History history, double? end)
     {
         if (Array.FindIndex(history.Targets, static value => float.IsInfinity((float)value)) is >= 0 and var huge)
@@ -205,6 +206,9 @@ internal sealed class SeriesCounts
     /// <summary>The rows without a target in periods that have others with one.</summary>
     public long Unsummed { get; set; }
 
+    /// <summary>The rows with a target in a last period that was left out.</summary>
+    public long Incomplete { get; set; }
+
     /// <summary>The share of the last period that precedes its latest row.</summary>
     public double LastReach { get; set; }
 
@@ -249,7 +253,12 @@ internal sealed class SeriesCounts
                 $"{Plural.Count(unsummed, "row")} without '{plan.Target}' added nothing to the {plan.SummedBy}");
         }
 
-        if (parts.Max(static part => part.LastReach) + MissingShare < parts.Max(static part => part.EarlierReach))
+        if (parts.Sum(static part => part.Incomplete) is > 0 and var incomplete)
+        {
+            notice?.Invoke(NoticeCode.UnusedRows,
+                $"the last {plan.SummedBy} is incomplete, so it is forecast too, without its {Plural.Count(incomplete, "row")}");
+        }
+        else if (parts.Max(static part => part.LastReach) + MissingShare < parts.Max(static part => part.EarlierReach))
         {
             notice?.Invoke(NoticeCode.OptionEffect,
                 $"the rows end partway through the last {plan.SummedBy}: if it is incomplete, remove its rows, since its "
