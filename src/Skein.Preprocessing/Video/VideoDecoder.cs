@@ -30,10 +30,10 @@ internal sealed class VideoDecoder : IDisposable
     private readonly TimeSpan timeout;
     private readonly CancellationToken cancellationToken;
     private readonly ConcurrentQueue<byte[]> buffers = [];
-    private readonly string? cut;
     private readonly Stopwatch clock = new();
     private FfmpegProcess ffmpeg;
     private NutReader reader;
+    private string? cut;
     private long count;
 
     /// <param name="input">The source.</param>
@@ -81,6 +81,7 @@ internal sealed class VideoDecoder : IDisposable
         }
 
         CheckEnd(failure);
+        cut ??= input.FindShortfall();
         return null;
     }
 
@@ -164,6 +165,9 @@ internal sealed class VideoDecoder : IDisposable
             if (input.IsLive) throw new IOException($"lost the camera {input.Name} after frame {count - 1}: check it, and connect again");
             return;
         }
+
+        // ffmpeg gives up on a file with too many bad frames. Its first error is then the file's damage.
+        if (count > 0 && !input.IsLive && ffmpeg is { HasGivenUp: true, FirstError: not null }) return;
 
         string reason = input.Explain(failure ?? ffmpeg.FirstError ?? "it has no frames");
         if (count > 0) throw new IOException($"decoding {input.Name} failed after frame {count - 1}: {reason}");
