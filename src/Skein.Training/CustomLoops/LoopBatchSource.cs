@@ -23,7 +23,7 @@ internal abstract class LoopBatchSource<TBatch>(LoopBatches batches, LoopCall ca
     private readonly long reductionsBefore = batches.Results.ReductionCount;
     private readonly LoopPass pass = new();
 
-    // Why the review has found that every rank needs the whole batches; or null.
+    // Set if the review has found that every rank needs the whole batches.
     private readonly WholeEvaluation? reviewed =
         batches.Job.Review.Findings.WholeEvaluations.TryGetValue(call, out WholeEvaluation reason) ? reason : null;
 
@@ -63,7 +63,7 @@ internal abstract class LoopBatchSource<TBatch>(LoopBatches batches, LoopCall ca
     /// <summary>Ends the pass, which the program's next metrics describe.</summary>
     public override void Complete(LoopLevel level)
     {
-        if (reviewed == WholeEvaluation.Uncombined && !level.HasTrained)
+        if (reviewed is not (null or WholeEvaluation.Summed) && pass.IsWhole && !level.HasTrained)
         {
             // A reduction that follows describes the training before this evaluation.
             batches.Results.Samples = samplesBefore;
@@ -92,11 +92,11 @@ internal abstract class LoopBatchSource<TBatch>(LoopBatches batches, LoopCall ca
     private bool IsBatchWhole(LoopLevel level)
     {
         if (level.HasTrained || Job.Group.WorldSize == 1) return false;
-        if (reviewed is not null) return true;
+        if (reviewed is WholeEvaluation.Unsummed or WholeEvaluation.Summed) return true;
         // A restarted rank repeats alone an evaluation that the others have finished.
         if (level.Depth == 1 && batches.IsBehind) return true;
         bool seemsEvaluation = pass.Parts.Count > 0 ? pass.IsWhole : Job.Models.AreEvaluating || batches.FollowsTraining(level);
-        return seemsEvaluation && batches.Results.Checks.Program.IgnoresRanks;
+        return seemsEvaluation && (reviewed is not null || batches.Results.Checks.Program.IgnoresRanks);
     }
 
     // No rank may skip an iteration that has collectives: training steps, calls of Mean, Sum or Gather, or a sharded model's forward pass.

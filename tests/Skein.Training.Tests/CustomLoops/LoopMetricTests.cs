@@ -118,6 +118,41 @@ public sealed class LoopMetricTests : IDisposable
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
+    public async Task A_function_that_trains_or_validates_returns_the_validation_loss_of_one_process()
+    {
+        using Sequential alone = CreateModel();
+        using var ofAlone = optim.SGD(alone.parameters(), 0.05);
+        foreach (IList<Tensor> batch in CreateLoader()) StepAlone(Loss(alone, batch), ofAlone);
+        float expected = CreateLoader().Sum(batch => Loss(alone, batch).ToSingle());
+
+        float[] ranks = await kit.RunAsync(3, static options =>
+        {
+            using Sequential model = CreateModel();
+            using var optimizer = optim.SGD(model.parameters(), 0.05);
+            using var loop = new DistributedLoop(model, optimizer, null, options);
+            RunEpoch(trains: true);
+            return (float)RunEpoch(trains: false);
+
+            double RunEpoch(bool trains)
+            {
+                model.train(trains);
+                double sum = 0;
+                foreach (IList<Tensor> batch in loop.Batches(CreateLoader()))
+                {
+                    Tensor loss = Loss(model, batch);
+                    sum += loss.ToDouble();
+                    if (trains) StepAlone(loss, optimizer);
+                }
+
+                return loop.Mean(sum);
+            }
+        });
+
+        AssertClose([expected, expected, expected], ranks);
+    }
+
+    [Fact]
     public async Task A_part_along_another_dimension_can_be_viewed_like_the_whole_batch()
     {
         float[][] ranks = await kit.RunAsync<float[]>(2, static options =>

@@ -24,9 +24,9 @@ internal sealed class LocalValues(ReviewedProgram program, IReadOnlyDictionary<L
         List<Operation> numbers = sums.ListNumbers(program.ListCalls(nameof(DistributedLoop.Batch)));
         foreach (SourceLoop loop in program.Loops.Where(static loop => loop.Kind == LoopKind.Batches))
         {
-            if (wholeEvaluations.ContainsKey(WholeEvaluations.Locate(loop.Call))) continue;
             bool mayTrain = program.MayTrain(loop);
-            bool isAlwaysSplit = splitsEvaluations || program.ResumableLoops.Contains(loop);
+            bool mayBeWhole = !splitsEvaluations || wholeEvaluations.ContainsKey(WholeEvaluations.Locate(loop.Call));
+            bool isAlwaysSplit = !mayBeWhole || program.ResumableLoops.Contains(loop);
             if (!isAlwaysSplit && !mayTrain) continue;
             if (isAlwaysSplit) numbers.AddRange(sums.ListNumbers(program.ListItems(loop)));
             foreach (LocalSum sum in sums.List(loop)) JudgeSum(sum, loop, mayTrain, isAlwaysSplit);
