@@ -18,7 +18,7 @@ internal sealed class UnknownTestRows(TablePreprocessor preprocessor, Func<Table
     {
         Table whole = peers.Together(() => open().As(preprocessor.Reading));
         Table share = whole.ShareOf(peers, keepsColumns: false);
-        bool isWeighted = RowWeights.SpecIn(share, preprocessor.Target.WeightColumn).Any();
+        bool isWeighted = RowWeights.SpecIn(share, preprocessor.Target.WeightColumn).Length > 0;
         List<float> predictions = [];
         List<double> weights = [];
         long knownRows = 0;
