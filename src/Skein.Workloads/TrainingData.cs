@@ -43,7 +43,7 @@ public sealed record TrainingData(Dataset<(Tensor Features, Tensor Labels)> Trai
     internal Dataset<(Tensor Features, Tensor Labels)>? UnseenTest { get; init; }
 
     /// <summary>The test rows that <see cref="Test"/> lacks, because the model lacks their labels; null if there are none.</summary>
-    internal Tables.UnknownTestRows? UnknownTest { get; init; }
+    internal UnknownTestRows? UnknownTest { get; init; }
 
     /// <summary>The sizes and the sources of a language model's held-out text; null for other data.</summary>
     internal Language.ScoredText? ScoredText { get; init; }

@@ -1,6 +1,6 @@
 using Skein.Data;
 
-namespace Skein.Workloads.Tables;
+namespace Skein.Workloads.Tasks;
 
 /// <summary>The rows of a table's test data whose labels are not among the model's classes.</summary>
 /// <remarks>
