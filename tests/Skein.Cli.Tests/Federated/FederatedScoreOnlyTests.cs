@@ -110,7 +110,11 @@ public sealed class FederatedScoreOnlyTests : IDisposable
 
         TrainSummary scored = (await job.RunAsync()).Summary;
 
-        Assert.Equal(Evaluate(run, data, "accuracy"), scored.TestMetrics!["accuracy"], 1e-9);
+        // Outside its run, a model has no record of its training rows, so evaluate scores them too.
+        string model = federation.PathOf("copied-model");
+        Directory.Move(Path.Combine(run, "model"), model);
+        Assert.Equal(Evaluate(model, data, "accuracy"), scored.TestMetrics!["accuracy"], 1e-9);
+        Directory.Move(model, Path.Combine(run, "model"));
         Assert.Equal(scored.TestMetrics["accuracy"], scored.SharedMetrics!.Average(static own => own["accuracy"]), 1e-9);
         // The run's record matches only pixels with the model's own scaling, which is not a federation's.
         Assert.Contains(scored.Notices, static notice => notice.Text.Contains("trained on about 80%", StringComparison.Ordinal));

@@ -86,9 +86,11 @@ public sealed class DeclaredTypeTests : IDisposable
     {
         var rows = Enumerable.Range(0, 400).Select(at => new { X = at * 0.37, Late = at % 7 < 3, Share = at == 0 ? first : 1m + (at % 3) });
         using TableModel model = await new JobRunner().TrainAsync(rows, Job with { WeightColumn = "Share" }, Token);
+        // An evaluation leaves out the rows that the model was trained on.
+        var later = rows.Select(static row => row with { X = row.X + 0.1 });
 
-        decimal right = rows.Zip(model.PredictMany<bool>(rows), static (row, late) => row.Late == late ? row.Share : 0).Sum();
-        Assert.Equal((double)(right / rows.Sum(static row => row.Share)), model.Evaluate(rows).Metrics["accuracy"], 1e-9);
+        decimal right = later.Zip(model.PredictMany<bool>(later), static (row, late) => row.Late == late ? row.Share : 0).Sum();
+        Assert.Equal((double)(right / later.Sum(static row => row.Share)), model.Evaluate(later).Metrics["accuracy"], 1e-9);
         Assert.Equal(warns, model.Summary!.Notices.Any(static notice => notice.Code == "uneven-weights"));
     }
 
