@@ -43,7 +43,8 @@ internal sealed class BatchComparison(LoopJob job, LoopNegotiator negotiator)
         if (!TryBegin()) return;
         Outcome outcome = Compare([batchCount ?? 0], BatchParts.ComputeChecksum(batch), BatchParts.ComputeFieldChecksum(batch));
         const string remedy = "call manual_seed before creating the data and the model, give any System.Random a seed, do not shuffle by "
-            + "Guid, pass a DataLoader to Batches, and draw inside Batch's function";
+            + "Guid, pass a DataLoader to Batches, and draw inside Batch's function. A Random that also draws for each rank's samples has "
+            + "advanced differently on each rank: create it anew in each epoch, as new Random(epoch)";
         bool isRounding = outcome == Outcome.OtherBatches && AreEqualUpToRounding(BatchParts.Summarize(batch));
         if (outcome is Outcome.OtherBatches or Outcome.OtherSize && !isRounding)
         {

@@ -15,6 +15,9 @@ internal readonly record struct Instruction(int Offset, OpCode Code, MemberInfo?
     /// <summary>The 32-bit integer that it loads; otherwise null.</summary>
     public int? Constant { get; init; }
 
+    /// <summary>The floating-point number that it loads; otherwise null.</summary>
+    public double? Real { get; init; }
+
     /// <summary>The string that it loads; otherwise null.</summary>
     public string? Text { get; init; }
 
@@ -52,6 +55,8 @@ internal static class CompiledCode
                 ["ldloc" or "ldloca" or "stloc", ..] => found with { Local = ReadVariable(instruction, code, at) },
                 ["ldarg" or "ldarga" or "starg", ..] => found with { Argument = ReadVariable(instruction, code, at) },
                 ["ldc", "i4", ..] => found with { Constant = ReadConstant(instruction, code, at) },
+                ["ldc", "r4"] => found with { Real = BitConverter.ToSingle(code, at) },
+                ["ldc", "r8"] => found with { Real = BitConverter.ToDouble(code, at) },
                 _ => found,
             };
 

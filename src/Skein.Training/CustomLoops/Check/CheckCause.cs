@@ -33,6 +33,10 @@ internal sealed record CheckCause(string Cause, string Code)
         "The ranks create different data, or different weights for a model outside the loop. Seed every generator at the start:",
         "torch.random.manual_seed(1); var random = new Random(1);");
 
+    private static readonly CheckCause AdvancedRandom = new(
+        "A System.Random draws for each rank's samples, as in an evaluation, and later creates data. Create it anew in each epoch:",
+        "var random = new Random(epoch);");
+
     private static readonly CheckCause FixedSize = new(
         "The program assumes the size of the batch, but each rank has only a part. Read the size from the batch:",
         "long size = input.shape[0];");
@@ -90,7 +94,7 @@ internal sealed record CheckCause(string Cause, string Code)
     {
         { IsOfRate: true } => [LocalRate],
         { IsOfControlFlow: true } => [LocalDecision],
-        _ => [WeightedMean, PartlySummed, WholeBatch, Dimension, Seeds],
+        _ => [WeightedMean, PartlySummed, WholeBatch, Dimension, Seeds, AdvancedRandom],
     };
 
     public static CheckCause[] ExplainResume(RunDifference difference) => difference switch

@@ -12,6 +12,8 @@ internal sealed record LocalSum(Write Write, List<Operation> Uses, bool AddsSamp
 /// <summary>Follows the values that come from this rank's part of a batch, and finds the variables that add them up.</summary>
 internal sealed class LocalSums(ReviewedProgram program)
 {
+    private const double MinHugeLoss = 1000;
+
     private readonly List<Operation> steps = program.Graph.Operations.FindAll(static operation => operation.IsStep);
 
     /// <summary>Returns the operations that read a number from a tensor of some batches.</summary>
@@ -22,6 +24,18 @@ internal sealed class LocalSums(ReviewedProgram program)
     /// <param name="mayMixValues">See <see cref="Influence.MayMixValues"/>.</param>
     public IEnumerable<Operation> Trace(IEnumerable<Operation> numbers, bool mayMixValues = false) =>
         new Influence(program.Setup) { EndsAt = EndsLocality, MayMixValues = mayMixValues }.Trace(numbers);
+
+    /// <summary>
+    /// Like <see cref="Trace"/> for one batch's number, but leaves out a guard against divergence, such as <c>if (loss > 1e6) break</c>.
+    /// A healthy run passes it on every rank.
+    /// </summary>
+    public IEnumerable<Operation> TraceBeyondGuards(Operation number)
+    {
+        var copies = new Influence(program.Setup) { EndsAt = use => use != number && use.Verb is not ("conv" or "ldloc") };
+        HashSet<Operation> guards = [.. copies.Trace([number]).Where(ExceedsHugeLimit)];
+        var influence = new Influence(program.Setup) { EndsAt = use => guards.Contains(use) || EndsLocality(use) };
+        return influence.Trace([number]).Where(use => !guards.Contains(use));
+    }
 
     /// <summary>Enumerates the sums of a pass.</summary>
     public IEnumerable<LocalSum> List(SourceLoop loop)
@@ -44,6 +58,12 @@ internal sealed class LocalSums(ReviewedProgram program)
 
     private static bool ReadsNumber(Operation operation) => operation.CallsTorch
         && operation.Called!.Name is "item" or "data" or "op_Explicit" or "ToDouble" or "ToSingle" or "ToInt32" or "ToInt64" or "ToBoolean";
+
+    // The compiler negates a comparison of floating-point numbers by its unordered opposite.
+    private static bool ExceedsHugeLimit(Operation comparison) => comparison.Operands is [_, [{ Instruction.Real: >= MinHugeLoss }]]
+        && (comparison.Instruction.Code.Name!.Contains(".un", StringComparison.Ordinal)
+            ? comparison.Verb is "ble" or "blt" or "clt"
+            : comparison.Verb is "bgt" or "bge" or "cgt");
 
     private static bool ReadsSum(Operation number) => number.Operands[0] is [{ Called.Name: "sum" }];
 

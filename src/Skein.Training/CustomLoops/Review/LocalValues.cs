@@ -65,7 +65,7 @@ internal sealed class LocalValues(ReviewedProgram program, IReadOnlyDictionary<L
 
         string subject = $"{variable.Description} ({program.Source.Locate(sum.Write.Operation)}) {OfThisRank}";
         string advice = Advise(variable.SourceName, variable.Slot.Type, sum.AddsSamples);
-        if (isAlwaysSplit && FindLastingUse(sum.Uses, static use => IsDecision(use) || use.IsFileOutput) is { } decision)
+        if (isAlwaysSplit && FindLastingUse(sums.Trace(sum.Uses), static use => IsDecision(use) || use.IsFileOutput) is { } decision)
         {
             if (reported.Add(subject)) mistakes.Add($"{subject}, but {decision} depends on it: {advice}");
         }
@@ -79,17 +79,17 @@ internal sealed class LocalValues(ReviewedProgram program, IReadOnlyDictionary<L
     {
         foreach (Operation number in numbers)
         {
-            if (FindLastingUse([number], IsDecision) is not { } decision) continue;
+            if (FindLastingUse(sums.TraceBeyondGuards(number), IsDecision) is not { } decision) continue;
             mistakes.Add($"the number that is read at {program.Source.Locate(number)} {OfThisRank}, but {decision} depends on it: combine "
                 + "it on every rank, as in loop.Mean(loss.ToDouble()) for a mean, or loop.Sum(correct) for a sum");
             return;
         }
     }
 
-    /// <summary>Describes the nearest use of some results that lasts or ends the training; returns null if there is none.</summary>
-    private string? FindLastingUse(IEnumerable<Operation> sources, Func<Operation, bool> lasts)
+    /// <summary>Describes the first of some uses that lasts or ends the training; returns null if there is none.</summary>
+    private string? FindLastingUse(IEnumerable<Operation> uses, Func<Operation, bool> lasts)
     {
-        if (sums.Trace(sources).FirstOrDefault(use => lasts(use) || program.LeavesTrainingLoop(use)) is not { } found) return null;
+        if (uses.FirstOrDefault(use => lasts(use) || program.LeavesTrainingLoop(use)) is not { } found) return null;
         return $"{(found.IsBranch ? "the end of the loop" : Influence.Describe(found))} ({program.Source.Locate(found)})";
     }
 }

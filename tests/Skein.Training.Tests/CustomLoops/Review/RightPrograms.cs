@@ -538,6 +538,19 @@ internal static class RightPrograms
         }
     }
 
+    public static void Guard_against_a_huge_loss()
+    {
+        var (model, optimizer, loop) = SetUp();
+        foreach (IList<Tensor> batch in loop.Batches(Loader))
+        {
+            Tensor loss = Loss(model, batch);
+            float value = loss.item<float>();
+            if (float.IsNaN(value) || value > 1e6) break;
+            if (loss.ToDouble() >= 1000) return;
+            LoopKit.StepAlone(loss, optimizer);
+        }
+    }
+
     public static void Local_ratio_that_is_averaged()
     {
         var (model, optimizer, loop) = SetUp();

@@ -52,6 +52,32 @@ internal static class WrongRankPrograms
         }
     }
 
+    [Description("loop.Sum(correct)")]
+    public static void Budget_of_tokens_that_one_rank_counts()
+    {
+        var (model, _, loop) = SetUp();
+        double tokens = 0;
+        foreach (int step in loop.Steps(100))
+        {
+            Tensor input = loop.Batch(() => randn(8, 4));
+            loop.Step(model.call(input).square().mean());
+            tokens += input.gt(0).sum().ToDouble();
+            if (tokens > 1e6) break;
+        }
+    }
+
+    [Description("loop.Mean(loss.ToDouble())")]
+    public static void Large_loss_of_one_batch_that_stops_early()
+    {
+        var (model, _, loop) = SetUp();
+        foreach (int step in loop.Steps(100))
+        {
+            Tensor loss = model.call(loop.Batch(() => randn(8, 4))).square().mean();
+            loop.Step(loss);
+            if (loss.item<float>() < 5000) break;
+        }
+    }
+
     [Description("count = (long)loop.Sum(count);")]
     public static void Combined_sum_over_a_local_count()
     {
