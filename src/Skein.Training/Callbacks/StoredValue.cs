@@ -29,6 +29,7 @@ internal static class StoredValue
         Items = 5,
         Entries = 6,
         Fields = 7,
+        Grid = 8,
     }
 
     /// <summary>Returns whether a variable of a type can be registered.</summary>
@@ -53,7 +54,7 @@ internal static class StoredValue
     {
         type = Nullable.GetUnderlyingType(type) ?? type;
         if (IsText(type) || type.IsAssignableTo(typeof(Tensor)) || type == typeof(Generator)) return true;
-        if (type.IsSZArray) return IsStored(type.GetElementType()!);
+        if (type.IsArray) return IsStored(type.GetElementType()!);
         return IsCollection(type) ? type.GenericTypeArguments.All(IsStored) : HasStoredFields(type);
     }
 
@@ -87,6 +88,7 @@ internal static class StoredValue
         Generator => Tag.Generator,
         IConvertible => Tag.Text,
         IDictionary => Tag.Entries,
+        Array { Rank: > 1 } => Tag.Grid,
         Array => Tag.Items,
         _ => IsCollection(value.GetType()) ? Tag.Items : Tag.Fields,
     };
@@ -112,6 +114,12 @@ internal static class StoredValue
             case Tag.Items:
                 writer.Write(((ICollection)value!).Count);
                 foreach (object? item in (ICollection)value) Write(writer, item, path);
+                break;
+            case Tag.Grid:
+                var grid = (Array)value!;
+                writer.Write(grid.Rank);
+                foreach (int length in ListLengths(grid)) writer.Write(length);
+                foreach (object? item in grid) Write(writer, item, path);
                 break;
             case Tag.Entries:
                 writer.Write(((IDictionary)value!).Count);
@@ -158,6 +166,8 @@ internal static class StoredValue
                 return generator;
             case Tag.Items:
                 return ReadItems(reader, current as ICollection, type);
+            case Tag.Grid:
+                return ReadGrid(reader, current as Array, type.GetElementType() ?? typeof(object));
             case Tag.Entries:
                 return ReadEntries(reader, current as IDictionary, type);
             default:
@@ -183,6 +193,23 @@ internal static class StoredValue
         MethodInfo add = type.GetMethod(collection is IList ? nameof(IList.Add) : nameof(Queue.Enqueue))!;
         foreach (object? item in items) add.Invoke(collection, [item]);
         return collection;
+    }
+
+    private static IEnumerable<int> ListLengths(Array grid) => Enumerable.Range(0, grid.Rank).Select(grid.GetLength);
+
+    private static Array ReadGrid(BinaryReader reader, Array? current, Type itemType)
+    {
+        int[] lengths = [.. Enumerable.Range(0, reader.ReadInt32()).Select(_ => reader.ReadInt32())];
+        Array grid = current is not null && ListLengths(current).SequenceEqual(lengths) ? current : Array.CreateInstance(itemType, lengths);
+        var indices = new int[lengths.Length];
+        for (int item = 0; item < grid.Length; item++)
+        {
+            int rest = item;
+            for (int i = lengths.Length - 1; i >= 0; i--) (rest, indices[i]) = Math.DivRem(rest, lengths[i]);
+            grid.SetValue(Read(reader, grid.GetValue(indices), itemType), indices);
+        }
+
+        return grid;
     }
 
     private static IDictionary ReadEntries(BinaryReader reader, IDictionary? current, Type type)

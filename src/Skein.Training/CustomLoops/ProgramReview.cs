@@ -26,6 +26,7 @@ internal sealed class ProgramReview(LoopJob job)
     /// <param name="isWithinPass">Whether that is in the middle of a loop over batches.</param>
     public void ReportResume(bool isWithinPass)
     {
+        if (isWithinPass) Findings.PrintedIndices.ForEach(job.Inform);
         string[] names = [.. from sum in Findings.PrintedSums where isWithinPass || sum.Kind != LoopKind.Batches select sum.Name];
         if (names.Distinct().ToArray() is not [_, ..] distinct) return;
         job.Inform($"the checkpoint lacks {string.Join(", ", distinct.Select(static name => $"'{name}'"))}, so the program's next output "
@@ -81,6 +82,9 @@ internal sealed class ProgramReview(LoopJob job)
         found.LostOutputs.AddRange(carried.FindWritten());
         found.LostOutputs.AddRange(EmptiedLogs.FindMistakes(withCallers));
         found.PrintedSums.AddRange(carried.FindPrinted());
+        var counted = new CountedBatches(withCallers);
+        found.LostOutputs.AddRange(counted.FindWritten());
+        found.PrintedIndices.AddRange(counted.FindPrinted());
     }
 
     private void ReviewOnce()

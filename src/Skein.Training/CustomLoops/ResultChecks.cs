@@ -91,7 +91,7 @@ internal sealed class ResultChecks(LoopJob job, LoopNegotiator negotiator)
 
         string message = $"{negotiator.FormatAbsentRanks()} did not call Mean, Sum or Gather with the others, so the result lacks those "
             + "samples: call it on every rank, before any continue and outside if (loop.IsMain), as in double total = loop.Sum(value); "
-            + "if (loop.IsMain) Console.WriteLine(total);";
+            + "if (loop.IsMain) Console.WriteLine(total); and leave a loop only by such a combined value";
         if (onAnyRank[0]) Refuse(message);
         else job.Warn(message);
     }

@@ -59,6 +59,31 @@ public sealed class LoopCheckTests : IDisposable
     }
 
     [Theory]
+    [InlineData("mean", "agree")]
+    [InlineData("rmse", "differ")]
+    public async Task A_program_that_loads_what_the_check_has_not_saved_is_judged_by_its_earlier_steps(string variant, string verdict)
+    {
+        LoopCheckResult result = await CheckAsync(2, comparesResume: false, options =>
+        {
+            using Sequential model = CreateModel();
+            using var loop = new DistributedLoop(model, optim.SGD(model.parameters(), 0.01), null, options);
+            foreach (int epoch in loop.Epochs(3))
+            {
+                foreach (IList<Tensor> batch in loop.Batches(CreateLoader()))
+                {
+                    Tensor errors = (model.call(batch[0]) - batch[1]).square();
+                    Step(loop, variant, errors, mask: errors, count: 0);
+                }
+
+                loop.Save(ModelFile);
+                model.load(ModelFile);
+            }
+        });
+
+        Assert.True(result.Verdict == verdict, result.Message);
+    }
+
+    [Theory]
     [InlineData("noise", "agree")]
     [InlineData("noisy-sum", "differ")]
     public async Task A_noisy_program_is_judged_against_its_noise(string variant, string verdict) =>
@@ -145,7 +170,9 @@ public sealed class LoopCheckTests : IDisposable
             scratch = Path.GetDirectoryName(plan.Folder);
             using var haveStopped = new Barrier(count);
             CheckPlan.Current = plan with { Exit = Exit };
-            await kit.RunAsync(count, options => Assert.Throws<ExitException>(() => program(options)));
+            Exception?[] ends = await kit.RunAsync(count, options => Record.Exception(() => program(options)));
+            if (ends[0] is FileNotFoundException missing) return new RunFailure(missing.Message, IsOfProgram: true);
+            Assert.All(ends, static end => Assert.IsType<ExitException>(end));
             return null;
 
             // Unlike a process's exit, an exception would fail the ranks that are still in the check's last collective.

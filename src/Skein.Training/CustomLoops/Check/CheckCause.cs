@@ -73,6 +73,11 @@ internal sealed record CheckCause(string Cause, string Code)
         "The program draws with System.Random. Draw with torch, or seed a new Random from the step or the epoch:",
         "var random = new Random(step);");
 
+    private static readonly CheckCause PreparedEpoch = new(
+        "An epoch computes its data from the model, as with rollouts, or shuffles it in place. A resume within the epoch repeats that with "
+        + "other values. Shuffle a copy, or replace loop.Batches by a plain loop, so that checkpoints fall between epochs:",
+        "foreach (var whole in batches) { var batch = loop.Batch(() => whole); ... }");
+
     public static CheckCause[] OfNoise { get; } =
     [
         new("The program draws noise, augments its samples or calls a dropout function, which is not a mistake. Turn that off while "
@@ -101,7 +106,7 @@ internal sealed record CheckCause(string Cause, string Code)
     {
         { IsOfRate: true } => [Scheduler],
         { IsOfControlFlow: true } => [Counter],
-        _ => [Counter, CarriedState, SystemRandom],
+        _ => [Counter, CarriedState, SystemRandom, PreparedEpoch],
     };
 
     /// <summary>Returns the causes of an exception that the program does not throw in one uninterrupted process.</summary>

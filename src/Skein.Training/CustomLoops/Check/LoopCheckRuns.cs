@@ -97,7 +97,7 @@ internal sealed class LoopCheckRuns(int ranks, Func<CheckPlan, int, Task<RunFail
         long began = Stopwatch.GetTimestamp();
         (CheckTrace? alone, RunFailure failure) = await TraceAsync(new CheckPlan(createFolder("alone")), 1).ConfigureAwait(false);
         referenceTime = Stopwatch.GetElapsedTime(began);
-        if (alone is null && failure.IsRefusal) return Report("ranks", "on one rank", failure);
+        if (failure.IsRefusal) return Report("ranks", "on one rank", failure);
         if (alone is null)
         {
             return CannotJudge($"the run on one rank has ended with {failure.Description}") with { HasFailedAlone = !failure.IsLasting };

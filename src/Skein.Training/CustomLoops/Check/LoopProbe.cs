@@ -213,6 +213,8 @@ internal sealed class LoopProbe(LoopJob job, CheckPlan plan)
         bool isOutOfTime = plan.LastStep is null && Array.Exists(Budgets, IsUsedUp);
         if (isOutOfTime || step > (plan.LastStep ?? MaxSteps)) Stop(lastStep: step - 1);
         if (job.Group.Rank == 0) plan.ReportProgress();
+        // The program may fail before the check ends, as when it loads a model that the check has not saved. Its steps so far still count.
+        if (plan.LastStep is null && step is > 1 and <= FirstEpochSteps) WriteTrace(lastStep: step - 1);
 
         bool IsUsedUp((int Steps, double Seconds) budget) => step > budget.Steps && sinceFirstStep.Elapsed.TotalSeconds > budget.Seconds;
     }
@@ -284,12 +286,17 @@ internal sealed class LoopProbe(LoopJob job, CheckPlan plan)
         job.Generation.State!.Trainer.Checkpoints.Options = job.Checkpoints;
     }
 
+    private void WriteTrace(long lastStep)
+    {
+        Trace.LastStep = lastStep;
+        Trace.Write(plan.Folder, job.Group.Rank);
+    }
+
     private void Stop(long lastStep)
     {
         if (step == 0) Trace.FirstStep = job.Generation.Steps;
         Trace.HasSaved |= job.Generation.Checkpoints?.Latest is not null;
-        Trace.LastStep = lastStep;
-        Trace.Write(plan.Folder, job.Group.Rank);
+        WriteTrace(lastStep);
         try
         {
             job.Group.Barrier();

@@ -18,7 +18,7 @@ internal sealed class CarriedVariables(ReviewedProgram program)
     public IEnumerable<string> FindMistakes() => Find(static (_, _) => true, FindEffect);
 
     /// <summary>Returns a message for each further metric that ends in a file, such as a history of losses.</summary>
-    /// <remarks>A mere counter may be meant to describe only this process.</remarks>
+    /// <remarks>A counter that divides no such metric may be meant to describe only this process.</remarks>
     public IEnumerable<string> FindWritten() =>
         Find(IsOnlyMetric, uses => new Influence(program.Setup).Trace(uses).FirstOrDefault(static use => use.IsFileOutput));
 
@@ -45,7 +45,14 @@ internal sealed class CarriedVariables(ReviewedProgram program)
             foreach (Slot slot in program.Graph.Slots.Where(slot => MayBeLost(slot, loop) && qualifies(slot, loop)))
             {
                 if (FindLoss(slot, loop, findEffect) is not var (write, effect)) continue;
-                if (SourceVariable.Find(program, slot, loop) is { } variable && StoredValue.CanStore(variable.Slot.Type))
+                SourceVariable? variable = SourceVariable.Find(program, slot, loop);
+                if (IsChoice(slot))
+                {
+                    if (variable is null || !reported.Add(slot)) continue;
+                    yield return $"{DescribeLoss(variable.Description, write, effect)}: choose it in every iteration, by the epoch or by "
+                        + $"a registered variable, as in {variable.Name} = epoch < 10 ? first : second;";
+                }
+                else if (variable is not null && StoredValue.CanStore(variable.Slot.Type))
                 {
                     if (reported.Add(variable.Slot)) yield return Describe(variable, write, effect, loop);
                 }
@@ -63,6 +70,7 @@ internal sealed class CarriedVariables(ReviewedProgram program)
     private bool MayBeLost(Slot slot, SourceLoop loop)
     {
         if (loop.Contains(slot.Origin) || !slot.Writes.Exists(write => loop.Contains(write.Operation))) return false;
+        if (IsChoice(slot)) return true;
         if (!StoredValue.CanStore(slot.Type) || program.Setup.IsRestored(slot)) return false;
         if (!slot.IsContents) return true;
 
@@ -73,12 +81,29 @@ internal sealed class CarriedVariables(ReviewedProgram program)
         return program.Setup.IsComplete && (owner.IsNew || (owner.Origin is null && owner.Is<LRScheduler>()));
     }
 
+    // A variable that selects among the loop's optimizers or schedulers. A resume restores their states, but not the selection.
+    private bool IsChoice(Slot slot) => !slot.IsContents && slot.Values.Count > 1 && slot.Values.All(program.Setup.IsAdded);
+
     private Operation? FindEffect(IEnumerable<Operation> uses) => new Influence(program.Setup).FindEffect(uses);
 
-    private bool IsOnlyMetric(Slot slot, SourceLoop loop)
+    private bool IsOnlyMetric(Slot slot, SourceLoop loop) =>
+        (IsMetric(slot, loop) || DividesMetric(slot, loop)) && FindLoss(slot, loop, FindEffect) is null;
+
+    private static bool IsMetric(Slot slot, SourceLoop loop) =>
+        new Dependencies(loop, slot.Writes.SelectMany(static write => write.Sources), followsConditions: false).UsesData;
+
+    // As in total / count.
+    private bool DividesMetric(Slot counter, SourceLoop loop)
     {
-        var value = new Dependencies(loop, slot.Writes.SelectMany(static write => write.Sources), followsConditions: false);
-        return value.UsesData && FindLoss(slot, loop, FindEffect) is null;
+        HashSet<Operation> counts = TraceValues([counter]);
+        List<Operation> divisions = [.. counts.Where(use => use.Verb == "div" && counts.Overlaps(use.Operands[1]))];
+        if (divisions.Count == 0) return false;
+        IEnumerable<Slot> carried = program.Graph.Slots.Where(slot => slot.Type.IsPrimitive && !loop.Contains(slot.Origin));
+        HashSet<Operation> sums = TraceValues(carried.Where(slot => IsMetric(slot, loop)));
+        return divisions.Exists(division => sums.Overlaps(division.Operands[0]));
+
+        HashSet<Operation> TraceValues(IEnumerable<Slot> slots) =>
+            [.. new Influence(program.Setup) { EndsAt = static use => use.IsBranch }.Trace(slots.SelectMany(static slot => slot.Readers))];
     }
 
     private static bool IsFieldOfPlainObject(Slot slot) => slot is { Name: not null, Owner: { IsNew: true } owner }

@@ -12,37 +12,55 @@ namespace Skein.Training.CustomLoops.Review;
 /// </remarks>
 internal sealed class CountedBatches(ReviewedProgram program)
 {
+    private const string Remedy =
+        "count the batches yourself, and begin each epoch with int index = 0; loop.ExtraState.Register(() => index);";
+
     /// <summary>Returns a message for each operator whose count has an <see cref="Influence"/>.</summary>
     public IEnumerable<string> FindMistakes()
     {
-        foreach (SourceLoop loop in program.ResumableLoops.Where(static loop => loop.Kind == LoopKind.Batches))
+        foreach ((Operation call, SourceLoop loop) in ListOperators())
         {
-            foreach (Operation call in program.Graph.Operations.Where(call => IsOperatorOn(call, loop)))
+            string name = call.Called!.Name;
+            if (name is nameof(Enumerable.Take) or nameof(Enumerable.Skip))
             {
-                string name = call.Called!.Name;
-                string problem = $"{name} ({program.Source.Locate(call)}) would count from 0 again after a resume within an epoch";
-                if (name is nameof(Enumerable.Take) or nameof(Enumerable.Skip))
-                {
-                    yield return $"{problem}: apply it to the loader instead, as in loop.Batches(loader.{name}(count))";
-                }
-                else if (FindEffectOfIndex(call, loop) is { } effect)
-                {
-                    yield return $"{problem}, and the training ({program.Source.Locate(effect)}) depends on its index: count the batches "
-                        + "yourself, and begin each epoch with int index = 0; loop.ExtraState.Register(() => index);";
-                }
+                yield return $"{Describe(call)}: apply it to the loader instead, as in loop.Batches(loader.{name}(count))";
+            }
+            else if (CreateInfluence().FindEffect(ListIndexUses(call, loop)) is { } effect)
+            {
+                yield return $"{Describe(call)}, and the training ({program.Source.Locate(effect)}) depends on its index: {Remedy}";
             }
         }
     }
+
+    /// <summary>Returns a message for each operator whose index ends in a file.</summary>
+    public IEnumerable<string> FindWritten() =>
+        from counter in ListOperators()
+        let output = CreateInfluence().Trace(ListIndexUses(counter.Call, counter.Loop)).FirstOrDefault(static use => use.IsFileOutput)
+        where output is not null
+        select $"{Describe(counter.Call)}, and a file ({program.Source.Locate(output)}) depends on its index: {Remedy}";
+
+    /// <summary>Returns a note for each operator whose index is printed, or decides when to print.</summary>
+    public IEnumerable<string> FindPrinted() =>
+        from counter in ListOperators()
+        where new Influence(program.Setup).Trace(ListIndexUses(counter.Call, counter.Loop)).Any(static use => use.IsOutput)
+        select $"{counter.Call.Called!.Name} ({program.Source.Locate(counter.Call)}) counts the rest of this pass from 0. For an exact "
+            + $"output, {Remedy}";
 
     private static bool IsOperatorOn(Operation call, SourceLoop loop) =>
         call.Called?.DeclaringType == typeof(Enumerable) && call.Operands.Length > 0
         && call.ListObjects(0).Exists(source => source.LoopCall == loop.Call);
 
-    private Operation? FindEffectOfIndex(Operation call, SourceLoop loop)
-    {
-        var influence = new Influence(program.Setup) { EndsAt = static operation => operation.Verb == "rem" };
-        return influence.FindEffect(ListIndexUses(call, loop));
-    }
+    private IEnumerable<(Operation Call, SourceLoop Loop)> ListOperators() =>
+        from loop in program.ResumableLoops
+        where loop.Kind == LoopKind.Batches
+        from call in program.Graph.Operations
+        where IsOperatorOn(call, loop)
+        select (call, loop);
+
+    private string Describe(Operation call) =>
+        $"{call.Called!.Name} ({program.Source.Locate(call)}) would count from 0 again after a resume within an epoch";
+
+    private Influence CreateInfluence() => new(program.Setup) { EndsAt = static operation => operation.Verb == "rem" };
 
     private IEnumerable<Operation> ListIndexUses(Operation call, SourceLoop loop)
     {

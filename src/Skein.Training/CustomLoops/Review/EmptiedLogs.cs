@@ -24,7 +24,10 @@ internal static class EmptiedLogs
         {
             if (program.Loops.Exists(loop => loop.Contains(start))) continue;
             if (!Operation.CanPrecede(start, additions.Where(addition => AddsTo(addition, start)))) continue;
-            string remedy = start.Created is null ? "put it under if (!File.Exists(path))" : "write new StreamWriter(path, append: true)";
+            string remedy = start.Created is null
+                ? "put it under if (!File.Exists(path))"
+                : "write bool isNew = !File.Exists(path); and then new StreamWriter(path, append: true). Put the lines that the program "
+                    + "writes before its loop, such as a header, under if (isNew)";
             yield return $"a resume would empty the file of {program.Source.Locate(start)} again, and lose its earlier lines: {remedy}";
         }
     }

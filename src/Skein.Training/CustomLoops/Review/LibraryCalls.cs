@@ -66,6 +66,8 @@ internal static class LibraryCalls
         if (call.Called.IsConstructor) return call.Verb != "newobj" && type.IsValueType ? WriteKind.Replace : null;
         if (type == typeof(Random)) return call.Called.IsStatic ? null : WriteKind.Update;
         if (call.IsSchedulerStep) return WriteKind.Update;
+        // Only an array of several dimensions has methods for its elements.
+        if (type.IsArray) return name == "Set" ? WriteKind.Element : null;
         if (call.CallsTorch)
         {
             return name switch

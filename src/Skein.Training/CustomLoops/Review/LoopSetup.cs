@@ -59,11 +59,14 @@ internal sealed class LoopSetup
     /// <summary>Returns whether an object is one of the loop's models, or a part of one.</summary>
     public bool IsTrained(Instance instance) => trainedObjects.Contains(instance);
 
-    /// <summary>Returns whether an optimizer may be passed to the loop. One that replaces another in its variable comes too late.</summary>
-    public bool IsAdded(Instance optimizer)
+    /// <summary>
+    /// Returns whether an optimizer or a scheduler may be passed to the loop. One that replaces another in its variable comes too late.
+    /// </summary>
+    public bool IsAdded(Instance instance)
     {
-        IEnumerable<Operation> calls = additions.Where(call => call.ListObjects(CreatesLoop(call) ? 1 : 2).Contains(optimizer));
-        return Operation.CanPrecede(optimizer.Origin, calls);
+        int afterModel = instance.Is<optim.Optimizer>() ? 1 : 2;
+        List<Operation> calls = additions.FindAll(call => call.ListObjects((CreatesLoop(call) ? 0 : 1) + afterModel).Contains(instance));
+        return Operation.CanPrecede(instance.Origin, calls);
     }
 
     // The compiler builds the tree of a lambda such as () => stopper.Best from the tokens of its members. The last one is the variable.

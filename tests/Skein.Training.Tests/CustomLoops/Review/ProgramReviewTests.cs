@@ -98,6 +98,7 @@ public sealed class ProgramReviewTests : IDisposable
 
         Assert.Contains("running = loop.Mean(running);", ofRanks);
         Assert.Contains(kit.Lines, static line => line.Contains("loop.ExtraState.Register(() => running);", StringComparison.Ordinal));
+        Assert.Contains(kit.Lines, static line => line.Contains("count the batches yourself", StringComparison.Ordinal));
         Assert.Equal([2], steps);
 
         static int Train(DistributedLoopOptions options, int stopsAt)
@@ -107,8 +108,9 @@ public sealed class ProgramReviewTests : IDisposable
             using var loop = new DistributedLoop(model, optimizer, null, options);
             double running = 0;
             int steps = 0;
-            foreach (IList<Tensor> batch in loop.Batches(CreateLoader()))
+            foreach ((int index, IList<Tensor> batch) in loop.Batches(CreateLoader()).Index())
             {
+                TextWriter.Null.WriteLine(index);
                 running += StepAlone(Loss(model, batch), optimizer);
                 if (++steps == stopsAt) throw new TimeoutException();
             }

@@ -112,9 +112,10 @@ public sealed class RegisteredVariableTests : IDisposable
         List<double> history = [];
         Queue<float> recent = [];
         Dictionary<string, Tensor>? firstWeights = null;
+        int[,]? visits = null;
         (Phase Phase, ulong Count, decimal? Sum) progress = default;
         loop.ExtraState.Register(() => average, () => scheduler, () => noise, () => sampler, () => stopper, () => shadow);
-        loop.ExtraState.Register(() => history, () => recent, () => firstWeights, () => progress);
+        loop.ExtraState.Register(() => history, () => recent, () => firstWeights, () => progress, () => visits);
         foreach (int epoch in loop.Epochs(4))
         {
             double sum = 0;
@@ -126,6 +127,8 @@ public sealed class RegisteredVariableTests : IDisposable
                 scheduler.step();
                 sum += loss;
                 recent.Enqueue(loss);
+                visits ??= new int[2, 3];
+                visits[epoch % 2, (int)(progress.Count % 3)] += epoch + 1;
                 progress = (epoch == 0 ? Phase.Early : Phase.Late, progress.Count + 1, (progress.Sum ?? 0) + (decimal)loss);
                 using var noGradient = no_grad();
                 ProgramParts.UpdateAverage(average, model);
@@ -140,6 +143,7 @@ public sealed class RegisteredVariableTests : IDisposable
         float[] trained = ValuesOf(model, average);
         using (no_grad()) shadow.Apply();
         float[] numbers = [stopper.BadEpochs, progress.Count, (float)progress.Sum!, firstWeights!["0.bias"].sum().item<float>()];
-        return [.. trained, .. ValuesOf(model), .. numbers, .. recent, .. history.Select(static sum => (float)sum)];
+        IEnumerable<float> sums = history.Select(static sum => (float)sum);
+        return [.. trained, .. ValuesOf(model), .. numbers, .. visits!.Cast<int>(), .. recent, .. sums];
     }
 }

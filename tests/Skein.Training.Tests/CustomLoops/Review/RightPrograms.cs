@@ -538,6 +538,25 @@ internal static class RightPrograms
         }
     }
 
+    public static void Optimizer_that_every_epoch_chooses()
+    {
+        Sequential model = CreateModel();
+        optim.Optimizer first = optim.SGD(model.parameters(), 0.1), second = optim.Adam(model.parameters()), optimizer = first;
+        using var loop = new DistributedLoop(model, first);
+        loop.Add(model, second);
+        foreach (int epoch in loop.Epochs(10))
+        {
+            if (epoch >= 5) optimizer = second;
+            foreach (IList<Tensor> batch in loop.Batches(Loader)) LoopKit.StepAlone(Loss(model, batch), optimizer);
+        }
+
+        foreach (int epoch in loop.Epochs(10))
+        {
+            optimizer = epoch == 5 ? second : first;
+            foreach (IList<Tensor> batch in loop.Batches(Loader)) LoopKit.StepAlone(Loss(model, batch), optimizer);
+        }
+    }
+
     public static void Guard_against_a_huge_loss()
     {
         var (model, optimizer, loop) = SetUp();

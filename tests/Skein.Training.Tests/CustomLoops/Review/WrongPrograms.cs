@@ -506,6 +506,62 @@ internal static class WrongPrograms
         foreach (IList<Tensor> batch in loop.Batches(Loader).Take(3)) loop.Step(Loss(model, batch));
     }
 
+    [Description("choose it in every iteration")]
+    public static void Optimizer_that_one_epoch_exchanges()
+    {
+        Sequential model = CreateModel();
+        optim.Optimizer optimizer = optim.SGD(model.parameters(), 0.1), second = optim.Adam(model.parameters());
+        using var loop = new DistributedLoop(model, optimizer);
+        loop.Add(model, second);
+        foreach (int epoch in loop.Epochs(10))
+        {
+            if (epoch == 5) optimizer = second;
+            foreach (IList<Tensor> batch in loop.Batches(Loader)) LoopKit.StepAlone(Loss(model, batch), optimizer);
+        }
+    }
+
+    [Description("Register(() => confusion)")]
+    public static void Confusion_matrix_that_ends_in_a_file()
+    {
+        var (model, _, loop) = SetUp();
+        int[,] confusion = new int[2, 2];
+        foreach (IList<Tensor> batch in loop.Batches(Loader))
+        {
+            loop.Step(Loss(model, batch));
+            confusion[(int)batch[1][0], (int)model.call(batch[0])[0]]++;
+        }
+
+        double hits = loop.Sum(confusion[1, 1]);
+        if (loop.IsMain) File.WriteAllText("hits.txt", $"{hits}");
+    }
+
+    [Description("Register(() => count)")]
+    public static void Counter_that_divides_a_registered_sum_for_a_file()
+    {
+        var (model, _, loop) = SetUp();
+        double total = 0;
+        int count = 0;
+        loop.ExtraState.Register(() => total);
+        foreach (IList<Tensor> batch in loop.Batches(Loader))
+        {
+            total += loop.Step(Loss(model, batch));
+            count++;
+        }
+
+        if (loop.IsMain) File.WriteAllText("loss.txt", $"{total / count}");
+    }
+
+    [Description("count the batches yourself")]
+    public static void Index_that_ends_in_a_file()
+    {
+        var (model, _, loop) = SetUp();
+        foreach ((int index, IList<Tensor> batch) in loop.Batches(Loader).Index())
+        {
+            float loss = loop.Step(Loss(model, batch));
+            if (loop.IsMain) File.AppendAllText("losses.csv", $"{index},{loss}\n");
+        }
+    }
+
     [Description("Register(() => history)")]
     public static void History_that_ends_in_a_file()
     {
