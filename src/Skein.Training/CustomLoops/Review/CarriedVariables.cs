@@ -155,7 +155,7 @@ internal sealed class CarriedVariables(ReviewedProgram program)
         // As in if (input.shape[0] != length) mask = CreateMask(input.shape[0]).
         if (mayBeCache && loop.ListConditions(write.Operation).Any(branch => Dependencies.IsOfShapes(loop, branch))) return true;
 
-        // A resumed program passes if (epoch >= 10) again, but not if (epoch == 10).
+        // A resumed program passes if (epoch >= 10) again, but not if (epoch == 10) or if (epoch > 0 && epoch % 10 == 0).
         return value.FindVariation() != Variation.Data && conditions.All(static condition => condition.FindVariation() switch
         {
             Variation.None => true,

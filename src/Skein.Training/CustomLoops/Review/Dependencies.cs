@@ -60,8 +60,8 @@ internal sealed class Dependencies
     /// <summary>Whether a value depends on a tensor, a random number or a result of the loop.</summary>
     public bool UsesData => Operations.Any(IsData);
 
-    /// <summary>Whether a value is compared by size, rather than only for equality.</summary>
-    public bool UsesOrder => Operations.Any(static operation =>
+    /// <summary>Whether a value is compared by size, and not by a remainder or only for equality.</summary>
+    public bool UsesOrder => !Operations.Any(static operation => operation.Verb == "rem") && Operations.Any(static operation =>
         operation.Verb is "blt" or "ble" or "bgt" or "bge" or "clt" || operation.Instruction.Code.Name == "cgt");
 
     /// <summary>Returns whether a value varies only with the shapes of tensors.</summary>

@@ -520,6 +520,21 @@ internal static class WrongPrograms
         }
     }
 
+    [Description("choose it in every iteration")]
+    public static void Optimizer_that_every_fourth_epoch_takes_from_an_array()
+    {
+        Sequential model = CreateModel();
+        Adam optimizer = optim.Adam(model.parameters());
+        using var loop = new DistributedLoop(model, optimizer);
+        Adam[] later = [.. Enumerable.Range(1, 3).Select(stage => optim.Adam(model.parameters(), Math.Pow(0.3, stage)))];
+        foreach (Adam next in later) loop.Add(model, next);
+        foreach (int epoch in loop.Epochs(14))
+        {
+            if (epoch > 0 && epoch % 4 == 0) optimizer = later[(epoch / 4) - 1];
+            foreach (IList<Tensor> batch in loop.Batches(Loader)) LoopKit.StepAlone(Loss(model, batch), optimizer);
+        }
+    }
+
     [Description("Register(() => confusion)")]
     public static void Confusion_matrix_that_ends_in_a_file()
     {
