@@ -1,4 +1,5 @@
 using Skein.Preprocessing.Csv;
+using Skein.Preprocessing.Inputs;
 
 namespace Skein.Edge;
 
@@ -8,8 +9,11 @@ namespace Skein.Edge;
 /// </summary>
 public sealed class EdgeRecommender : IDisposable
 {
-    /// <summary>The metadata that lists the items whose padding tells them from others. The graph knows the rest without it.</summary>
+    /// <summary>The metadata that lists the items whose padding or zeros tell them from others.</summary>
     internal const string ExactItemsKey = "skein.exact_items";
+
+    /// <summary>The metadata that says that the graph knows the other items without their zeros, and not only without padding.</summary>
+    internal const string TrimsZerosKey = "skein.trims_zeros";
 
     private const string ItemsOutput = "recommendations", ScoresOutput = "scores";
 
@@ -17,11 +21,13 @@ public sealed class EdgeRecommender : IDisposable
 
     // Null for an export whose graph knows one spelling of each item.
     private readonly HashSet<string?>? exactItems;
+    private readonly bool trimsZeros;
 
     internal EdgeRecommender(OnnxModel model)
     {
         this.model = model;
         exactItems = model.ReadMetadata(ExactItemsKey, static items => items?.AsArray().Select(static item => (string?)item).ToHashSet());
+        trimsZeros = model.Metadata.ContainsKey(TrimsZerosKey);
         if (model.Outputs.Select(static output => (output.Name, output.ElementType))
             .SequenceEqual([(ItemsOutput, typeof(string)), (ScoresOutput, typeof(float))])) return;
         throw new InvalidDataException(
@@ -43,8 +49,8 @@ public sealed class EdgeRecommender : IDisposable
 
     /// <summary>Returns the best items for a user whose interactions have weights, 0 or more, like those of <c>--target</c>.</summary>
     /// <param name="history">
-    /// The user's items, spelled as in the training data, with any padding. Repeats add up, and unknown items are ignored. Without any
-    /// known item, the result is the most popular ones.
+    /// The user's items, spelled as in the training data, with any padding; 1002.0 is 1002. Repeats add up, and unknown items are ignored.
+    /// Without any known item, the result is the most popular ones.
     /// </param>
     /// <param name="top">The number of items to return, 1 or more.</param>
     /// <returns>Items outside the history, best first; fewer than <paramref name="top"/> only if no others are left.</returns>
@@ -77,7 +83,12 @@ public sealed class EdgeRecommender : IDisposable
         return [.. items.Zip(scores, static (item, score) => new Recommendation(item, score))];
     }
 
-    private string Respell(string item) => exactItems?.Contains(item) == false ? CellText.Unpad(item) : item;
+    private string Respell(string item)
+    {
+        if (exactItems?.Contains(item) != false) return item;
+        string bare = CellText.Unpad(item);
+        return trimsZeros && !exactItems.Contains(bare) ? CategorySpellings.TrimZeros(bare) : bare;
+    }
 }
 
 /// <summary>An item that an <see cref="EdgeRecommender"/> has chosen.</summary>

@@ -59,7 +59,7 @@ internal enum NoticeCode
     [Note] UnusedFile,
 
     /// <summary>
-    /// A column or field is not an input of the model. For example, it is an identifier, is constant, or only groups or weights the rows.
+    /// A column or field is not an input of the model. For example, it is an identifier, is constant, or only orders the rows.
     /// If the model should read a column that was taken for an identifier, set its type with <c>--column NAME:TYPE</c>.
     /// </summary>
     [Note] UnusedColumn,

@@ -103,6 +103,9 @@ public sealed record ImageTask
     /// <summary>The rules that the run began with.</summary>
     internal DataRuleSet Rules { get => field ?? ProgramRules.Find(); init; }
 
+    /// <summary>Whether a stored run has a class for each letter case of a label.</summary>
+    internal bool KeepsLabelCase { get => field || Rules.IsOlderThanLatest; init; }
+
     /// <summary>Whether boxes refer to a photo's stored pixels only if it is sideways and its annotation states their size.</summary>
     internal bool OrientsBoxesBySize { get; init; }
 

@@ -63,5 +63,6 @@ internal static class ProgramRules
     }
 
     /// <summary>Returns a table as some rules read it. A program that named none read it with the options as they were.</summary>
-    public static Table Read(Table table, DataRuleSet rules) => rules == DataRuleSet.OfPrograms ? table : table.Under(rules);
+    public static Table Read(Table table, DataRuleSet rules) =>
+        rules == DataRuleSet.OfPrograms ? table.Reopen(table.Options with { KeepsEarlierReadings = true }) : table.Under(rules);
 }

@@ -126,6 +126,7 @@ internal sealed class TableInput(Table table, IReadOnlyList<ColumnSpec> inputs, 
         foreach ((int column, ColumnMonitor monitor) in monitors.Index())
         {
             foreach (ColumnMonitor.Tally[] other in tallies.Where((_, rank) => rank != group.Rank)) monitor.Add(other[column]);
+            if (monitor.FindRecoding() is { } problem) throw new InvalidDataException($"{table.Name}, column '{monitor.Name}' {problem}");
             foreach (Notice found in monitor.Describe()) options.Notify(found);
         }
     }

@@ -61,9 +61,10 @@ internal static class KeptColumns
     /// <param name="fitted">The encoders that the new training rows alone would give.</param>
     /// <param name="target">The extended target.</param>
     /// <param name="reading">How the new table was read.</param>
+    /// <param name="keepsTrends">Whether a date's trend ends where it did, instead of stretching to the latest date.</param>
     /// <param name="notices">Receives what was added, and what cannot be learned.</param>
     public static TablePreprocessor Extend(
-        TablePreprocessor initial, FittedColumns fitted, Target target, TableReading reading, List<Notice> notices)
+        TablePreprocessor initial, FittedColumns fitted, Target target, TableReading reading, bool keepsTrends, List<Notice> notices)
     {
         initial = UnusedValues.Restore(initial, fitted.Encoders.OfType<ColumnEncoder>());
         JsonObject json = initial.ToJson();
@@ -90,10 +91,8 @@ internal static class KeptColumns
                     Append("vocabulary", [.. found.Vocabulary.Except(old.Vocabulary)]);
                     if (old is NgramEncoder ngrams) AppendNgrams(json["columns"]![index]!, ngrams, (NgramEncoder)found, notices);
                     break;
-                case (DateTimeEncoder { HasTrend: true } old, DateTimeEncoder found) when found.End > old.End:
-                    notices.Add(NoticeCode.OutOfRange,
-                        $"the initial model's trend in '{column.Name}' ends on {DateFit.Format(old.End)}, and later dates count as "
-                        + "that day; to learn a later trend, train without --init-from");
+                case (DateTimeEncoder { HasTrend: true } old, DateTimeEncoder found) when found.End > old.End && !keepsTrends:
+                    json["columns"]![index]!["end"] = found.End;
                     break;
             }
 

@@ -35,16 +35,17 @@ internal sealed record TableFit(
 /// <summary>The decisions about a table's cells that a preparation has added to the job's options. Serializable.</summary>
 internal sealed record TableNotation(
     JsonNode? Trained, IReadOnlyList<ColumnSpec> InitialInputs, IReadOnlyDictionary<string, ColumnUnit> Units,
-    IReadOnlyDictionary<int, bool?> DateOrders)
+    IReadOnlyDictionary<string, string[]> GapWords, IReadOnlyDictionary<int, bool?> DateOrders)
 {
     public static TableNotation Of(Table table) =>
-        new(table.Options.Trained?.ToJson(), table.Options.InitialInputs, table.SettledUnits, table.DateOrders.Settled);
+        new(table.Options.Trained?.ToJson(), table.Options.InitialInputs, table.SettledUnits, table.SettledGapWords, table.DateOrders.Settled);
 
     /// <summary>Returns this rank's share of a table in this notation, for a single pass. Collective.</summary>
     public Table OpenShare(Table whole, ReadingGroup group)
     {
         Table share = whole.ForRetraining(TableReading.FromJson(Trained), InitialInputs).ShareOf(group, keepsColumns: false);
         foreach ((string column, ColumnUnit unit) in Units) share.SettleUnit(column, unit);
+        foreach ((string column, string[] words) in GapWords) share.SettleGapWords(column, words);
         foreach ((int column, bool? isDayFirst) in DateOrders) share.DateOrders.Settle(column, isDayFirst);
         return share;
     }

@@ -5,6 +5,8 @@ namespace Skein.Data.Preprocessing;
 /// <summary>Turns the labels of a table or of images into classes.</summary>
 internal static class TargetFit
 {
+    private const int ShortestWord = 3;
+
     /// <summary>Returns the target that has the given <see cref="Classes"/>, and the number of rows of each of its labels.</summary>
     /// <param name="name">The column.</param>
     /// <param name="classes">The classes in the data.</param>
@@ -44,19 +46,14 @@ internal static class TargetFit
 
     // Numbers and booleans are ordered by value. 1 and 1.0, or Yes, yes and Y, are one class under its most frequent spelling; but among
     // letters alone, F and N stay apart, although both can mean false. So do 1.1 and 1.10, which may be versions or sections.
-    public static (string Label, long Rows)[] Classes(Dictionary<string, long> spellings, List<Notice>? notices = null)
+    public static (string Label, long Rows)[] Classes(Dictionary<string, long> spellings, bool mergesWords, List<Notice>? notices = null)
     {
         (string Label, long Rows)[] all =
             [.. spellings.OrderBy(static e => e.Key, StringComparer.Ordinal).Select(static e => (e.Key, e.Value))];
-        if (all.Any(static entry => LabelLookup.ValueOf(entry.Label) is null)) return all;
-        bool isYesOrNo = all.All(static e => LabelLookup.ValueOf(e.Label) is 0 or 1) && !all.All(static e => e.Label is [> '9']);
+        bool hasWords = all.Any(static entry => LabelLookup.ValueOf(entry.Label) is null);
+        if (hasWords && !(mergesWords && IsLetterCaseNoise(spellings.Keys))) return all;
         IGrouping<string, (string Label, long Rows)>[] classes =
-        [
-            .. all.OrderBy(static entry => LabelLookup.ValueOf(entry.Label))
-                .GroupBy(e => (!isYesOrNo && e.Label.All(char.IsLetter)) || LabelLookup.ValueOf(e.Label) % 1 != 0
-                    ? e.Label.ToUpperInvariant()
-                    : LabelLookup.MeaningOf(e.Label)),
-        ];
+            hasWords ? [.. all.GroupBy(static entry => FoldCase(entry.Label))] : GroupByValue(all);
         if (classes.FirstOrDefault(static same => same.Count() > 1) is { } merged)
         {
             notices?.Add(NoticeCode.InferredTarget,
@@ -64,6 +61,29 @@ internal static class TargetFit
         }
 
         return [.. classes.Select(static same => (same.MaxBy(static entry => entry.Rows).Label, same.Sum(static entry => entry.Rows)))];
+    }
+
+    private static IGrouping<string, (string Label, long Rows)>[] GroupByValue((string Label, long Rows)[] all)
+    {
+        bool isYesOrNo = all.All(static e => LabelLookup.ValueOf(e.Label) is 0 or 1) && !all.All(static e => e.Label is [> '9']);
+        return
+        [
+            .. all.OrderBy(static entry => LabelLookup.ValueOf(entry.Label))
+                .GroupBy(e => (!isYesOrNo && e.Label.All(char.IsLetter)) || LabelLookup.ValueOf(e.Label) % 1 != 0
+                    ? e.Label.ToUpperInvariant()
+                    : LabelLookup.MeaningOf(e.Label)),
+        ];
+    }
+
+    // Letter case may tell symbols apart, such as the genotypes Aa and aa, but hardly words such as Spam and spam.
+    private static bool IsLetterCaseNoise(IEnumerable<string> labels) =>
+        labels.CountBy(FoldCase).Any(static same => same.Value > 1 && same.Key.Length >= ShortestWord);
+
+    // The spellings with one result are those that a LabelLookup matches.
+    private static string FoldCase(string label)
+    {
+        if (label.Length == 1) return label;
+        return LabelLookup.ValueOf(label) is null ? LabelLookup.MeaningOf(label) : label.ToLowerInvariant();
     }
 
     // Of two named classes, such as "fraud" and "legitimate", the rarer one is the one to find.

@@ -12,6 +12,9 @@ internal static class TargetStatistics
 
     private const double MaxExtremeShare = 0.01;
 
+    // Relative to its magnitude, a narrower range has fewer than about 16 values in float32.
+    private const double CoarsestRange = 1e-6;
+
     // That of a log-normal amount whose logarithm has a standard deviation of 2/3.
     private const double SkewRatio = 3;
 
@@ -38,7 +41,26 @@ internal static class TargetStatistics
     /// <summary>Returns whether so many outliers are clamped. A larger share may be a real group of rows.</summary>
     public static bool AreFew(long outliers, long rows) => outliers <= Math.Max(2, MaxExtremeShare * rows);
 
-    /// <summary>Warns of a range of values that the model cannot predict.</summary>
+    /// <summary>Refuses values of which the model could predict hardly any, or not a large part.</summary>
+    /// <exception cref="InvalidDataException">They have too many digits, or the initial model cannot predict their sign.</exception>
+    public static void RefuseUnreachable(Target target, NumberSketch values)
+    {
+        if (values.Maximum - values.Minimum < CoarsestRange * Math.Abs(values.Minimum))
+        {
+            throw new InvalidDataException(
+                $"the values of the target '{target.Name}' differ only after their sixth digit, but predictions have 7 significant digits: "
+                + $"subtract a constant, such as {Format(values.Minimum)}, from the column");
+        }
+
+        if (!target.IsSkewed) return;
+        long negative = values.Buckets().Where(static bucket => bucket.Value < 0).Sum(static bucket => bucket.Count);
+        if (AreFew(negative, values.Count)) return;
+        throw new InvalidDataException(
+            $"the target '{target.Name}' has {Plural.Count(negative, "negative value")}, which the initial model cannot predict: train "
+            + "without --init-from");
+    }
+
+    /// <summary>Warns of a range of values that the model predicts coarsely, or of a few that it cannot predict.</summary>
     public static void CheckRange(Target target, NumberSketch values, List<Notice> warnings)
     {
         if (values.IsNarrow() && values.Maximum - values.Minimum < 10 * NumberSketch.NarrowestRange * Math.Abs(values.Minimum))

@@ -132,11 +132,6 @@ internal sealed record SchemaRows(DataSchema Schema, Table Table, Column[] Input
                 : found);
         }
 
-        foreach (string group in Table.GetColumns(plan.Roles.Group).Except(plan.Roles.Types.Keys))
-        {
-            notice.Invoke(NoticeCode.UnusedColumn, $"'{group}' only groups the rows, and is not an input of the model");
-        }
-
         return draft;
     }
 

@@ -13,7 +13,7 @@ namespace Skein.Data.Tables;
 /// </remarks>
 internal sealed class BatchConverter(
     ColumnSpec[] specs, int[] indices, TableOptions options, DateOrders dateOrders, TimeColumns timeColumns, FirstValues firstValues,
-    Func<string, ColumnUnit?> findUnit, Action<Notice> notify)
+    Func<string, ColumnUnit?> findUnit, Func<string, IReadOnlyList<string>?> findGapWords, Action<Notice> notify)
 {
     // Leaves room for the products with losses in float32.
     private const double LargestWeight = 1e30;
@@ -25,6 +25,7 @@ internal sealed class BatchConverter(
     private readonly ColumnUnit?[] units =
         Array.ConvertAll(specs, spec => spec.Kind is ColumnKind.Number or ColumnKind.WholeNumber ? findUnit(spec.Name) : null);
 
+    private readonly IReadOnlyList<string>?[] gapWords = Array.ConvertAll(specs, spec => findGapWords(spec.Name));
     private readonly bool[] isNoted = new bool[specs.Length], hasNotedWord = new bool[specs.Length];
     private RecentStrings? recent;
 
@@ -253,6 +254,7 @@ internal sealed class BatchConverter(
             int same = distinct is { } known ? known.FirstRows[known.Codes[row]] : row;
             if (same < row && !double.IsNaN(numbers[row] = numbers[same])) continue;
             ReadOnlySpan<char> text = cells.TextOf(row);
+            if (ColumnReading.IsGap(gapWords[at], text)) text = [];
             ref double value = ref numbers[row];
             string? problem = kind switch
             {
@@ -349,6 +351,9 @@ internal sealed class BatchConverter(
             Disagreement? found = column.Kind == ColumnKind.Number
                 ? reading.CheckNumber(values[row], isPlain ? '\0' : NumberParser.SignOf(cells.TextOf(row)))
                 : reading.CheckTime(ref values[row], offset);
+            bool holdsFractions = found is { IsRefused: false } && column.Kind == ColumnKind.Number
+                && firstValues.FindMaxPlain(indices[at]) <= reading.FractionLimit;
+            if (holdsFractions) found = ColumnReading.LostPercentSign;
             if (found is not (string problem, bool isRefused)) continue;
             if (!isRefused) Note(at, problem);
             else
@@ -380,6 +385,9 @@ internal sealed class BatchConverter(
         if (options.IsolatesRows && specs[at].DayFirst is null) RefuseOtherNotation(at, batch, row);
         return own ?? specs[at].DayFirst ?? throw new InvalidDataException(
             $"{batch.Places.Describe(row)}, column '{specs[at].Name}': the date {CellText.Quote(batch.Columns[at].TextOf(row))} is "
-            + "ambiguous, since it may start with the day or the month; pass --date-order dmy or mdy, or write dates as 2024-01-31");
+            + "ambiguous, since it may start with the day or the month; pass --date-order dmy or mdy, or write dates as 2024-01-31"
+            + (options is { Trained: null, ReadsMembers: false }
+                ? $"; if these are codes, pass --column {ShellWord.Quote($"{specs[at].Name}:category")}"
+                : ""));
     };
 }

@@ -79,11 +79,16 @@ public sealed class Table
 
     internal IReadOnlyDictionary<string, ColumnUnit> SettledUnits => source.Units;
 
+    internal IReadOnlyDictionary<string, string[]> SettledGapWords => source.GapWords;
+
     /// <summary>The window whose statistics are the last columns, or null. Such columns cannot be read by part.</summary>
     internal SeriesWindow? Window => Options.Window ?? Options.Trained?.Window;
 
     /// <summary>The column that holds pandas' index or R's row names, or null.</summary>
     internal string? IndexColumn => Schema.First.IndexColumn;
+
+    /// <inheritdoc cref="FileReader.DropsIndex"/>
+    internal bool DropsIndex => Schema.First.DropsIndex;
 
     /// <summary>The values of <see cref="TableOptions.Missing"/> that no cell has matched so far.</summary>
     internal IEnumerable<string> UnseenMissing => missing?.Unseen.Intersect(Options.Missing) ?? [];
@@ -331,6 +336,11 @@ public sealed class Table
             ? this
             : Reopen(Options with { Trained = trained, KeepsEmptyRows = keepsEmptyRows });
 
+    /// <summary>Returns the same files with other options. Collective on a share.</summary>
+    internal Table Reopen(TableOptions options) => Whole == this
+        ? new(source, options)
+        : Whole.Reopen(options with { DefersOpening = true }).ShareOf(Group, keepsColumns: kept is not null);
+
     /// <summary>Returns this table as some data rules read it.</summary>
     internal Table Under(DataRuleSet rules) => Reopen(Options.Under(rules));
 
@@ -349,6 +359,16 @@ public sealed class Table
         }
 
         return trained.Unit is { } unit ? unit with { DecimalMark = Options.DecimalMark ?? unit.DecimalMark } : null;
+    }
+
+    /// <summary>Records the inferred <see cref="ColumnReading.GapWords"/> of a column, for all later passes over these files.</summary>
+    internal void SettleGapWords(string column, string[] words) => source.GapWords[column] = words;
+
+    /// <summary>Returns the words that are missing among a column's numbers or dates, or null.</summary>
+    internal IReadOnlyList<string>? FindGapWords(string column)
+    {
+        if (Options.Trained?.Find(column) is { } trained) return trained.GapWords;
+        return Options.InfersGapWords ? source.GapWords.GetValueOrDefault(GetColumn(column)) : null;
     }
 
     /// <summary>Returns this table with the columns of a window. A share hands its parsed columns over.</summary>
@@ -408,7 +428,7 @@ public sealed class Table
         ArgumentNullException.ThrowIfNull(columns);
         return new(
             [.. columns.Select(WithDateOrder)], [.. columns.Select(column => IndexOf(column.Name))], Options, DateOrders, timeColumns,
-            firstValues, FindUnit, notice => conversionNotices.TryAdd(notice, true));
+            firstValues, FindUnit, FindGapWords, notice => conversionNotices.TryAdd(notice, true));
 
         ColumnSpec WithDateOrder(ColumnSpec column) => column is { Kind: ColumnKind.DateTime, DayFirst: null }
             && Options.InitialInputs.FirstOrDefault(input => FindColumn(input.Name) == FindColumn(column.Name)) is { } known
@@ -439,10 +459,6 @@ public sealed class Table
         if (Window is { } window) schema.Append(window.AddedColumns(), Name);
         return (schema, slices);
     }
-
-    private Table Reopen(TableOptions options) => Whole == this
-        ? new(source, options)
-        : Whole.Reopen(options with { DefersOpening = true }).ShareOf(Group, keepsColumns: kept is not null);
 
     private string[] NamesOf(int[] columns) => Array.ConvertAll(columns, column => ColumnNames[column]);
 
@@ -476,6 +492,8 @@ public sealed class Table
         string Name, DataFile[] Files, Func<DataFile, TableOptions, FileReader> Open, List<Notice> Notices, bool IsStored = true)
     {
         public ConcurrentDictionary<string, ColumnUnit> Units { get; } = [];
+
+        public ConcurrentDictionary<string, string[]> GapWords { get; } = [];
 
         // Any length that has a byte for each rank divides the rows evenly.
         public static Source InMemory(string name, Func<TableOptions, FileReader> open) =>

@@ -114,6 +114,12 @@ public sealed record TableOptions
     /// <summary>Whether serial numbers and codes are recognized under any name, and a name that decides a type gets a note.</summary>
     internal bool InfersKeysFromValues { get; init; }
 
+    /// <summary>
+    /// Whether a run that stored no decisions is resumed, whose rows and features must not change. It infers neither thousands nor gap
+    /// words, and keeps its classes, its short dates and its initial model's trend.
+    /// </summary>
+    internal bool KeepsEarlierReadings { get; init; }
+
     /// <summary>The evidence of the table's other files, or null. A <see cref="Table"/> sets it for its readers.</summary>
     internal TableEvidence? Evidence { get; init; }
 
@@ -152,6 +158,9 @@ public sealed record TableOptions
 
     /// <summary><see cref="Missing"/>, and the values that were missing in the training data.</summary>
     internal IEnumerable<string> AllMissing => Missing.Union(Trained?.Missing ?? []);
+
+    /// <summary>Whether inference finds <see cref="ColumnReading.GapWords"/>. Like units, they need a model that records them.</summary>
+    internal bool InfersGapWords => InfersUnits && !KeepsEarlierReadings;
 
     /// <summary>Whether words such as NA are text instead of missing values.</summary>
     internal bool KeepsMissingWords => AllMissing.Contains("");
@@ -252,5 +261,6 @@ public sealed record TableOptions
         ReadsDashedCents = rules.ReadsDashedCents,
         SettlesNotationPerTable = rules.SettlesNotationPerTable,
         InfersKeysFromValues = rules.InfersKeysFromValues,
+        KeepsEarlierReadings = rules.IsOlderThanLatest,
     };
 }

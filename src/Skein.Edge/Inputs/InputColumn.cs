@@ -112,7 +112,15 @@ internal sealed class InputColumn
         }
 
         char sign = text is null ? '\0' : NumberParser.SignOf(text);
-        WriteScalar(batch, row, value, text, double.IsNaN(value) ? null : Monitor.Reading?.CheckNumber(value, sign));
+        Disagreement? found = double.IsNaN(value) ? null : Monitor.Reading?.CheckNumber(value, sign);
+        // One row has no column as evidence, so the value must be implausible as a percentage.
+        if (found is { IsRefused: false } && Monitor.Reading!.FractionLimit > 0 && value > 0 && value < Monitor.Min / 2)
+        {
+            found = ColumnReading.LostPercentSign;
+            text ??= value.ToString(CultureInfo.InvariantCulture);
+        }
+
+        WriteScalar(batch, row, value, text, found);
     }
 
     private void WriteScalar(InputBatch batch, int row, double value, string? text, Disagreement? found)

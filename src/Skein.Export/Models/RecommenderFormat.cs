@@ -3,6 +3,7 @@ using Skein.Core.Numerics;
 using Skein.Data.Prediction;
 using Skein.Export.Verification;
 using Skein.Preprocessing.Csv;
+using Skein.Preprocessing.Inputs;
 using Skein.Workloads.Recommending;
 using Skein.Workloads.Tasks;
 using Predictor = Skein.Data.Prediction.Predictor;
@@ -65,7 +66,11 @@ internal sealed class RecommenderFormat(ModelDescription description) : TaskForm
         Value[] best = graph.Op("TopK", 2, [isSeen.Where(scores.Like(double.NegativeInfinity), scores), top.Op("Min", left)]);
         graph.Output(Recommendations, graph.Strings(ranker.Catalog, "/catalog").Gather(best[1], 0), "found");
         graph.Output(Scores, best[0], "found");
-        IEnumerable<string> exact = ranker.Catalog.Where((item, at) => ranker.Positions.GetValueOrDefault(CellText.Unpad(item), -1) != at);
+        IEnumerable<string> exact =
+            from item in ranker.Positions
+            where ranker.Positions.GetValueOrDefault(CategorySpellings.TrimZeros(CellText.Unpad(item.Key)), -1) != item.Value
+            select item.Key;
+        metadata[EdgeRecommender.TrimsZerosKey] = "true";
         metadata[EdgeRecommender.ExactItemsKey] = JsonSerializer.Serialize(exact);
         return graph.Build(metadata);
 

@@ -130,6 +130,7 @@ internal static class JobResolver
             job = fold is null ? ResolveModel(job) : job with { Resolved = job.Resolved.CreateForFold() };
             StoredDecisions.Load(job, options.Group);
             options = options with { Resolved = ResolvedJob.OpenModel(job), Decisions = job.Decisions };
+            if (options.Data != "") options = options with { KeepsEarlierReadings = !options.ChooseColumnEvidence() };
             // A fold that learns the same on any team is sized for one worker, and lets its team divide the rows.
             bool hasStrategy = fold is null || job.WorldSize > 1;
             options = options with { NeedsAllRows = hasStrategy && !job.Strategy.DividesRows };

@@ -18,6 +18,7 @@ internal static class CellConverter
     /// <summary>Reads a program's value as a number. Only a string can have the decimal comma of the training data.</summary>
     public static string? ReadNumber(ReadOnlySpan<char> text, bool isString, ColumnReading? trained, out double value)
     {
+        if (ColumnReading.IsGap(trained?.GapWords, text)) text = [];
         if (trained?.Unit is { } unit && ColumnUnit.Applies(text))
         {
             value = unit.Read(text);

@@ -125,8 +125,8 @@ internal sealed class CsvTable
 
     private static TableHeader FollowTable(TableHeader own, string[][] sample, ITableLayout table)
     {
-        bool isPlain = own.Findings.Count == 0 && sample is [var names, var values, ..] && values.Length == names.Length
-            && Array.Exists(values, static cell => NumberParser.IsNumber(cell));
+        bool isPlain = own is { Findings.Count: 0, DropsIndex: false } && sample is [var names, var values, ..]
+            && values.Length == names.Length && Array.Exists(values, static cell => NumberParser.IsNumber(cell));
         if (isPlain || sample.Length >= FewRecords || table.JoinFirstRows()?.Table is not { } start) return own;
 
         string[][] expected = start.headerRecords;

@@ -73,10 +73,9 @@ internal sealed class TableHeader
             {
                 bool isKept = keepsRowNames && (hasHeader == true || trained?.Find(NameOf(field)) is not null
                     || rows.Any(row => At(row, field).AsSpan().ContainsAnyExceptInRange('0', '9')));
-                notices.Add(NoticeCode.TableLayout, isKept
-                    ? $"the unnamed first column of {file} is called {NameOf(field)}"
-                    : $"left out the unnamed first column of {file}, which is a row index (--header true keeps it)");
+                DropsIndex = !isKept;
                 if (!isKept) continue;
+                notices.Add(NoticeCode.TableLayout, $"the unnamed first column of {file} is called {NameOf(field)}");
                 hasIndex = true;
                 names.Add(NameOf(field));
                 fields.Add(field);
@@ -110,6 +109,9 @@ internal sealed class TableHeader
 
     /// <summary>The column that holds pandas' index or R's row names, if it is kept.</summary>
     internal string? IndexColumn { get; }
+
+    /// <summary>Whether an unnamed first column of row numbers is left out.</summary>
+    internal bool DropsIndex { get; }
 
     /// <summary>The number of fields in a record, if there is no header.</summary>
     internal int? UnnamedFields { get; }

@@ -4,12 +4,12 @@ namespace Skein.Preprocessing.Inputs;
 
 /// <summary>
 /// The spellings of a model's categories. pandas writes the integers of a column with an empty cell as 3.0, which must still be the
-/// category 3, and a database pads strings that a CSV reader trims. The spellings are listed, so that an exported graph can look up the
-/// same ones.
+/// category 3, a database pads strings that a CSV reader trims, and another export may write NORTH for North. The spellings are listed, so
+/// that an exported graph can look up the same ones.
 /// </summary>
 internal static class CategorySpellings
 {
-    private const int DoubleDigits = 15;
+    private const int DoubleDigits = 15, LongestFolded = 256;
 
     private static readonly string[] Endings = ["", ".0", ".00", ",0", ",00"];
 
@@ -32,15 +32,32 @@ internal static class CategorySpellings
             foreach (string ending in Endings) ids.TryAdd(whole + ending, index + 1);
         }
 
+        AddLetterCases(ids, values);
         return ids;
     }
 
-    /// <summary>Returns the id of a text with any padding, or 0 if it has none. Null is missing.</summary>
+    /// <summary>Returns the id of a text with any padding and letter case, or 0 if it has none. Null is missing.</summary>
     public static int Find(Dictionary<string, int> ids, string? text)
     {
         text ??= "";
         if (ids.TryGetValue(text, out int id) || ids.TryGetValue(CellText.Unpad(text), out id)) return id;
-        return FindRounded(ids, text);
+        id = FindInUpperCase(ids, CellText.Unpad(text.AsSpan()));
+        return id > 0 ? id : FindRounded(ids, text);
+    }
+
+    /// <summary>Removes the leading zeros and the decimal zeros of a whole number. Any other name is returned as it is.</summary>
+    public static ReadOnlySpan<char> TrimZeros(ReadOnlySpan<char> name)
+    {
+        if (name is not (['0', ..] or [.., '0'])) return name;
+        ReadOnlySpan<char> digits = name.TrimEnd('0') is [.. var whole, '.' or ','] ? whole : name;
+        return digits.IsEmpty || digits.ContainsAnyExceptInRange('0', '9') ? name : digits[^Math.Max(1, digits.TrimStart('0').Length)..];
+    }
+
+    /// <summary>Does the same, and allocates only if there are such zeros.</summary>
+    public static string TrimZeros(string name)
+    {
+        ReadOnlySpan<char> trimmed = TrimZeros(name.AsSpan());
+        return trimmed.Length < name.Length ? trimmed.ToString() : name;
     }
 
     /// <summary>Returns whether a text is an integer without a plus sign or leading zeros.</summary>
@@ -48,6 +65,28 @@ internal static class CategorySpellings
     {
         ReadOnlySpan<char> digits = text is ['-', ..] ? text[1..] : text;
         return digits is not ([] or ['0', _, ..]) && !digits.ContainsAnyExceptInRange('0', '9');
+    }
+
+    // A word such as NA stays missing beside the category Na.
+    private static void AddLetterCases(Dictionary<string, int> ids, IReadOnlyList<string> values)
+    {
+        foreach ((int index, string value) in values.Index())
+        {
+            string bare = CellText.Unpad(value);
+            string lower = bare.ToLowerInvariant();
+            foreach (string spelling in (string[])[bare.ToUpperInvariant(), lower, CultureInfo.InvariantCulture.TextInfo.ToTitleCase(lower)])
+            {
+                if (!CellText.IsMissing(spelling)) ids.TryAdd(spelling, index + 1);
+            }
+        }
+    }
+
+    private static int FindInUpperCase(Dictionary<string, int> ids, ReadOnlySpan<char> text)
+    {
+        if (text.Length > LongestFolded || CellText.IsMissing(text)) return 0;
+        Span<char> upper = stackalloc char[text.Length];
+        text.ToUpperInvariant(upper);
+        return ids.GetAlternateLookup<ReadOnlySpan<char>>().TryGetValue(upper, out int id) ? id : 0;
     }
 
     // A model of floating-point keys knows a long key only as its nearest double.

@@ -113,6 +113,9 @@ internal sealed class ColumnMonitor
     /// <summary>Whether new data may lack the column, whose values then count as missing: a detector's machine or clock.</summary>
     public bool IsOptional { get; }
 
+    /// <summary>The least usual value of a number or date; NaN if it is unknown.</summary>
+    public double Min => ranges is [var (low, _)] ? low : double.NaN;
+
     /// <summary>Spells the values that a program passes in other types than strings.</summary>
     public TypedCells Typed => field ??= new(categories, holdsNumbers: Type is "number" or "boolean");
 
@@ -177,6 +180,7 @@ internal sealed class ColumnMonitor
     public bool MeansMissing(string text)
     {
         ReadOnlySpan<char> word = CellText.Unpad(text.AsSpan());
+        if (Type is "number" or "datetime" && ColumnReading.IsGap(Reading?.GapWords, word)) return true;
         return CellText.IsMissing(word) && !keepsMissingWords && IdOf(text) == 0 && Reading?.Knows(word) != true;
     }
 
@@ -215,6 +219,18 @@ internal sealed class ColumnMonitor
         }
     }
 
+    /// <summary>Returns the rest of a sentence about a column of names that has only unknown numbers; otherwise null.</summary>
+    /// <remarks>Other unknown values may simply be new, even if they fill the column.</remarks>
+    public string? FindRecoding()
+    {
+        long unseen = counts[(int)UnusualKind.Unseen];
+        string? example = examples[(int)UnusualKind.Unseen];
+        if (categories is [] || unseen < RowsForEmptyColumn || unseen < rows - empty || !NumberParser.IsNumber(example)) return null;
+        if (Array.Exists(categories, static value => NumberParser.IsNumber(value))) return null;
+        return $"has only unknown values, such as the number {CellText.Quote(example)}, but the training data had names such as "
+            + $"{NameLookup.List([.. categories.Where(static value => value != "").Take(3)])}: write the names, or leave the cells empty";
+    }
+
     /// <summary>Returns a note for each kind of unusual value that was checked.</summary>
     public IEnumerable<Notice> Describe()
     {
@@ -228,7 +244,7 @@ internal sealed class ColumnMonitor
             string effect = Type != "number" || IsOptional ? ""
                 : findsSpikes ? "; they raise no alarm"
                 : isOfDetector ? "; the detector infers them from the other columns"
-                : isUnscaled ? "; trees read them as 0" : "; they count as its median";
+                : isUnscaled ? "" : "; they count as its median";
             yield return Note(NoticeCode.MissingValues, UnusualKind.Missing, "missing value", $", unlike the training data{effect}");
         }
         else if (empty == rows && rows >= RowsForEmptyColumn)

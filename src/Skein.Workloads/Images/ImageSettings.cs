@@ -18,6 +18,7 @@ internal static class ImageSettings
         SkipBadImages = options.SkipBadRows,
         Seed = options.Seed,
         Rules = options.Rules,
+        KeepsLabelCase = options.KeepsEarlierReadings,
         HoldsOutVaFolders = () => options.Resolved.Choose("va-folders", "held-out") == "held-out",
         NeedsAllImages = options.NeedsAllRows,
         CacheBytes = ImageFootprint.ReadCacheBytes(),

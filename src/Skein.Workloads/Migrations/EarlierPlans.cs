@@ -1,3 +1,5 @@
+using System.Text.Json;
+
 namespace Skein.Workloads.Migrations;
 
 /// <summary>Brings the <see cref="ResolvedValues"/> of an earlier release's run into today's form.</summary>
@@ -6,11 +8,15 @@ internal static class EarlierPlans
     /// <summary>Stands for the values of a run, a study or a coordinator of the releases up to 0.2d, which stored none.</summary>
     public const string Unrecorded = $"{Mark}={Released}";
 
+    /// <summary>The value that says whether a run decides its readings on the evidence of whole columns.</summary>
+    public const string ColumnEvidence = "column-evidence";
+
     private const string Mark = "defaults", Released = "released";
 
     // Each of these decides a run's shapes, optimizer state, rows or privacy. A run that has the group but lacks the name had this value.
     private static readonly (string Group, string Name, string Value)[] Added =
     [
+        ("model", ColumnEvidence, "False"),
         ("model", "divides-images", "False"),
         ("model", "empty-cells", "False"),
         ("model", "fits-context", "False"),
@@ -51,6 +57,13 @@ internal static class EarlierPlans
         return stored;
 
         bool HasGroup(string group) => stored.ContainsKey(group + ResolvedValues.GroupSuffix);
+    }
+
+    /// <summary>Returns whether the run of a <c>job.json</c> has read its data without <see cref="ColumnEvidence"/>.</summary>
+    public static bool KeepsEarlierReadings(JsonElement job)
+    {
+        if (!job.TryGetProperty("resolved", out JsonElement values) || values.ValueKind != JsonValueKind.Object) return true;
+        return !values.TryGetProperty(ColumnEvidence, out JsonElement value) || value.ToString() != bool.TrueString;
     }
 
     /// <summary>Returns whether only earlier releases store a value, so that no job has a use for it.</summary>

@@ -108,8 +108,8 @@ internal sealed class InteractionLog
     public bool IsHeldOut(ulong pair, double time) => HeldOut is not null && KeyOf(pair, time) >= cutoff;
 
     /// <summary>Returns the notes that tell the user what reading has decided or left out.</summary>
-    /// <param name="known">The items of the model that will be applied to the data.</param>
-    public IEnumerable<Notice> Notices(IEnumerable<string> known)
+    /// <param name="isTrained">Whether a model learns the <see cref="Catalog"/>, instead of finding each item in its own.</param>
+    public IEnumerable<Notice> Notices(bool isTrained)
     {
         foreach (Notice notice in findings) yield return notice;
         if (IsShareReduced)
@@ -132,7 +132,7 @@ internal sealed class InteractionLog
         }
 
         if (respelledUser is { } users) yield return NumberSpellings.Warn(Data.Columns.User, users);
-        if (NumberSpellings.Find(Items, known) is { } items) yield return NumberSpellings.Warn(Data.Columns.Item, items);
+        if (isTrained && NumberSpellings.Find(Catalog) is { } items) yield return NumberSpellings.Warn(Data.Columns.Item, items);
     }
 
     private StoredCutoff FindCutoff(InteractionCensus census, HoldOut planned, RunDecisions? decisions)

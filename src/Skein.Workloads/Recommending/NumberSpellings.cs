@@ -1,5 +1,6 @@
 using System.Runtime.CompilerServices;
 using Skein.Preprocessing.Csv;
+using static Skein.Preprocessing.Inputs.CategorySpellings;
 
 namespace Skein.Workloads.Recommending;
 
@@ -14,18 +15,13 @@ internal sealed class NumberSpellings
     private readonly SortedList<ulong, string> sample = [];
     private ulong bound = ulong.MaxValue;
 
-    /// <summary>Returns two spellings of one number, of which <paramref name="names"/> has the first; null if there are none.</summary>
-    public static (string, string)? Find(string[] names, IEnumerable<string> known)
+    /// <summary>Returns two of some distinct names that spell one number; null if there are none.</summary>
+    public static (string, string)? Find(string[] names)
     {
-        var padded = names.Concat(known).Where(static name => Plain(name).Length < name.Length)
-            .ToLookup(static name => Plain(name).ToString());
-        if (padded.Count == 0) return null;
-        HashSet<string> plain = [.. known.Where(padded.Contains)];
-        foreach (string name in names)
+        var padded = names.Where(static name => TrimZeros(name) != name).ToLookup(static name => TrimZeros(name));
+        foreach (string name in padded.Count == 0 ? [] : names)
         {
-            string number = Plain(name).ToString();
-            if (name != number && plain.Contains(number)) return (name, number);
-            if (padded[number].FirstOrDefault(other => other != name) is { } twin) return (name, twin);
+            if (padded[TrimZeros(name)].FirstOrDefault(other => other != name) is { } twin) return (name, twin);
         }
 
         return null;
@@ -40,7 +36,7 @@ internal sealed class NumberSpellings
     [MethodImpl(MethodImplOptions.AggressiveInlining)]
     public void Add(Identifier user, ReadOnlySpan<char> name)
     {
-        if (user.Hash >= bound || Plain(name).Length == name.Length || sample.ContainsKey(user.Hash)) return;
+        if (user.Hash >= bound || TrimZeros(name).Length == name.Length || sample.ContainsKey(user.Hash)) return;
         sample.Add(user.Hash, name.ToString());
         if (sample.Count <= Sampled) return;
         bound = sample.GetKeyAtIndex(Sampled);
@@ -55,15 +51,7 @@ internal sealed class NumberSpellings
             .. group.AllGather(sample.Values.ToArray()).SelectMany(static names => names).Distinct()
                 .OrderBy(static name => Identifier.Of(name).Hash).Take(Sampled),
         ];
-        int found = group.Concat(Array.FindLastIndex(all, name => users.Find(Identifier.Of(Plain(name))) >= 0)).Max();
-        return found < 0 ? null : (all[found], Plain(all[found]).ToString());
-    }
-
-    /// <summary>Removes the leading zeros and the decimal zeros of a whole number. Any other name is returned as it is.</summary>
-    private static ReadOnlySpan<char> Plain(ReadOnlySpan<char> name)
-    {
-        if (name is not (['0', ..] or [.., '0'])) return name;
-        ReadOnlySpan<char> digits = name.TrimEnd('0') is [.. var whole, '.' or ','] ? whole : name;
-        return digits.IsEmpty || digits.ContainsAnyExceptInRange('0', '9') ? name : digits[^Math.Max(1, digits.TrimStart('0').Length)..];
+        int found = group.Concat(Array.FindLastIndex(all, name => users.Find(Identifier.Of(TrimZeros(name))) >= 0)).Max();
+        return found < 0 ? null : (all[found], TrimZeros(all[found]));
     }
 }

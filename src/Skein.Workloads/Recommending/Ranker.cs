@@ -1,4 +1,5 @@
 using Skein.Preprocessing.Csv;
+using Skein.Preprocessing.Inputs;
 
 namespace Skein.Workloads.Recommending;
 
@@ -13,7 +14,7 @@ internal abstract class Ranker(IReadOnlyList<string> catalog)
 
     public IReadOnlyList<string> Catalog => catalog;
 
-    /// <summary>The position of each item, also without its padding.</summary>
+    /// <summary>The position of each item, also without its padding, and without the zeros around a whole number.</summary>
     public IReadOnlyDictionary<string, int> Positions => positions;
 
     /// <summary>
@@ -27,11 +28,8 @@ internal abstract class Ranker(IReadOnlyList<string> catalog)
     /// <summary>Returns the result of <see cref="Rank"/> for each history.</summary>
     public virtual RankedItem[][] RankAll(Cell[][] histories, int top) => Array.ConvertAll(histories, history => Rank(history, top));
 
-    /// <summary>Returns each item's position in the catalog, or -1. Padding does not matter.</summary>
-    public int[] Locate(IEnumerable<string> items) => [.. items.Select(item => positions.TryGetValue(item, out int at) ? at
-        // A model may have stored '-1' without its opening quote.
-        : CellText.IsInSingleQuotes(item) && CellText.LooksLikeFormula(item) ? positions.GetValueOrDefault(item[1..], -1)
-        : positions.GetValueOrDefault(CellText.Unpad(item), -1))];
+    /// <summary>Returns each item's position in the catalog, or -1. Padding does not matter, and 0042 and 42.0 are 42.</summary>
+    public int[] Locate(IEnumerable<string> items) => [.. items.Select(LocateItem)];
 
     /// <summary>Returns whether a history has no item of positive weight.</summary>
     public static bool SaysNothing(Cell[] history) => Array.TrueForAll(history, static cell => cell.Weight == 0);
@@ -47,7 +45,18 @@ internal abstract class Ranker(IReadOnlyList<string> catalog)
             if (located[cell.Index] >= 0) known.Add(cell with { Index = located[cell.Index] });
         }
 
-        return [.. known];
+        // Two spellings of one item add their weights, like any repeats.
+        if (known.DistinctBy(static cell => cell.Index).Count() == known.Count) return [.. known];
+        return [.. known.GroupBy(static cell => cell.Index, static (index, same) => new Cell(same.Sum(static cell => cell.Weight), index))];
+    }
+
+    private int LocateItem(string item)
+    {
+        if (positions.TryGetValue(item, out int at)) return at;
+        // A model may have stored '-1' without its opening quote.
+        if (CellText.IsInSingleQuotes(item) && CellText.LooksLikeFormula(item)) return positions.GetValueOrDefault(item[1..], -1);
+        string bare = CellText.Unpad(item);
+        return positions.TryGetValue(bare, out at) ? at : positions.GetValueOrDefault(CategorySpellings.TrimZeros(bare), -1);
     }
 
     private static Dictionary<string, int> IndexItems(IReadOnlyList<string> catalog)
@@ -57,6 +66,11 @@ internal abstract class Ranker(IReadOnlyList<string> catalog)
         {
             // The empty string stands for no item.
             if (CellText.Unpad(item) is not "" and var bare) positions.TryAdd(bare, at);
+        }
+
+        foreach ((int at, string item) in catalog.Index())
+        {
+            if (CellText.Unpad(item) is not "" and var bare) positions.TryAdd(CategorySpellings.TrimZeros(bare), at);
         }
 
         return positions;

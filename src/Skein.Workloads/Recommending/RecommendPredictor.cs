@@ -73,9 +73,9 @@ internal sealed class RecommendPredictor(ModelDescription description, Ranker ra
         return new RankingScore(log.Summary, log.Shard, isTest: log.Test is not null) { Warnings = warnings }.Of(ranker, options);
     }
 
-    private InteractionLog Noted(InteractionLog log, PredictionOptions options)
+    private static InteractionLog Noted(InteractionLog log, PredictionOptions options)
     {
-        foreach (Notice notice in log.Notices(ranker.Catalog)) options.Notify(notice);
+        foreach (Notice notice in log.Notices(isTrained: false)) options.Notify(notice);
         return log;
     }
 

@@ -209,7 +209,7 @@ internal sealed class RecommendTask : LearningTask
         string digest = $"{log.Checksum:x16} {log.Catalog.Length} {width} {input.HoldOut} {log.Data.Columns.Time} {log.Test is null}";
         Notice[] notices =
         [
-            .. fileNotices, .. log.Notices(known: []), .. CheckSplit(options, log), .. CheckExport(log.Catalog, width),
+            .. fileNotices, .. log.Notices(isTrained: true), .. CheckSplit(options, log), .. CheckExport(log.Catalog, width),
             .. log.WeightWarnings,
         ];
         InteractionColumns columns = log.Data.Columns;

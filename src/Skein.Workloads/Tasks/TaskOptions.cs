@@ -9,6 +9,7 @@ using Skein.Data.Preprocessing.Plan;
 using Skein.Data.Preprocessing.Stages;
 using Skein.Data.Tables.Inference;
 using Skein.Preprocessing.Records;
+using Skein.Workloads.Migrations;
 
 namespace Skein.Workloads.Tasks;
 
@@ -109,6 +110,10 @@ internal sealed record TaskOptions
     [JsonIgnore]
     public ResolvedGroup Resolved { get; init; } = ResolvedGroup.CreateEmpty();
 
+    /// <inheritdoc cref="TableOptions.KeepsEarlierReadings"/>
+    [JsonIgnore]
+    public bool KeepsEarlierReadings { get => field || Rules.IsOlderThanLatest; init; }
+
     /// <summary>What the run has decided about its data, which the task follows and adds to; null outside a run.</summary>
     [JsonIgnore]
     public RunDecisions? Decisions { get; init; }
@@ -176,6 +181,7 @@ internal sealed record TaskOptions
     {
         SkipsDialectDetection = !Rules.DetectsCsvDialect,
         SkipBadRows = SkipBadRows,
+        KeepsEarlierReadings = KeepsEarlierReadings,
         Strings = Rules.KeepsDeclaredStrings ? RecordsFile.ReadStrings(Data) : [],
         Times = RecordsFile.ReadTimes(Data),
         DropsOpeningQuotes = !Rules.KeepsOpeningQuotes && !RecordsFile.Is(Data),
@@ -194,6 +200,7 @@ internal sealed record TaskOptions
         {
             Data = Path.IsPathRooted(run.Data) || LocalPath.SchemeOf(run.Data) is not null ? run.Data : "",
             DataRules = run.DataRules ?? DataRuleSet.OfUnmarkedRun.Version,
+            KeepsEarlierReadings = EarlierPlans.KeepsEarlierReadings(job),
             // A retrained model has the columns and the order of classes that its own initial model gave the data.
             Initial = job.TryGetProperty("init_from", out _) ? InitialModel.Open(folder.FullName) : null,
         };
@@ -234,6 +241,9 @@ internal sealed record TaskOptions
 
     /// <summary>Returns whether a model of a target that was never negative predicts at least 0. A stored run keeps its choice.</summary>
     public bool ChooseFloor() => Resolved.Choose("floor-at-zero", true) && !AllowNegative;
+
+    /// <summary>Returns whether readings rest on the evidence of whole columns. A stored run keeps its choice.</summary>
+    public bool ChooseColumnEvidence() => Resolved.Choose(EarlierPlans.ColumnEvidence, true);
 
     /// <summary>Opens the files of a plan, with this job's progress and threads.</summary>
     public OpenedTables OpenTables(TablePlan plan) => SplitFiles.Open(plan, Progress, prefetches: HasSpareCore());

@@ -89,6 +89,22 @@ internal sealed class Tree
     /// <summary>Returns this tree with another number of rows in each leaf.</summary>
     public Tree WithLeafCounts(int rows) => With<int>("leaf_count", _ => rows);
 
+    /// <summary>Returns this tree with NaN going the way of its feature's typical value, wherever training has seen no NaN.</summary>
+    /// <remarks>LightGBM would read it as 0. The direction is part of the text, so LightGBM and an exported graph follow it too.</remarks>
+    public Tree WithTypicalGaps(TreeFeatures features)
+    {
+        int[] types = Field<int>("decision_type");
+        int[] changed = [.. types.Zip(splits, Redirect)];
+        return changed.SequenceEqual(types) ? this : With("decision_type", changed);
+
+        int Redirect(int type, TreeSplit split)
+        {
+            bool isLeft = features.All[split.Feature].Typical <= split.Threshold;
+            if ((type & (Categorical | MissingNaN)) != 0 || isLeft == split.IsMissingLeft) return type;
+            return MissingNaN | (isLeft ? DefaultLeft : 0);
+        }
+    }
+
     /// <summary>Adds each row's leaf value to its score.</summary>
     /// <param name="features">The rows' features, [n, width].</param>
     /// <param name="width">The number of features.</param>
@@ -138,9 +154,11 @@ internal sealed class Tree
         else foreach (int row in order[start..end]) scores[row] += leaves[~child];
     }
 
-    private Tree With<T>(string name, Func<T, T> change) where T : IParsable<T>, IFormattable
+    private Tree With<T>(string name, Func<T, T> change) where T : IParsable<T>, IFormattable => With(name, Field<T>(name).Select(change));
+
+    private Tree With<T>(string name, IEnumerable<T> numbers) where T : IFormattable
     {
-        string values = string.Join(' ', Field<T>(name).Select(value => change(value).ToString(null, CultureInfo.InvariantCulture)));
+        string values = string.Join(' ', numbers.Select(static value => value.ToString(null, CultureInfo.InvariantCulture)));
         return new(string.Join('\n', Text.Split('\n').Select(line => TreeText.IsField(line, name) ? $"{name}={values}" : line)));
     }
 

@@ -38,6 +38,9 @@ internal sealed record TreeFeature(string Name, FeatureKind Kind, int Position)
     /// <summary>The categories, by index.</summary>
     public IReadOnlyList<string> Values { get; init; } = [];
 
+    /// <summary>The value that stands for a missing number, if the training rows have none.</summary>
+    public float Typical { get; init; }
+
     /// <summary>The number of tokens of a word's text.</summary>
     public int Length { get; init; }
 }
@@ -141,9 +144,18 @@ internal sealed class TreeFeatures
                 }),
             _ when !preprocessor.RawFeaturesOf(column).Any() => throw new ArgumentException($"trees need the raw values of '{name}'"),
             _ => preprocessor.RawFeaturesOf(column).Select((position, index) =>
-                new TreeFeature(name + Suffix(column, index), FeatureKind.Number, position)),
+                new TreeFeature(name + Suffix(column, index), FeatureKind.Number, position) { Typical = FindTypical(column, index) }),
         };
     }
+
+    private static float FindTypical(ColumnEncoder column, int index) => column switch
+    {
+        NumberEncoder number => number.Center,
+        VectorEncoder vector => vector.Centers[index],
+        DateTimeEncoder date when index == 0 => (float)((date.End - date.Start) / 2 / RawFeatures.DaySeconds),
+        // The middle of a date's cycle.
+        _ => 0.5f,
+    };
 
     private static string Suffix(ColumnEncoder column, int index) => column switch
     {

@@ -21,6 +21,9 @@ internal sealed class TreeLearner : ILearner
     private readonly TreeModel model;
     private readonly TreeSettings settings;
     private readonly List<Tree> trees;
+
+    // The trees that the model has. Those of the state stay as LightGBM grew them, so that a resume continues from the same scores.
+    private readonly List<Tree> published = [];
     private readonly IRoundSource? source;
     private readonly int maxRounds;
     private readonly TreeSizeLimit size;
@@ -136,7 +139,12 @@ internal sealed class TreeLearner : ILearner
 
     public void Dispose() => source?.Dispose();
 
-    private void Publish() => model.Content = header with { Trees = trees[..(progress.Best * model.Scores)] };
+    private void Publish()
+    {
+        List<Tree> added = trees[published.Count..(progress.Best * model.Scores)];
+        published.AddRange(added.Select(tree => tree.WithTypicalGaps(model.Features)));
+        model.Content = header with { Trees = [.. published] };
+    }
 
     /// <param name="Inherited">The number of rounds that the model had before this run.</param>
     /// <param name="Best">The number of rounds to keep.</param>

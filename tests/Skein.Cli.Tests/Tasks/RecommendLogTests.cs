@@ -59,7 +59,7 @@ public sealed class RecommendLogTests : IDisposable
     [InlineData("-Qx,3", "jsonl", "")]
     [InlineData("10.0,3", "csv", "suspect-identifiers")]
     [InlineData("0010,3", "csv", "suspect-identifiers")]
-    [InlineData("10,3.00", "csv", "suspect-identifiers unseen-values")]
+    [InlineData("10,3.00", "csv", "")]
     [InlineData("100,30", "csv", "")]
     [InlineData("10.10,3", "csv", "")]
     public async Task Predictions_name_what_is_odd_about_a_row(string row, string format, string codes)

@@ -78,7 +78,7 @@ public sealed class RecommendTests : IDisposable
     {
         await TrainAsync(Early, "run", "--target", "count", "--test-data", Write("late.csv", Late), "--factors", "6");
         Purchase[] history =
-            [new("NA", "003", 2, 0), new("NA", "007", 1, 0), new("NA", "003", 5, 0), new("NA", "3", 9, 0), new("01", "x", 1, 0)];
+            [new("NA", "003", 2, 0), new("NA", "007", 1, 0), new("NA", "003", 5, 0), new("NA", "3.0", 9, 0), new("01", "x", 1, 0)];
         await NewTaskTests.JsonAsync("export", PathOf("run"), "--output", PathOf("model.onnx"));
 
         ILookup<string, Line> lists = await PredictAsync(PathOf("run"), Write("history.csv", history), "--top", "4");
@@ -87,7 +87,8 @@ public sealed class RecommendTests : IDisposable
 
         using var scope = NewDisposeScope();
         var model = DenseModel.Load(PathOf("run"));
-        double[] scores = [.. model.Solve(model.WeightsOf(history[..3]), model.Factors).mm(model.Factors.t()).data<double>()];
+        Purchase[] respelled = [.. history[..3], history[3] with { Item = "003" }];
+        double[] scores = [.. model.Solve(model.WeightsOf(respelled), model.Factors).mm(model.Factors.t()).data<double>()];
         (string Item, double Score)[] best =
             [.. model.Items.Zip(scores).Where(static one => one.First is not ("003" or "007")).OrderByDescending(static one => one.Second)];
         Assert.Equal(["NA", "01"], lists.Select(static user => user.Key));

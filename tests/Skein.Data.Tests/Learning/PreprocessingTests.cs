@@ -27,7 +27,7 @@ public sealed class PreprocessingTests : TableTest
         float[] features = TablePreprocessor.FromJson(JsonNode.Parse(preprocessor.ToJson().ToJsonString())!.AsObject()).Encode(
         [
             Column.FromTexts("note", ["CAFÉ, now!", null, "a b c d e"]),
-            Column.FromTexts("color", ["red", null, "Red"]),
+            Column.FromTexts("color", ["red", null, "blue"]),
             Column.FromNumbers("size", [18, double.NaN, double.PositiveInfinity]),
             Column.FromBooleans("flag", [true, null, false]),
             Column.FromDateTimes("time", [DateTimeOffset.UnixEpoch.AddHours(6), null, DateTimeOffset.UnixEpoch.AddDays(9)]),

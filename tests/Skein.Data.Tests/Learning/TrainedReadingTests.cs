@@ -43,12 +43,12 @@ public sealed class TrainedReadingTests : TableTest
     }
 
     [Theory]
-    [InlineData("{0}%", "0.12", "0.12", "percent")]
-    [InlineData("2024-03-{0}T09:00:00", "2024-03-12T09:00:00+01:00", "2024-03-12T08:00:00", "offsets")]
+    [InlineData("{0}%", "0.12\n15%", "0.12 15", "percent")]
     [InlineData("{0}/03/2024", "03/14/2024", "2024-03-14", "month")]
     public void Another_notation_gets_a_notice(string format, string cell, string read, string part)
     {
-        Assert.Equal([read], Read(Fit("x,y", row => $"{string.Format(null, format, (row % 20) + 10)},{row}.5"), $"x\n{cell}\n"));
+        TablePreprocessor model = Fit("x,y", row => $"{string.Format(null, format, (row % 20) + 10)},{row}.5");
+        Assert.Equal(read.Split(' '), Read(model, $"x\n{cell}\n"));
         Assert.Contains(part, notices[0], StringComparison.Ordinal);
     }
 

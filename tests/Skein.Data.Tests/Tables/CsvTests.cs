@@ -24,7 +24,7 @@ public sealed class CsvTests : TableTest
     public void Ordinary_variants_read_as_the_clean_file(string text) => Assert.Equal(Expected, Dump(Write(text)));
 
     [Theory]
-    [InlineData("a,b\n03/01/09,1\n", "a:category|b:number / 03/01/09|1")]
+    [InlineData(",a\n7,1\n3,2\n", "a:number / 1 / 2")]
     [InlineData("1,2\n3,4\n", "column_1:number|column_2:number / 1|2 / 3|4")]
     [InlineData("a,b\n5\" nail,1\n\"x,\"\"y\"\"\nz\",2\n\"s\\\"t\",3\n", "a:category|b:number / 5\" nail|1 / x,\"y\"\nz|2 / s\"t|3")]
     [InlineData("a,b,c\n01,NA,None\n2,?,NA\n3,4,\"NA\"\n", "a:category|b:number|c:category / 01||None / 2|| / 3|4|NA")]
@@ -45,6 +45,7 @@ public sealed class CsvTests : TableTest
     [InlineData("a,b\n1,2\n3\n4,5\n", "line 3", "1 columns")]
     [InlineData("a,b\nx,2\n\"y,3\nz,4\n", "line 3", "quote")]
     [InlineData("a,b\n01/02/2024,1\n", "line 2", "--date-order")]
+    [InlineData("a,b\n01-02-24,1\n01-03-24,1\n", "line 2", "--date-order")]
     [InlineData("a;b\n1,5;1\n2.5;1\n", "line 3", "--decimal")]
     [InlineData("a,b\noops,x\n1,y\n2,x\n3,y\n4,x\n", "line 2", "'oops'")]
     [InlineData("a,b,c\nx,1,2\ny,2,3\nz", "line 4", "truncated")]

@@ -31,7 +31,6 @@ public sealed class OrdinaryFileTests : TableTest
     [InlineData(",a\nAda,1\nBob,2\n", "column_1:identifier|a:number / Ada|1 / Bob|2", "column_1")]
     [InlineData("\"a\"\t\"b\"\n\"Ada\"\t1\t3\n\"Bob\"\t2\t4\n", "column_1:identifier|a:number|b:number / Ada|1|3 / Bob|2|4", "column_1")]
     [InlineData(",a\n2024-01-01,1\n2024-01-02,2\n", "column_1:datetime|a:number / 2024-01-01|1 / 2024-01-02|2", "column_1")]
-    [InlineData(",a\n7,1\n3,2\n", "a:number / 1 / 2", "--header true")]
     [InlineData("a\n$5\n€6\n", "a:number / 5 / 6", "$ and €")]
     [InlineData("a\n12%\n0.12\n", "a:number / 12 / 0.12", "percent")]
     [InlineData("a\n2024-01-01T01:00+01:00\n2024-01-02\n", "a:datetime / 2024-01-01 / 2024-01-02", "offset")]

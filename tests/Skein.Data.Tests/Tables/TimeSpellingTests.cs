@@ -124,7 +124,6 @@ public sealed class TimeSpellingTests : TableTest
     [InlineData("Jan-01 Jan-31", "category / Jan-01 / Jan-31", "--column date:datetime")]
     [InlineData("24.01.01 24.01.31", "category / 24.01.01 / 24.01.31", "may be a day")]
     [InlineData("1.2.10 1.3.11", "category / 1.2.10 / 1.3.11", "may be a version")]
-    [InlineData("01-02-24 01-03-24", "category / 01-02-24 / 01-03-24", "--date-order")]
     [InlineData("45292 45322", "number / 45292 / 45322", "serial dates from 2024-01-01 to 2024-01-31")]
     public void A_column_gets_its_type_and_a_note_on_what_is_ambiguous(string cells, string expected, string? note)
     {

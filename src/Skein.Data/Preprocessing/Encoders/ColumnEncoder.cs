@@ -83,7 +83,7 @@ internal sealed class CategoryEncoder : ColumnEncoder
 
     private readonly Dictionary<string, int> ids = [];
 
-    /// <summary>The known values, compared exactly, except for padding and that 3.0 is 3. The empty string is a missing value.</summary>
+    /// <summary>The known values, which also match their <see cref="CategorySpellings"/>. The empty string is a missing value.</summary>
     public required IReadOnlyList<string> Values
     {
         get;

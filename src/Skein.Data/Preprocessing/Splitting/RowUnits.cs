@@ -139,9 +139,11 @@ internal sealed class RowUnits(TableDraft draft, ScannedTables scanned)
         Table table = draft.Table;
         string name = draft.Roles.Group!;
         bool isInput = draft.Inputs.Select(input => table.FindColumn(input.Name)).Intersect(table.GetColumns(name)).Any();
-        draft.Notices.Add(NoticeCode.UnusedColumn, isInput
-            ? $"'{name}' groups the rows, and stays an input because the initial model reads it"
-            : $"'{name}' only groups the rows, and is not an input of the model");
+        if (isInput)
+        {
+            draft.Notices.Add(NoticeCode.UnusedColumn, $"'{name}' groups the rows, and stays an input because the initial model reads it");
+        }
+
         Groups.CheckMissing(groups, table.Name);
     }
 }

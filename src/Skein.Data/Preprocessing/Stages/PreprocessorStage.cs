@@ -11,8 +11,9 @@ internal sealed class PreprocessorStage : DecisionStage
     protected override void Apply(TableDraft draft)
     {
         FittedColumns fitted = draft.Get<FittedColumns>();
+        bool keepsTrends = draft.Table.Options.KeepsEarlierReadings;
         TablePreprocessor preprocessor = draft.Plan.Initial is { } initial
-            ? KeptColumns.Extend(initial, fitted, draft.Target, draft.Profile.Reading, draft.Notices)
+            ? KeptColumns.Extend(initial, fitted, draft.Target, draft.Profile.Reading, keepsTrends, draft.Notices)
             : Create(draft, fitted);
         VocabularySize.Check(preprocessor.Columns);
         draft.Set(preprocessor.With(draft.Plan.Numbers));

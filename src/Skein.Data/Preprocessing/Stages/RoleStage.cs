@@ -31,9 +31,8 @@ internal sealed class RoleStage : DecisionStage
             throw new ArgumentException($"--weight-column '{name}' is also {use}: give the weights a column of their own");
         }
 
+        if (draft.Roles.Weight is null) draft.Notices.Add(NoticeCode.UnusedColumn, $"'{name}' weights the rows, as in the initial model");
         draft.Roles = draft.Roles.Ignore(name) with { Weight = name };
-        draft.Notices.Add(
-            NoticeCode.UnusedColumn, $"'{name}' weights the rows in training and in the metrics, and is not an input of the model");
     }
 
     private static string? FindOtherUse(TableDraft draft, string weight)

@@ -37,6 +37,7 @@ internal sealed class TargetStage : StatisticStage<TargetCensus>
         if (plan.PositiveLabel is not null) throw new ArgumentException($"--positive needs classes, but '{name}' is a number");
         Target target = (plan.InitialTarget ?? new(name)) with { Low = null, High = null };
         draft.Set(census);
+        if (PrecedesOutlierStage && !draft.Table.Options.KeepsEarlierReadings) TargetStatistics.RefuseUnreachable(target, census.Numbers);
         if (PrecedesOutlierStage && plan.Rules.TestsTailsForOutliers) TargetStatistics.CheckRange(target, census.Numbers, draft.Notices);
         else if (plan.Rules.ClampsExtremeTargets) target = TargetStatistics.Check(target, census.Numbers, draft.Notices);
         return (target, [census.Rows]);
@@ -54,7 +55,9 @@ internal sealed class TargetStage : StatisticStage<TargetCensus>
         if (census.Spellings.Count > Limit) throw TooMany($"more than the limit of {Limit} different values");
 
         Target? initial = draft.Plan.InitialTarget;
-        (string Label, long Rows)[] classes = TargetFit.Classes(census.Spellings, draft.Notices);
+        // An initial model may have a class for each spelling. Otherwise the labels find its classes in any letter case.
+        bool mergesWords = initial is null && !draft.Table.Options.KeepsEarlierReadings;
+        (string Label, long Rows)[] classes = TargetFit.Classes(census.Spellings, mergesWords, draft.Notices);
         if (classes.Length == 1 && initial is null) throw Constant(draft, name, classes[0].Label, census.Rows);
         int newClasses = classes.Length - (initial?.Width ?? 0);
         if (newClasses > 0.75 * census.Rows) throw TooMany($"{classes.Length} different values in {census.Rows} rows");

@@ -123,7 +123,6 @@ internal sealed class DeltaSnapshot
     {
         if (all.Any(static column => column.Type == "variant")) throw Unsupported($"the reader feature {Variants}");
         DeltaField[] kept = [.. all.Where(static column => !IsRowNumber(column))];
-        if (kept.Length < all.Length) Notices.Add(NoticeCode.UnusedColumn, $"left out the pandas index of {table}");
         string[] names = NameLookup.MakeUnique([.. kept.Select(static column => column.Name.Trim())], table, Notices);
         return [.. kept.Select((column, at) => column with { Name = names[at] })];
 

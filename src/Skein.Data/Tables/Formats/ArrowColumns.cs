@@ -50,7 +50,7 @@ internal static class ArrowColumns
     public static (int[] Fields, string[] Names, string? Index, List<Notice> Notices) ColumnsOf(IReadOnlyList<Field> all, string file)
     {
         int[] fields = [.. Enumerable.Range(0, all.Count).Where(at => !IsIndex(all[at]) || all[at].DataType is not IntegerType)];
-        List<Notice> notices = fields.Length < all.Count ? [new(NoticeCode.UnusedColumn, $"left out the pandas index of {file}")] : [];
+        List<Notice> notices = [];
         string[] names = NameLookup.MakeUnique(
             [.. fields.Select(at => IsIndex(all[at]) ? TableHeader.NameOf(0) : all[at].Name.Trim())], file, notices);
         string? index = names.Where((_, at) => IsIndex(all[fields[at]])).FirstOrDefault();

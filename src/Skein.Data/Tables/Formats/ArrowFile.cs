@@ -35,6 +35,7 @@ internal sealed class ArrowFile : FileReader
         using ArrowStreamReader reader = Open();
         IReadOnlyList<Field> all = Guard(Format, () => reader.Schema.FieldsList);
         (fields, Names, IndexColumn, Notices) = ArrowColumns.ColumnsOf(all, Name);
+        DropsIndex = fields.Length < all.Count;
         Kinds = [.. fields.Select(at => ArrowColumns.KindOf(all[at].DataType))];
         NestedColumns = [.. Names.Where((_, at) => all[fields[at]].DataType is NestedType)];
         Types = [.. fields.Select(at => StoredType.Of(all[at].DataType))];

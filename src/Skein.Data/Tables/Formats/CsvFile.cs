@@ -41,8 +41,9 @@ internal sealed class CsvFile : FileReader
         TableHeader header = source.Table.Header;
         Names = header.Names;
         IndexColumn = header.IndexColumn;
+        DropsIndex = header.DropsIndex;
         UnnamedFields = header.UnnamedFields;
-        bool isInDoubt = options.Evidence is null && Layout.MarkDoubt is not null && SearchMarks() is not { ByColumn.Count: > 0 };
+        bool isInDoubt = options.Evidence is null && Layout.MarkDoubt is not null && Enumerable.Range(0, Names.Count).Any(IsMarkOpen);
         Notices = isInDoubt ? Layout.Findings : header.Findings;
     }
 
@@ -128,7 +129,7 @@ internal sealed class CsvFile : FileReader
     protected override char FindLateMark(int column, bool fitsBoth)
     {
         if (SearchMarks() is not { } late) return '\0';
-        char mark = late.Choose(Names[column], source.Separator);
+        char mark = ChooseLateMark(column, late);
         bool isRisky = late.HasReachedLimit || late.ByColumn.Count > 0 || source.Separator == ';';
         if (mark == 0 && fitsBoth && isRisky && Layout.MarkDoubt is null) Notify(LateMarks.NoteGuess(Names[column]));
         return mark;
@@ -137,7 +138,17 @@ internal sealed class CsvFile : FileReader
     private LateMarks? SearchMarks()
     {
         if (holdsRecords || Options is not { SettlesNotationPerTable: true, IsolatesRows: false }) return null;
-        return lateMarks ??= Options.Evidence?.SearchMarks(source.Separator) ?? LateMarks.Search(Layout.IsWholeFile ? [] : [source]);
+        return lateMarks ??= Options.Evidence?.SearchMarks(source.Separator) ?? LateMarks.Search([source], source.Separator);
+    }
+
+    private bool IsMarkOpen(int column) => Layout.Numbers[column].Mark == 0 && SampleMark(column).Unclear is not null
+        && (SearchMarks() is not { } late || ChooseLateMark(column, late) == 0);
+
+    private char ChooseLateMark(int column, LateMarks late)
+    {
+        // A model that has seen no thousands may have learned these very numbers as fractions.
+        bool keepsFractions = Options.KeepsEarlierReadings || Options.Trained?.Find(Names[column]) is { HasThousands: false };
+        return late.AreInferred && keepsFractions ? '\0' : late.Choose(Names[column], source.Separator);
     }
 
     // As in a single file, the column itself counts first, then a model's training data, and then the other columns.

@@ -73,6 +73,7 @@ internal sealed class ExcelFile : FileReader
         };
         header = new(sheets[sheet].Sample, Name, layout, quotesFirstField: false, keepsRowNames: true);
         (Names, IndexColumn, UnnamedFields) = (header.Names, header.IndexColumn, header.UnnamedFields);
+        DropsIndex = header.DropsIndex;
         Notices = sheets.Count == 1 || options.Sheet is not null
             ? header.Findings
             : [new(NoticeCode.TableLayout,

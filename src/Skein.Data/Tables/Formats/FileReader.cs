@@ -46,6 +46,9 @@ internal abstract class FileReader(string name, TableOptions options, string fol
     /// <summary>The column that holds pandas' index or R's row names, or null.</summary>
     public string? IndexColumn { get; protected init; }
 
+    /// <inheritdoc cref="TableHeader.DropsIndex"/>
+    public bool DropsIndex { get; protected init; }
+
     /// <summary>The number of fields in a row, if the file has no header.</summary>
     public int? UnnamedFields { get; protected init; }
 

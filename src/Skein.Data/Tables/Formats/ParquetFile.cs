@@ -46,6 +46,7 @@ internal sealed class ParquetFile : FileReader
             Names = [.. declared.Select(static column => column.Name)];
         }
 
+        DropsIndex = file.Lake is null && kept.Length < all.Count;
         leaves = [.. kept.Select(at => leavesOfAll[at])];
         NestedColumns = [.. Names.Where((_, at) => all[kept[at]].DataType is NestedType)];
         ProgramStrings = [.. Names.Where((_, at) => all[kept[at]].Metadata?.ContainsKey(ParquetOutput.StringKey) == true)];

@@ -36,6 +36,9 @@ internal sealed partial class ColumnStatistics(string name, int columns, bool? d
     /// <inheritdoc cref="TableOptions.InfersKeysFromValues"/>
     public bool InfersKeysFromValues { get; init; }
 
+    /// <inheritdoc cref="TableOptions.KeepsEarlierReadings"/>
+    public bool KeepsEarlierReadings { get; init; }
+
     public string Name => name;
     public long Missing => seen.Missing;
     public long Values => seen.Values;
@@ -108,6 +111,12 @@ internal sealed partial class ColumnStatistics(string name, int columns, bool? d
     public string? SoleWord =>
         Booleans == 0 && (Dates > 0 || maxLength <= Placeholders.LongestWord) && Placeholders.MayBe(Spellings.Sole) ? Spellings.Sole : null;
 
+    /// <summary>The words that <see cref="CountAsGaps"/> has turned into placeholders, or null.</summary>
+    public IReadOnlyList<string>? GapWords { get; private set; }
+
+    /// <summary>The number of cells with words, if all other values are numbers, or all are dates; otherwise 0.</summary>
+    public long StrayWords => Math.Max(Numbers, Dates) + seen.Texts == Known && maxLength <= Spellings.MaxLength ? seen.Texts : 0;
+
     private bool NeedsDateOrder => seen.DayOnly + seen.MonthOnly + seen.Ambiguous > 0;
 
     private Span<long> Counters => MemoryMarshal.Cast<Counts, long>(new Span<Counts>(ref seen));
@@ -161,6 +170,15 @@ internal sealed partial class ColumnStatistics(string name, int columns, bool? d
         {
             if (times > 0) AddText(text, times, new(), new(name, "", 0), 0);
         }
+    }
+
+    /// <summary>Counts the column's words as placeholders, if all are among the given ones. Call it after the last merge.</summary>
+    public void CountAsGaps(IReadOnlyList<string>? words)
+    {
+        if (StrayWords == 0 || !Spellings.Values.All(word => ColumnReading.IsGap(words, word))) return;
+        GapWords = words;
+        seen.Placeholders += seen.Texts;
+        seen.Texts = 0;
     }
 
     public void Write(BinaryWriter writer)
@@ -342,6 +360,7 @@ internal sealed partial class ColumnStatistics(string name, int columns, bool? d
         {
             FirstOther ??= ($"{places.Describe(row)} has {CellText.Quote(text)}", Numbers);
             Spellings.Add(text);
+            seen.Texts += times;
         }
 
         if (NumberParser.IsNumber(text)) seen.OtherNotation += times;
@@ -441,7 +460,7 @@ internal sealed partial class ColumnStatistics(string name, int columns, bool? d
     {
         public long Missing, Values, Numbers, Infinite, Booleans, Dates, Vectors, Words, OtherNotation, Placeholders, Amounts;
         public long LeadingZeros, PaddedFractions, PhoneNumbers, LongIntegers, Fractions, DayOnly, MonthOnly, Ambiguous, ShortDates;
-        public long RoundedIntegers, LongNumbers;
+        public long RoundedIntegers, LongNumbers, Texts;
         public long Characters, Bases, Molecules, BranchedMolecules;
     }
 }

@@ -71,11 +71,23 @@ internal sealed class NotationStatistics
             DecimalMark = statedMark ?? (hasCommaMark == hasPointMark ? null : hasCommaMark ? ',' : hasCommas ? '.' : null),
             Signs = signs == "" ? null : signs,
             IsFraction = signs == "" && column is { Min: >= -1, Max: <= 1, IsInteger: false },
+            FractionLimit = signs == "%" && !hasPlainNumbers ? ChooseFractionLimit(FindMagnitude(column)) : 0,
+            HasThousands = FindMagnitude(column) >= 1000,
         },
         ColumnType.DateTime when !lacksOffsets && minOffset <= maxOffset =>
             new(column.Name) { MinOffset = minOffset, MaxOffset = maxOffset },
-        ColumnType.DateTime => new(column.Name) { HasClockTimes = hasTimes && minOffset > maxOffset },
+        ColumnType.DateTime => new(column.Name)
+        {
+            HasClockTimes = hasTimes && minOffset > maxOffset,
+            LacksOffsets = minOffset > maxOffset,
+        },
         ColumnType.Category => new(column.Name),
         _ => new(column.Name) { HasMissing = column.Missing > 0 },
     };
+
+    private static double FindMagnitude(ColumnProfile column) => Math.Max(-(column.Min ?? 0), column.Max ?? 0);
+
+    // A tenth lies midway between a percentage and its fraction, and few fractions exceed 2. A power of two reveals no training value.
+    private static double ChooseFractionLimit(double maxPercent) =>
+        maxPercent > 0 ? Math.Min(Math.ScaleB(1, Math.ILogB(maxPercent / 10)), 2) : 0;
 }

@@ -5,10 +5,15 @@ namespace Skein.Data.Tables.Inference;
 /// <summary>Keeps a column's first distinct words, to point out values that are kept as written but probably should not be.</summary>
 internal sealed partial class Spellings(int capacity)
 {
-    private const int MaxLength = 60, MinQuantities = 10;
+    /// <summary>Longer values are not kept.</summary>
+    public const int MaxLength = 60;
+
+    private const int MinQuantities = 10;
     private readonly List<string> values = [];
     private readonly HashSet<string>.AlternateLookup<ReadOnlySpan<char>> known =
         new HashSet<string>().GetAlternateLookup<ReadOnlySpan<char>>();
+
+    public IReadOnlyList<string> Values => values;
 
     /// <summary>The only value, or null if there are none or several.</summary>
     public string? Sole => values is [var only] ? only : null;

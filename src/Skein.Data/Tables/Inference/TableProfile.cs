@@ -55,6 +55,7 @@ public sealed class TableProfile
         foreach ((string name, ColumnType type) in overrides) given[table.IndexOf(name)] = type;
         int[] indices = [.. Enumerable.Range(0, given.Length).Except(ignore.Select(table.IndexOf))];
         SurveyedColumns all = survey.Read(indices);
+        foreach (int column in indices) survey.SettleGapWords(column, given[column]);
 
         List<Notice> notices = [.. table.GatherFindings()];
         ColumnType[] types = Array.ConvertAll(indices, column => survey.ChooseType(column, given[column], notices));
@@ -102,7 +103,7 @@ public sealed class TableProfile
         ColumnReading reading = column.Notation.ToReading(profile, options.DecimalMark);
         // A target of yes, no and N/A is inferred as Boolean, but has three classes.
         bool mayBeText = profile.Type == ColumnType.Boolean || profile.Type.ToKind() == ColumnKind.Text;
-        if (!mayBeText) return reading;
+        if (!mayBeText) return reading with { GapWords = table.FindGapWords(column.Name) };
         // A category lists its values. For a text, only an empty list tells "no such word" from a model that did not record them.
         bool needsList = options.InfersFormatsAlike && profile.Type is ColumnType.Text or ColumnType.Sequence;
         return reading with { Words = column.MissingWords.Values ?? (needsList ? [] : null) };
@@ -140,6 +141,8 @@ public sealed class TableProfile
         List<ColumnStatistics> texts = [];
         foreach ((int index, ColumnStatistics column, ColumnType type) in all.Indices.Zip(all.Statistics, types))
         {
+            bool hasNewGaps = column.GapWords is not null && type.ToKind() != ColumnKind.Text && options.Trained is null;
+            if (hasNewGaps) notices.Add(Placeholders.NoteGaps(column.Name, column.GapWords!));
             if (column.SoleWord is not { } word) continue;
             if (type.ToKind() == ColumnKind.Text && given[index] is null) texts.Add(column);
             bool costsRows = options.SkipBadRows && type == ColumnType.Number && column.Known - column.Numbers > 1;

@@ -1,4 +1,5 @@
 using System.Text.RegularExpressions;
+using Skein.Data.Tables.Notation;
 
 namespace Skein.Data.Tables.Inference;
 
@@ -6,23 +7,34 @@ namespace Skein.Data.Tables.Inference;
 /// <remarks>
 /// <para>An identifier has nearly unique values under a name such as <c>userId</c>, or 50 or more nearly unique words. Unique integers are
 /// identifiers if they count the rows, or have a name such as <c>PolicyNumber</c>.</para>
-/// <para>A single word among numbers or dates makes a bad row. In a column of over 20 distinct values, so do words that fill up to 5% of
-/// the cells, or that follow 1,000 numbers. More words, or a name such as <c>zip</c> or <c>InvoiceNo</c>, make the column text.</para>
+/// <para>Up to three words that recur among over 20 distinct numbers or dates mark gaps. A single word makes a bad row. In a column of over
+/// 20 distinct values, so do other words that fill up to 5% of the cells, or that follow 1,000 numbers.
+/// More words, or a name such as <c>zip</c> or <c>InvoiceNo</c>, make the column text.</para>
 /// </remarks>
 internal static partial class TypeRules
 {
+    private const int MaxGapWords = 3, FewValues = 20;
+
+    /// <summary>Returns the words that stand for the gaps among a column's numbers or dates, or null.</summary>
+    public static string[]? FindGapWords(ColumnStatistics column, bool usesName)
+    {
+        IReadOnlyList<string> words = column.Spellings.Values;
+        bool areFewAndRepeated = words.Count is > 0 and <= MaxGapWords && column.StrayWords >= 2 * words.Count;
+        if (!areFewAndRepeated || column.Distinct - words.Count <= FewValues || column.HasCodes) return null;
+        if (usesName && (KeyName().IsMatch(column.Name) || CodeName().IsMatch(column.Name))) return null;
+        // A laboratory writes <0.5 for a value that it cannot measure.
+        return words.All(static word => Placeholders.MayBe(word) || word[0] is '<' or '>')
+            ? [.. words.Order(StringComparer.Ordinal)]
+            : null;
+    }
+
     public static ColumnType Choose(ColumnStatistics column, bool usesName, List<Notice> notices)
     {
         long known = column.Known;
         if (known == 0) return ColumnType.Category;
         if (column.Booleans == known) return ColumnType.Boolean;
         if (column.Vectors == known || IsMostly(column.Vectors)) return ColumnType.Vector;
-        if (column.Dates == known && column.HasUnclearShortDates)
-        {
-            notices.Add(NoticeCode.ColumnType,
-                $"column '{column.Name}' is read as a category, since dates like 03/01/09 are ambiguous (see --date-order)");
-            return ColumnType.Category;
-        }
+        if (column.KeepsEarlierReadings && column.Dates == known && column.HasUnclearShortDates) return ColumnType.Category;
 
         bool hasDates = column.Dates == known || IsMostly(column.Dates);
         if (hasDates && column.Times.FindDoubt(column.Dates) is { } doubt)
@@ -49,7 +61,7 @@ internal static partial class TypeRules
         if (!column.HasCodes && !KeyValues.AreCodes(column) && !isNamedAsKey && !CodeName().IsMatch(name))
         {
             // Reading the column as numbers then reports, or skips, its other cells.
-            if (IsMostly(numbers) || (column.FirstOther?.NumbersBefore >= 1000 && column.Distinct > 20)) return ColumnType.Number;
+            if (IsMostly(numbers) || (column.FirstOther?.NumbersBefore >= 1000 && column.Distinct > FewValues)) return ColumnType.Number;
         }
 
         ColumnType type = ChooseForText(column, isNamedAsKey, isNearlyUnique);
@@ -76,7 +88,7 @@ internal static partial class TypeRules
         if (column.Spellings.FindProblem(type) is { } problem) notices.Add(NoticeCode.AmbiguousValues, $"column '{column.Name}' {problem}");
         return type;
 
-        bool IsMostly(long count) => (known - count == 1 && count >= 4) || (count >= 0.95 * known && column.Distinct > 20);
+        bool IsMostly(long count) => (known - count == 1 && count >= 4) || (count >= 0.95 * known && column.Distinct > FewValues);
     }
 
     /// <summary>Chooses the type of pandas' index or R's row names, which name their rows unless they are dates or measurements.</summary>
@@ -107,7 +119,7 @@ internal static partial class TypeRules
     {
         ColumnType type = Choose(column, usesName, notices);
         if (type != ColumnType.Number) return type;
-        bool mayBeCodes = !skipsBadRows && column.Distinct * 2 <= column.Values;
+        bool mayBeCodes = !skipsBadRows && column.GapWords is null && column.Distinct * 2 <= column.Values;
         string? reason = mayBeCodes ? column.FirstOther?.Description : null;
         if (column.NumberSpellings!.FindShared() is { } number) reason = FormattableString.Invariant($"several of them would be {number}");
         if (reason is null) return type;

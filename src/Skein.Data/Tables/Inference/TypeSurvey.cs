@@ -10,6 +10,9 @@ namespace Skein.Data.Tables.Inference;
 /// <param name="infersTimeSpellings">The rule of a plan, which a program's table does not know; null follows the table's options.</param>
 internal sealed class TypeSurvey(Table table, bool? infersTimeSpellings = null)
 {
+    // Up to so many whole numbers beside a word may be classes.
+    private const int MaxClassCodes = 100;
+
     private readonly Dictionary<int, ColumnStatistics> scanned = [];
     private readonly Dictionary<(int, ColumnType?), Lazy<ColumnProfile>> inferred = [];
     private SurveyedColumns? lastScan;
@@ -66,6 +69,17 @@ internal sealed class TypeSurvey(Table table, bool? infersTimeSpellings = null)
         return lastScan with { Indices = columns, Statistics = Array.ConvertAll(columns, column => scanned[column]) };
     }
 
+    /// <summary>Finds the words that mark gaps in an input that has been read. From now on, they are missing values.</summary>
+    public void SettleGapWords(int column, ColumnType? given)
+    {
+        ColumnStatistics statistics = scanned[column];
+        bool isOpen = table.Options.InfersGapWords && table.Options.Trained?.Find(statistics.Name) is null && statistics.Name != Target;
+        if (!isOpen || given is not (null or ColumnType.Number or ColumnType.DateTime)) return;
+        if (TypeRules.FindGapWords(statistics, usesName: given is null) is not { } words) return;
+        table.SettleGapWords(statistics.Name, words);
+        statistics.CountAsGaps(words);
+    }
+
     /// <summary>Chooses the type of a column that has been read, unless it is given. Times without a date are always numbers.</summary>
     public ColumnType ChooseType(int column, ColumnType? given, List<Notice> notices)
     {
@@ -84,7 +98,14 @@ internal sealed class TypeSurvey(Table table, bool? infersTimeSpellings = null)
     }
 
     private UnitRules? FindUnitRules(ColumnStatistics column) =>
-        table.Options.Trained?.Find(column.Name) is null ? UnitRules.For(column, table.Options.DecimalMark) : null;
+        column.GapWords is null && table.Options.Trained?.Find(column.Name) is null
+            ? UnitRules.For(column, table.Options.DecimalMark)
+            : null;
+
+    // A target has no gaps, so reading it as numbers then reports, or skips, the rows with the word.
+    private bool IsTargetOfAmounts(ColumnStatistics column) => column.Name == Target && !column.KeepsEarlierReadings
+        && (column.HasFractions || (column.Numbers > 0 && column.Distinct > MaxClassCodes))
+        && TypeRules.FindGapWords(column, usesName: true) is not null;
 
     private ColumnType ChooseWithoutUnits(int column, ColumnType? given, List<Notice> notices)
     {
@@ -94,6 +115,7 @@ internal sealed class TypeSurvey(Table table, bool? infersTimeSpellings = null)
         if (table.Options.Trained?.Find(statistics.Name)?.Unit is not null) return ColumnType.Number;
         if (column < table.KnownTypes.Length) return table.KnownTypes[column];
         if (statistics.Name == table.IndexColumn) return TypeRules.ChooseForIndex(statistics, notices);
+        if (IsTargetOfAmounts(statistics)) return ColumnType.Number;
 
         ColumnType chosen = ApplyRules(column, usesName: true, notices);
         ColumnType ofValues = statistics.InfersKeysFromValues ? ApplyRules(column, usesName: false, notices: []) : chosen;
@@ -154,7 +176,9 @@ internal sealed class TypeSurvey(Table table, bool? infersTimeSpellings = null)
         IMergeable[] merged = RowPass.Merge<IMergeable>(
             table, [count, .. statistics], () => [new RowCount(), .. columns.Select(CreateStatistics)]);
         var total = (RowCount)merged[0];
-        return new(columns, [.. merged.OfType<ColumnStatistics>()], total.Usable, total.Skipped);
+        ColumnStatistics[] whole = [.. merged.OfType<ColumnStatistics>()];
+        foreach (ColumnStatistics column in whole) column.CountAsGaps(table.FindGapWords(column.Name));
+        return new(columns, whole, total.Usable, total.Skipped);
 
         void Add(RawBatch batch)
         {
@@ -176,6 +200,7 @@ internal sealed class TypeSurvey(Table table, bool? infersTimeSpellings = null)
     {
         Units = table.Options.InfersUnits ? new() : null,
         InfersKeysFromValues = table.Options.InfersKeysFromValues,
+        KeepsEarlierReadings = table.Options.KeepsEarlierReadings,
         InfersFormatsAlike = table.Options.InfersFormatsAlike,
         InfersTimeSpellings = infersTimeSpellings ?? !table.Options.SkipsTimeSpellings,
     };

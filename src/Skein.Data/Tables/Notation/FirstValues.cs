@@ -4,8 +4,8 @@ using Skein.Data.Tables.Inference;
 namespace Skein.Data.Tables.Notation;
 
 /// <summary>
-/// Finds a column's unit and placeholders in the table's first values, for a reader that has not surveyed all rows. Only a cell that
-/// cannot be read asks for them. Private rows have no vote. Thread-safe.
+/// Finds a column's unit, placeholders and magnitude in the table's first values, for a reader that has not surveyed all rows. Only a
+/// doubtful cell asks for them. Private rows have no vote. Thread-safe.
 /// </summary>
 internal sealed class FirstValues(Table table)
 {
@@ -22,6 +22,9 @@ internal sealed class FirstValues(Table table)
     /// <summary>Returns whether a possible placeholder occurs more than once.</summary>
     public bool Repeats(int column, ReadOnlySpan<char> word) => Find(column).Words.GetAlternateLookup<ReadOnlySpan<char>>().Contains(word);
 
+    /// <summary>Returns the largest magnitude of the numbers; infinity if there are none, or if any has a sign such as %.</summary>
+    public double FindMaxPlain(int column) => Find(column).MaxPlain;
+
     private Verdict Find(int column) => found.GetOrAdd(column, static (at, self) => self.Search(at), this);
 
     private Verdict Search(int column)
@@ -33,9 +36,11 @@ internal sealed class FirstValues(Table table)
         var units = UnitRules.For(statistics, table.Options.DecimalMark);
         IEnumerable<string> words = values.Where(static value => Placeholders.MayBe(value)).CountBy(static word => word)
             .Where(static word => word.Value > 1).Select(static word => word.Key);
+        bool arePlain = statistics.Numbers > 0 && !statistics.Notation.HasSigns;
+        double maxPlain = arePlain ? Math.Max(-statistics.Min, statistics.Max) : double.PositiveInfinity;
 
         // As for a target, a cell in another unit is bad instead of missing.
-        return new(units?.ToUnit(isTarget: true), units?.DescribeNumbers(isTarget: true), [.. words]);
+        return new(units?.ToUnit(isTarget: true), units?.DescribeNumbers(isTarget: true), [.. words], maxPlain);
     }
 
     private List<string> Read(int column)
@@ -60,5 +65,5 @@ internal sealed class FirstValues(Table table)
         return values;
     }
 
-    private sealed record Verdict(ColumnUnit? Unit, string? UnitNote, HashSet<string> Words);
+    private sealed record Verdict(ColumnUnit? Unit, string? UnitNote, HashSet<string> Words, double MaxPlain);
 }

@@ -8,22 +8,28 @@ internal sealed record LateMarks(Dictionary<string, char> ByColumn, bool HasReac
     // Each rank searches for itself.
     private const long MaxBytes = 64 << 20;
 
-    public static LateMarks Search(IEnumerable<CsvSource> files)
+    /// <summary>Whether no number proves a mark, so that the marks rest on the columns' <see cref="ThousandsEvidence"/>.</summary>
+    public bool AreInferred { get; private init; }
+
+    public static LateMarks Search(IEnumerable<CsvSource> files, char separator)
     {
         long bytes = 0;
+        Dictionary<string, ThousandsEvidence> thousands = [];
         foreach (CsvSource file in files)
         {
             using CsvReader reader = file.Open();
             while (reader.ReadBlock())
             {
-                Dictionary<string, char> marks = FindProofs(file.Table, reader);
+                int[] rows = [.. Enumerable.Range(0, reader.Count).Where(row => file.Table.IsData(reader, row))];
+                Dictionary<string, char> marks = FindProofs(file.Table, reader, rows);
                 if (marks.Count > 0) return new(marks);
+                AddEvidence(thousands, file.Table, reader, rows);
                 bytes += reader.Blocks.Bytes.Length;
-                if (bytes > MaxBytes) return new([], HasReachedLimit: true);
+                if (bytes > MaxBytes) return Infer(thousands, separator) with { HasReachedLimit = true };
             }
         }
 
-        return new(ByColumn: []);
+        return Infer(thousands, separator);
     }
 
     /// <summary>Returns the note for a column whose mark is only assumed.</summary>
@@ -44,9 +50,29 @@ internal sealed record LateMarks(Dictionary<string, char> ByColumn, bool HasReac
         return ByColumn.Count > 0 && separator != ',' ? ',' : '\0';
     }
 
-    private static Dictionary<string, char> FindProofs(CsvTable layout, CsvReader reader)
+    private static LateMarks Infer(Dictionary<string, ThousandsEvidence> thousands, char separator)
     {
-        int[] rows = [.. Enumerable.Range(0, reader.Count).Where(row => layout.IsData(reader, row))];
+        Dictionary<string, char> marks = [];
+        foreach ((string name, ThousandsEvidence evidence) in thousands)
+        {
+            char mark = evidence.FindDecimalMark(separator);
+            if (mark != 0) marks[name] = mark;
+        }
+
+        return new(marks) { AreInferred = true };
+    }
+
+    private static void AddEvidence(Dictionary<string, ThousandsEvidence> thousands, CsvTable layout, CsvReader reader, int[] rows)
+    {
+        foreach ((string name, int field) in layout.Header.Names.Zip(layout.Header.Fields))
+        {
+            if (!thousands.TryGetValue(name, out ThousandsEvidence? evidence)) thousands[name] = evidence = new();
+            foreach (int row in rows) evidence.Add(reader[row, field]);
+        }
+    }
+
+    private static Dictionary<string, char> FindProofs(CsvTable layout, CsvReader reader, int[] rows)
+    {
         Dictionary<string, char> marks = [];
         foreach ((string name, int field) in layout.Header.Names.Zip(layout.Header.Fields))
         {

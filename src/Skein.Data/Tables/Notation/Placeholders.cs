@@ -2,7 +2,7 @@ using Skein.Data.Tables.Inference;
 
 namespace Skein.Data.Tables.Notation;
 
-/// <summary>Recognizes a word that fills the gaps among numbers, such as <c>mq</c>. Only the user can declare it as missing.</summary>
+/// <summary>Recognizes a word that may fill the gaps among numbers, such as <c>mq</c>, and advises on it.</summary>
 internal static class Placeholders
 {
     public const int LongestWord = 24;
@@ -18,6 +18,11 @@ internal static class Placeholders
     public static string Advise(ReadOnlySpan<char> word, TableOptions options) => options.Missing.Count == 0
         ? $"pass --missing {ShellWord.Quote(word.ToString())} if it marks a gap"
         : "add it to --missing if it marks a gap";
+
+    /// <summary>Returns the note for the words that inference has taken for a column's gaps.</summary>
+    public static Notice NoteGaps(string column, IReadOnlyList<string> words) => new(NoticeCode.ColumnType,
+        $"column '{column}' is read with {NameLookup.List(words)} as missing; if it holds codes, pass --column "
+        + ShellWord.Quote($"{column}:category"));
 
     /// <summary>Returns the note for a placeholder that costs rows. It is the same for all columns.</summary>
     public static Notice NoteSkipped(ReadOnlySpan<char> word, TableOptions options) =>

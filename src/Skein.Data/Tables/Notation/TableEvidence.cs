@@ -67,8 +67,8 @@ internal sealed class TableEvidence : ITableLayout
     });
 
     /// <summary>Searches the CSV files with a separator beyond their starts.</summary>
-    public LateMarks SearchMarks(char separator) => lateMarks.GetOrAdd(separator, _ =>
-        LateMarks.Search(allReaders.OfType<CsvFile>().Select(static file => file.Source).Where(file => file.Separator == separator)));
+    public LateMarks SearchMarks(char separator) => lateMarks.GetOrAdd(separator, _ => LateMarks.Search(
+        allReaders.OfType<CsvFile>().Select(static file => file.Source).Where(file => file.Separator == separator), separator));
 
     public CsvSource? JoinFirstRows() => firstRows.Value;
 

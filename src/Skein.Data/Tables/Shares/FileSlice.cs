@@ -32,7 +32,7 @@ internal sealed class FileSlice
         Reader.Name + place, Reader.Names, [.. constants.Select(static constant => constant.Name)], Reader.Kinds,
         [.. Reader.Names.Select((_, column) => Reader.StoresText(column)), .. constants.Select(static constant => constant.IsText)],
         Reader.NestedColumns, Reader.IndexColumn, Reader.UnnamedFields, Reader.IsUnquoted, Reader.Notices,
-        Reader.Lake?.Columns.Select(static column => column.Name).ToArray(), Reader.ProgramStrings);
+        Reader.Lake?.Columns.Select(static column => column.Name).ToArray(), Reader.ProgramStrings, Reader.DropsIndex);
 
     /// <summary>Reads columns, of which those that the file lacks have only missing values.</summary>
     public IEnumerable<RawBatch> Read(string[] columns, MissingValues? missing, RowRange rows)
@@ -76,7 +76,7 @@ internal sealed class FileSlice
 internal sealed record FileLayout(
     string Name, IReadOnlyList<string> Stored, string[] Constants, IReadOnlyList<ColumnKind?>? Kinds, bool[] StoresText,
     IReadOnlyList<string> NestedColumns, string? IndexColumn, int? UnnamedFields, bool IsUnquoted, IReadOnlyList<Notice> Notices,
-    string[]? Declared, IReadOnlyList<string> ProgramStrings)
+    string[]? Declared, IReadOnlyList<string> ProgramStrings, bool DropsIndex)
 {
     /// <summary>Keeps the first of all files with the same columns.</summary>
     public static FileLayout[] Distinct(IEnumerable<FileLayout> files) => [.. files.DistinctBy(static file => (

@@ -96,7 +96,10 @@ internal sealed class TimeSeries
         void Repeat(int row, int step)
         {
             counts.Repeated++;
-            if (double.IsFinite(history.Targets[row])) Place(row, step);
+            if (!double.IsFinite(history.Targets[row])) return;
+            double first = Values.ElementAtOrDefault(step);
+            Place(row, step);
+            if (step < Values.Length && double.IsFinite(first)) Values[step] = (first + Values[step]) / 2;
         }
 
         InvalidDataException Refuse(int row, string problem) =>
@@ -273,9 +276,9 @@ internal sealed class SeriesCounts
 
         if (parts.Sum(static part => part.Repeated) is > 0 and var repeated)
         {
-            notice?.Invoke(NoticeCode.UnusedRows,
+            notice?.Invoke(NoticeCode.AmbiguousValues,
                 $"{Plural.Count(repeated, "local time is", "local times are")} repeated where daylight saving time ends, "
-                + "and the later row counts");
+                + "and the mean of both targets counts");
         }
     }
 

@@ -58,7 +58,7 @@ internal sealed record SharedRound(
     /// <exception cref="FormatException">A tree is damaged.</exception>
     public void AddTo(List<Tree> earlier, TreeModel model)
     {
-        earlier.AddRange(ReadTrees());
+        earlier.AddRange(ReadTrees().Select(tree => tree.WithTypicalGaps(model.Features)));
         model.Content = Header with { Trees = [.. earlier.Take(Progress.Best * model.Scores)], FeatureInfos = null };
     }
 
