@@ -37,8 +37,8 @@ internal sealed record TableNotation(
     JsonNode? Trained, IReadOnlyList<ColumnSpec> InitialInputs, IReadOnlyDictionary<string, ColumnUnit> Units,
     IReadOnlyDictionary<string, string[]> GapWords, IReadOnlyDictionary<int, bool?> DateOrders)
 {
-    public static TableNotation Of(Table table) =>
-        new(table.Options.Trained?.ToJson(), table.Options.InitialInputs, table.SettledUnits, table.SettledGapWords, table.DateOrders.Settled);
+    public static TableNotation Of(Table table) => new(
+        table.Options.Trained?.ToJson(), table.Options.InitialInputs, table.SettledUnits, table.SettledGapWords, table.DateOrders.Settled);
 
     /// <summary>Returns this rank's share of a table in this notation, for a single pass. Collective.</summary>
     public Table OpenShare(Table whole, ReadingGroup group)

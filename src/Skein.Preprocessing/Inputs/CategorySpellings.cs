@@ -74,7 +74,8 @@ internal static class CategorySpellings
         {
             string bare = CellText.Unpad(value);
             string lower = bare.ToLowerInvariant();
-            foreach (string spelling in (string[])[bare.ToUpperInvariant(), lower, CultureInfo.InvariantCulture.TextInfo.ToTitleCase(lower)])
+            string title = CultureInfo.InvariantCulture.TextInfo.ToTitleCase(lower);
+            foreach (string spelling in (string[])[bare.ToUpperInvariant(), lower, title])
             {
                 if (!CellText.IsMissing(spelling)) ids.TryAdd(spelling, index + 1);
             }

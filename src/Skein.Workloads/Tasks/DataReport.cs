@@ -59,8 +59,8 @@ internal sealed class DataReport(IEnumerable<string> lines, IEnumerable<Notice> 
             .. table.Profile.Columns.Where(column => column.Name != table.Columns[^1].Name).GroupBy(static column => column.Type)
                 .OrderBy(static type => type.Key)
                 .Select(static type => $"  {type.Key.ToName(),-11} {ListOnOneLine([.. type.Select(static column => column.Name)])}"),
-            .. table.Table.DropsIndex ? [$"  {"left out",-11} the unnamed row index"] : Array.Empty<string>(),
         ];
+        if (table.Table.DropsIndex) lines = [.. lines, $"  {"left out",-11} the unnamed row index"];
         return new(lines, NotesFirst([.. table.Findings, .. NoteImages(table)])) { Columns = table.Usage };
     }
 

@@ -134,7 +134,7 @@ public sealed class JobHostTests : IDisposable
         // There was no checkpoint to resume from.
         Assert.Contains(listener.Lines, static line => line.Level == LogLevel.Warning);
         Assert.Equal(result.Summary!.Notices.Select(Describe).Order(), listener.Notices.Order());
-        Assert.Contains(listener.Notices, static logged => logged.Id == "unused-column");
+        Assert.Contains(listener.Notices, static logged => logged.Id == "unused-rows");
         Assert.Equal(workers > 1, listener.Notices.Any(static logged => logged.Id == "runtime-event"));
         Assert.Contains("warning: no checkpoint to resume from", result.Summary.ForPeople(), StringComparison.Ordinal);
         StepLine last = RunReader.ReadSteps(Path.Combine(result.RunDirectory!, RunFiles.Metrics))[^1];

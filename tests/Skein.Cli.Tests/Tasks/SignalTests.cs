@@ -79,8 +79,8 @@ public sealed class SignalTests : IDisposable
     }
 
     [Fact]
-    public void A_target_that_float32_cannot_resolve_gets_a_warning() => Assert.Contains(
-        "subtract", Assert.Single(Prepare(Enumerable.Range(0, 100).Select(row => $"{Normal()},{1e9 + (row / 3.0)}")).Warnings));
+    public void A_target_that_float32_resolves_coarsely_gets_a_warning() => Assert.Contains(
+        "subtract", Assert.Single(Prepare(Enumerable.Range(0, 100).Select(row => $"{Normal()},{1e7 + (row / 3.0)}")).Warnings));
 
     [Fact]
     public void Ordinary_columns_get_no_special_scale()

@@ -138,6 +138,17 @@ public sealed class SeriesTests
         Assert.Equal(future.Split(' '), series[0].Future().Select(one => time.Format(one.Time)));
     }
 
+    [Fact]
+    public void The_repeated_hour_of_autumn_has_the_mean_of_both_rows()
+    {
+        SeriesTime[] times = [.. "0112".Select(static hour => Dates.Parse($"2024-11-03T0{hour}:00")!.Value)];
+        Frequency frequency = FrequencyInference.Run([times], areDates: true, ReadingGroup.Alone)!;
+
+        TimeSeries[] series = TimeSeries.Of(Plan(Dates, frequency, 1), HistoryOf(times, [1, 2, 6, 3]), null);
+
+        Assert.Equal([1, 4, 3], series[0].Values);
+    }
+
     [Theory]
     [InlineData("2024-01-01 2024-01-02 2024-01-03 2024-01-02", "row 3: 't' has the duplicate time 2024-01-02, as in row 1")]
     [InlineData("2024-01-01 2024-01-02 2024-01-03 2024-01-03T12:00", "row 3: the time 2024-01-03T12:00:00 in 't' is not a whole number")]

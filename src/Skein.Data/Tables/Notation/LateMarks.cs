@@ -1,6 +1,8 @@
 namespace Skein.Data.Tables.Notation;
 
-/// <summary>The decimal marks in the first block of CSV files that proves any, for a table whose start proves none.</summary>
+/// <summary>
+/// The decimal marks of a table whose start proves none: those of the first block that proves any, or else those of whole columns.
+/// </summary>
 /// <param name="ByColumn">The mark of each column that proves one.</param>
 /// <param name="HasReachedLimit">Whether the search gave up before the table's end.</param>
 internal sealed record LateMarks(Dictionary<string, char> ByColumn, bool HasReachedLimit = false)

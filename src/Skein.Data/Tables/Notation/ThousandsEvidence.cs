@@ -3,7 +3,7 @@ namespace Skein.Data.Tables.Notation;
 /// <summary>Finds the thousands mark of a column such as 850, 990 and 1.522, in which no single number proves a decimal mark.</summary>
 /// <remarks>
 /// Every mark must have three digits behind it, and the plain numbers must reach the hundreds, but not 1000. That suffices for points in a
-/// file with semicolons. Otherwise the plain numbers must also be varied, unlike the placeholder 999, and far above the others as fractions.
+/// file with semicolons. Otherwise the plain numbers must also be varied, unlike the placeholder 999, and far above the fractions.
 /// </remarks>
 internal sealed class ThousandsEvidence
 {
