@@ -36,7 +36,7 @@ public sealed class OddCellTests : IDisposable
 
     [Fact]
     public Task Dates() => CheckAsync(
-        ColumnKind.DateTime, static row => $"1970-01-{(row % 19) + 10}",
+        ColumnKind.DateTime, static row => $"1970-01-{(row % 19) + 10}T00:00Z",
         ("1970-1-2", Day), ("3 Jan 1970", 2 * Day), ("04.01.1970", 3 * Day), ("1970-01-02T02:00+02:00", Day), ("NaT", Missing),
         ("02/01/1970", null), ("1970-02-30", null));
 
