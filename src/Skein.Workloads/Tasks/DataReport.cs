@@ -60,6 +60,7 @@ internal sealed class DataReport(IEnumerable<string> lines, IEnumerable<Notice> 
                 .OrderBy(static type => type.Key)
                 .Select(static type => $"  {type.Key.ToName(),-11} {ListOnOneLine([.. type.Select(static column => column.Name)])}"),
         ];
+        if (table.Table.DropsIndex) lines = [.. lines, $"  {"left out",-11} the unnamed row index"];
         return new(lines, NotesFirst([.. table.Findings, .. NoteImages(table)])) { Columns = table.Usage };
     }
 
