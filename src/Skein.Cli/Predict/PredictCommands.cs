@@ -66,7 +66,8 @@ internal static class PredictCommands
 
     /// <summary>A detector's limit, which <c>skein export</c> takes too.</summary>
     public static Option<int?> MaxBoxes { get; } =
-        NewOption.Number<int?>("--max-boxes", "N", "Maximum number of boxes that a detector keeps in an image [default: 300]");
+        NewOption.Number<int?>("--max-boxes", "N",
+            "Maximum number of boxes that a detector keeps in an image [default: no limit; in an export, at least 300]");
 
     public static Command CreatePredict() => NewCommand.Of(
         "predict", "Write a trained model's predictions for new data",

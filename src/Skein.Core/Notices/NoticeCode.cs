@@ -353,8 +353,8 @@ internal enum NoticeCode
     [Warning] SuspectLabels,
 
     /// <summary>
-    /// Some scored rows or boxes have labels that the model was not trained on. The message says whether they count as wrong or are left
-    /// out of the metrics. Check their spelling, or add those classes to the training data.
+    /// Some scored rows or boxes have labels that the model was not trained on, so they count as wrong. Check their spelling, or add those
+    /// classes to the training data.
     /// </summary>
     [Warning] UnknownLabels,
 
@@ -372,16 +372,16 @@ internal enum NoticeCode
     [Warning] TargetRange,
 
     /// <summary>
-    /// The values of some scans lie far outside the model's pixel range, so they look nearly uniform to the model. Convert them to the
-    /// units of the training images, or train with another <c>--pixel-range</c>. A site whose images are nearly uniform should export them
-    /// with their full range. If a DICOM series is in another plane than a segmenter's own, convert it to NIfTI.
+    /// Some images have little contrast within the model's pixel range. That is expected of blank images, and of a narrow window that you
+    /// chose. Otherwise convert them to the units of the training images, or train with another <c>--pixel-range</c>. A site whose images
+    /// are nearly uniform should export them with their full range.
     /// </summary>
     [Warning] ImageRange,
 
     /// <summary>
-    /// The shape or position of some images does not suit the model. If a series lacks slices or a plausible pixel spacing, export the
-    /// whole series with its true spacing. If a mask has another origin or orientation than its image, save it with the image's affine
-    /// matrix. If the model shrinks or stretches an image, or does not turn it upright, train a new model on such images.
+    /// The shape or spacing of some images may not suit the model. If a series lacks a plausible pixel spacing, export it with its true
+    /// spacing. If it has unevenly spaced slices, check that it is one acquisition. If the model shrinks or stretches an image, or does not
+    /// turn it upright, train a new model on such images.
     /// </summary>
     [Warning] ImageGeometry,
 
@@ -398,9 +398,9 @@ internal enum NoticeCode
     [Warning] Truncated,
 
     /// <summary>
-    /// A part of the examples is not learned as you intend. If the chat template leaves out fields such as tool calls, pass another
-    /// template with <c>--chat-template</c>. If a column is unused, put its content into the prompt. If a table is learned as plain text,
-    /// check its file extension and its column names.
+    /// A part of the examples may not be learned as you intend. If the chat template leaves out fields such as reasoning, pass another
+    /// template with <c>--chat-template</c>. If a column is unused, put its content into the prompt. If a text file holds a table, change
+    /// its extension.
     /// </summary>
     [Warning] UnusedContent,
 
@@ -431,15 +431,9 @@ internal enum NoticeCode
     [Warning] StoppedAtSizeLimit,
 
     /// <summary>
-    /// The model is no better than its baseline on the held-out data. A forecast is compared with a simple rule, and a fine-tuned language
-    /// model with its base model. Prefer the baseline for now, and add data. If the loss rose, fine-tune with the lower
-    /// <c>--learning-rate</c> that the message gives.
-    /// </summary>
-    [Warning] WorseThanBaseline,
-
-    /// <summary>
-    /// The new model is no better on the held-out data than the model of <c>--init-from</c>. Keep the earlier model, or retrain with more
-    /// data.
+    /// The new model is no better on the held-out data than the one that it started from: that of <c>--init-from</c>, or a language model's
+    /// base. Keep the earlier model, or retrain with more data. If the loss rose, fine-tune with the lower <c>--learning-rate</c> that the
+    /// message gives.
     /// </summary>
     [Warning] WorseThanInitial,
 
@@ -574,24 +568,6 @@ internal enum NoticeCode
     /// from the earlier data.
     /// </summary>
     [Warning] ForgottenClasses,
-
-    /// <summary>
-    /// An image has more objects than the detector keeps or the metrics count. Raise <c>--max-boxes</c> in <c>skein predict</c> and
-    /// <c>skein evaluate</c>.
-    /// </summary>
-    [Warning] BoxLimit,
-
-    /// <summary>
-    /// All columns that the anomaly detector scores are running totals. They keep growing, so every later row may look like an anomaly.
-    /// Train on the differences from row to row instead.
-    /// </summary>
-    [Warning] OnlyCounters,
-
-    /// <summary>
-    /// The data lacks the group or time column that the anomaly detector was trained with. The detector cannot tell a row's usual level, so
-    /// it misses more anomalies. Add the column, or name it in <c>--ignore</c> when you train.
-    /// </summary>
-    [Warning] AbsentContext,
 
     /// <summary>
     /// A few rows hold nearly all of the weight in <c>--weight-column</c>, so the other rows hardly count. Correct or cap the largest
@@ -829,13 +805,4 @@ internal enum NoticeCode
     /// <see href="../scale/gpus.md">guide to GPUs</see>.
     /// </summary>
     [Note] UnusedNccl,
-
-    // Warnings about mapping a table
-
-    /// <summary>
-    /// A <see href="../tasks/features.md">map</see> writes files that are held out by their names, such as <c>test.csv</c>, into one output
-    /// with the training files. A model would then train on the held-out rows. Map each split to its own folder, such as
-    /// <c>features/train</c> and <c>features/test</c>.
-    /// </summary>
-    [Warning(IsOperational = true)] JoinedSplits,
 }

@@ -4,7 +4,7 @@ namespace Skein.Data.Anomalies;
 /// <remarks>
 /// Whole machines are held out, and get no level of their own, if they average fewer than 20 rows. The same holds with <c>--window</c> if
 /// the time column is each machine's own age. A cycle needs dates or Unix times. An ignored group or time column serves only the split and
-/// the windows. In new data without the group column, every machine counts as unseen.
+/// the windows.
 /// </remarks>
 internal sealed class ContextStage : DecisionStage
 {
@@ -46,23 +46,18 @@ internal sealed class ContextStage : DecisionStage
         draft.Set(new DetectorContext(hasMachines ? machine : null, clock?.Name));
     }
 
-    /// <summary>Returns the group and time columns, except those that are ignored or that the test data lacks.</summary>
+    /// <summary>Returns the group and time columns, except those that are ignored.</summary>
     private static string[] FindCandidates(TableDraft draft)
     {
         Table table = draft.Table;
         string[] given = [.. draft.Roles.ListSplitColumns(table).Select(table.GetColumn)];
         string[] candidates = [.. given.Except(draft.Roles.Ignored.Select(table.GetColumn))];
-        // A window refuses test data that lacks them.
-        if (candidates is [] || table.Window is not null || draft.Files.Test is null) return candidates;
+        if (draft.Plan.FollowsEachSeries || candidates is [] || table.Window is not null || draft.Files.Test is null) return candidates;
 
+        // A stored run has done without those that its test data lacks.
         // Unlike a host's own files, a share has the same columns on every rank.
         Table test = draft.Files.Test.ShareOf(table.Group, keepsColumns: false);
-        string[] absent = Array.FindAll(candidates, column => test.FindColumn(column) is null);
-        if (absent is []) return candidates;
-        draft.Notices.Add(NoticeCode.AbsentContext,
-            $"{test.Name} lacks {NameLookup.List(absent)}, so the detector learns no usual levels by it: "
-            + $"add the {Plural.Inflect(absent.Length, "column")}");
-        return [.. candidates.Except(absent)];
+        return Array.FindAll(candidates, column => test.FindColumn(column) is not null);
     }
 
     private static bool IsClock(ColumnProfile time) =>

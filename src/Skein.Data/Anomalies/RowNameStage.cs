@@ -8,6 +8,9 @@ internal sealed class RowNameStage : DecisionStage
 {
     private const double MinDistinctShare = 0.9;
 
+    public static bool NamesRows(ColumnProfile column, long rows) =>
+        column.Type == ColumnType.Category && column.Distinct >= MinDistinctShare * rows;
+
     protected override void Apply(TableDraft draft)
     {
         if (draft.Plan.Initial is not null) return;
@@ -15,8 +18,7 @@ internal sealed class RowNameStage : DecisionStage
         string[] names =
         [
             .. from column in UnscoredColumnStage.ListScored(draft)
-               where column.Type == ColumnType.Category && !given.ContainsKey(column.Name)
-               where column.Distinct >= MinDistinctShare * draft.Profile.Rows
+               where NamesRows(column, draft.Profile.Rows) && !given.ContainsKey(column.Name)
                select column.Name,
         ];
         if (names is []) return;

@@ -8,7 +8,7 @@ internal sealed class WatchedSeriesStage : DecisionStage
 {
     protected override void Apply(TableDraft draft)
     {
-        if (draft.Plan.Window is null || draft.Roles is not { Group: { } series, Time: not null }) return;
+        if (draft.Table.Window is null || draft.Roles is not { Group: { } series, Time: not null }) return;
         draft.Roles = draft.Roles.Ignore(draft.Table.ColumnsIn(series)) with { Group = null };
         draft.Notices.Add(NoticeCode.UnusedColumn, $"'{series}' only separates the series, and is not an input of the model");
     }

@@ -6,17 +6,17 @@ namespace Skein.Data.Detection;
 /// COCO's average precision (Lin et al. 2014), as pycocotools computes it: at 101 levels of recall, from the best boxes of each class
 /// in each image, and averaged over the classes that have objects. Not thread-safe.
 /// </summary>
-/// <param name="maxPerClass">The number of those boxes: pycocotools' <c>maxDets</c>.</param>
-internal sealed class AveragePrecision(int maxPerClass = AveragePrecision.UsualPerClass)
+/// <param name="maxPerClass">
+/// The number of those boxes: pycocotools' <c>maxDets</c>. Null takes its 100, or twice the objects of an image that has more.
+/// </param>
+internal sealed class AveragePrecision(int? maxPerClass = null)
 {
-    public const int UsualPerClass = 100;
-
     /// <summary>The mean at an intersection over union of 0.5, and the mean over 0.5, 0.55, … 0.95.</summary>
     public const string Map50 = "map_50", Map50To95 = "map_50_95";
 
     public const int Overlaps = 10;
 
-    private const int Recalls = 101, Blocks = 20;
+    private const int Recalls = 101, Blocks = 20, UsualPerClass = 100;
 
     private readonly SortedDictionary<string, Matches> classes = new(StringComparer.Ordinal);
 
@@ -39,7 +39,9 @@ internal sealed class AveragePrecision(int maxPerClass = AveragePrecision.UsualP
         foreach (string label in objects.Concat(guesses).Select(static group => group.Key).Distinct())
         {
             if (!classes.TryGetValue(label, out Matches? matches)) classes[label] = matches = new();
-            matches.Add(objects[label], guesses[label].OrderByDescending(static box => box.Score).Take(maxPerClass), block);
+            int count = objects[label].Count();
+            int max = maxPerClass ?? (count > UsualPerClass ? 2 * count : UsualPerClass);
+            matches.Add(objects[label], guesses[label].OrderByDescending(static box => box.Score).Take(max), block);
         }
     }
 

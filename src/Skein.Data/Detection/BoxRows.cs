@@ -3,15 +3,14 @@ using Skein.Preprocessing.Images;
 
 namespace Skein.Data.Detection;
 
-/// <summary>Turns a detector's boxes into rows, and counts the images that have none or too many. Not thread-safe.</summary>
+/// <summary>Turns a detector's boxes into rows, and counts the images that have none. Not thread-safe.</summary>
 /// <param name="unit">"image" or "frame".</param>
-/// <param name="max">The limit of boxes in each.</param>
 /// <param name="canvas">The detector's input.</param>
 /// <param name="options">Receives the notices.</param>
-internal sealed class BoxRows(string unit, int max, InputCanvas canvas, PredictionOptions options)
+internal sealed class BoxRows(string unit, InputCanvas canvas, PredictionOptions options)
 {
     private readonly ShapeCheck shapes = new(canvas, unit);
-    private long seen, empty, capped;
+    private long seen, empty;
 
     public static IReadOnlyList<ColumnSpec> Columns { get; } =
     [
@@ -25,7 +24,6 @@ internal sealed class BoxRows(string unit, int max, InputCanvas canvas, Predicti
         foreach ((_, int height, int width) in images) shapes.Add((height, width));
         seen += images.Length;
         empty += images.Count(static image => image.Boxes.Length == 0);
-        capped += images.Count(image => image.Boxes.Length == max);
         Row[] rows = [.. from image in images from box in image.Boxes select new Row(box, image.Height, image.Width)];
         return
         [
@@ -46,9 +44,7 @@ internal sealed class BoxRows(string unit, int max, InputCanvas canvas, Predicti
     {
         shapes.Conclude(options.Group, options.Notify);
         long none = options.Group.Total(empty);
-        long full = options.Group.Total(capped);
         long all = options.Group.Total(seen);
-        if (full > 0) options.Notify(NoticeCode.BoxLimit, BoxSelection.DescribeLimit(full, all, max));
         if (none == 0) return;
         options.Notify(NoticeCode.FewResults,
             $"nothing was found in {none:N0} of {Plural.Count(all, unit)}, which {Plural.Choose(none, "has", "have")} no rows");

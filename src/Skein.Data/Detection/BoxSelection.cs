@@ -25,6 +25,10 @@ internal static class BoxSelection
     public static int LimitOf(int? requested) =>
         requested < 1 ? throw new ArgumentException($"--max-boxes is {requested}: it must be at least 1") : requested ?? MaxBoxes;
 
+    /// <summary>Returns a limit that leaves room for all objects of the densest image, and for as many false boxes.</summary>
+    public static int ChooseLimit(IEnumerable<AnnotatedImage> images) =>
+        images.Select(static image => 2 * image.Boxes.Length).Append(MaxBoxes).Max();
+
     public static string DescribeLimit(long capped, long images, int max) =>
         $"{capped:N0} of {Plural.Count(images, "image")} reached the limit of {max} boxes, and may have more: "
         + "raise --max-boxes or --threshold";

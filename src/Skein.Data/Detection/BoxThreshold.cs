@@ -11,7 +11,7 @@ internal static class BoxThreshold
     /// <summary>Chooses on held-out images. Every box in an image without objects is a false one.</summary>
     public static float Choose(AnnotatedImage[] images, Box[][] found)
     {
-        var matches = new AveragePrecision(BoxSelection.MaxBoxes);
+        var matches = new AveragePrecision(int.MaxValue);
         foreach ((AnnotatedImage image, Box[] boxes) in images.Zip(found)) matches.Add(image.Boxes, boxes);
         return Choose(matches.ByClass.Select(one => new ClassCounts(one.Objects, [.. Count(one.Label)])));
 

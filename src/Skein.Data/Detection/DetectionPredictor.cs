@@ -20,8 +20,8 @@ internal sealed class DetectionPredictor(DetectorSpec spec, DetectBatch detect, 
 
     private readonly BoxFinder finder = new(spec.Input.Shape, detect);
 
-    /// <summary>The default of <see cref="PredictionOptions.MaxBoxes"/>.</summary>
-    public int MaxBoxes { get; init; } = BoxSelection.MaxBoxes;
+    /// <summary>The default of <see cref="PredictionOptions.MaxBoxes"/>; null keeps every box above the threshold.</summary>
+    public int? MaxBoxes { get; init; }
 
     /// <summary>Whether each process scores the images that it owns, which are then in the order of their owners.</summary>
     public bool ScoresOwnedImages { get; set; }
@@ -41,7 +41,8 @@ internal sealed class DetectionPredictor(DetectorSpec spec, DetectBatch detect, 
     /// <summary>Returns the boxes that <see cref="Score"/> counts in each image. Collective.</summary>
     public Box[][] FindAll(AnnotatedImage[] images, PredictionOptions options, ReadingGroup? peers = null)
     {
-        int max = LimitOf(options);
+        // Scoring has a low threshold, above which a poor model finds a box in every cell.
+        int max = LimitOf(options, BoxSelection.ChooseLimit(images));
         peers ??= ReadingGroup.Alone;
         // Undivided images are dealt in whole chunks, so that each is in the same batch on any number of processes.
         IEnumerable<AnnotatedImage> share = ScoresOwnedImages
@@ -70,9 +71,8 @@ internal sealed class DetectionPredictor(DetectorSpec spec, DetectBatch detect, 
     public TaskScore Score(
         AnnotatedImage[] images, PredictionOptions options, bool withCharts = false, ReadingGroup? peers = null, int[]? groups = null)
     {
-        (int max, int perClass) = (LimitOf(options), options.MaxBoxes ?? AveragePrecision.UsualPerClass);
         Box[][] found = FindAll(images, options, peers);
-        AveragePrecision own = new(perClass), baseline = new(perClass);
+        AveragePrecision own = new(options.MaxBoxes), baseline = new(options.MaxBoxes);
         // One group says nothing about the next, but its images still give a lower bound of the uncertainty.
         if (groups?.Distinct().Count() == 1) groups = null;
         foreach ((int at, AnnotatedImage image) in images.Index())
@@ -82,15 +82,8 @@ internal sealed class DetectionPredictor(DetectorSpec spec, DetectBatch detect, 
         }
 
         string[] unknown = [.. own.ByClass.Select(static one => one.Label).Except(spec.Labels)];
-        int dense = images.Count(
-            image => image.Boxes.Length > max || image.Boxes.CountBy(static box => box.Label).Any(one => one.Value > perClass));
         Notice?[] warnings =
         [
-            dense == 0 ? null : new(
-                NoticeCode.BoxLimit,
-                $"{Plural.Count(dense, "image has", "images have")} more objects than the metrics count (at most "
-                + $"{Math.Min(max, perClass)} of a class), and the rest count as missed: "
-                + $"pass --max-boxes {2 * images.Max(static image => image.Boxes.Length)} to evaluate and predict"),
             unknown.Length == 0 ? null : new(
                 NoticeCode.UnknownLabels, $"the model was not trained on {Some(unknown)}, whose boxes all count as missed"),
             WarnOfScarceClasses(spec.Labels, own.ByClass.Select(static one => (one.Label, (long)one.Objects))),
@@ -114,13 +107,13 @@ internal sealed class DetectionPredictor(DetectorSpec spec, DetectBatch detect, 
         ReadingGroup group = options.Group;
         int max = LimitOf(options);
         if (ClipSet.Find(data, options) is { } clips) return TabulateClips(clips, max, options);
-        var rows = new BoxRows("image", max, Shape.Canvas, options);
+        var rows = new BoxRows("image", Shape.Canvas, options);
         IReadOnlyList<ImageEntry> listed = group.Together(() => List(data, options));
         if (!AnnotatedFolder.IsDatasetFile(data)) listed = ArchiveExport.RemoveExtras(listed, data, group, options.Notify);
         ImageEntry[] images = ImageShares.ShareOf(listed, ChunkImages, data, group);
         if (options.Table.SkipBadRows) images = ImageShares.SkipBad(images, needsLabels: false, group, options.Notify);
         foreach (Notice unturned in ScanWarnings.DescribeUnturned(images, Shape, group)) options.Notify(unturned);
-        if (group.Rank == 0 && DeepRange.Compare(listed, Shape, data, ReadingGroup.Alone) is { } unlike) options.Notify(unlike);
+        if (DeepRange.CheckNew(images, Shape, data, group) is { } unlike) options.Notify(unlike);
         return new([.. listed.Select(static image => image.File).Distinct()], [PathColumn, .. BoxRows.Columns], Batches())
         {
             Conclude = group.Size > 1 ? rows.Conclude : null,
@@ -155,7 +148,8 @@ internal sealed class DetectionPredictor(DetectorSpec spec, DetectBatch detect, 
         AnnotatedImage[] images = AnnotatedImages.OpenHeldOut(data, skipBad, notices.Add, group);
         group.CheckSame(data, AnnotatedImage.Describe(images));
         if (skipBad) images = AnnotatedImage.Scan(images, new(Shape, keep: false, skipBad, group), notices);
-        if (DeepRange.Compare([.. images.Select(static image => image.Entry)], Shape, data, group) is { } unlike) notices.Add(unlike);
+        ImageEntry[] owned = DeepRange.ListOwned(images.Select(static image => image.Entry), group);
+        if (DeepRange.CheckNew(owned, Shape, data, group) is { } unlike) notices.Add(unlike);
         ShapeCheck.Run(images, Shape, notices.Add);
         foreach (Notice notice in notices) options.Notify(notice);
         return images.SelectMany(static image => image.Boxes).Select(static box => box.Label).Intersect(spec.Labels).Any()
@@ -192,7 +186,7 @@ internal sealed class DetectionPredictor(DetectorSpec spec, DetectBatch detect, 
 
     private PredictionTable TabulateClips(ClipSet clips, int max, PredictionOptions options)
     {
-        var rows = new BoxRows("frame", max, Shape.Canvas, options);
+        var rows = new BoxRows("frame", Shape.Canvas, options);
         IEnumerable<Column[]> batches = InOrder(clips.ReadBatches(Shape, ChunkImages, Detect), options).Select(ToColumns);
         return new(clips.Files, [.. ClipSet.Columns, .. BoxRows.Columns], batches) { Conclude = Conclude };
 
@@ -216,7 +210,7 @@ internal sealed class DetectionPredictor(DetectorSpec spec, DetectBatch detect, 
         }
     }
 
-    private int LimitOf(PredictionOptions options) => BoxSelection.LimitOf(options.MaxBoxes ?? MaxBoxes);
+    private int LimitOf(PredictionOptions options, int usual = int.MaxValue) => BoxSelection.LimitOf(options.MaxBoxes ?? MaxBoxes ?? usual);
 
     private Box[][] Merge(Box[][] own, ReadingGroup peers)
     {

@@ -14,11 +14,14 @@ internal sealed record DetectorSpec(ImagePreprocessing Input, IReadOnlyList<stri
     /// <summary>The input's sides are multiples of this, the stride of the network's last stage.</summary>
     public const int SideStep = 32;
 
-    private const string BaselineField = "baseline_boxes", ThresholdField = "box_threshold";
+    private const string BaselineField = "baseline_boxes", ThresholdField = "box_threshold", LimitField = "max_boxes";
     private const int ComparedBoxes = 500, BaselineBoxesPerClass = 10;
 
     /// <summary>The score that a predicted box must exceed by default; null if the run chooses no <see cref="BoxThreshold"/>.</summary>
     public float? Threshold { get; init; }
+
+    /// <summary>The number of boxes that an export has room for by default. Dense training images raise it.</summary>
+    public int MaxBoxes { get; init; } = BoxSelection.MaxBoxes;
 
     /// <summary>Reads the <c>preprocessing</c> object of <c>model.json</c>.</summary>
     /// <exception cref="InvalidDataException">A field is missing or out of range.</exception>
@@ -30,9 +33,12 @@ internal sealed record DetectorSpec(ImagePreprocessing Input, IReadOnlyList<stri
         {
             float? threshold = json![ThresholdField].Deserialize<float?>();
             if (threshold is <= 0 or >= 1) throw new JsonException($"'{ThresholdField}' is {threshold}, but must be between 0 and 1");
+            int max = json[LimitField].Deserialize<int?>() ?? BoxSelection.MaxBoxes;
+            if (max < 1) throw new JsonException($"'{LimitField}' is {max}, but must be at least 1");
+            Box[] baseline = [.. (json[BaselineField].Deserialize<float[][]>() ?? []).Select(ToBox)];
             return input.Shape is { Channels: 3 } shape && shape.Height % SideStep == 0 && shape.Width % SideStep == 0
                 && labels.Count > 0 && labels.Distinct().Count() == labels.Count
-                ? new(input, labels, [.. (json[BaselineField].Deserialize<float[][]>() ?? []).Select(ToBox)]) { Threshold = threshold }
+                ? new(input, labels, baseline) { Threshold = threshold, MaxBoxes = max }
                 : throw new JsonException($"a detector needs distinct labels, and RGB images whose sides are multiples of {SideStep}");
         }
         catch (JsonException error)
@@ -83,6 +89,7 @@ internal sealed record DetectorSpec(ImagePreprocessing Input, IReadOnlyList<stri
         json[BaselineField] = JsonSerializer.SerializeToNode(
             Array.ConvertAll(Baseline, box => (float[])[classes[box.Label], box.Left, box.Top, box.Right, box.Bottom, box.Score]));
         if (Threshold is not null) json[ThresholdField] = Threshold;
+        if (MaxBoxes != BoxSelection.MaxBoxes) json[LimitField] = MaxBoxes;
         return json;
     }
 

@@ -58,13 +58,27 @@ internal static class DeepRange
 
     /// <summary>Returns a warning that names the images whose contrast a model would lose; null if there are none.</summary>
     public static Notice? Compare(IReadOnlyList<ImageEntry> images, ImageShape model, string name, ReadingGroup group) =>
-        CompareShare([.. images.Where(image => group.Size == 1 || image.Owner == group.Rank)], model, name, group);
+        Warn(FindMisfits(ListOwned(images, group), model, group), model, name, group);
 
-    /// <summary>The same, given only this rank's images.</summary>
-    public static Notice? CompareShare(ImageEntry[] local, ImageShape model, string name, ReadingGroup group)
+    /// <summary>The same for images to predict from, given only this rank's. A few odd ones may be blank or overexposed.</summary>
+    /// <exception cref="InvalidDataException">Most images have other units than the model's.</exception>
+    public static Notice? CheckNew(ImageEntry[] local, ImageShape model, string name, ReadingGroup group)
     {
-        if (model.Range is { IsRelative: true }) return null;
-        Misfit[] misfits = group.Together(() => FindMisfits(local, model.Mapping));
+        Misfit[] misfits = FindMisfits(local, model, group);
+        if (Warn(misfits, model, name, group) is not { } warning) return null;
+        long inOtherUnits = group.Total(misfits.Count(static misfit => misfit.HasOtherUnits));
+        long all = group.Total(local.Length);
+        return 2 * inOtherUnits > all ? throw new InvalidDataException(warning.Text) : warning;
+    }
+
+    public static ImageEntry[] ListOwned(IEnumerable<ImageEntry> images, ReadingGroup group) =>
+        [.. images.Where(image => group.Size == 1 || image.Owner == group.Rank)];
+
+    private static Misfit[] FindMisfits(ImageEntry[] local, ImageShape model, ReadingGroup group) =>
+        model.Range is { IsRelative: true } ? [] : group.Together(() => FindMisfits(local, model.Mapping));
+
+    private static Notice? Warn(Misfit[] misfits, ImageShape model, string name, ReadingGroup group)
+    {
         long count = group.Total(misfits.Length);
         if (count == 0) return null;
         Misfit[] named = [.. group.AllGather(misfits.Take(NamedImages).ToArray()).SelectMany(static ofRank => ofRank).Take(NamedImages)];
@@ -117,7 +131,8 @@ internal static class DeepRange
             {
                 ValueSummary? found = range is { IncludesBytes: true } ? ValueSummary.Of(image) : ValueSummary.OfDeep(image);
                 if (found is not { } values || values.FindProblem(range) is not { } problem) return null;
-                return new($"{image.Path} ({values.Low:0.###} to {values.High:0.###})", problem);
+                bool hasOtherUnits = range is not null && values.HasOtherUnits(range);
+                return new($"{image.Path} ({values.Low:0.###} to {values.High:0.###})", problem, hasOtherUnits);
             }
             catch (InvalidDataException)
             {
@@ -127,5 +142,5 @@ internal static class DeepRange
         }
     }
 
-    private sealed record Misfit(string Image, string Problem);
+    private sealed record Misfit(string Image, string Problem, bool HasOtherUnits);
 }

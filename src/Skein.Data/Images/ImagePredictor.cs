@@ -62,7 +62,7 @@ public sealed class ImagePredictor(ImageShape shape, Target target, Func<byte[],
         ImageEntry[] images = hasCases ? ShareCases(listed, data, group) : ImageShares.ShareOf(listed, ChunkImages, data, group);
         if (options.Table.SkipBadRows) images = ImageShares.SkipBad(images, withTarget, group, options.Notify);
         else if (withTarget) group.Together(() => RefuseUnlabeled(images));
-        if (DeepRange.CompareShare(images, shape, data, group) is { } unlike) options.Notify(unlike);
+        if (DeepRange.CheckNew(images, shape, data, group) is { } unlike) options.Notify(unlike);
         foreach (Notice unturned in ScanWarnings.DescribeUnturned(images, shape, group)) options.Notify(unturned);
 
         TargetReader? labels = withTarget ? new(target) : null;

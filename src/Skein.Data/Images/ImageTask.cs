@@ -109,6 +109,11 @@ public sealed record ImageTask
     /// <summary>Returns whether <c>imagesVa</c> is a split. It is called only for such data, because a run stores the answer.</summary>
     internal Func<bool> HoldsOutVaFolders { get; init; } = static () => true;
 
+    /// <summary>
+    /// Returns whether a segmenter places masks by their headers, and refuses series with gaps. A stored run keeps its choice.
+    /// </summary>
+    internal Func<bool> ChecksGeometry { get; init; } = static () => true;
+
     /// <summary>Whether the images are private, so that none may decide how another is read, or whether it is used.</summary>
     internal bool IsolatesImages { get; init; }
 

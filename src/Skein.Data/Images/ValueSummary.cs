@@ -54,8 +54,17 @@ internal readonly record struct ValueSummary(ValueScale Scale, float Low, float 
         if (High <= range.Low + faint) return "nearly black";
         bool lacksOffset = Low <= Lung && range is { Low: >= 0, High: >= Offset };
         if (lacksOffset) return "too dark";
-        bool hasOffset = Low > Lung && Upper >= Bone && range.Low <= Lung;
-        if (hasOffset) return "too bright";
+        if (HasOffset(range)) return "too bright";
         return High > Low && Maximum - Low <= faint / 2 ? "nearly uniform" : null;
     }
+
+    /// <summary>Returns whether the values lie so far from a range that no choice of a window explains it.</summary>
+    public bool HasOtherUnits(PixelRange range)
+    {
+        double width = range.High - range.Low;
+        bool hasOneShade = High > Low && Maximum - Low < width / byte.MaxValue;
+        return hasOneShade || Upper > range.High + Math.Max(width, byte.MaxValue) || HasOffset(range);
+    }
+
+    private bool HasOffset(PixelRange range) => Low > Lung && Upper >= Bone && range.Low <= Lung;
 }

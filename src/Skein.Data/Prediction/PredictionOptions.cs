@@ -31,7 +31,8 @@ public sealed record PredictionOptions
     public int? Top { get; init; }
 
     /// <summary>
-    /// The most boxes that a detector keeps in an image, 1 or more. Other models refuse it. Default null: 300, or an export's own limit.
+    /// The most boxes that a detector keeps in an image, 1 or more. Other models refuse it. Default null: no limit,
+    /// unless an export was given one.
     /// </summary>
     public int? MaxBoxes { get; init; }
 

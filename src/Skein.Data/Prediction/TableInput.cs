@@ -19,34 +19,18 @@ internal sealed class TableInput(Table table, IReadOnlyList<ColumnSpec> inputs, 
     /// <param name="predict">The model.</param>
     public PredictionInput Open(Target? target, int width, Func<IReadOnlyList<Column>, float[]> predict)
     {
-        int[] lacking = [.. Enumerable.Range(0, monitors.Length).Where(at => monitors[at].IsOptional && !table.HasColumn(inputs[at].Name))];
-        int[] monitored = [.. Enumerable.Range(0, monitors.Length).Except(lacking)];
-        ColumnSpec[] present = [.. inputs.Where((_, at) => !lacking.Contains(at))];
-        ColumnSpec[] copied = TablePredictor.CheckColumns(table, present.Select(static column => column.Name), target, options);
-        if (lacking.Length > 0)
-        {
-            options.Notify(NoticeCode.AbsentContext,
-                $"{table.Name} lacks {NameLookup.List([.. lacking.Select(at => inputs[at].Name)])}, so the detector cannot tell a row's "
-                + "usual level and misses more anomalies: add each missing column, or name it in --ignore when you train");
-        }
-
+        ColumnSpec[] copied = TablePredictor.CheckColumns(table, inputs.Select(static column => column.Name), target, options);
         foreach (Notice absent in RowWeights.NoteAbsent(table, target)) options.Notify(absent);
         return new(table.Files, copied, Chunks(target is null ? null : new(target))) { Conclude = table.Group.Size > 1 ? Conclude : null };
 
         IEnumerable<Func<PredictedRows>> Chunks(TargetReader? targets)
         {
             ColumnSpec[] truth = targets is null ? [] : [.. RowWeights.SpecIn(table, target!.WeightColumn), targets.Spec];
-            foreach (TableBatch read in table.Read([.. present, .. copied, .. truth]))
+            foreach (TableBatch read in table.Read([.. inputs, .. copied, .. truth]))
             {
                 List<Column> columns = [.. read.Columns];
                 for (int i = 0; i < monitors.Length; i++)
                 {
-                    if (lacking.Contains(i))
-                    {
-                        columns.Insert(i, Empty(inputs[i], read.RowCount));
-                        continue;
-                    }
-
                     if (!table.Options.KeepsMissingWords) columns[i] = WithoutMissingWords(columns[i], monitors[i]);
                 }
 
@@ -54,7 +38,7 @@ internal sealed class TableInput(Table table, IReadOnlyList<ColumnSpec> inputs, 
                 LabeledRows all =
                     targets is null ? new(batch.Columns, new double[batch.RowCount]) : LabeledRows.Of(batch, targets, table.Options);
                 skipped += batch.SkippedRows + batch.RowCount - all.Targets.Length;
-                foreach (int i in monitored) Check(all.Columns[i], monitors[i]);
+                for (int i = 0; i < monitors.Length; i++) Check(all.Columns[i], monitors[i]);
                 foreach (LabeledRows rows in all.Chunks(width).Select(LeaveOutTrained).Where(static rows => rows.Targets.Length > 0))
                 {
                     Column[] given = [.. rows.Columns.Take(inputs.Count)], kept = [.. rows.Columns.Skip(inputs.Count).Take(copied.Length)];
@@ -85,9 +69,6 @@ internal sealed class TableInput(Table table, IReadOnlyList<ColumnSpec> inputs, 
         bool[] areTrained = overlap.Add([.. rows.Columns.Take(inputs.Count)]);
         return rows.Take([.. Enumerable.Range(0, areTrained.Length).Where(row => !areTrained[row])]);
     }
-
-    private static Column Empty(ColumnSpec spec, int rows) =>
-        new(spec.Name, spec.Kind, spec.Kind == ColumnKind.Text ? new string?[rows] : Enumerable.Repeat(double.NaN, rows).ToArray());
 
     // A word such as NA that the model does not know is missing in a typed format too, as it is in CSV and in a program's strings.
     private static Column WithoutMissingWords(Column column, ColumnMonitor monitor)

@@ -8,7 +8,6 @@ namespace Skein.Data.Segmentation;
 /// Reads one image and its mask in a segmenter's view. Each file is opened at most once, and not at all for results that the
 /// <see cref="VolumeCache"/> has. Members throw <see cref="InvalidDataException"/> for a bad file. Not thread-safe.
 /// </summary>
-/// <remarks>A mask with its image's orientation is matched voxel by voxel, and gets a warning if its origin differs.</remarks>
 internal sealed class CaseReader
 {
     // The true and the predicted class.
@@ -30,12 +29,11 @@ internal sealed class CaseReader
     /// <summary>The memory that is reserved for it.</summary>
     public long Bytes { get; private init; }
 
-    public ImageVolume Volume =>
-        field ??= Stored is DicomVolume && !image.Grid.KeepsScale ? Stored : Stored.Reslice(image.Grid.Plane);
+    public ImageVolume Volume => field ??= OpenView();
 
     public MaskFiles Mask => field ??= new(image, Volume);
 
-    public VolumeOutline Outline => outline ??= cache.Get(Name("outline"), MeasureOutline);
+    public VolumeOutline Outline => outline ??= cache.Get(Name("outline"), () => VolumeOutline.Of(Volume));
 
     public MaskRun[] Runs => field ??= cache.GetArray(Name("mask"), () => Mask.ReadRuns());
 
@@ -96,10 +94,21 @@ internal sealed class CaseReader
         return indices;
     }
 
-    private VolumeOutline MeasureOutline()
+    private ImageVolume OpenView()
     {
-        var measured = VolumeOutline.Of(Volume);
-        return Mask.IsMisplaced ? measured with { Flaws = measured.Flaws | ScanFlaws.MisplacedMask } : measured;
+        ImageVolume view = Stored is DicomVolume && !image.Grid.KeepsScale ? Stored : Stored.Reslice(image.Grid.Plane);
+        if (!image.ChecksGeometry) return view;
+        if (Stored is DicomVolume { LacksSlices: true })
+        {
+            throw new InvalidDataException(
+                $"slices are missing from {image.Image.Path}, so the model would take distant ones for neighbors: export the whole "
+                + "series, or pass --skip-bad-rows");
+        }
+
+        if (!SlicePlanes.Differ(view.Plane, image.Grid.Plane)) return view;
+        throw new InvalidDataException(
+            $"{image.Image.Path} lies in another plane than this model's own, so the model would miss its objects: convert it to NIfTI, "
+            + "which is resliced, or pass --skip-bad-rows");
     }
 
     // Training reads volumes in their own planes before it knows the model's, and those entries must serve the model too.
@@ -107,6 +116,6 @@ internal sealed class CaseReader
     {
         bool turnsDicom = image.Grid.KeepsScale;
         plane ??= image.Grid.Plane != SlicePlane.None ? image.Grid.Plane : cache.Get($"plane {turnsDicom}", () => Volume.Plane);
-        return $"{plane} {turnsDicom} {result}";
+        return $"{plane} {turnsDicom} {image.ChecksGeometry} {result}";
     }
 }

@@ -15,6 +15,7 @@ internal sealed class MaskFiles
 
     private readonly ImageVolume view, stored;
     private readonly ImageVolume[] files;
+    private readonly bool followsHeader;
 
     // The image, if the mask has no positions of its own, and so follows the order of its frames.
     private readonly DicomVolume? frames;
@@ -23,6 +24,7 @@ internal sealed class MaskFiles
     public MaskFiles(MaskedImage image, ImageVolume view)
     {
         this.view = view;
+        followsHeader = image.ChecksGeometry;
         // The mask of a DICOM slice has that file's rows and columns.
         stored = (view as TurnedVolume)?.Stored ?? view;
         files = Array.ConvertAll(image.Masks, file => file.OpenMask(stored));
@@ -30,21 +32,19 @@ internal sealed class MaskFiles
         if (followsFrames) frames = stored as DicomVolume;
         string expected = DescribeSize(stored, stored.Slices / files.Length);
         if (Array.Find(files, mask => DescribeSize(mask, mask.Slices) != expected) is not { } other) return;
-        bool hasGaps = stored.Flaws.HasFlag(ScanFlaws.MissingSlices);
+        bool hasGaps = stored.Flaws.HasFlag(ScanFlaws.UnevenSlices);
         throw new InvalidDataException(
             $"the mask {other.Source!.Path} has {DescribeSize(other, other.Slices)} pixels, but {image.Image.Path} has {expected}: "
             + $"{(hasGaps ? "add the missing slices of the series" : "save it at the size of its image")}, or pass --skip-bad-rows");
     }
 
-    /// <summary>Whether its header puts it elsewhere than its image.</summary>
-    public bool IsMisplaced =>
-        files is [{ Geometry: { } ofMask }] && stored.Geometry is { } ofImage && stored.Spacing != default && !ofImage.HasGridOf(ofMask);
-
-    /// <exception cref="InvalidDataException">The mask is damaged, or its values are not classes.</exception>
+    /// <exception cref="InvalidDataException">The mask is damaged or lies outside its image, or its values are not classes.</exception>
     public MaskRun[] ReadRuns()
     {
         ImageVolume current = files[0];
-        SliceReader<int> read = view == stored ? ReadStored : view.Order.Turn<int>(ReadStored, channels: 1);
+        MaskPlacement? placement = followsHeader && files is [var only] ? MaskPlacement.Find(stored, only) : null;
+        SliceReader<int> read = placement is null ? ReadStored : placement.ReadLabels;
+        if (view != stored) read = view.Order.Turn(read, channels: 1);
         var labels = new int[view.Height * view.Width];
         List<MaskRun> runs = [];
         HashSet<int> values = [];

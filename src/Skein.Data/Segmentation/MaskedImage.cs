@@ -15,6 +15,9 @@ internal sealed record MaskedImage(ImageEntry Image, ImageEntry[] Masks)
     /// <summary>Decides how it is turned and sliced.</summary>
     public SliceGrid Grid { get; init; }
 
+    /// <summary>The result of <see cref="ImageTask.ChecksGeometry"/>.</summary>
+    public bool ChecksGeometry { get; init; } = true;
+
     /// <summary>The files that name the classes of its set. All its images share the array.</summary>
     public MaskNames[] Names { get; init; } = [];
 

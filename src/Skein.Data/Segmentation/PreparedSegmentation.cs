@@ -38,6 +38,7 @@ internal sealed record PreparedSegmentation(SegmenterSpec Spec, SplitSides<Maske
         List<Notice> notices = [];
         (SplitSides<MaskedImage> listed, string? groupColumn) = task.Group.Together(() => MaskedImages.List(path, task, notices, initial));
         task = task with { GroupColumn = groupColumn };
+        if (!task.ChecksGeometry()) listed = new(Trust(listed.Training), Trust(listed.Validation), Trust(listed.Test));
         ImageEntry[] entries = MaskedImages.ListEntries(listed.Join());
         ImageShares.Assign(entries, path, task.Group);
         ImageEntry[] fitted = initial is null ? entries[..listed.Training.Length] : [];
@@ -81,6 +82,8 @@ internal sealed record PreparedSegmentation(SegmenterSpec Spec, SplitSides<Maske
 
         ImageShape ChooseSize() =>
             StoredInput.KeepShape(task.Stored?.ScannedShape, notices, found => scale.Resize(shape, task.CheckSize(), found));
+
+        static MaskedImage[] Trust(MaskedImage[] side) => Array.ConvertAll(side, static image => image with { ChecksGeometry = false });
 
         MaskScan ScanHeldOut(MaskedImage[] side)
         {

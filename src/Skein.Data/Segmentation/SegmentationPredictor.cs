@@ -92,7 +92,7 @@ internal sealed class SegmentationPredictor(SegmenterSpec spec, Func<byte[], flo
         group.Together(() => writer.Check(listed));
         ImageEntry[] share = ImageShares.ShareOf(listed, chunk: 1, data, group);
         if (options.Table.SkipBadRows) share = ImageShares.SkipBad(share, Check, group, options.Notify);
-        if (DeepRange.CompareShare(share, Shape, data, group) is { } unlike) options.Notify(unlike);
+        if (DeepRange.CheckNew(share, Shape, data, group) is { } unlike) options.Notify(unlike);
         MaskedImage[] images = Array.ConvertAll(share, static image => new MaskedImage(image, []));
         long[] files = RunEach(images, options, warns: true, WriteOne);
         long written = group.Total(files.Sum());
@@ -118,7 +118,7 @@ internal sealed class SegmentationPredictor(SegmenterSpec spec, Func<byte[], flo
         ImageEntry[] entries = ImageShares.Assign(MaskedImages.ListEntries(images), data, group);
         images = SlicePlanes.Assign(images, spec.Grid);
         if (skipBad) images = MaskScan.Run(images, Shape, new() { Group = group, SkipBadImages = true }, notices).Images;
-        if (DeepRange.Compare(entries, Shape, data, group) is { } unlike) notices.Add(unlike);
+        if (DeepRange.CheckNew(DeepRange.ListOwned(entries, group), Shape, data, group) is { } unlike) notices.Add(unlike);
         foreach (Notice notice in notices) options.Notify(notice);
         if (images is []) throw new InvalidDataException($"{data} has only bad images or masks");
         return Summarize(Compare(images, options, warns: true));

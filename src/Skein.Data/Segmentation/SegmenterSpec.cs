@@ -102,7 +102,6 @@ internal sealed record SegmenterSpec(ImagePreprocessing Input, MaskClasses Class
     {
         ScanTransform transform = Plan(view);
         ScanFlaws flaws = view.Flaws;
-        if (SlicePlanes.Differ(view.Plane, Grid.Plane)) flaws |= ScanFlaws.OtherPlane;
         if (!Grid.KeepsScale && transform.Box.Distortion > MaxDistortion) flaws |= ScanFlaws.Stretched;
         if (transform.GuessesScale) flaws |= ScanFlaws.GuessedScale;
         if (Grid.DoubtsSpacing(view.Spacing, transform)) flaws |= ScanFlaws.DefaultSpacing;

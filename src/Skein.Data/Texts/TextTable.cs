@@ -32,6 +32,10 @@ internal sealed class TextTable(TableDraft draft)
     /// <summary>Whether there is test data, or a fold to score.</summary>
     public bool HasTest => draft.Split.TestKeys is not null;
 
+    /// <summary>The whole test data, if some of its labels are not among the classes; otherwise null.</summary>
+    public Table? TestWithUnknownLabels =>
+        Findings.Any(static notice => notice.Kind == NoticeCode.UnknownLabels) ? draft.ScoredTest?.Whole : null;
+
     /// <summary>Checks and splits a table. Collective.</summary>
     /// <param name="plan">Has the job's options.</param>
     /// <param name="files">The tables.</param>
@@ -56,6 +60,14 @@ internal sealed class TextTable(TableDraft draft)
         if (draft.ScoredTest is not null) PassReader.Read(draft, TablePass.Test, [reader]);
     }
 
+    /// <summary>Reads the texts and the labels of a share of the test data.</summary>
+    public IEnumerable<LabeledRows> ReadLabeled(Table share)
+    {
+        var targets = new TargetReader(Target);
+        ColumnSpec[] columns = [new(Column, ColumnKind.Text), .. RowWeights.SpecIn(share, Target.WeightColumn), targets.Spec];
+        return share.Read(columns).Select(batch => LabeledRows.Of(batch, targets, share.Options));
+    }
+
     /// <summary>Frees the parsed columns.</summary>
     public void Release() => draft.Release();
 
@@ -77,7 +89,7 @@ internal sealed class TextTable(TableDraft draft)
         new NearCopyCheck(),
         new TargetScaleStage { MayBeSkewed = false },
         new EmptyTextStage(),
-        new TestDataStage { ScoresUnknownLabels = false },
+        new TestDataStage(),
     ];
 
     private sealed class RowReader(ColumnSpec column, Action<TextRow[]> take) : IRowCollector

@@ -12,12 +12,9 @@ internal static class RecordWriter
     public static RowWriter<TRow> For<[DynamicallyAccessedMembers(RecordMember.Kinds)] TRow>(InputColumn[] columns, string model)
     {
         RecordMember<TRow>[] members;
-        InputColumn[] absent;
         string misfit = $"{model} does not fit {RecordMember.Describe(typeof(TRow))}";
         try
         {
-            absent = Array.FindAll(columns, static one => one.Monitor.IsOptional && RecordType<TRow>.Shared.Find(one.Monitor.Name) is null);
-            columns = [.. columns.Except(absent)];
             members = RecordType<TRow>.Shared.Bind(columns.Select(static column => column.Monitor.Name));
         }
         catch (InvalidDataException error)
@@ -31,7 +28,6 @@ internal static class RecordWriter
         return (row, batch, index) =>
         {
             foreach (RowWriter<TRow> write in writers) write(row, batch, index);
-            foreach (InputColumn column in absent) column.WriteText(batch, index, null, typeof(string));
         };
     }
 

@@ -112,9 +112,7 @@ internal sealed class TableSession : IDisposable
             {
                 keys ??= [.. row.Keys];
                 int at = (lookup ??= new(keys)).IndexOf(column.InputName);
-                value = at >= 0 ? row[keys[at]]
-                    : column.Monitor.IsOptional ? null
-                    : throw Rows.Lacks($"row {batch.FirstRow + index}", column.InputName, keys);
+                value = at >= 0 ? row[keys[at]] : throw Rows.Lacks($"row {batch.FirstRow + index}", column.InputName, keys);
             }
 
             Type type = value is null or JsonElement { ValueKind: JsonValueKind.String } ? typeof(string) : value.GetType();

@@ -179,7 +179,6 @@ internal sealed class ModelVersion
         (OnnxModel model, TableSession table) = (predictor.Model, predictor.Table!);
         Prediction ofZeros = table.PredictMany([0], static (_, _, _) => { })[0];
         RequireNumbers(model, ofZeros.Probabilities.Values.Append(ofZeros.Value ?? 0));
-        columns = [.. columns.Except(from column in table.Columns where column.Monitor.IsOptional select column.InputName)];
         var contract = new ModelContract(model.ReadTask(), table.Target, predictor.Labels, columns);
         if (series is not null && table.Reading?.Window is { } window)
         {

@@ -35,6 +35,8 @@ internal sealed class DetectionFormat(ModelDescription description) : TaskFormat
 
     private float MinScore => Threshold ?? spec.Threshold ?? BoxSelection.Threshold;
 
+    private int Limit => BoxSelection.LimitOf(MaxBoxes ?? spec.MaxBoxes);
+
     private ImageShape Shape => spec.Input.Shape;
 
     private long Cells => Shape.Height / Detector.Stride * (Shape.Width / Detector.Stride);
@@ -59,7 +61,7 @@ internal sealed class DetectionFormat(ModelDescription description) : TaskFormat
         var graph = new GraphBuilder([.. image.Names, Boxes, Scores, Classes, Candidates]) { Scope = "preprocessing" };
         Value candidates = CandidateGraph.Build(image.StandardizeRows(graph), network, Shape);
 
-        long width = BoxSelection.Edges + spec.Labels.Count, max = Math.Min(BoxSelection.LimitOf(MaxBoxes), Cells * spec.Labels.Count);
+        long width = BoxSelection.Edges + spec.Labels.Count, max = Math.Min(Limit, Cells * spec.Labels.Count);
         Value boxes = candidates.Slice(2, 0, BoxSelection.Edges).Op("Clip", candidates.Like(0), candidates.Like(1));
         Value logits = candidates.Slice(2, BoxSelection.Edges, width).Transpose(0, 2, 1);   // [batch, classes, cells]
         Value overlap = graph.Floats(BoxSelection.MaxOverlap);
@@ -87,13 +89,13 @@ internal sealed class DetectionFormat(ModelDescription description) : TaskFormat
         (AnnotatedImage[] images, _, string? notice) = FindImages(model, options);
         byte[] synthetic = new ImageFormat(description).Synthesize(2).Inputs.Values.Single().As<byte>();
         using DetectionPredictor original = DetectionTask.PredictorOf(model.Module, spec), exported = PredictorOf(export, owned: null);
-        (double difference, int max, int capped) = (0, BoxSelection.LimitOf(MaxBoxes), 0);
+        (double difference, int max, int capped) = (0, Limit, 0);
         var noise = CandidateGraph.ListShapes(Shape).Select(shape => (synthetic, shape));
         foreach ((byte[] pixels, ImageShape shape) in original.Decode(images).Concat(noise))
         {
             options.CancellationToken.ThrowIfCancellationRequested();
             (float[] candidates, Box[][] boxes) = Run(export, pixels, shape);
-            Box[][] expected = BoxSelection.Select(candidates, boxes.Length, spec.Labels, MinScore, MaxBoxes);
+            Box[][] expected = BoxSelection.Select(candidates, boxes.Length, spec.Labels, MinScore, Limit);
             if (pixels != synthetic) capped += boxes.Count(found => found.Length == max);
             ModelComparison.RequireEqual(Difference.Between<float>(Flatten(expected), Flatten(boxes)));
             // Noise lies outside the calibrated ranges, and says little about an approximation.
@@ -107,7 +109,7 @@ internal sealed class DetectionFormat(ModelDescription description) : TaskFormat
             : new(new Dictionary<string, double>(), new Dictionary<string, double>());
         return new(
             difference, images.Length, metrics, TimedRows: 2,
-            () => BoxSelection.Select(DetectionTask.Run(model.Module, spec, synthetic, Shape), 2, spec.Labels, MinScore, MaxBoxes),
+            () => BoxSelection.Select(DetectionTask.Run(model.Module, spec, synthetic, Shape), 2, spec.Labels, MinScore, Limit),
             () => Run(export, synthetic, Shape))
         {
             Notices = notice is not null ? [notice] : capped > 0 ? [BoxSelection.DescribeLimit(capped, images.Length, max)] : [],
@@ -129,7 +131,8 @@ internal sealed class DetectionFormat(ModelDescription description) : TaskFormat
         int places = new EdgeDetector(export).MaxBoxes;
         // A small grid has fewer candidates than the limit.
         bool isLimited = places < Cells * spec.Labels.Count;
-        return new(spec, Detect, owned) { MaxBoxes = isLimited ? places : int.MaxValue };
+        bool isChosenByUser = isLimited && places != spec.MaxBoxes;
+        return new(spec, Detect, owned) { MaxBoxes = isChosenByUser ? places : null };
 
         Box[][] Detect(byte[] pixels, ImageShape shape, float? threshold, int max)
         {

@@ -21,7 +21,10 @@ public sealed record ModelExportOptions
     /// </summary>
     public float? Threshold { get; init; }
 
-    /// <summary>The most boxes that a detector returns for an image, 1 or more. Other models refuse it. Default null: 300.</summary>
+    /// <summary>
+    /// The most boxes that a detector returns for an image, 1 or more. Other models refuse it. Default null: twice the objects of the
+    /// densest training image, and at least 300.
+    /// </summary>
     public int? MaxBoxes { get; init; }
 
     /// <summary>The file's number format. A language model gets dynamic int8 for int8, unless it was trained quantization-aware.</summary>

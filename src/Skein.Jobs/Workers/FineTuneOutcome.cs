@@ -65,7 +65,7 @@ internal sealed record FineTuneOutcome(long Samples, TestLosses Before, TestLoss
     {
         // If a usual rate never lowers the validation loss, a lower one only takes the same path more slowly.
         bool hasOvershot = hasRisen && job.Spec.LearningRate > PlanNotices.FindDefaultRate(job);
-        return new(ChooseCode(job),
+        return new(NoticeCode.WorseThanInitial,
             $"{(StartsUntrained(job) ? "training" : "fine-tuning")} did not improve on {NameBaseline(job)}: no validation had a lower "
             + $"loss, so its weights are saved unchanged; {Advise(job, hasOvershot)}. To learn the examples by heart instead, pass the "
             + "training data as --test-data too");
@@ -83,9 +83,6 @@ internal sealed record FineTuneOutcome(long Samples, TestLosses Before, TestLoss
     };
 
     private static bool StartsUntrained(PreparedJob job) => job.Data.Splits?.BaseComparison is { IsUntrained: true };
-
-    private static NoticeCode ChooseCode(PreparedJob job) =>
-        job.Data.Options.Initial is null ? NoticeCode.WorseThanBaseline : NoticeCode.WorseThanInitial;
 
     private static string NameBaseline(PreparedJob job)
     {
@@ -117,7 +114,7 @@ internal sealed record FineTuneOutcome(long Samples, TestLosses Before, TestLoss
         string examples = JudgesUnseen ? "the test examples that were not trained on" : "the test data";
         string remedy = Advise(job, HasRisen);
         string model = StartsUntrained(job) ? "the trained model" : "the fine-tuned model";
-        return new(ChooseCode(job),
+        return new(NoticeCode.WorseThanInitial,
             $"{model} is {(after > before ? "worse than" : "not better than")} {NameBaseline(job)} on {examples} "
             + $"(loss {after:0.0000}, before {before:0.0000}): {(StartsUntrained(job) ? "" : "keep that model, or ")}{remedy}");
     }

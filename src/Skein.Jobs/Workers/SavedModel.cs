@@ -69,7 +69,8 @@ internal sealed record SavedModel(string? Folder, ModelDescription Description)
         data.RequireAudit();
         context.Model.eval();
         context = context with { Description = task.Calibrate(context) };
-        TaskScore test = task.Score(context);
+        (ModelDescription repaired, TaskScore test) = task.Repair(context, task.Score(context));
+        context = context with { Description = repaired };
         if (!double.IsFinite(test.Loss ?? 0))
         {
             string remedy = data.Network is null ? "" : "; keep the plan's --optimizer, and lower its --learning-rate";

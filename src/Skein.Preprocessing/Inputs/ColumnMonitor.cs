@@ -29,7 +29,7 @@ internal sealed class ColumnMonitor
     private readonly (double Low, double High)[] ranges = [];
     private readonly Dictionary<string, int> known = [];
     private readonly string[] categories = [];
-    private readonly bool isUnscaled, isOfDetector, findsSpikes, keepsMissingWords, isUnused;
+    private readonly bool isUnscaled, isOfDetector, isContext, findsSpikes, keepsMissingWords, isUnused;
     private readonly double margin = Margin;
     private readonly int length;
     private readonly NgramVocabulary? ngrams;
@@ -41,7 +41,7 @@ internal sealed class ColumnMonitor
         (Name, Type, DayFirst) = ((string?)encoder["name"] ?? "", (string?)encoder["type"], (bool?)encoder["day_first"]);
         (Reading, isUnscaled) = (reading?.Find(Name), encoder.Parent?.Parent?["numbers"] is not null);
         keepsMissingWords = reading?.Missing?.Contains("") == true;
-        IsOptional = reading?.IsContext(Name) == true && reading.Window?.ReadColumns().Contains(Name) != true;
+        isContext = reading?.IsContext(Name) == true && reading.Window?.ReadColumns().Contains(Name) != true;
         isOfDetector = (string?)encoder.Parent?.Parent?["target"]?["name"] == NoTarget;
         findsSpikes = reading?.Window?.FindsSpikes == true;
         kinds = [.. Enum.GetValues<UnusualKind>().Select(kind => new UnusualValue(Name, kind))];
@@ -109,9 +109,6 @@ internal sealed class ColumnMonitor
 
     /// <summary>Whether missing values are usual in the column.</summary>
     public bool ExpectsMissing { get; }
-
-    /// <summary>Whether new data may lack the column, whose values then count as missing: a detector's machine or clock.</summary>
-    public bool IsOptional { get; }
 
     /// <summary>Spells the values that a program passes in other types than strings.</summary>
     public TypedCells Typed => field ??= new(categories, holdsNumbers: Type is "number" or "boolean");
@@ -225,7 +222,7 @@ internal sealed class ColumnMonitor
 
         if (counts[(int)UnusualKind.Missing] > 0)
         {
-            string effect = Type != "number" || IsOptional ? ""
+            string effect = Type != "number" || isContext ? ""
                 : findsSpikes ? "; they raise no alarm"
                 : isOfDetector ? "; the detector infers them from the other columns"
                 : isUnscaled ? "; trees read them as 0" : "; they count as its median";

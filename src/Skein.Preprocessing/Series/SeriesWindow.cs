@@ -29,6 +29,9 @@ internal enum WindowStatistic
 
     /// <summary>The <see cref="SpikeStatistic"/> of the row's own value.</summary>
     [JsonStringEnumMemberName("spike")] Spike,
+
+    /// <summary>The slope, missing where <see cref="FullMean"/> is. Over two rows, it is the change from one to the next.</summary>
+    [JsonStringEnumMemberName("full_slope")] FullSlope,
 }
 
 /// <summary>
@@ -57,6 +60,10 @@ internal sealed record SeriesWindow(
     /// <summary>Whether the model scores only the <see cref="SpikeStatistic"/> of each column, whatever the column's level.</summary>
     [JsonIgnore]
     public bool FindsSpikes => Statistics is [WindowStatistic.Spike];
+
+    /// <summary>Whether the columns are counters, of which a detector scores only the slopes.</summary>
+    [JsonIgnore]
+    public bool ReadsCounters => Statistics is [WindowStatistic.FullSlope];
 
     /// <summary>Returns the columns that name a row's series.</summary>
     public IReadOnlyList<string> Groups() => GroupColumns ?? (GroupColumn is null ? [] : [GroupColumn]);
@@ -123,6 +130,7 @@ internal sealed record SeriesWindow(
     {
         WindowStatistic.FullMean => WindowStatistic.Mean,
         WindowStatistic.FullStd => WindowStatistic.Std,
+        WindowStatistic.FullSlope => WindowStatistic.Slope,
         _ => statistic,
     };
 }

@@ -46,7 +46,8 @@ internal sealed class AnomalyTask : DetectorTask
     {
         // An initial model keeps its context under any rules.
         bool learnsContext = options.Rules.ModelsSeriesContext || options.Initial is not null;
-        return DetectorPlan.From(PlanRawRows(options), learnsContext);
+        TablePlan plan = PlanRawRows(options) with { FollowsEachSeries = options.Resolved.Choose("each-series", true) };
+        return DetectorPlan.From(plan, learnsContext);
     }
 
     public override Workload Check(TaskOptions options)
@@ -61,6 +62,8 @@ internal sealed class AnomalyTask : DetectorTask
         var settings = new AnomalySettings(ChooseRate(options));
         EncodedTable table = OpenTable(PlanTable(options), options);
         TablePreprocessor preprocessor = table.Preprocessor;
+        // Lone counters get a window without the option.
+        options = options with { Window = options.Window ?? preprocessor.Reading?.Window?.Rows };
         int features = AnomalyFeatures.Of(preprocessor).Length;
         LevelFit? levels = null;
         float[][] stored = [];
@@ -171,6 +174,7 @@ internal sealed class AnomalyTask : DetectorTask
     private static IEnumerable<Notice> SuggestSpikes(TablePreprocessor preprocessor)
     {
         if (AnomalyFeatures.Of(preprocessor) is not [{ Column: NumberEncoder only }]) yield break;
+        if (preprocessor.Reading?.Window is not null) yield break;
         yield return new(NoticeCode.ModelChoice,
             $"'{only.Name}' is compared with all its training values; if it has a trend, --model {SpikeTask.Model} finds its spikes by "
             + "comparing each value with those before it");

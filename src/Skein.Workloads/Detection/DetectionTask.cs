@@ -165,7 +165,9 @@ internal sealed class DetectionTask : LearningTask
         using DetectionPredictor predictor = PredictorOf(context.Model, spec, microBatch: context.MicroBatch);
         predictor.ScoresOwnedImages = validation.RowPartition is not null;
         Box[][] found = predictor.FindAll(validation.Images, new(), context.Peers);
-        spec = spec with { Threshold = BoxThreshold.Choose(validation.Images, found) };
+        AnnotatedImage[] training = (context.Splits.Train as DetectionDataset)?.Images ?? [];
+        int max = BoxSelection.ChooseLimit(training.Concat(validation.Images));
+        spec = spec with { Threshold = BoxThreshold.Choose(validation.Images, found), MaxBoxes = max };
         return context.Description with { Preprocessing = spec.ToJson() };
     }
 

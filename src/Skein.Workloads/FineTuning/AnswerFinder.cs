@@ -46,6 +46,9 @@ internal sealed partial class AnswerFinder
     /// <summary>The token that ends every answer; null if the template has none.</summary>
     public string? EndToken { get; }
 
+    /// <summary>Whether an answer whose tool calls the template leaves out makes its conversation bad, instead of being skipped.</summary>
+    public bool RequiresCalls { get; init; }
+
     /// <summary>Returns the text and the ranges of the answers to learn. Rendering prefixes would not do: last turns differ.</summary>
     /// <exception cref="FormatException">The template rejects the conversation.</exception>
     public (string Text, List<Range> Answers) Render(Conversation chat, ExampleFindings findings)
@@ -61,7 +64,13 @@ internal sealed partial class AnswerFinder
             if (answer.Start.Value < done) throw template.Unsupported("the text before an answer depends on the answer");
             if (index == chat.Turns.Count - 1) (text, answer) = Completed(chat, text, answer, findings);
             (others, done) = (others + text[done..answer.Start], answer.End.Value);
-            if (Check(chat.Turns[index], Letters(text[answer]), findings)) answers.Add(answer);
+            string letters = Letters(text[answer]);
+            if (RequiresCalls && !HoldsCalls(letters, chat.Turns[index]))
+            {
+                throw new FormatException("the chat template leaves out an answer's 'tool_calls', which need another --chat-template");
+            }
+
+            if (Check(chat.Turns[index], letters, findings)) answers.Add(answer);
         }
 
         others = Letters(others + text[done..]);
@@ -86,6 +95,8 @@ internal sealed partial class AnswerFinder
     private static bool Holds(string letters, string? content) => content is null || PartEnds().Split(content).All(part =>
         letters.Contains(Letters(part), StringComparison.Ordinal)
         || letters.Contains(Letters(JinjaJson.Default.Write(part)), StringComparison.Ordinal));
+
+    private static bool HoldsCalls(string letters, Turn turn) => turn.Calls.All(call => Holds(letters, call.Name));
 
     private static string Letters(string text) => string.Concat(text.Where(char.IsLetterOrDigit));
 
@@ -113,9 +124,8 @@ internal sealed partial class AnswerFinder
             findings.Add(NoticeCode.UnusedColumn, $"the field {CellText.Quote(field)} of a message is not used");
         }
 
-        if (turn.Calls.All(call => Holds(letters, call.Name))) return true;
-        findings.Add(
-            NoticeCode.UnusedContent, $"the chat template leaves out 'tool_calls', so answers that have them are not learned; {Remedy}");
+        if (HoldsCalls(letters, turn)) return true;
+        findings.Add(NoticeCode.UnusedContent, $"the chat template leaves out a message's 'tool_calls'; {Remedy}");
         return false;
     }
 

@@ -27,7 +27,7 @@ internal sealed class CorpusFinder(LanguageData data, FineTuningOptions options)
 
     private CorpusFiles Find(string path, List<Notice> notices)
     {
-        if (data.JoinsDocuments) return FindForPretraining(path, notices);
+        if (data.JoinsDocuments) return FindForPretraining(path);
         return data.TestData == data.Path ? FindForScoring(path, notices) : FindForFineTuning(path, notices);
     }
 
@@ -37,18 +37,16 @@ internal sealed class CorpusFinder(LanguageData data, FineTuningOptions options)
         CorpusFiles files = FindForFineTuning(path, notices);
         if (files.IsText || !files.IsPlainFile || CorpusFiles.HasTableExtension(path)) return files;
         if (StartsWithExamples(path)) return files;
-        return FindForPretraining(path, notices);
+        return FindForPretraining(path);
     }
 
     // It accepts every file that a built-in model does.
-    private CorpusFiles FindForPretraining(string path, List<Notice> notices)
+    private CorpusFiles FindForPretraining(string path)
     {
         CorpusFiles files = CorpusFiles.Find(path, static name => !CorpusFiles.HasTableExtension(name), Group, options.Rules);
         if (files.IsText || !files.CouldBeText(options.Corpus)) return files;
         if (HasDocuments(files) || StartsWithExamples(path)) return files;
-        notices.Add(NoticeCode.UnusedContent,
-            $"{path} has no column '{DocumentTable.Column}', so the file is learned as plain text, with its markup");
-        return files.AsText();
+        return options.ChecksExamples ? throw DocumentTable.RefuseMarkup($"{path} has no column '{DocumentTable.Column}'") : files.AsText();
     }
 
     // A folder may hold CSV files that end in .txt.

@@ -21,12 +21,16 @@ internal sealed class ExampleEncoder(PretrainedModel model, ChatTemplate? ownTem
     private readonly PretrainedTokenizer tokenizer = model.Tokenizer;
     private readonly Dictionary<bool, ChatTemplate> templates = [];
     private readonly Dictionary<ChatTemplate, AnswerFinder> finders = [];
+    private readonly Dictionary<ChatTemplate, PromptFrame> frames = [];
     private readonly Dictionary<string, int[]> encodedAhead = new(ReferenceEqualityComparer.Instance);
     private readonly Lazy<int[]> anyWord = new(() => [.. model.Tokenizer.Encode(AnyWord, addSpecialTokens: false)]);
     private readonly Lazy<string[]> marks = new(() => PromptFormat.ListMarks(model, PromptFormat.FindChatTemplate(model)));
 
     /// <summary>The date that a template writes; null for today's.</summary>
     public DateOnly? Date { get; init; }
+
+    /// <inheritdoc cref="FineTuningOptions.ChecksExamples"/>
+    public bool ChecksExamples { get; init; } = true;
 
     /// <summary>Describes the examples that have been encoded so far.</summary>
     public PromptSurvey Survey { get; private set; } = new();
@@ -44,7 +48,7 @@ internal sealed class ExampleEncoder(PretrainedModel model, ChatTemplate? ownTem
         TokenSequence? sequence = example switch
         {
             CompletionExample pair => Encode(pair, findings),
-            Conversation chat => Encode(chat, findings),
+            Conversation chat => Encode(Unwrap(chat), findings),
             _ => new(Ended(EncodeDocument(((DocumentExample)example).Text), findings), null),
         };
         if (tokenizer.UnknownToken is { } unknown && !EndTokens.Contains(unknown.Id) && sequence?.Tokens.Contains(unknown.Id) == true)
@@ -62,7 +66,7 @@ internal sealed class ExampleEncoder(PretrainedModel model, ChatTemplate? ownTem
     /// <exception cref="FormatException">The template rejects the conversation.</exception>
     public string RenderPrompt(Conversation chat) => chat.Turns.Any(static turn => turn.Calls.Count > 0)
         ? FinderFor(chat).RenderPrompt(chat)
-        : TemplateFor(chat).Render(chat, addGenerationPrompt: true);
+        : TemplateFor(chat).Render(Unwrap(chat), addGenerationPrompt: true);
 
     /// <summary>Tokenizes the next documents on several threads, for <see cref="Encode(Example, ExampleFindings)"/> to find.</summary>
     public void EncodeAhead(string[] documents, CorpusOptions options)
@@ -198,11 +202,19 @@ internal sealed class ExampleEncoder(PretrainedModel model, ChatTemplate? ownTem
         if (answer is [.., var end] && tokenizer.SpecialTexts.Contains(tokenizer.TextOf(end))) EndTokens.Add(end);
     }
 
+    private Conversation Unwrap(Conversation chat)
+    {
+        if (!ChecksExamples || chat.Turns is not [{ Role: Turn.User, Content: { } text } request, ..]) return chat;
+        ChatTemplate template = TemplateFor(chat);
+        if (!frames.TryGetValue(template, out PromptFrame? frame)) frames[template] = frame = new(template, tokenizer.AddedTexts);
+        return frame.FindRequest(text) is { } bare ? chat.With(0, request with { Content = bare }) : chat;
+    }
+
     private AnswerFinder FinderFor(Conversation chat)
     {
         ChatTemplate template = TemplateFor(chat);
         return finders.TryGetValue(template, out AnswerFinder? finder) ? finder
-            : finders[template] = new(template, chat, tokenizer.SpecialTexts, tokenizer.AddedTexts);
+            : finders[template] = new(template, chat, tokenizer.SpecialTexts, tokenizer.AddedTexts) { RequiresCalls = ChecksExamples };
     }
 
     private ChatTemplate TemplateFor(Conversation chat)

@@ -38,6 +38,9 @@ public sealed record FineTuningOptions
     /// <summary>The default of <see cref="Context"/> that the run began with.</summary>
     internal int UsualContext { get; init; } = DefaultContext;
 
+    /// <inheritdoc cref="Tasks.TaskOptions.ChecksExamples"/>
+    internal bool ChecksExamples { get; init; } = true;
+
     /// <summary>Raises that default for a job's long examples; null keeps it.</summary>
     internal ExampleContext? ExampleContext { get; init; }
 

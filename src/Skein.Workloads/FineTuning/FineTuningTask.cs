@@ -99,6 +99,7 @@ internal abstract class FineTuningTask : LearningTask
     {
         Context = options.Context,
         UsualContext = options.Resolved.Choose("context", FineTuningOptions.DefaultContext),
+        ChecksExamples = options.ChecksExamples(),
         ForLora = options.Lora is not null,
         HasFixedLength = options.NeedsFixedShapes,
         DefersWeights = options.DefersWeights,

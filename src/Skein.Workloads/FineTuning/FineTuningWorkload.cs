@@ -201,6 +201,11 @@ public static class FineTuningWorkload
             .With(model.Tokenizer.Difference is { } difference ? [new(NoticeCode.TokenizerDifference, difference)] : []);
         data = data with { Validation = validation is null ? null : new(validation), Target = target };
         data = data with { Audit = SplitAudit.OfTable(texts.Keys) };
+        if (table.TestWithUnknownLabels is { } test)
+        {
+            data = data with { UnknownTest = new(target, () => test, table.ReadLabeled, new TextEncoder(model, context).EncodeRows) };
+        }
+
         // Dropout rules micro-batches out, so the batch of short texts grows only to the tokens that long ones have.
         int largestBatch = Math.Min(LargestBatch, ClassifierBatch * FineTuningOptions.DefaultContext / Math.Max(1, longest));
         return WithRecipes(fitted, data, FewestSteps, largestBatch, splitsExactly: false).WithData(report, _ => data);

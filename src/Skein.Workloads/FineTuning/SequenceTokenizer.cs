@@ -112,7 +112,7 @@ internal sealed class SequenceTokenizer
             ? $"{isWhole} {reading.Encoding}"
             : $"{context} {PlanDigest.Compute(reading with { Progress = null })}{(MayUseAlpaca ? " for instructions" : "")}\n{source}";
         string settings = $"{Identify(model)} {string.Join(',', earlierEndTokens)} {shape}";
-        if (!files.IsText) settings += $"\n{groupColumn} {date:O} {prefersDocuments}";
+        if (!files.IsText) settings += $"\n{groupColumn} {date:O} {prefersDocuments} {options.ChecksExamples}";
         int width = CorpusWriter.ChooseWidth(model.Tokenizer.Vocabulary);
         CorpusRecipe<TokenFindings> recipe = files.IsText
             ? new(settings, [files], width, writer => ReadTexts(files, isWhole, writer))
@@ -221,7 +221,7 @@ internal sealed class SequenceTokenizer
     // With a new reader and a new encoder, a segment does not depend on which earlier ones were cached.
     private Summary WriteSegment(ExampleRow[] rows, ExampleReader reader, CorpusWriter writer)
     {
-        var encoder = new ExampleEncoder(model, ChooseTemplate(reader.Format)) { Date = date };
+        var encoder = new ExampleEncoder(model, ChooseTemplate(reader.Format)) { Date = date, ChecksExamples = options.ChecksExamples };
         encoder.EndTokens.UnionWith(earlierEndTokens);
         if (reader.Format == ExampleReader.Documents)
         {

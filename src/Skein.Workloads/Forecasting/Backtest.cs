@@ -11,10 +11,12 @@ namespace Skein.Workloads.Forecasting;
 /// </remarks>
 internal sealed class Backtest
 {
+    /// <summary>The coverage below which the intervals mislead.</summary>
+    public const double PoorCoverage = 0.65;
+
     // Beyond this many forecasts, each origin gets only some of the steps.
     private const int MaxForecasts = 100_000;
     private const int EnoughBlocks = 4, MaxBlocks = 10, SeveralSeries = 4;
-    private const double PoorCoverage = 0.65;
 
     private readonly ForecastPlan plan;
 
@@ -135,8 +137,6 @@ internal sealed class Backtest
                 ? new(NoticeCode.FewHeldOut,
                     $"the backtest reaches only {span} of the horizon's {plan.Horizon} steps, so the metrics say nothing of the later ones")
                 : null,
-            metrics["mae"] > baseline["mae"] * 1.05 ? new(
-                NoticeCode.WorseThanBaseline, "the forecasts are worse than the baseline's in the backtest") : null,
             metrics["coverage"] < PoorCoverage
                 ? new(NoticeCode.ScoreCaveat,
                     $"only {100 * metrics["coverage"]:F0}% of the backtest's values lie between lower and upper, not 80%, so expect larger "

@@ -169,6 +169,24 @@ internal sealed class ForecastTask : LearningTask
         return score;
     }
 
+    public override (ModelDescription Description, TaskScore Score) Repair(ScoreContext context, TaskScore score)
+    {
+        ModelDescription description = context.Description;
+        Backtest backtest = ((ForecastRows)context.Rows).Backtest;
+        var plan = ForecastPlan.Of(description.Preprocessing);
+        var repair = new BacktestRepair(backtest, Measure);
+        ForecastCalibration calibration = repair.Run(ForecastCalibration.Of(description.Architecture.Options, plan.Horizon), score);
+        if (repair.Notices is []) return (description, score);
+
+        description = description with { Architecture = description.Architecture with { Options = calibration.ToJson() } };
+        score = Score(context with { Description = description });
+        score.Doubts = [.. repair.Notices, .. score.Doubts];
+        return (description, score);
+
+        TaskScore Measure(ForecastCalibration tried) =>
+            backtest.Score(new Forecaster(plan, tried, Running(context.Model)).PredictSeries, [], context.Peers);
+    }
+
     public override long CountValues(nn.Module model) => Trees.CountValues(model);
 
     public override nn.Module<Tensor, Tensor> CreateModel(ModelDescription description) => Trees.CreateModel(description);

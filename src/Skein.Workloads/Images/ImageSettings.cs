@@ -19,6 +19,7 @@ internal static class ImageSettings
         Seed = options.Seed,
         Rules = options.Rules,
         HoldsOutVaFolders = () => options.Resolved.Choose("va-folders", "held-out") == "held-out",
+        ChecksGeometry = () => options.Resolved.Choose("checks-geometry", true),
         NeedsAllImages = options.NeedsAllRows,
         CacheBytes = ImageFootprint.ReadCacheBytes(),
         Progress = options.Group.Rank == 0 ? options.ImageProgress : null,

@@ -46,7 +46,9 @@ internal sealed class TextWindows(LanguageOptions language, TaskOptions job, Cor
     /// <exception cref="InvalidDataException">The data is bad, or too short.</exception>
     public static Workload Fit(Workload workload, TaskOptions job)
     {
-        var windows = new TextWindows(workload.Language!, job, CorpusOptions.Of(job));
+        // The run stores its values before the fit begins.
+        if (workload.Language!.TextFile is not null) job.ChecksExamples();
+        var windows = new TextWindows(workload.Language, job, CorpusOptions.Of(job));
         PreparedWindows prepared = windows.Prepare();
         (CorpusSplit training, CorpusSplit test, DataReport report) = prepared;
         // The checkpoints of such a job identify the tensors that remain after its validation split.
@@ -249,8 +251,7 @@ internal sealed class TextWindows(LanguageOptions language, TaskOptions job, Cor
             string problem = $"a built-in language model learns from the column '{DocumentTable.Column}', but {files.Name} has "
                 + NameLookup.List(pass.Table.ColumnNames);
             if (!files.CouldBeText(options)) throw new InvalidDataException($"{problem}: rename one");
-            TokenizeTexts(files, writer);
-            return [new(NoticeCode.UnusedContent, $"{problem}, so the file is learned as plain text, with its markup")];
+            return job.ChecksExamples() ? throw DocumentTable.RefuseMarkup(problem) : TokenizeTexts(files, writer);
         }
     }
 

@@ -11,7 +11,10 @@ internal static class EarlierPlans
     // Each of these decides a run's shapes, optimizer state, rows or privacy. A run that has the group but lacks the name had this value.
     private static readonly (string Group, string Name, string Value)[] Added =
     [
+        ("model", "checks-examples", "False"),
+        ("model", "checks-geometry", "False"),
         ("model", "divides-images", "False"),
+        ("model", "each-series", "False"),
         ("model", "empty-cells", "False"),
         ("model", "fits-context", "False"),
         ("model", "floor-at-zero", "False"),

@@ -97,6 +97,7 @@ internal sealed class PretrainingTask : FineTuningTask
         return settings with
         {
             Context = context,
+            ChecksExamples = options.ChecksExamples(),
             Corpus = settings.Corpus with { MaxScoredTokens = MaxScoredTokens },
         };
     }

@@ -37,6 +37,9 @@ internal abstract class LearningTask
     /// <returns>Null if the number of ranks must not depend on timing, because it would change the model.</returns>
     public virtual FitCost? MeasureFit(TaskData data) => null;
 
+    /// <summary>The reason why no study can compare the task's models, with the remedy; null if one can.</summary>
+    public virtual string? TuningProblem => null;
+
     /// <summary>Returns the number of ranks that fit one model if nothing is measured, as on a single host.</summary>
     public virtual int ChooseFitWorkers(TaskData data, int workers) => workers;
 
@@ -48,6 +51,10 @@ internal abstract class LearningTask
 
     /// <summary>Measures a calibrated model beside a baseline. By default, it is a classifier or a regression model.</summary>
     public virtual TaskScore Score(ScoreContext context) => TargetScore.Of(context);
+
+    /// <summary>Returns the description to save and its score, after correcting what the test score has shown to be wrong.</summary>
+    public virtual (ModelDescription Description, TaskScore Score) Repair(ScoreContext context, TaskScore score) =>
+        (context.Description, score);
 
     /// <summary>Returns the unit of a scored model's loss. Losses of different units are never compared.</summary>
     public virtual string GetLossUnit(TaskData data) => MetricUnits.InferLossUnit(data);

@@ -235,6 +235,12 @@ internal sealed record TaskOptions
     /// <summary>Returns whether a model of a target that was never negative predicts at least 0. A stored run keeps its choice.</summary>
     public bool ChooseFloor() => Resolved.Choose("floor-at-zero", true) && !AllowNegative;
 
+    /// <summary>
+    /// Whether a language model refuses a table's markup and answers that its template would lose, and formats no prompt twice. A stored
+    /// run keeps its choice.
+    /// </summary>
+    public bool ChecksExamples() => Resolved.Choose("checks-examples", true);
+
     /// <summary>Opens the files of a plan, with this job's progress and threads.</summary>
     public OpenedTables OpenTables(TablePlan plan) => SplitFiles.Open(plan, Progress, prefetches: HasSpareCore());
 

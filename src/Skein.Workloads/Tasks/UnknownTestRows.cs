@@ -7,25 +7,38 @@ namespace Skein.Workloads.Tasks;
 /// They have no loss, so the test split lacks them. They are read again for the metrics, in which they count as wrong, as they do in
 /// <c>skein evaluate</c>.
 /// </remarks>
-/// <param name="preprocessor">Encodes the rows.</param>
-/// <param name="open">Opens the whole test data.</param>
-internal sealed class UnknownTestRows(TablePreprocessor preprocessor, Func<Table> open)
+/// <param name="target">Has the classes.</param>
+/// <param name="open">Opens the whole test data, as the model reads it.</param>
+/// <param name="read">Reads the labeled rows of a share.</param>
+/// <param name="encode">Returns the features of some rows, in batches.</param>
+internal sealed class UnknownTestRows(
+    Target target, Func<Table> open, Func<Table, IEnumerable<LabeledRows>> read, Func<LabeledRows, IEnumerable<Tensor>> encode)
 {
+    public static UnknownTestRows OfTable(TablePreprocessor preprocessor, Func<Table> open)
+    {
+        return new(preprocessor.Target, () => open().As(preprocessor.Reading), Read, Encode);
+
+        IEnumerable<LabeledRows> Read(Table share) => preprocessor.ReadPlaced(share).Select(static batch => batch.Rows);
+
+        IEnumerable<Tensor> Encode(LabeledRows rows) => rows.Chunks(preprocessor.Width)
+            .Select(chunk => tensor(preprocessor.Encode(chunk.Columns), [chunk.Targets.Length, preprocessor.Width]));
+    }
+
     /// <summary>Predicts this rank's share of the rows, which are numbered after those of the test split. Collective.</summary>
     /// <param name="predict">Maps features to probabilities.</param>
     /// <param name="peers">The ranks that score together.</param>
     public ScoredBatch Predict(Func<Tensor, float[]> predict, ReadingGroup peers)
     {
-        Table whole = peers.Together(() => open().As(preprocessor.Reading));
+        Table whole = peers.Together(open);
         Table share = whole.ShareOf(peers, keepsColumns: false);
-        bool isWeighted = RowWeights.SpecIn(share, preprocessor.Target.WeightColumn).Length > 0;
+        bool isWeighted = RowWeights.SpecIn(share, target.WeightColumn).Length > 0;
         List<float> predictions = [];
         List<double> weights = [];
         long knownRows = 0;
         double knownWeight = 0;
         peers.Together(() =>
         {
-            foreach ((LabeledRows rows, _) in preprocessor.ReadPlaced(share)) Add(rows);
+            foreach (LabeledRows rows in read(share)) Add(rows);
         });
         share.Release();
 
@@ -54,10 +67,9 @@ internal sealed class UnknownTestRows(TablePreprocessor preprocessor, Func<Table
 
             int[] unknown = [.. Enumerable.Range(0, rows.Targets.Length).Where(row => rows.Targets[row] < 0)];
             if (unknown is []) return;
-            foreach (LabeledRows chunk in rows.Take(unknown).Chunks(preprocessor.Width))
+            foreach (Tensor features in encode(rows.Take(unknown)))
             {
-                using Tensor features = tensor(preprocessor.Encode(chunk.Columns), [chunk.Targets.Length, preprocessor.Width]);
-                predictions.AddRange(predict(features));
+                using (features) predictions.AddRange(predict(features));
             }
         }
     }

@@ -41,6 +41,17 @@ internal sealed class TextEncoder
     /// <summary>Returns the token ids, token types and attention masks of texts: int64 [n, 3, t], padded to the longest.</summary>
     public (long[] Values, int Length) Encode(IReadOnlyList<string> texts) => input.Encode(texts);
 
+    /// <summary>Returns the inputs for the texts in the rows' first column, in batches.</summary>
+    internal IEnumerable<Tensor> EncodeRows(LabeledRows rows)
+    {
+        const int BatchTexts = 16;
+        foreach (string?[] batch in rows.Columns[0].Texts.ToArray().Chunk(BatchTexts))
+        {
+            (long[] values, int length) = Encode(Array.ConvertAll(batch, static text => text ?? ""));
+            yield return tensor(values, [batch.Length, 3, length]);
+        }
+    }
+
     internal float[] Predict(nn.Module<Tensor, Tensor> classifier, IReadOnlyList<string> texts, Target target)
     {
         (long[] values, int length) = Encode(texts);

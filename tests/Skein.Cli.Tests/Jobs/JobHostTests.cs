@@ -46,17 +46,16 @@ public sealed class JobHostTests : IDisposable
     public Task Launched_workers_report_to_the_host_and_not_to_the_console() => ReportsAsync(workers: 2);
 
     [Fact]
-    public async Task A_map_without_a_logger_names_a_joined_split_and_a_column_that_may_be_misread()
+    public async Task A_map_without_a_logger_names_a_column_that_may_be_misread()
     {
         string input = Directory.CreateDirectory(Path.Combine(folder, "rows")).FullName;
         await File.WriteAllTextAsync($"{input}/train.csv", "item1,country\n1,DE\n2,NA\n", TestContext.Current.CancellationToken);
-        File.Copy($"{input}/train.csv", $"{input}/test.csv");
 
         await new JobRunner().MapAsync<Tuple<int>, Tuple<int>>(
             input, Path.Combine(folder, "mapped"), static row => [row], new() { KeepColumns = true },
             TestContext.Current.CancellationToken);
 
-        MessageAssert.Names("test.csv…held-out…'country'…NA", console.ToString());
+        MessageAssert.Names("'country'…NA", console.ToString());
     }
 
     [Fact]

@@ -146,6 +146,32 @@ public sealed class FineTuneCommandTests : IDisposable
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
+    public async Task Test_texts_with_unknown_labels_count_as_wrong()
+    {
+        // Whatever it predicts for this text is right in one row of five.
+        string test = folder.PathOf("later.csv"), run = folder.PathOf("run");
+        File.WriteAllLines(test, ["question,topic", "the dog,card", "the dog,rain", "the dog,tea", "the dog,rain", "the dog,fox"]);
+
+        JsonElement trained = await JsonAsync(
+            "train", Labeled(), "--target", "topic", "--test-data", test, "--model", Model("bert"), "--max-steps", "1", "--run-dir", run);
+
+        Assert.Equal(5, trained.GetProperty("test_rows").GetInt32());
+        Assert.Equal(0.2, trained.GetProperty("test_metrics").GetProperty("accuracy").GetDouble(), 1e-6);
+    }
+
+    [Theory]
+    [InlineData("new-llama")]
+    [InlineData("gpt-tiny")]
+    public Task A_table_without_a_text_column_is_not_learned_with_its_markup(string model)
+    {
+        string data = folder.PathOf("songs.jsonl");
+        File.WriteAllLines(data, Enumerable.Repeat("""{"lyrics": "la la la"}""", 400));
+        return InProcess.RefusesAsync(
+            "…'text'….txt…", ["train", data, "--task", "language-model", "--model", model, "--run-dir", folder.PathOf("run")]);
+    }
+
+    [Fact]
     public async Task A_classifier_from_elsewhere_is_evaluated_on_the_column_with_its_labels()
     {
         // Whatever it predicts for this text is right in one row of three.

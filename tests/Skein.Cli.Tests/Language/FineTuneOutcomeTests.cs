@@ -54,7 +54,7 @@ public sealed class FineTuneOutcomeTests : IDisposable
 
         Assert.Equal((0, false), (run.BestStep, run.Improved));
         Assert.Equal(run.BaselineLoss!.Value, await EvaluateAsync(run.RunDirectory, job.TestData!), 1e-5);
-        Notice warning = Assert.Single(run.Notices, static notice => notice.Code == "worse-than-baseline");
+        Notice warning = Assert.Single(run.Notices, static notice => notice.Code == "worse-than-initial");
         MessageAssert.Names("did not improve…LearningRate below 30", warning.Text);
         MessageAssert.Names("saved: the unchanged weights of the base model", run.ForPeople());
         (string? text, string notices) = await GenerateAsync(run.RunDirectory);
@@ -91,7 +91,7 @@ public sealed class FineTuneOutcomeTests : IDisposable
         double before = await EvaluateAsync(Base, unseen);
         Assert.Equal(await EvaluateAsync(run.RunDirectory, unseen), run.UnseenTestMetrics!["loss"], 1e-4);
         Assert.Equal((true, false), (run.TestLoss < run.BaselineLoss, run.Improved));
-        Notice warning = Assert.Single(run.Notices, static notice => notice.Code == "worse-than-baseline");
+        Notice warning = Assert.Single(run.Notices, static notice => notice.Code == "worse-than-initial");
         MessageAssert.Names($"not trained on…before {before:0.0000}", warning.Text);
         MessageAssert.Names("does not beat the baseline", run.ForPeople());
     }
@@ -159,7 +159,7 @@ public sealed class FineTuneOutcomeTests : IDisposable
 
         Assert.Null(resumed.BaselineLoss);
         Assert.Contains(resumed.Notices, static notice => notice.Text.Contains("other test data", StringComparison.Ordinal));
-        Assert.Contains(resumed.Notices, static notice => notice.Code == "worse-than-baseline");
+        Assert.Contains(resumed.Notices, static notice => notice.Code == "worse-than-initial");
     }
 
     [Fact]

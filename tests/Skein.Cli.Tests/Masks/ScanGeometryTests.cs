@@ -164,13 +164,13 @@ public sealed class ScanGeometryTests : IDisposable
     }
 
     [Theory]
-    [InlineData(6, "missing…2|orientation…3|stretches…4")]
-    [InlineData(7, "missing…2")]
+    [InlineData(6, "slices…2|orientation…3|stretches…4")]
+    [InlineData(7, "slices…2")]
     public void Training_and_prediction_name_the_scans_that_a_model_distorts(int rules, string expected)
     {
         for (int number = 0; number < 10; number++)
         {
-            WriteSeries(number, number == 3 ? Prone : Supine, lastPosition: number == 2 ? 3 : 2, height: number == 4 ? 4 : Side);
+            WriteSeries(number, number == 3 ? Prone : Supine, number == 2 ? [0, 1, 2, 4, 6] : null, height: number == 4 ? 4 : Side);
         }
 
         var prepared = PreparedSegmentation.Open(Data, Latest with { Rules = new(rules) }, initial: null);
@@ -187,6 +187,18 @@ public sealed class ScanGeometryTests : IDisposable
             Assert.Equal(names.Length, warnings.Length);
             Assert.All(names.Zip(warnings), static pair => MessageAssert.Names(pair.First, pair.Second));
         });
+    }
+
+    [Fact]
+    public void A_series_with_a_gap_is_refused_unless_it_is_skipped_or_a_stored_run_has_it()
+    {
+        for (int number = 0; number < 10; number++) WriteSeries(number, Supine, number == 2 ? [0, 1, 4, 5] : null);
+
+        MessageAssert.Names("missing…series2", Assert.Throws<InvalidDataException>(() => Count(Latest)).Message);
+        Assert.Equal(9, Count(Latest with { SkipBadImages = true }));
+        Assert.Equal(10, Count(Latest with { ChecksGeometry = static () => false }));
+
+        int Count(ImageTask task) => PreparedSegmentation.Open(Data, task, initial: null).Sides.Join().Length;
     }
 
     [Theory]
@@ -210,12 +222,12 @@ public sealed class ScanGeometryTests : IDisposable
     private static string[] ListWarnings(PreparedSegmentation data) =>
         [.. data.Notices.Where(static notice => notice.Kind == NoticeCode.ImageGeometry).Select(static notice => notice.Text)];
 
-    /// <summary>Writes three slices in which the patient's right half is bright and marked.</summary>
-    private void WriteSeries(int number, string orientation, int lastPosition = 2, int height = Side)
+    /// <summary>Writes slices in which the patient's right half is bright and marked.</summary>
+    private void WriteSeries(int number, string orientation, int[]? positions = null, int height = Side)
     {
         int[] mask = [.. Enumerable.Range(0, height * Side).Select(static at => at % Side < Side / 2 ? 1 : 0)];
         if (orientation == Prone) Array.Reverse(mask);
-        foreach (int position in (int[])[0, 1, lastPosition])
+        foreach (int position in positions ?? [0, 1, 2])
         {
             var file = new TestDicom(height, Side, Array.ConvertAll(mask, label => (200 * label) + number))
             {

@@ -39,6 +39,33 @@ public sealed partial class TableMappingTests
         Assert.Equal(Expected, ReadIds());
     }
 
+    [Theory]
+    [InlineData(1)]
+    [InlineData(2)]
+    public async Task A_failed_rerun_leaves_the_old_records_and_can_be_resumed(int ranks)
+    {
+        await MapAsync(static row => [new(-row.Id)]);
+
+        await OnRanksAsync(ranks, options => Assert.ThrowsAsync<JobFailedException>(() => MapAsync(FailLate, options)));
+
+        Assert.Equal(Enumerable.Range(0, Rows).Select(static id => (long)-id), ReadIds());
+        Assert.InRange((await MapAsync(Repeat)).ReusedRows, Rows / 2, Rows - 1);
+        Assert.Equal(Expected, ReadIds());
+        Assert.Equal(Rows, (await MapAsync(Repeat, Incremental)).ReusedRows);
+        Assert.Equal(0, (await MapAsync(Repeat)).ReusedRows);
+    }
+
+    [Fact]
+    public async Task Training_and_test_files_are_not_joined()
+    {
+        WriteInput("in/test.csv", Rows, 10);
+        input = Path.Combine(folder, "in");
+
+        await AssertRefusedAsync("test.csv…held-out…features/test", MapAsync(Repeat));
+
+        Assert.False(Directory.Exists(Output));
+    }
+
     [Fact]
     public async Task A_part_of_another_plan_is_deleted_from_a_finished_output()
     {

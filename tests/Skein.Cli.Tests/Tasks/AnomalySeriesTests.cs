@@ -1,6 +1,9 @@
+using System.Text.Json;
 using Skein.Data;
 using Skein.Data.Preprocessing;
+using Skein.Data.Preprocessing.Driver;
 using Skein.Data.Preprocessing.Plan;
+using Skein.Data.Preprocessing.Splitting;
 using Skein.Data.Storage;
 using Skein.Data.Tests;
 using Skein.Edge;
@@ -61,29 +64,88 @@ public sealed class AnomalySeriesTests(Detector files) : IClassFixture<Detector>
 
         if (series is not null) return;
 
-        // Programs for release e6fa931b pass neither the machine nor the time.
-        string[] blank = [",,,250,5,0", ",,,2000,5,0"];
-        Dictionary<string, string>[] bare = await PredictAsync(run, files.Write("bare.csv", ["250,5", "2000,5"], "heat,flow"));
-        Assert.Equal(["false", "true"], bare.Select(static row => row["prediction"]));
-        Assert.Equal(await PredictAsync(run, files.Write("blank.csv", blank, Columns)), bare);
-        using var typed = EdgePredictor.Open<Sensors>(onnx);
-        double far = Number(bare[1]["score"]);
-        Assert.Equal(far, typed.Predict(new Sensors(2000, 5)).Value!.Value, 1e-4 * far);
-        Assert.Equal(far, edge.Predict(new Dictionary<string, object?> { ["heat"] = 2000, ["flow"] = 5 }).Value!.Value, 1e-4 * far);
+        string bare = files.Write("bare.csv", ["250,5"], "heat,flow");
+        await InProcess.RefusesAsync("…'site'…", ["predict", run, bare, "--output", bare + ".out.csv"]);
+        Assert.Throws<InvalidDataException>(() => EdgePredictor.Open<Sensors>(onnx));
+        Assert.Throws<InvalidDataException>(() => edge.Predict(new Dictionary<string, object?> { ["heat"] = 2000, ["flow"] = 5 }));
     }
 
     [Fact]
-    public void Test_data_may_lack_the_machine_and_the_time()
+    public void Test_data_needs_the_machine_and_the_time_except_in_a_stored_run()
     {
         string file = files.Write("tested.csv", Fleet(0, Week, isUnix: false), Columns);
         string test = files.Write("sensors.csv", ["100,5", "200,5"], "heat,flow");
         var job = new TaskOptions { Data = file, TestData = test, TimeColumn = "time", GroupColumn = "site,unit", Ignore = ["total"] };
-        TablePlan plan = new AnomalyTask().PlanTable(job);
+        TablePlan plan = new AnomalyTask().PlanTable(job), stored = plan with { FollowsEachSeries = false };
 
+        InvalidDataException error =
+            Assert.Throws<InvalidDataException>(() => PreparedTable.Prepare(plan, job.OpenTables(plan), ReadingGroup.Alone));
+
+        Assert.Contains("'site'", error.Message, StringComparison.Ordinal);
         Assert.All(
-            ThreadGroup.Run(2, group => PreparedTable.Prepare(plan, job.OpenTables(plan), group)),
+            ThreadGroup.Run(2, group => PreparedTable.Prepare(stored, job.OpenTables(stored), group)),
             static prepared => Assert.Equal(["flow", "heat"], prepared.Preprocessor.Columns.Select(static column => column.Name)));
     }
+
+    [Theory]
+    [InlineData("")]
+    [InlineData("--window 3")]
+    [Trait("Platform", "x64")]
+    public async Task A_lone_counter_is_scored_by_its_changes(string options)
+    {
+        const int Leak = 900;
+        var random = new Random(1);
+        int total = 0;
+        IEnumerable<int> totals = Enumerable.Range(0, 1000).Select(at => total += at == Leak ? 900 : random.Next(50, 150));
+        string[] rows = [.. totals.Select(static tenths => Invariant($"{tenths / 10.0}"))];
+        string run = files.PathOf($"meter{options.Length}"), onnx = run + ".onnx";
+
+        JsonElement summary = await NewTaskTests.JsonAsync([
+            "train", files.Write("meter.csv", rows[..700], "kwh"), "--task", "anomaly", "--epochs", "10", "--run-dir", run,
+            .. options.Split(' ', StringSplitOptions.RemoveEmptyEntries),
+        ]);
+
+        Dictionary<string, string>[] later = await PredictAsync(run, files.Write("meter-later.csv", rows[700..], "kwh"));
+        Assert.Equal(210, summary.GetProperty("test_rows").GetInt32());
+        Assert.InRange(later.Count(static row => row["prediction"] == "true"), 1, 15);
+        Assert.Equal(("false", "true"), (later[0]["prediction"], later[Leak - 700]["prediction"]));
+
+        await NewTaskTests.JsonAsync("export", run, "--output", onnx);
+        using var edge = EdgePredictor.Open(onnx);
+        var series = new EdgeSeries(edge);
+        foreach ((string line, double score) in rows[700..].Zip(later.Select(static row => Number(row["score"]))))
+        {
+            Assert.Equal(score, series.Predict(new Dictionary<string, object?> { ["kwh"] = line }).Value!.Value, 1e-4 * Math.Max(1, score));
+        }
+    }
+
+    [Theory]
+    [InlineData(1)]
+    [InlineData(3)]
+    public void The_end_of_each_machine_is_held_out_without_a_time_column(int ranks)
+    {
+        var random = new Random(1);
+        int[] lengths = [100, 200, 50, 150];
+        IEnumerable<string> rows =
+            lengths.SelectMany((length, machine) => Enumerable.Range(0, length).Select(_ => Invariant($"m{machine},{Normal(random)}")));
+        var job = new TaskOptions { Data = files.Write("sorted.csv", rows, "machine,heat"), GroupColumn = "machine", Window = 5 };
+        TablePlan plan = new AnomalyTask().PlanTable(job);
+
+        RowRole[][] roles =
+            ThreadGroup.Run(ranks, group => TablePreparation.Run(plan, job.OpenTables(plan), plan.Stages.Splitting, group).Split.Roles);
+
+        Assert.Equal(
+            lengths.SelectMany(static length => Enumerable.Range(0, length).Select(row => 10 * row >= 7 * length)),
+            roles.SelectMany(static local => local).Select(static role => role == RowRole.Validation));
+    }
+
+    [Fact]
+    public Task The_spike_model_is_not_tuned() => InProcess.RefusesAsync(
+        "…--model spikes…skein evaluate…",
+        [
+            "tune", files.Write("tuned.csv", Fleet(0, 20, isUnix: false), Columns), "--task", "anomaly", "--model", "spikes",
+            "--space", "seed=choice(0)", "--run-dir", files.PathOf("study"),
+        ]);
 
     [Fact]
     public void Ranks_fit_the_levels_and_store_the_rows_of_one_process()

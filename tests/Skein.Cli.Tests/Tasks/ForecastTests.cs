@@ -72,7 +72,7 @@ public sealed class ForecastTests : IDisposable
     [Theory]
     [InlineData(10, false)]
     [InlineData(5000, true)]
-    public async Task Intervals_that_miss_the_held_out_noise_get_a_note(int laterNoise, bool expected)
+    public async Task Intervals_that_miss_the_held_out_noise_are_widened_with_a_note(int laterNoise, bool expected)
     {
         var random = new Random(3);
         IEnumerable<string> rows =
@@ -83,7 +83,7 @@ public sealed class ForecastTests : IDisposable
 
         JsonElement run = await TrainAsync(TaskSamples.Lines(folder, "noise.csv", rows.Prepend("shop,day,sales")));
 
-        Assert.Equal(expected, run.GetProperty("notices").ToString().Contains("between lower and upper", StringComparison.Ordinal));
+        Assert.Equal(expected, run.GetProperty("notices").ToString().Contains("were widened", StringComparison.Ordinal));
     }
 
     [Fact]
@@ -353,6 +353,38 @@ public sealed class ForecastTests : IDisposable
 
         Assert.Equal(next, first[1]);
         Assert.Equal(10.0 * openDays, Number(first[2]), 2.0);
+    }
+
+    [Fact]
+    public async Task A_model_that_clearly_loses_its_backtest_gives_the_forecasts_of_the_baseline()
+    {
+        // Noise around a level turns into a slow climb, which the last value follows best.
+        var random = new Random(1);
+        string data = WriteShops("climb.csv", shops: 4, days: 300, (_, day) => day < 240 ? 1000 + random.Next(-9, 10) : 760 + day);
+
+        JsonElement run = await NewTaskTests.JsonAsync([.. Command(data), "--horizon", "3", "--run-dir", At("run")]);
+        await NewTaskTests.JsonAsync("export", At("run"), "--output", At("model.onnx"));
+
+        Assert.Equal(Metric(run, "mae", "baseline_metrics"), Metric(run, "mae"));
+        foreach (string model in (string[])[At("run"), At("model.onnx")])
+        {
+            string[][] forecasts = await PredictAsync(model, data);
+            Assert.Equal(Enumerable.Repeat(760.0 + 299, 4 * 3), forecasts[1..].Select(static row => Number(row[2])));
+        }
+    }
+
+    [Fact]
+    public async Task Intervals_that_miss_most_of_the_backtest_are_widened()
+    {
+        var random = new Random(1);
+        string data = WriteShops("noisier.csv", shops: 4, days: 300, (_, day) => 100_000 + Noise(day));
+
+        JsonElement run = await NewTaskTests.JsonAsync([.. Command(data), "--horizon", "3", "--run-dir", At("run")]);
+
+        Assert.InRange(Metric(await NewTaskTests.JsonAsync("evaluate", At("run"), data), "coverage", "metrics"), 0.75, 0.9);
+        Assert.Contains("widened", run.GetRawText(), StringComparison.Ordinal);
+
+        int Noise(int day) => (int)(20 * AnomalyTests.Normal(random) * Math.Pow(1.1, Math.Max(0, day - 240)));
     }
 
     internal static string[] Sales(int shops, int days)

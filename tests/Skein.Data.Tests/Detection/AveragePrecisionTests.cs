@@ -13,7 +13,8 @@ public sealed class AveragePrecisionTests
     [InlineData(4, 2, 5, 0, 0.876237623762, 0.292574257426)]
     public void It_equals_pycocotools(long state, int images, int objects, int crowdPercent, double map50, double map50To95)
     {
-        var precision = new AveragePrecision();
+        // Only in dense images does the default differ from pycocotools' maxDets.
+        var precision = new AveragePrecision(objects > 100 ? 100 : null);
         for (int image = 0; image < images; image++)
         {
             List<Box> truth = [], found = [];

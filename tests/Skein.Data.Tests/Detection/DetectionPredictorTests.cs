@@ -34,16 +34,15 @@ public sealed class DetectionPredictorTests : IDisposable
     }
 
     [Theory]
-    [InlineData(null, 300, 0.25)]
+    [InlineData(null, 400, 1)]
     [InlineData(200, 200, 0.5)]
     [InlineData(500, 400, 1)]
-    public void A_limit_is_named_when_it_cuts_the_boxes_or_the_metrics(int? limit, int rows, double precision)
+    public void Only_a_given_limit_cuts_the_boxes_or_the_metrics(int? limit, int rows, double precision)
     {
         PredictionOptions options = Options with { MaxBoxes = limit };
 
         Assert.Equal(rows, predictor.Predict(root, $"{root}/boxes.csv", options));
         Assert.Equal(precision, predictor.Score(root, options).Metrics["map_50"], 0.01);
-        Assert.Equal(rows < 400 ? 2 : 0, notices.Count(static code => code == NoticeCode.BoxLimit));
     }
 
     [Theory]
@@ -55,7 +54,7 @@ public sealed class DetectionPredictorTests : IDisposable
         (string data, string output) = (Path.Combine(root, file), $"{root}/boxes.csv");
 
         Assert.Throws<InvalidDataException>(() => predictor.Predict(data, output));
-        Assert.Equal(300, predictor.Predict(data, output, Options with { Table = new() { SkipBadRows = true } }));
+        Assert.Equal(400, predictor.Predict(data, output, Options with { Table = new() { SkipBadRows = true } }));
         Assert.Contains(NoticeCode.BadRows, notices);
     }
 }

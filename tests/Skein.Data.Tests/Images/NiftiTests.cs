@@ -76,16 +76,46 @@ public sealed class NiftiTests
         Assert.Equal(Numbered, ReadValues(ToEntry(mask).OpenMask(image)));
     }
 
+    // The image's columns and rows run against NIfTI's first two axes.
     [Theory]
-    [InlineData(12, 0.1f, false)]
-    [InlineData(12, 2, true)]
-    [InlineData(0, -1.1f, true)]
-    public void A_mask_with_another_origin_or_spacing_is_noticed(int offset, float value, bool isMisplaced)
+    [InlineData(12, 0.1f, "0 1 2 3 4", 12)]
+    [InlineData(12, 1, "1 2 3 0 5", 13)]
+    [InlineData(12, -2, "0 0 0 1 0", 0)]
+    [InlineData(28, 1, "4 5 6 7 8", 16)]
+    [InlineData(44, 1, "0 0 0 0 0", 0)]
+    [InlineData(0, -1.6f, "0 1 1 2 4", 12)]
+    public void A_mask_is_placed_by_its_header(int offset, float value, string firstVoxels, int inSecondSlice)
     {
         byte[] mask = Encode();
         Write(mask, SRow + offset, value);
-        ScanFlaws flaws = CaseReader.Read(new(ToEntry(Encode()), [ToEntry(mask)]), static reader => reader.Outline.Flaws);
-        Assert.Equal(isMisplaced ? ScanFlaws.MisplacedMask : ScanFlaws.None, flaws);
+        // An object that mostly stays inside.
+        mask.AsSpan(Voxels + 17).Clear();
+
+        int[] placed = ReadPlaced(Encode(), mask);
+
+        Assert.Equal((firstVoxels, inSecondSlice), (string.Join(' ', placed[..5]), placed[12]));
+    }
+
+    [Fact]
+    public void A_mask_outside_its_image_is_refused_unless_a_stored_run_has_matched_its_voxels()
+    {
+        byte[] mask = Encode();
+        Write(mask, SRow + 12, 3f);
+
+        Assert.Contains("outside", Assert.Throws<InvalidDataException>(() => ReadPlaced(Encode(), mask)).Message);
+        Assert.Equal(Enumerable.Range(0, 24), ReadPlaced(Encode(), mask, checksGeometry: false));
+    }
+
+    [Fact]
+    public void An_identity_matrix_places_no_mask()
+    {
+        byte[] image = Encode(), mask = Encode();
+        Write<float>(mask, SRow, 1, 0, 0, 0, 0, 1, 0, 0, 0, 0, 1, 0);
+        Write<float>(image, SRow, 2, 0, 0, 1, 0, 2, 0, 0, 0, 0, 2, 0);
+        Assert.Equal(ReadPlaced(image, image), ReadPlaced(image, mask));
+
+        Write<float>(image, SRow, 1, 0, 0, 1, 0, 1, 0, 0, 0, 0, 1, 0);
+        Assert.Contains("identity", Assert.Throws<InvalidDataException>(() => ReadPlaced(image, mask)).Message);
     }
 
     [Fact]
@@ -157,6 +187,10 @@ public sealed class NiftiTests
 
         return file;
     }
+
+    private static int[] ReadPlaced(byte[] image, byte[] mask, bool checksGeometry = true) => CaseReader.Read(
+        new(ToEntry(image), [ToEntry(mask)]) { ChecksGeometry = checksGeometry },
+        static reader => reader.Runs.SelectMany(static run => Enumerable.Repeat(run.Value, run.Length)).ToArray());
 
     // A quarter turn about z takes the first axis to the front and the second to the left, and qfac reverses the third.
     private static byte[] EncodeWithQuaternion()

@@ -1,5 +1,6 @@
 using Skein.Data.Images;
 using Skein.Data.Images.Volumes;
+using Skein.Data.Storage;
 using Skein.Preprocessing.Images;
 using Skein.TestKit;
 
@@ -97,6 +98,35 @@ public sealed class PixelRangeTests
     {
         var values = new ValueSummary(ValueScale.Hounsfield, offset - 1000, offset + 40, offset + 700, offset + 900);
         Assert.Equal(problem, values.FindProblem(PixelRange.Parse(range)));
+    }
+
+    [Theory]
+    [InlineData(1)]
+    [InlineData(2)]
+    public void New_scans_are_refused_if_most_have_other_units(int ranks)
+    {
+        var window = new ImageShape(2, 2, 1) { Range = PixelRange.Parse("864:1264") };
+        ImageEntry usual = CreateCt(1024, spot: 190), other = CreateCt(32768, spot: 190);
+
+        Assert.All(ThreadGroup.Run(ranks, group => Check([usual, usual, other], group)), Assert.NotNull);
+        Assert.All(
+            ThreadGroup.Run(ranks, group => Assert.Throws<InvalidDataException>(() => Check([usual, other, other], group))),
+            static error => MessageAssert.Names("2 images of new…32768.png", error.Message));
+
+        Notice? Check(ImageEntry[] images, ReadingGroup group) => DeepRange.CheckNew(group.ShareOf(images), window, "new", group);
+    }
+
+    [Theory]
+    [InlineData("-1024:1279", 0, 1, false)]
+    [InlineData("-1000:-400", 0, 1, false)]
+    [InlineData("0:80", 0, 1, false)]
+    [InlineData("-1024:1279", 1024, 1, true)]
+    [InlineData("-1024:1279", 0, 0.001f, true)]
+    public void A_narrow_window_is_not_taken_for_other_units(string range, int offset, float scale, bool hasOtherUnits)
+    {
+        float[] values = [.. new[] { -1000, 40, 700, 900 }.Select(value => (offset + value) * scale)];
+        var summary = new ValueSummary(ValueScale.Unknown, values[0], values[1], values[2], values[3]);
+        Assert.Equal(hasOtherUnits, summary.HasOtherUnits(PixelRange.Parse(range)));
     }
 
     // Air, soft tissue, a lesion and one further pixel.

@@ -174,7 +174,7 @@ public sealed class PreparedImagesTests : IDisposable
 
     [Theory]
     [InlineData(1023, 900, null)]
-    [InlineData(1023, 60_000, "clipped")]
+    [InlineData(1023, 1500, "clipped")]
     [InlineData(0, 60_000, null)]
     [InlineData(0, 900, "nearly black")]
     public void Prediction_names_images_with_another_range(int white, int value, string? problem)

@@ -82,7 +82,7 @@ public sealed partial class DocumentedCommandTests : IDisposable
         bool comparesLatencies = command.StartsWith("export", StringComparison.Ordinal) && notice.Level == NoticeLevel.Note;
         // The time limit decides which of the candidate models are trained, and for how long.
         bool followsFromTimeLimit = script.Contains("--time-limit", StringComparison.Ordinal)
-            && notice.Code is "score-caveat" or "worse-than-baseline";
+            && notice.Code is "score-caveat" or "worse-than-initial";
         return comparesLatencies || followsFromTimeLimit || MachineNotices.Contains(notice.Code);
     }
 

@@ -26,6 +26,7 @@ public sealed class LanguageDataTests : IDisposable
     [InlineData($"{{'prompt': 'q', 'completion': {Answer}}}", Learned)]
     [InlineData($"{{'prompt': 'q', 'chosen': [{Question}, {Answer}]}}", Learned)]
     [InlineData("{'instruction': 'q', 'input': '', 'output': 'a'}", Learned)]
+    [InlineData("{'instruction': '<s><u>user:q<end><u>assistant:', 'output': 'a'}", Learned)]
     [InlineData($"{{'system': 's', 'messages': [{Question}, {Answer}]}}", $"<u>system:s<end>{Learned}")]
     [InlineData("{'instruction': 'q', 'context': 'c', 'response': 'a'}", "<u>user:q\n\nc<end><u>assistant:«a<end>»")]
     [InlineData("{'instruction': 'q', 'output': 'a', 'history': [['p', 'b']]}", $"<u>user:p<end><u>assistant:b<end>{Learned}")]
@@ -76,10 +77,17 @@ public sealed class LanguageDataTests : IDisposable
     [InlineData($"{{'messages': [{{'role': 'user', 'content': 'q', 'file': 'f'}}, {Answer}]}}", "'file'…not used")]
     [InlineData($"{{'messages': [{Question}, {Answer}], 'tools': [{{'name': 'f'}}]}}", "does not use 'tools'")]
     [InlineData($"{{'messages': [{Question}, {{'role': 'assistant', 'content': 'a', 'reasoning': 'why'}}]}}", "leaves out…reasoning")]
-    [InlineData($"{{'messages': [{Question}, {{'role': 'assistant', 'tool_calls': [{{'name': 'zz'}}]}}, {Answer}]}}", "'tool_calls'")]
     [InlineData("{'prompt': 'q', 'completion': '\\u00e9'}", "<unk>")]
     [InlineData($"{{'messages': [{Answer}, {Question}, {Answer}]}}", "first message…not learned")]
     public void Content_that_is_not_used_is_named(string row, string note) => MessageAssert.Names(note, Read(row).Notes);
+
+    [Fact]
+    public void An_answer_whose_tool_calls_the_template_leaves_out_is_refused()
+    {
+        const string Call = "{'role': 'assistant', 'tool_calls': [{'name': 'zz'}]}";
+        InvalidDataException error = Assert.Throws<InvalidDataException>(() => Read($"{{'messages': [{Question}, {Call}, {Answer}]}}"));
+        MessageAssert.Names("line 1…'tool_calls'…--chat-template…--skip-bad-rows", error.Message);
+    }
 
     [Fact]
     public void A_role_that_the_template_skips_is_named() => MessageAssert.Names("leaves out…system", Read(

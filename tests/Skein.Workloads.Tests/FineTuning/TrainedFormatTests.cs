@@ -65,6 +65,21 @@ public sealed class TrainedFormatTests : IDisposable
     }
 
     [Theory]
+    [InlineData(ChatMl, Wrapped, Wrapped)]
+    [InlineData(null, "### Instruction:\nq\n\n### Response:", Alpaca)]
+    [InlineData(ChatMl, "q<end><u>assistant:", "<u>user:q<end><u>assistant:<end><u>assistant:")]
+    [Trait("Tier", "Full")]
+    public async Task A_formatted_prompt_is_not_formatted_again(string? template, string prompt, string expected)
+    {
+        PretrainedModel run = await SaveAsync(folder.Create(template), WriteData(Instruction), new() { Rules = DataRuleSet.Latest });
+        using var client = SkeinChatClient.Load(run.Folder);
+
+        ChatResponse response = await client.GetResponseAsync(prompt, new() { MaxOutputTokens = 1 }, TestContext.Current.CancellationToken);
+
+        Assert.Equal(run.Tokenizer.Encode(expected, addSpecialTokens: false).Count, response.Usage!.InputTokenCount);
+    }
+
+    [Theory]
     [InlineData(ChatMl, Chat, Wrapped)]
     [InlineData(ChatMl, """{"text": "qa"}""", "<s>q")]
     [InlineData(null, Instruction, Alpaca)]

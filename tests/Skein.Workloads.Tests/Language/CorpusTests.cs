@@ -157,14 +157,18 @@ public sealed class CorpusTests : IDisposable
     }
 
     [Fact]
-    public void A_short_table_without_a_text_column_is_learned_as_text_with_a_warning()
+    public void Only_a_stored_run_learns_a_table_without_a_text_column_as_text()
     {
         string text = "title,lyrics\n" + string.Concat(Enumerable.Repeat("a song,la la la\n", 400));
+        string table = folder.Write("songs.csv", text);
+        var values = new ResolvedValues();
+        values.Open("model");
+        values.Follow(values.Format());
 
-        var (table, _, report) = PrepareSmall(folder.Write("songs.csv", text));
+        MessageAssert.Names("'lyrics'….txt", Assert.Throws<InvalidDataException>(() => PrepareSmall(table)).Message);
 
-        Assert.Equal(PrepareSmall(folder.Write("songs.txt", text)).Training.Checksum, table.Checksum);
-        MessageAssert.Names("warning: …'lyrics'…plain text", report);
+        var stored = PrepareSmall(table, new() { Resolved = values.Open("model") });
+        Assert.Equal(PrepareSmall(folder.Write("songs.txt", text)).Training.Checksum, stored.Training.Checksum);
     }
 
     [Fact]

@@ -37,7 +37,27 @@ internal sealed class DicomVolume(DicomFrame[] frames)
         Geometry is { } geometry && frames[0].Header.ReadDecimals(DicomTag.PixelSpacing, 2) is not null ? geometry.Spacing : default;
 
     public override ScanFlaws Flaws =>
-        (HasGaps() ? ScanFlaws.MissingSlices : 0) | (TurnFrames(frames[0].Header, Slices).IsStored ? 0 : ScanFlaws.Unturned);
+        (IsUneven() ? ScanFlaws.UnevenSlices : 0) | (TurnFrames(frames[0].Header, Slices).IsStored ? 0 : ScanFlaws.Unturned);
+
+    /// <summary>Whether its frames follow time, and not an axis of the patient.</summary>
+    public bool IsClip => Slices > 1 && frames[0].Header.Position == frames[^1].Header.Position;
+
+    /// <summary>Whether a step is much longer than those beside it. A protocol that changes its thickness has no such step.</summary>
+    public bool LacksSlices
+    {
+        get
+        {
+            float[] steps = MeasureSteps();
+            // Two steps cannot show which is the usual one.
+            return steps.Length > 2 && Enumerable.Range(0, steps.Length).Any(IsGap);
+
+            bool IsGap(int at)
+            {
+                float beside = Math.Max(steps.ElementAtOrDefault(at - 1), steps.ElementAtOrDefault(at + 1));
+                return beside > 0 && steps[at] > UnevenStep * beside;
+            }
+        }
+    }
 
     /// <summary>Returns the standard view of frames within their own plane.</summary>
     public static VoxelOrder TurnFrames(DicomHeader header, int count) =>
@@ -64,11 +84,12 @@ internal sealed class DicomVolume(DicomFrame[] frames)
         frame.Format.Convert(frame.Bytes.Span, frame.Slope, frame.Intercept, values[..SliceLength]);
     }
 
-    private bool HasGaps()
+    private bool IsUneven() => MeasureSteps() is [_, ..] steps && steps.Max() > UnevenStep * steps.Min();
+
+    private float[] MeasureSteps()
     {
         Vector3[] positions = [.. frames.Select(static frame => frame.Header.Position).OfType<Vector3>()];
-        float[] steps = [.. positions.Zip(positions.Skip(1), Vector3.Distance)];
-        return steps is not [] && steps.Max() > UnevenStep * steps.Min();
+        return [.. positions.Zip(positions.Skip(1), Vector3.Distance)];
     }
 }
 

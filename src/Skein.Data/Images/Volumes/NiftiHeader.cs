@@ -64,6 +64,8 @@ internal sealed class NiftiHeader
 
     public bool IsOriented => codes[0] > 0 || codes[1] > 0;
 
+    public bool HasIdentityMatrix => ComputeAffine().SequenceEqual([Vector3.UnitX, Vector3.UnitY, Vector3.UnitZ, Vector3.Zero]);
+
     /// <exception cref="InvalidDataException">The voxels are not real numbers.</exception>
     public int VoxelBytes => Type switch
     {

@@ -36,6 +36,8 @@ internal sealed class NiftiVolume : ImageVolume
 
     public override ImageVolume[] Modalities => [this, .. Further];
 
+    public bool HasIdentityMatrix => header.HasIdentityMatrix;
+
     private NiftiVolume[] Further { get; init; } = [];
 
     public static NiftiHeader ReadHeader(Stream file)

@@ -5,13 +5,11 @@ namespace Skein.Data.Images.Volumes;
 internal enum ScanFlaws
 {
     None = 0,
-    MissingSlices = 1,
-    MisplacedMask = 2,
-    Unturned = 4,
-    OtherPlane = 8,
-    Stretched = 16,
-    GuessedScale = 32,
-    DefaultSpacing = 64,
+    UnevenSlices = 1,
+    Unturned = 2,
+    Stretched = 4,
+    GuessedScale = 8,
+    DefaultSpacing = 16,
 }
 
 /// <summary>Names the images that have <see cref="ScanFlaws"/>.</summary>
@@ -67,14 +65,8 @@ internal static class ScanWarnings
         string images = count > NamedImages ? $"{names} and {count - NamedImages:N0} more" : names;
         return findings.Key switch
         {
-            ScanFlaws.OtherPlane => new(NoticeCode.ImageRange,
-                $"the model will miss objects in {count:N0} DICOM series in another plane than its own ({images}): convert them to NIfTI, "
-                + "which is resliced"),
-            ScanFlaws.MissingSlices => new(NoticeCode.ImageGeometry,
-                $"slices are missing or unevenly spaced in {images}, so the model takes distant ones for neighbors: export whole series"),
-            ScanFlaws.MisplacedMask => new(NoticeCode.ImageGeometry,
-                $"the masks of {images} have another origin, spacing or orientation than their images, but are matched voxel by voxel: "
-                + "check that they belong to them, and save them with the images' affine"),
+            ScanFlaws.UnevenSlices => new(NoticeCode.ImageGeometry,
+                $"the slices of {images} are unevenly spaced: unless the protocol changes their thickness, export each series on its own"),
             ScanFlaws.Unturned => new(NoticeCode.ImageGeometry,
                 $"this model reads DICOM as it is stored, so it may swap left and right in the unusual orientation of {images}: save "
                 + $"them in the standard one, {Retrain}"),

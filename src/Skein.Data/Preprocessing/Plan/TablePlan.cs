@@ -46,6 +46,9 @@ internal sealed record TablePlan(ColumnRoles Roles)
     /// <summary>The number of rows in a window, or null for no windows.</summary>
     public int? Window { get; init; }
 
+    /// <summary>Whether a detector scores the changes of lone counters, and holds out the end of each series that has no times.</summary>
+    public bool FollowsEachSeries { get; init; }
+
     /// <summary>The statistics that a window adds for each number column.</summary>
     public IReadOnlyList<WindowStatistic> WindowStatistics { get; init; } = SeriesWindow.Usual;
 

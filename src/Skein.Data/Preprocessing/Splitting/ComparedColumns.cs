@@ -16,7 +16,8 @@ internal sealed class ComparedColumns
     {
         Table scored = draft.Test ?? draft.Table;
         IEnumerable<ColumnProfile> shared = draft.Inputs.Where(column => scored.FindColumn(column.Name) is not null);
-        Profiles = draft.Plan is { Rules.KeepsDuplicatesTogether: true, AreRowsDistinct: false } ? [.. shared.Where(Varies)] : [];
+        bool areReadings = draft.Plan.AreRowsDistinct || draft.Table.Window is { ReadsCounters: true };
+        Profiles = draft.Plan.Rules.KeepsDuplicatesTogether && !areReadings ? [.. shared.Where(Varies)] : [];
     }
 
     /// <summary>The columns; none if the plan ignores duplicates.</summary>

@@ -11,11 +11,12 @@ internal sealed record KeyColumns(ColumnSpec[] Specs, int Features, int[] Group,
     /// <param name="draft">Has the inputs and the roles.</param>
     /// <param name="table">The training data, or the test data, which may lack the group and the time column.</param>
     /// <param name="fewestRows">A lower bound of the rows that will be split.</param>
-    public static KeyColumns Choose(TableDraft draft, Table table, long fewestRows)
+    /// <param name="series">The columns to read in place of the group columns, or null.</param>
+    public static KeyColumns Choose(TableDraft draft, Table table, long fewestRows, string? series = null)
     {
         var compared = new ComparedColumns(draft);
         ColumnProfile[] features = compared.RepeatByChance(fewestRows) && !TestOverlap.IsMeasured(draft) ? [] : compared.Profiles;
-        string[] group = draft.Table.GetColumns(draft.Roles.Group);
+        string[] group = draft.Table.GetColumns(series ?? draft.Roles.Group);
         ColumnSpec? time = FindTime(draft)?.ToSpec();
 
         List<ColumnSpec> wanted = [.. features.Select(static column => column.ToSpec())];

@@ -29,7 +29,7 @@ internal sealed class RowUnits(TableDraft draft, ScannedTables scanned)
         int[]? units = own.Groups is null ? copies : FindGroups(own.Groups, copies, firstRow);
 
         // Neighbouring windows share most of their rows, so a series without times is split by the order of its rows.
-        bool isSplitByOrder = isPlain && draft.Table.Window is not null;
+        bool isSplitByOrder = isPlain && own.Times is null && draft.Table.Window is not null;
         double[]? times = isSplitByOrder ? [.. Enumerable.Range(firstRow, roles.Length)] : own.Times;
         return new(own.Labels, units, times, HasGroups: own.Groups is not null) { Group = ranks, IsLarge = draft.Plan.IsLarge(rows) };
     }

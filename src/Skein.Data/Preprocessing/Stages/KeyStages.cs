@@ -21,7 +21,7 @@ internal sealed class KeyStage : StatisticStage<RowScan>
         // If rows are skipped, only this pass tells how many remain.
         long fewestRows = draft.Table.Options.SkipBadRows ? 0 : draft.Profile.Rows;
         RowLimit.Check(draft.Table, fewestRows);
-        yield return new(KeyColumns.Choose(draft, draft.Table, fewestRows), targets: null)
+        yield return new(KeyColumns.Choose(draft, draft.Table, fewestRows, SeriesProgress.FindSeries(draft)), targets: null)
         {
             ExpectedRows = draft.Profile.Rows / draft.Table.Group.Size,
             ValidationFiles = draft.Files.Validation?.Files ?? [],
@@ -35,6 +35,12 @@ internal sealed class KeyStage : StatisticStage<RowScan>
         RowLimit.Check(draft.Table, rows);
 
         ScannedRows scanned = statistics[0].Finish(new(draft.Target));
+        if (SeriesProgress.FindSeries(draft) is not null)
+        {
+            double[] progress = SeriesProgress.Measure(scanned.Groups!, draft.Table.Group);
+            scanned = scanned with { Groups = null, Times = progress };
+        }
+
         ulong[]? overlapPrints = TestOverlap.IsMeasured(draft) ? scanned.Prints : null;
         var compared = new ComparedColumns(draft);
         if (compared.RepeatByChance(rows))

@@ -36,9 +36,6 @@ internal sealed class TestCountStage : StatisticStage<TestCountStage.OwnRows>
 /// <summary>Names the test rows that cannot be scored, and refuses test data that has no others.</summary>
 internal sealed class TestDataStage : StatisticStage<TestDataStage.Census>
 {
-    /// <summary>Whether the task's metrics count the rows with unknown labels, which the test split lacks.</summary>
-    public bool ScoresUnknownLabels { get; init; } = true;
-
     public override TablePass Pass => TablePass.Test;
 
     protected override IEnumerable<Census> CreateStatistics(TableDraft draft) => draft.ScoredTest is null ? [] : [new()];
@@ -54,9 +51,8 @@ internal sealed class TestDataStage : StatisticStage<TestDataStage.Census>
         if (skipped > 0) draft.Notices.Add(NoticeCode.BadRows, $"skipped {Plural.Count(skipped, "bad row")} of {name}");
         if (census.Unknown > 0)
         {
-            string effect = ScoresUnknownLabels ? "count as wrong" : "leave out";
             draft.Notices.Add(NoticeCode.UnknownLabels,
-                $"the test metrics {effect} {Plural.Count(census.Unknown, "row")} of {name} with labels unseen in training{example}");
+                $"the test metrics count as wrong {Plural.Count(census.Unknown, "row")} of {name} with labels unseen in training{example}");
         }
 
         // A test row with a bad cell in a column that got no encoder is scored, but was skipped when the keys were read.

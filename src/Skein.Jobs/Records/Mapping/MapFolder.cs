@@ -25,6 +25,9 @@ internal sealed class MapFolder(string path, string? endpoint)
 
     public string Name => path;
 
+    /// <summary>Holds the new parts of a finished output until all exist, so that a failure leaves the old ones whole.</summary>
+    public MapFolder Staging => field ??= new($"{path.TrimEnd('/')}/{StateFolder}/next", endpoint);
+
     public bool IsFinished() => state.Files("").ContainsKey(ManifestFile) && !parts.Files("").ContainsKey(MappedParts.Unfinished);
 
     /// <summary>Returns whether the output is finished, and the launched job of that name has finished it.</summary>
@@ -136,13 +139,22 @@ internal sealed class MapFolder(string path, string? endpoint)
     {
         using var staging = new TemporaryDirectory("skein-map-");
         string copy = Path.Combine(staging.FullPath, name);
-        using (Stream stored = parts.OpenRead("", name, 0, receipt.Bytes))
-        {
-            using FileStream local = File.Create(copy);
-            stored.CopyTo(local);
-        }
-
+        CopyPart(name, receipt.Bytes, copy);
         WritePart(name, receipt, file => convert(copy, file));
+    }
+
+    /// <summary>Replaces the parts of the locked folder by those of its <see cref="Staging"/>, and leaves it to be finished.</summary>
+    /// <exception cref="IOException">A staged part was deleted during the map.</exception>
+    public void TakeStagedParts(MapManifest manifest)
+    {
+        Dictionary<string, PartReceipt> receipts = Staging.ReadReceipts(manifest.Parts);
+        Staging.RequireParts(manifest, receipts.ContainsKey);
+        Begin(manifest, kept: []);
+        foreach ((string name, PartReceipt receipt) in receipts)
+        {
+            if (parts is FolderStorage) WritePart(name, receipt, file => File.Move(Path.Combine(Staging.parts.Name, name), file));
+            else WritePart(name, receipt, file => Staging.CopyPart(name, receipt.Bytes, file));
+        }
     }
 
     /// <summary>Marks the folder as finished.</summary>
@@ -157,13 +169,16 @@ internal sealed class MapFolder(string path, string? endpoint)
             throw new IOException($"files of {path} were deleted during the map: delete the folder, and run the program again");
         }
 
-        if (Array.Find(manifest.Parts, part => !written.ContainsKey(part.Name)) is { } lost)
-        {
-            throw new IOException($"{lost.Name} has disappeared from {path} during the map: run the program again");
-        }
+        RequireParts(manifest, written.ContainsKey);
 
         // A worker of an earlier launch may have outlived its rank 0.
         DeleteAllBut(manifest.Parts);
+        // The next run would take staged parts for its own unfinished work.
+        foreach (CheckpointStorage staged in (CheckpointStorage[])[Staging.state, Staging.parts])
+        {
+            staged.Delete("", [.. staged.Files("").Keys]);
+        }
+
         if (job is not null)
         {
             using var name = new MemoryStream(Encoding.UTF8.GetBytes(job));
@@ -174,6 +189,19 @@ internal sealed class MapFolder(string path, string? endpoint)
     }
 
     private static string ReceiptOf(string part) => $"{MappedParts.StemOf(part)}.json";
+
+    private void RequireParts(MapManifest manifest, Func<string, bool> exists)
+    {
+        if (Array.Find(manifest.Parts, part => !exists(part.Name)) is not { } lost) return;
+        throw new IOException($"{lost.Name} has disappeared from {path} during the map: run the program again");
+    }
+
+    private void CopyPart(string name, long bytes, string file)
+    {
+        using Stream stored = parts.OpenRead("", name, 0, bytes);
+        using FileStream local = File.Create(file);
+        stored.CopyTo(local);
+    }
 
     private void DeleteAllBut(MapPart[] kept)
     {

@@ -1,6 +1,8 @@
 using Skein.Data;
 using Skein.Data.Migrations;
+using Skein.Data.Preprocessing.Splitting;
 using Skein.Data.Storage.Lake;
+using Skein.Data.Tables;
 using Skein.Data.Tables.Records;
 using Skein.Data.Tables.Writing;
 
@@ -117,12 +119,22 @@ internal sealed class MapJob(string input, string output, IRecordFunction functi
     {
         Table table = OpenTable(ranks);
         table.CheckCopies(ranks);
-        if (ranks.Rank == 0) MapWarnings.WarnOfSplits(output, table.StoredFiles);
+        ranks.Together(() => RefuseJoinedSplits(table.StoredFiles));
         return new MapPlanner(folder, function, options, ranks).Plan(table, mayRecut, keepsFinished, cancellationToken);
     }
 
-    private bool IsUpToDate(MapPlan plan) =>
-        plan.Change is null && plan.Finished.Count == plan.Manifest.Parts.Length && folder.HoldsOnly(plan.Manifest.Parts);
+    private void RefuseJoinedSplits(DataFile[] files)
+    {
+        bool hasTraining = files.Any(static file => SplitFiles.RoleOf(file, anywhere: true) == RowRole.Training);
+        DataFile[] heldOut = Array.FindAll(files, file => SplitFiles.RoleOf(file, hasTraining) is RowRole.Test or RowRole.Validation);
+        if (heldOut.Length == 0 || heldOut.Length == files.Length) return;
+        throw new InvalidDataException(
+            $"{SplitFiles.NameOf(heldOut)} is held-out data by its name, but {output} would join it with the other files, so a model would "
+            + "train on it: map each split to its own folder, such as features/train and features/test, or rename the file");
+    }
+
+    private bool IsUpToDate(MapPlan plan) => plan.Target == folder
+        && plan.Change is null && plan.Finished.Count == plan.Manifest.Parts.Length && folder.HoldsOnly(plan.Manifest.Parts);
 
     private void Begin(MapPlan plan)
     {
@@ -131,7 +143,8 @@ internal sealed class MapJob(string input, string output, IRecordFunction functi
         {
             folderLock = folder.Lock();
             folder.RefuseRewritten(plan.Manifest, plan.Stored);
-            folder.Begin(plan.Manifest, [.. plan.Kept.Keys]);
+            if (plan.Target != folder) plan.Target.RefuseRewritten(plan.Manifest, plan.Continued);
+            plan.Target.Begin(plan.Manifest, [.. plan.Kept.Keys]);
         }
 
         if (plan.Change is not null) Messages.Inform($"{plan.Change}, so the affected parts are mapped again");
@@ -145,17 +158,18 @@ internal sealed class MapJob(string input, string output, IRecordFunction functi
         PartReceipt receipt = (earlier ?? new(function.Build)) with { TypeRevision = plan.Manifest.TypeRevision };
         if (earlier is not null)
         {
-            folder.RewritePart(part.Name, receipt, (source, target) => RetypedPart.Write(source, target, function.Outputs));
+            plan.Target.RewritePart(part.Name, receipt, (source, target) => RetypedPart.Write(source, target, function.Outputs));
             return receipt;
         }
 
         IEnumerable<Column[]> records = function.Apply(cursor.Read(part, receipt, token), receipt, options.Reading.SkipBadRows, token);
-        folder.WritePart(part.Name, receipt, file => TableWriter.Write(file, function.Outputs, records));
+        plan.Target.WritePart(part.Name, receipt, file => TableWriter.Write(file, function.Outputs, records));
         return receipt;
     }
 
     private MapResult Finish(MapPlan plan, PartReceipt[] mapped, List<Notice> notices)
     {
+        if (plan.Target != folder) folder.TakeStagedParts(plan.Manifest);
         if (folderLock is not null) folder.Finish(plan.Manifest, JobId);
         PartReceipt[] parts = [.. plan.Finished.Values, .. mapped];
         long rows = parts.Sum(static part => part.Rows);

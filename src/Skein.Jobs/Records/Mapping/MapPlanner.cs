@@ -14,6 +14,12 @@ namespace Skein.Jobs.Records.Mapping;
 internal sealed record MapPlan(
     MapInput Input, MapManifest Manifest, MapManifest? Stored, Dictionary<MapPart, PartReceipt> Kept, string? Change)
 {
+    /// <summary>The folder that gets the parts: the output, or its <see cref="MapFolder.Staging"/>.</summary>
+    public required MapFolder Target { get; init; }
+
+    /// <summary>The manifest that the <see cref="Target"/> had; null if it had no parts.</summary>
+    public MapManifest? Continued { get; init; }
+
     /// <summary>The kept parts that need no conversion to new types either.</summary>
     public Dictionary<MapPart, PartReceipt> Finished { get; } =
         Kept.Where(part => part.Value.TypeRevision == Manifest.TypeRevision).ToDictionary();
@@ -33,7 +39,8 @@ internal sealed class MapPlanner(MapFolder folder, IRecordFunction function, Map
         var wanted = new MapManifest(files, MapManifest.Describe(options.Reading), function.Signature);
         MapManifest? stored = ranks.RunOnFirst(() => folder.ReadManifest(wanted));
         bool startsOver = stored is not null && !keepsFinished && ranks.RunOnFirst(folder.IsFinished);
-        MapManifest? continued = startsOver ? null : stored;
+        MapFolder target = startsOver ? folder.Staging : folder;
+        MapManifest? continued = startsOver ? ranks.RunOnFirst(() => target.ReadManifest(wanted)) : stored;
         FileIndex?[] known = stored?.Reading == wanted.Reading ? stored.FindIndexes(files) : new FileIndex?[files.Length];
         var input = MapInput.Open(table, known, ChooseColumns, ranks, token);
         int workers = int.CreateSaturating(ranks.Total(options.Workers));
@@ -41,20 +48,23 @@ internal sealed class MapPlanner(MapFolder folder, IRecordFunction function, Map
         wanted = wanted with { Indexes = input.Indexes, Workers = workers, Place = place };
         wanted = wanted with { ExactTypes = continued?.ExactTypes ?? true, ExactValues = continued?.ExactValues ?? true };
         wanted = wanted with { KeptTypes = function.KeptTypes };
-        if (startsOver) RefuseOtherTable(ByteCutMap.Upgrade(stored!, wanted), wanted);
-        if (continued is null) return new(input, wanted with { Parts = new PartCuts(wanted).Fill([]) }, stored, [], null);
+        if (startsOver) RefuseOtherTable(folder, ByteCutMap.Upgrade(stored!, wanted), wanted);
+        if (continued is null)
+        {
+            return new(input, wanted with { Parts = new PartCuts(wanted).Fill([]) }, stored, [], null) { Target = target };
+        }
 
         string? retyped = KeptColumns.FindChange(continued.KeptTypes, wanted.KeptTypes, function.Outputs);
-        if (retyped is not null) throw folder.RefuseEarlier(retyped);
+        if (retyped is not null) throw target.RefuseEarlier(retyped);
         MapManifest earlier = ByteCutMap.Upgrade(continued, wanted);
-        Dictionary<string, PartReceipt> receipts = ranks.RunOnFirst(() => folder.ReadReceipts(earlier.Parts));
-        RefuseOtherBuild(receipts.Values);
+        Dictionary<string, PartReceipt> receipts = ranks.RunOnFirst(() => target.ReadReceipts(earlier.Parts));
+        RefuseOtherBuild(target, receipts.Values);
         string? change = wanted.FindChange(earlier);
         MapPart[] kept = change is null
             ? Array.FindAll(earlier.Parts, part => receipts.ContainsKey(part.Name))
             : new PartSearch(earlier, wanted, input, options.Reading).FindUnchanged(receipts, ranks, token);
         bool losesMost = 2 * kept.Sum(part => receipts[part.Name].Rows) <= receipts.Values.Sum(static receipt => receipt.Rows);
-        if (losesMost) RefuseOtherTable(earlier, wanted);
+        if (losesMost) RefuseOtherTable(target, earlier, wanted);
 
         int revision = earlier.TypeRevision + (earlier.KeptTypes.SequenceEqual(wanted.KeptTypes) ? 0 : 1);
         MapManifest manifest = wanted with { Parts = earlier.Parts, Workers = earlier.Workers, TypeRevision = revision };
@@ -63,7 +73,11 @@ internal sealed class MapPlanner(MapFolder folder, IRecordFunction function, Map
             manifest = manifest with { Parts = new PartCuts(wanted).Fill(kept), Workers = workers };
         }
 
-        return new(input, manifest, stored, kept.ToDictionary(static part => part, part => receipts[part.Name]), change);
+        return new(input, manifest, stored, kept.ToDictionary(static part => part, part => receipts[part.Name]), change)
+        {
+            Target = target,
+            Continued = continued,
+        };
 
         IReadOnlyList<ColumnSpec> ChooseColumns(Table share)
         {
@@ -72,25 +86,25 @@ internal sealed class MapPlanner(MapFolder folder, IRecordFunction function, Map
         }
     }
 
-    private void RefuseOtherBuild(IEnumerable<PartReceipt> receipts)
+    private void RefuseOtherBuild(MapFolder target, IEnumerable<PartReceipt> receipts)
     {
         ranks.Together(() =>
         {
             if (ranks.Rank > 0 || options.AllowChangedProgram || receipts.All(receipt => receipt.Build == function.Build)) return;
             throw new InvalidDataException(
-                $"{folder.Name} has parts from another build of the program, whose function may differ: delete the folder, or set "
+                $"{target.Name} has parts from another build of the program, whose function may differ: delete the folder, or set "
                 + $"{nameof(options.AllowChangedProgram)} to keep them");
         });
     }
 
     // A mistyped output must not delete the work of another map.
-    private void RefuseOtherTable(MapManifest earlier, MapManifest wanted) => ranks.Together(() =>
+    private void RefuseOtherTable(MapFolder target, MapManifest earlier, MapManifest wanted) => ranks.Together(() =>
     {
         // Other hosts may have the input at another path.
         if (ranks.Rank > 0 || wanted.Files.SequenceEqual(earlier.Files)) return;
         bool sharesName = wanted.Files.IntersectBy(earlier.Files.Select(static file => file.Name), static file => file.Name).Any();
         if (sharesName && wanted.Place == earlier.Place) return;
         string place = earlier.Place is null ? "" : $" at {earlier.Place}";
-        throw folder.RefuseEarlier($"its input was another table{place}, with the file {earlier.Files[0].Name}");
+        throw target.RefuseEarlier($"its input was another table{place}, with the file {earlier.Files[0].Name}");
     });
 }

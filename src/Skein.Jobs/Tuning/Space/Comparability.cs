@@ -23,10 +23,17 @@ internal static class Comparability
     // Without a target, the loss is that of the inputs themselves.
     private static readonly string[] OfInputs = ["--ignore", "--column", "--window", "--init-from"];
 
-    /// <summary>Returns a message about the first such option in which the jobs differ; null if their values can be compared.</summary>
-    public static string? FindProblem(IReadOnlyList<ValidatedJob> jobs) => FindDifference(jobs) is { } difference
-        ? $"--space gives the trials different values of {difference}, so their results are not comparable: use one value for all trials"
-        : null;
+    /// <summary>Returns a message about the first such option, or about a task that cannot be tuned; otherwise null.</summary>
+    public static string? FindProblem(IReadOnlyList<ValidatedJob> jobs)
+    {
+        if (FindDifference(jobs) is { } difference)
+        {
+            return $"--space gives the trials different values of {difference}, so their results are not comparable: use one value for "
+                + "all trials";
+        }
+
+        return jobs.Select(static job => job.Task.TuningProblem).OfType<string>().FirstOrDefault();
+    }
 
     /// <summary>Names that option and its effect, as in <c>--seed, which decides which rows are held out</c>; or null.</summary>
     public static string? FindDifference(IReadOnlyList<ValidatedJob> jobs) => jobs.SelectMany(Conditions)

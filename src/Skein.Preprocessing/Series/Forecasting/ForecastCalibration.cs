@@ -1,5 +1,6 @@
 using System.Text.Json;
 using System.Text.Json.Nodes;
+using System.Text.Json.Serialization;
 
 namespace Skein.Preprocessing.Series.Forecasting;
 
@@ -16,15 +17,25 @@ internal sealed record ForecastCalibration(double HeldOutFrom, IReadOnlyList<dou
     /// <summary>The <see cref="Widths"/> of an informed forecast; null if they are the same.</summary>
     public IReadOnlyList<double>? InformedWidths { get; init; }
 
+    /// <summary>The season of the naive forecast that replaces the blends, because it has beaten them; otherwise null.</summary>
+    [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
+    public int? NaiveSeason { get; init; }
+
     /// <exception cref="InvalidDataException">The options are absent or damaged.</exception>
     public static ForecastCalibration Of(JsonNode? options, int horizon) => ForecastJson.Read(
         options, ForecastJson.Default.ForecastCalibration, "options",
-        read => read is { Plain.Width: >= 0, Informed.Width: >= 0 }
+        read => read is { Plain.Width: >= 0, Informed.Width: >= 0, NaiveSeason: null or > 0 }
             && new[] { read.Widths, read.InformedWidths ?? read.Widths }.All(all => all.Count == horizon && all.All(static x => x >= 0)));
 
     public ForecastBlend BlendOf(bool isInformed) => isInformed ? Informed : Plain;
 
     public double WidthAt(int step, bool isInformed) => isInformed && InformedWidths is { } own ? own[step - 1] : Widths[step - 1];
+
+    public ForecastCalibration Widen(double factor) => this with
+    {
+        Widths = [.. Widths.Select(width => factor * width)],
+        InformedWidths = InformedWidths?.Select(width => factor * width).ToArray(),
+    };
 
     public JsonObject ToJson() => JsonSerializer.SerializeToNode(this, ForecastJson.Default.ForecastCalibration)!.AsObject();
 }

@@ -53,11 +53,21 @@ internal sealed class Forecaster(ForecastPlan plan, ForecastCalibration calibrat
     public ForecastValue[] PredictSeries(TimeSeries series, ForecastCase[] cases)
     {
         List<ShiftedHistory> histories = LevelShifts.Find(plan, series);
-        return
+        ForecastValue[] values =
         [
             .. cases.GroupBy(one => histories.FindLastIndex(history => history.FirstOrigin <= one.Origin))
                 .SelectMany(own => Predict(new ForecastFeatures(plan, series.With(histories[own.Key].Values)), own.ToArray())),
         ];
+        if (calibration.NaiveSeason is not { } season) return values;
+        return [.. cases.Zip(values, MoveToNaive)];
+
+        ForecastValue MoveToNaive(ForecastCase forecast, ForecastValue value)
+        {
+            double naive = SmoothedSeries.SeasonalNaive(series.Values, forecast.Origin, forecast.Step, season);
+            double margin = Math.Max(value.Upper - value.Prediction, value.Prediction - value.Lower);
+            double min = plan.IsNeverNegative && naive >= 0 ? 0 : double.NegativeInfinity;
+            return new(naive, Math.Max(min, naive - margin), naive + margin);
+        }
     }
 
     public ForecastValue[] Predict(ForecastFeatures series, ReadOnlySpan<ForecastCase> cases)

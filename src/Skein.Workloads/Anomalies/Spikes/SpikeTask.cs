@@ -17,6 +17,10 @@ internal sealed class SpikeTask : DetectorTask
 
     public override TaskTraits Traits { get; } = DetectorTraits(Model, Summary, "--fit-workers").WithLearner(Model, "passes");
 
+    public override string TuningProblem =>
+        $"the loss of --model {Model} does not show how well it detects anomalies, so a study cannot choose by it: train with each "
+        + "setting, and compare the models with skein evaluate --target on labeled rows";
+
     public override bool Claims(TaskOptions options) => options.Model == Model;
 
     public override TablePlan PlanTable(TaskOptions options)

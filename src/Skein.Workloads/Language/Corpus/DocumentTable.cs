@@ -9,6 +9,10 @@ internal static class DocumentTable
 {
     public const string Column = "text";
 
+    /// <summary>Returns the error for a table without that column, whose file could also be read as a text.</summary>
+    public static InvalidDataException RefuseMarkup(string problem) =>
+        new($"{problem}: name the column to learn '{Column}', or end the file's name with .txt to learn it with its markup");
+
     public static bool IsColumn(string name) => NameLookup.Simplify(name) == NameLookup.Simplify(Column);
 
     /// <summary>Returns whether a table has a column of documents. Collective.</summary>

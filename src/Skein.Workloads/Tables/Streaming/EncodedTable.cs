@@ -186,7 +186,7 @@ internal sealed class EncodedTable
             Validation = splits[1] is { } heldOut ? new(heldOut) { Patience = patience, MinimumChange = 1e-4, KeepBest = true } : null,
             Audit = SplitAudit.OfTable(new(KeysOf)),
             Target = Preprocessor.Target,
-            UnknownTest = hasUnknownLabels && OpenTest is { } open ? new(Preprocessor, open) : null,
+            UnknownTest = hasUnknownLabels && OpenTest is { } open ? UnknownTestRows.OfTable(Preprocessor, open) : null,
         };
 
         // Through views, because a span cannot cover a tensor of more than 2 GiB.
