@@ -48,8 +48,11 @@ public sealed class LaunchedMapTests : IDisposable
             [.. S3Server.Credentials, ("AWS_ENDPOINT_URL", server.Endpoint.OriginalString), ("KILL_AT", "1:4900")];
 
         await using SkeinProcess job = Launch(folder, variables, ["-n", "2", "--elastic", "1:2"], $"s3://{S3Server.Bucket}/a", "result");
-
         await AssertMappedTwiceAsync(job);
+
+        // The finished outputs are replaced by staged parts.
+        await using SkeinProcess again = Launch(folder, variables, ["-n", "2"], $"s3://{S3Server.Bucket}/a", "result");
+        await AssertMappedTwiceAsync(again);
     }
 
     [Fact]
