@@ -17,7 +17,10 @@ internal static class EarlierPlans
     private static readonly (string Group, string Name, string Value)[] Added =
     [
         ("model", ColumnEvidence, "False"),
+        ("model", "checks-examples", "False"),
+        ("model", "checks-geometry", "False"),
         ("model", "divides-images", "False"),
+        ("model", "each-series", "False"),
         ("model", "empty-cells", "False"),
         ("model", "fits-context", "False"),
         ("model", "floor-at-zero", "False"),

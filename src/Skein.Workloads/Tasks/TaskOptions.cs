@@ -245,6 +245,12 @@ internal sealed record TaskOptions
     /// <summary>Returns whether readings rest on the evidence of whole columns. A stored run keeps its choice.</summary>
     public bool ChooseColumnEvidence() => Resolved.Choose(EarlierPlans.ColumnEvidence, true);
 
+    /// <summary>
+    /// Whether a language model refuses a table's markup and answers that its template would lose, and formats no prompt twice. A stored
+    /// run keeps its choice.
+    /// </summary>
+    public bool ChecksExamples() => Resolved.Choose("checks-examples", true);
+
     /// <summary>Opens the files of a plan, with this job's progress and threads.</summary>
     public OpenedTables OpenTables(TablePlan plan) => SplitFiles.Open(plan, Progress, prefetches: HasSpareCore());
 
