@@ -68,6 +68,23 @@ public sealed class EmptyServedModelTests : IDisposable
         Assert.Equal(HealthStatus.Unhealthy, await HealthAsync(services, "skein.default"));
     }
 
+    [Fact]
+    [Trait("Tier", "Full")]
+    public async Task A_file_is_refused_wherever_it_is_cut_but_loads_after_a_tool_has_rewritten_it()
+    {
+        ServedFiles file = await ServedFiles.GetAsync("first");
+        using var model = new ServedModel<Sale>("Sale");
+
+        // This range holds the borders of the last metadata entries, at which the rest is valid ONNX.
+        for (int missing = 1; missing <= 200; missing++)
+        {
+            await Assert.ThrowsAsync<InvalidDataException>(() => model.LoadAsync(new MemoryStream(file.Content[..^missing])));
+        }
+
+        await model.LoadAsync(new MemoryStream(OnnxFormat.Serialize(ModelProto.Parser.ParseFrom(file.Content))));
+        AssertPredicts(file, model.Predict(ServedFiles.Sale));
+    }
+
     [Theory]
     [InlineData("at its end", "Sale…end")]
     [InlineData("truncated", "Sale…truncated")]
