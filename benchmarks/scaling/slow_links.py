@@ -104,7 +104,7 @@ class Benchmark:
 
     def run_skein(self, ratio: int, seed: int) -> dict[str, Any]:
         def measure() -> dict[str, Any]:
-            train = [*self.skein, "train", "fashion-mnist", "--model", "cnn"]
+            train = [*self.skein, "train", "fashion-mnist", "--model", "cnn", "--epochs", "1"]
             if self.model == "llama":
                 folder = self.prepare_text(is_tuning=False)
                 train = [*self.build_llama_command(folder), "--tokenizer", str(folder / "tokenizer.json")]

@@ -48,7 +48,7 @@ internal static class HostProcess
             Action<string> writeLine = WriteLine;
             bool isTagged = TagsNotices;
             Func<string, string> reword = LibraryBoundary.ForCaller;
-            return notice => writeLine(isTagged ? NoticeTag.Format(notice) : reword(notice.ToString()));
+            return notice => writeLine(isTagged && !notice.IsSummaryLine ? NoticeTag.Format(notice) : reword(notice.ToString()));
         }
     }
 

@@ -128,6 +128,7 @@ public static class ModelExporter
         if (isExact || !double.IsFinite(comparison.MaxDifference)) ModelComparison.RequireEqual(comparison.MaxDifference);
         if (isExact) verified = comparison.MaxDifference;
         OriginalAndExport<double> latency = comparison.Time(data.Timed);
+        long rows = data.Real.Sum(static batch => (long)batch.Rows);
         string[] slower = options.Quantization == Quantization.None ? [] : CompareSpeed(graph.Around(network.Model), runtime, data.Timed);
         token.ThrowIfCancellationRequested();
 
@@ -147,7 +148,7 @@ public static class ModelExporter
             Metrics = comparison.Metrics,
             LatencySeconds = latency,
             LatencyBatchSize = data.Timed.Rows,
-            Rows = data.Real.Sum(static batch => (long)batch.Rows),
+            Rows = rows,
             StoredColumns = StoredValues.List(model.Description),
             Inputs = runtime.Inputs,
             Outputs = runtime.Outputs,
@@ -155,7 +156,7 @@ public static class ModelExporter
             Notices =
             [
                 .. format.Notices, .. sidecars.Select(sidecar => $"{sidecar.Reason}; see {sidecar.PathBeside(path)}"), .. data.Notices,
-                .. shrinking.Notices, .. slower, .. ModelComparison.Regressions(comparison.Metrics, latency),
+                .. shrinking.Notices, .. slower, .. ModelComparison.Regressions(comparison.Metrics, latency, rows),
             ],
         };
     }

@@ -117,8 +117,8 @@ internal sealed partial class JobManifests
         return template;
     }
 
-    /// <inheritdoc cref="PodStorage.WarnOfLostModel"/>
-    public void WarnOfLostModel() => PodStorage.WarnOfLostModel(job, CreateTemplate().Spec);
+    /// <inheritdoc cref="PodStorage.CheckModelIsKept"/>
+    public void CheckModelIsKept() => PodStorage.CheckModelIsKept(job, CreateTemplate().Spec);
 
     /// <inheritdoc cref="GpuFit.Check"/>
     public void CheckGpus() => PodGpus.ReadFit(job, CreateTemplate().Spec).Check();

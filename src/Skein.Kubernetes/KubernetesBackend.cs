@@ -75,7 +75,7 @@ public sealed class KubernetesBackend(KubernetesOptions options) : IClusterBacke
     {
         var manifests = new JobManifests(job, options);
         manifests.CheckGpus();
-        manifests.WarnOfLostModel();
+        manifests.CheckModelIsKept();
         return $"# skein submit also makes the Job the owner of the others, and sets the Secret's key '{JobManifests.SecretKey}' to "
             + "32 random bytes in hexadecimal.\n"
             + ManifestWriter.Write(manifests.CreateJob(), manifests.CreateService(), manifests.CreateSecret());
@@ -86,7 +86,7 @@ public sealed class KubernetesBackend(KubernetesOptions options) : IClusterBacke
     {
         var manifests = new JobManifests(job, options);
         manifests.CheckGpus();
-        manifests.WarnOfLostModel();
+        manifests.CheckModelIsKept();
         (V1Job owner, V1Secret secret, V1Service service) = (manifests.CreateJob(), manifests.CreateSecret(), manifests.CreateService());
         await Preflight.CheckAsync(Cluster, manifests, cancellationToken).ConfigureAwait(false);
 

@@ -1,6 +1,5 @@
 using k8s.Models;
 using Skein.Core.Files;
-using Skein.Core.Notices;
 using Skein.Hosting.Clusters;
 
 namespace Skein.Kubernetes;
@@ -21,8 +20,9 @@ internal static class PodStorage
                 is { EmptyDir: null, Ephemeral: null, ConfigMap: null, Secret: null };
     }
 
-    /// <summary>Warns if <c>skein train</c> would write its model into the pod. A trial run may want no more than its score.</summary>
-    public static void WarnOfLostModel(ClusterJob job, V1PodSpec pod)
+    /// <summary>Refuses a <c>skein train</c> that would write its model into the pod.</summary>
+    /// <exception cref="ClusterException">The model would be lost.</exception>
+    public static void CheckModelIsKept(ClusterJob job, V1PodSpec pod)
     {
         // A file on the nodes may name the run directory.
         bool isUnknown = job.RunDirectory is null && job.Arguments.Contains("--config");
@@ -30,8 +30,8 @@ internal static class PodStorage
         string directory = job.RunDirectory ?? "runs";
         if (LocalPath.SchemeOf(directory) is not null || Keeps(pod, directory)) return;
         string cause = job.RunDirectory is null ? "the job has no --run-dir" : $"--run-dir {directory} is not on a persistent volume";
-        NoticeLog.Raise(NoticeCode.Storage,
-            $"{cause}, so the trained model will be lost with its pod: pass --run-dir with an s3:// or az:// prefix, or with an absolute "
+        throw ClusterException.BadRequest(
+            $"{cause}, so the trained model would be lost with its pod: pass --run-dir with an s3:// or az:// prefix, or with an absolute "
             + "path on a --volume");
     }
 }

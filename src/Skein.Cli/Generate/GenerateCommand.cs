@@ -63,8 +63,8 @@ internal static class GenerateCommand
         bool expectsSampling = asked.Texts > 1 || asked.Parsed.IsWritten(CommonOptions.Seed);
         if (expectsSampling && options.Temperature == 0 && !asked.Parsed.IsWritten(SamplingFlags.Temperature))
         {
-            NoticeLog.Raise(
-                NoticeCode.OptionEffect, $"decoding is greedy, since {GenerationConfig.Name} does not set do_sample; pass --temperature");
+            NoticeLog.Raise(NoticeCode.GenerationSettings,
+                $"decoding is greedy, since {GenerationConfig.Name} does not set do_sample; pass --temperature");
         }
 
         Device device = await DeviceOption.LoadAsync(asked.Parsed);
@@ -78,7 +78,7 @@ internal static class GenerateCommand
         if (format.DataFormat is not (ExampleReader.Instructions or ExampleReader.Chat) || format.IsWrapped(asked.Prompt)) return false;
         if (format.DataFormat == ExampleReader.Instructions || format.IsRecorded) return true;
         // Without a recorded template, the format of its conversations is uncertain.
-        NoticeLog.Raise(NoticeCode.OptionEffect,
+        NoticeLog.Raise(NoticeCode.GenerationSettings,
             $"{asked.Directory} was trained on conversations, but the prompt is continued as plain text; pass --chat to get an answer");
         return false;
     }
@@ -92,7 +92,7 @@ internal static class GenerateCommand
 
         if (asked.Parsed.IsWritten(Chat) && !asked.Parsed.GetValue(Chat))
         {
-            NoticeLog.Raise(NoticeCode.OptionEffect, "--chat false has no effect, since --system needs the chat template");
+            NoticeLog.Raise(NoticeCode.UnusedOption, "--chat false has no effect, since --system needs the chat template");
         }
 
         var request = new Turn(Turn.User, asked.Prompt);
@@ -101,7 +101,7 @@ internal static class GenerateCommand
         IReadOnlyList<int> tokens = format.Encode(new Conversation([new(Turn.System, system), request]));
         if (tokens.SequenceEqual(alone))
         {
-            NoticeLog.Raise(NoticeCode.OptionEffect, "--system does not change the text of the model's chat template");
+            NoticeLog.Raise(NoticeCode.UnusedOption, "--system does not change the text of the model's chat template");
         }
 
         return tokens;

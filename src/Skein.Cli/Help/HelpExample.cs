@@ -47,7 +47,9 @@ internal sealed record HelpExample(string Purpose, string Command)
         new("Run your own program as four ranks", "skein launch -n 4 -- dotnet MyTraining.dll"),
         new("Train on four Slurm nodes", "skein submit slurm --nodes 4 -- skein train digits --run-dir runs/digits"),
         new("Run your own program on the hosts that a file lists", "skein submit ssh --hosts hosts.txt -- dotnet MyTraining.dll"),
-        new("Print the manifest of a job on two pods", "skein submit kubernetes --image IMAGE --nodes 2 --dry-run -- skein train digits"),
+        new(
+            "Print the manifest of a job on two pods",
+            "skein submit kubernetes --image IMAGE --nodes 2 --dry-run -- skein train digits --run-dir s3://runs/a"),
         new("Show the jobs that you have submitted", "skein jobs list"),
         new("Follow a job's output", "skein jobs logs my-job --follow"),
         new("Show whether a job is running", "skein jobs status my-job"),

@@ -27,6 +27,12 @@ internal static class DiagnoseCommand
         }
 
         IReadOnlyList<Finding> findings = Diagnosis.Examine(run, notes.Add);
+        bool hasQuotedStatus = findings.Any(static finding => finding.Cause == "failed");
+        if (!hasQuotedStatus && RunEnding.Read(directory) is { } ending)
+        {
+            Messages.Inform($"the run has {(ending.IsFailure ? "failed" : "stopped")}: {Notice.Printable(ending.Message ?? "")}");
+        }
+
         if (run.DetailedSince is { } since) Messages.Inform($"checked the loss of every step, and the speed from step {since} on");
         notes.ForEach(Messages.Report);
         string verdict = findings.Count > 0 ? "problems" : notes.Count > 0 ? "inconclusive" : "healthy";

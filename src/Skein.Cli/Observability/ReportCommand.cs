@@ -34,7 +34,7 @@ internal static class ReportCommand
             throw;
         }
 
-        NoticeLog.Raise(NoticeCode.OptionEffect, $"renamed the previous {output} to {kept}; --output chooses another file");
+        Messages.Inform($"renamed the previous {output} to {kept}; --output chooses another file");
     }
 
     private static int Write(ParseResult parsed)

@@ -41,7 +41,13 @@ public sealed record Notice(string Code, NoticeLevel Level, string Text)
     /// <inheritdoc cref="NoticeTraitsAttribute.IsPublishable"/>
     internal bool IsPublishable => NoticeTraitsAttribute.Find(Kind) is { IsPublishable: true };
 
-    private string Prefix => Level == NoticeLevel.Note ? NotePrefix
+    /// <summary>Whether the code has a <see cref="NoticeTraitsAttribute.Label"/>.</summary>
+    internal bool IsSummaryLine => Label is not null;
+
+    private string? Label => NoticeTraitsAttribute.Find(Kind)?.Label;
+
+    private string Prefix => IsSummaryLine ? $"  {Label,-11} "
+        : Level == NoticeLevel.Note ? NotePrefix
         : !IsOperational ? WarningPrefix
         : Kind is NoticeCode.RuntimeEvent or NoticeCode.ResumedStudy ? $"skein: {WarningPrefix}" : "skein: ";
 

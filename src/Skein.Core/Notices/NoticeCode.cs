@@ -10,6 +10,30 @@ namespace Skein.Core.Notices;
 /// </remarks>
 internal enum NoticeCode
 {
+    // Lines of the data summary and the plan
+
+    /// <summary>
+    /// The data has equal rows, images or texts, and the line says how the split treats them. Like all lines of this section, it is not
+    /// listed in <c>notices</c>. Only the <c>Findings</c> of data that a program prepares have these codes.
+    /// </summary>
+    [Note(Label = "duplicates")] Duplicates,
+
+    /// <summary>
+    /// Skein has chosen which pixel values count as black and white. Pass <c>--pixel-range</c> to choose for yourself.
+    /// </summary>
+    [Note(Label = "pixels")] PixelValues,
+
+    /// <summary>
+    /// The encoded rows exceed the memory budget of <c>SKEIN_DATA_MEMORY</c>, so Skein reads them from its cache on disk.
+    /// </summary>
+    [Note(Label = "streaming")] StreamedRows,
+
+    /// <summary>
+    /// The job multiplies matrices in float32, although the GPU's tensor cores or the processor's bfloat16 instructions would be faster.
+    /// The line names the <c>--precision</c> that uses them.
+    /// </summary>
+    [Note(Label = "precision")] FasterPrecision,
+
     // Notes on reading the data
 
     /// <summary>
@@ -71,13 +95,6 @@ internal enum NoticeCode
     [Note] UnusedRows,
 
     /// <summary>
-    /// Skein resizes the images, or has chosen which pixel values count as black and white. Pass <c>--image-size</c> or
-    /// <c>--pixel-range</c> to choose for yourself. The note also appears when no installed font can draw a label on a video. In that case,
-    /// install a font such as Noto Sans.
-    /// </summary>
-    [Note] AdjustedImages,
-
-    /// <summary>
     /// Skein had to interpret the annotations. It has rotated or scaled boxes, turned polygons into boxes, or merged or ignored values of a
     /// mask. Check the result with <c>skein report</c>. If a mask value is really a class, name it in <c>dataset.json</c>.
     /// </summary>
@@ -88,12 +105,6 @@ internal enum NoticeCode
     /// assistant has no prompt, and so is not learned. To see which tokens are learned, run <c>skein data inspect DATA --model FOLDER</c>.
     /// </summary>
     [Note] AdjustedExamples,
-
-    /// <summary>
-    /// The encoded rows exceed the memory budget, so Skein reads them from its cache on disk during training. This needs no action, and
-    /// does not change the order of the rows. <c>SKEIN_DATA_MEMORY</c> sets the size from which a table is streamed.
-    /// </summary>
-    [Note] Streaming,
 
     /// <summary>
     /// Every worker reads all of a large table, corpus or image set instead of its own share, so more workers save no memory or reading
@@ -109,13 +120,6 @@ internal enum NoticeCode
     /// that an earlier model was trained on. To choose the scored rows yourself, pass them as <c>--test-data</c>.
     /// </summary>
     [Note] HeldOutRows,
-
-    /// <summary>
-    /// The data has equal rows, images or texts. Skein keeps the copies on one side of the split, or leaves out the training copies of
-    /// held-out samples, so that they do not inflate the score. Duplicates that chance explains are trained on. If under 1% of your own
-    /// test data repeats training samples, the summary adds a score without them. You need not act.
-    /// </summary>
-    [Note] Duplicates,
 
     /// <summary>
     /// Some inputs occur many times, and all of their copies are held out. A model learns those inputs only if it is trained again on all
@@ -142,12 +146,34 @@ internal enum NoticeCode
     [Note] ModelChoice,
 
     /// <summary>
-    /// An option works differently than you might expect. It has no effect, is replaced by another option, is inherited from the initial
-    /// model, or changes another default. For example, <c>--sparsity</c> can select the <see href="recipes.md">classic recipe</see>.
-    /// The message names any option to add or remove. The note also appears when the balancing of slow workers has stopped for lack of disk
-    /// space.
+    /// The job does not train with its usual recipe, because of an option or of its strategy, and may end with a higher loss. For example,
+    /// <c>--sparsity</c> selects the <see href="recipes.md">classic recipe</see>. The message names any option that restores the usual
+    /// result.
     /// </summary>
-    [Note] OptionEffect,
+    [Note] ChangedRecipe,
+
+    /// <summary>
+    /// The value of an option does not suit the job. For example, the learning rate is far too low for the optimizer, or the batch leaves
+    /// workers idle. The message names a better value, or another option to use.
+    /// </summary>
+    [Note] UnsuitableOption,
+
+    /// <summary>
+    /// The data has nothing to which an option could apply. For example, no cell has the value of <c>--missing</c>. Check the spelling of
+    /// the value, or remove the option.
+    /// </summary>
+    [Note] UnmatchedOption,
+
+    /// <summary>
+    /// The job has kept an option of the model of <c>--init-from</c>. To change it, pass the option with another value.
+    /// </summary>
+    [Note] InheritedOption,
+
+    /// <summary>
+    /// The run has left out the batches of <c>--skip-steps</c>, as you asked in this command or in an earlier attempt. This needs no
+    /// action.
+    /// </summary>
+    [Note] SkippedSteps,
 
     /// <summary>
     /// A <c>--tree-option</c> makes the trees depend on the number of workers or on resuming, or makes them differ from those of a single
@@ -178,13 +204,6 @@ internal enum NoticeCode
     // Notes on speed
 
     /// <summary>
-    /// The GPU multiplies matrices in float32, which leaves its tensor cores idle. To train faster, pass <c>--precision bf16-mixed</c> or
-    /// <c>--tf32</c>. On an older GPU, the message suggests <c>--precision fp16-mixed</c> instead. See the
-    /// <see href="../scale/gpus.md">guide to GPUs</see>.
-    /// </summary>
-    [Note] UnusedTensorCores,
-
-    /// <summary>
     /// The workers spend much of their time waiting for the network, or fewer machines would train about as fast. Use the number of
     /// machines that the message suggests. You can also pass <c>--strategy auto</c>, which may compress the gradients or synchronize less
     /// often. See the <see href="../scale/slow-networks.md">guide to slow networks</see>.
@@ -196,12 +215,6 @@ internal enum NoticeCode
     /// suggests. If the steps are too small for so many cores, a smaller host is nearly as fast.
     /// </summary>
     [Note] IdleCores,
-
-    /// <summary>
-    /// The processor has AMX or AVX512-BF16 instructions, but the job multiplies matrices in float32. Try <c>--precision bf16-mixed</c>,
-    /// which uses those instructions.
-    /// </summary>
-    [Note] UnusedBfloat16,
 
     // Notes on predictions and other output
 
@@ -248,6 +261,17 @@ internal enum NoticeCode
     /// the prompts.
     /// </summary>
     [Note] UnfinishedAnswers,
+
+    /// <summary>
+    /// A language model generates text otherwise than you may expect. For example, it decodes greedily, or ignores a setting of its
+    /// <c>generation_config.json</c>. The message names any option to pass.
+    /// </summary>
+    [Note] GenerationSettings,
+
+    /// <summary>
+    /// No installed font can draw a label on a video. Install a font such as Noto Sans.
+    /// </summary>
+    [Note] MissingFont,
 
     /// <summary>
     /// The prompt and the generated text together are longer than the model's context. Whenever the context is full, the model continues
@@ -469,12 +493,6 @@ internal enum NoticeCode
     [Warning] SmallDevices,
 
     /// <summary>
-    /// The network's log loss is far above that of guessing, so its probabilities are unreliable even if it ranks the rows well. If its
-    /// training loss is low, add training data that resembles the held-out data.
-    /// </summary>
-    [Warning] Overconfident,
-
-    /// <summary>
     /// Your own workload has written a line that starts with <c>warning:</c> into its <c>DataInspection.Report</c>. Skein passes the line
     /// on.
     /// </summary>
@@ -634,10 +652,9 @@ internal enum NoticeCode
 
     /// <summary>
     /// Skein could not write to the cache or the run directory, or the job's results are not in one safe place. Check the free space, the
-    /// permissions and the connection to any bucket. If an upload failed, the message names the local folder that has the model. On
-    /// Kubernetes, pass a <c>--run-dir</c> in a bucket or on a <c>--volume</c>, or the model is lost with its pod. If an output's parts are
-    /// on several hosts, collect them. The warning also appears when the base model's files have changed during a LoRA run, so that the
-    /// saved model has rounded frozen weights.
+    /// permissions and the connection to any bucket. If an upload failed, the message names the local folder that has the model. If an
+    /// output's parts are on several hosts, collect them. The warning also appears when the base model's files have changed during a LoRA
+    /// run, so that the saved model has rounded frozen weights.
     /// </summary>
     [Warning(IsOperational = true)] Storage,
 
@@ -650,16 +667,9 @@ internal enum NoticeCode
     [Warning(IsOperational = true)] Checkpoint,
 
     /// <summary>
-    /// <c>--resume</c> found no checkpoint, so training starts from the beginning. That is normal for a job's first attempt. Otherwise,
-    /// check that <c>--run-dir</c> and <c>--checkpoint-dir</c> are those of the earlier attempt.
-    /// </summary>
-    [Warning(IsOperational = true)] NothingToResume,
-
-    /// <summary>
-    /// A resumed or repeated run differs from the original one. Its values of <c>--set</c>, its default precision, its base model or the
-    /// amount of its data has changed. To keep the earlier settings, pass them again, or restore the base model's files. If a
-    /// <c>job.json</c> now trains on much more or less data, remove its <c>resolved</c> and <c>model</c> entries, so that Skein chooses new
-    /// defaults.
+    /// A resumed or repeated run differs from the original one. Its default precision, its base model or its data has changed. To keep the
+    /// earlier settings, pass them again, or restore the base model's files. If a <c>job.json</c> now trains on much more or less data,
+    /// remove its <c>resolved</c> and <c>model</c> entries, so that Skein chooses new defaults.
     /// </summary>
     [Warning(IsOperational = true)] ChangedSettings,
 

@@ -19,7 +19,7 @@ internal sealed class NoticeLog
         get
         {
             if (Current is not { } log) return [];
-            lock (log.notices) return [.. log.notices];
+            lock (log.notices) return [.. log.notices.Where(static notice => !notice.IsSummaryLine)];
         }
     }
 
@@ -51,7 +51,7 @@ internal sealed class NoticeLog
             if (notices.Contains(notice)) return false;
             if (notice.Kind == NoticeCode.RuntimeEvent && ++events > MaxEvents) return true;
             notices.Add(notice);
-            Added?.Invoke(notice);
+            if (!notice.IsSummaryLine) Added?.Invoke(notice);
             return true;
         }
     }

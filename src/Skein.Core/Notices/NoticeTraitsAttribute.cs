@@ -14,6 +14,12 @@ internal abstract class NoticeTraitsAttribute(NoticeLevel level) : Attribute
     /// <summary>Whether a private run may publish the notice, because it reveals nothing about the data or the participants.</summary>
     public bool IsPublishable { get; set; }
 
+    /// <summary>
+    /// The label of a fact that needs no action; null for a real notice. Such a fact is printed as a line of the data summary or the plan,
+    /// and is not among a job's notices.
+    /// </summary>
+    public string? Label { get; set; }
+
     /// <summary>Returns the traits of a code; null if this release does not know it.</summary>
     public static NoticeTraitsAttribute? Find(NoticeCode? code) =>
         typeof(NoticeCode).GetField($"{code}")?.GetCustomAttribute<NoticeTraitsAttribute>();

@@ -30,11 +30,13 @@ internal sealed class RunMeasures(JsonElement configuration, JsonElement summary
     /// <summary>Returns the unit of a loss that only its workload or task defines.</summary>
     public static string FormatOwnUnit(string workload) => $"objective of {workload}";
 
-    /// <summary>Returns the task's main metric, which all its models share, or else the given accuracy or loss.</summary>
+    /// <summary>Returns the metric of the verdict, or else the given accuracy, the task's main metric or the given loss.</summary>
     public Score? FindMainScore(double? accuracy, double? loss)
     {
-        if (accuracy is not null) return new("accuracy", null, accuracy.Value);
         JsonElement metrics = summary.Object("test_metrics");
+        string? judged = summary.Object("verdict").Text("metric");
+        if (judged is not null && metrics.Number(judged) is { } score) return new(judged, FindUnit(judged), score);
+        if (accuracy is not null) return new("accuracy", null, accuracy.Value);
         string? main = metrics.EnumerateObject().Select(static metric => metric.Name).FirstOrDefault();
         if (main is not null && metrics.Number(main) is { } value) return new(main, FindUnit(main), value);
         return loss is null ? null : new(Loss, FindUnit(Loss), loss.Value);

@@ -1,4 +1,5 @@
 using System.Diagnostics.CodeAnalysis;
+using System.Text;
 using System.Text.Json;
 using System.Text.Json.Serialization;
 using Skein.Core.Files;
@@ -109,6 +110,30 @@ internal sealed partial class RunWriter(string directory) : IDisposable
 
     /// <summary>Like <see cref="OpenMetrics"/>, but a failure to open or write the file is only a warning.</summary>
     internal RecordStream RecordMetrics(string name, bool append) => new(() => OpenMetrics(name, append));
+
+    /// <summary>Completes the first rank's metrics with the later steps of the rank that replaces it. A failure is a warning.</summary>
+    /// <remarks>Under local SGD, the survivors keep the rest of the round in which the first rank was lost.</remarks>
+    internal void InheritMetrics(int rank) => RecordFailure.Tolerate(() =>
+    {
+        string first = PathOf(RunFiles.Metrics);
+        string successor = PathOf(RunFiles.RankMetrics(rank));
+        if (!File.Exists(first) || !File.Exists(successor)) return;
+        long? recorded = RunReader.ReadLastSteps(first) is [.., var last] ? last.Step : null;
+        if (recorded is null || !(RunReader.ReadLastSteps(successor) is [.., var latest] && latest.Step > recorded)) return;
+
+        var parser = new MetricParser(only: []);
+        List<string> missing = [];
+        foreach (string line in BoundedFile.ReadLines(successor))
+        {
+            if (!parser.Parse(Encoding.UTF8.GetBytes(line))) continue;
+            // Any later steps before this line were rolled back.
+            if (parser.FirstStep <= recorded) missing.Clear();
+            else missing.Add(line + '\n');
+        }
+
+        using FileStream file = OpenMetrics(RunFiles.Metrics, append: true);
+        file.Write(Encoding.UTF8.GetBytes(string.Concat(missing)));
+    });
 
     /// <summary>Writes a file of one JSON value atomically.</summary>
     /// <param name="name">The file's name, from <see cref="RunFiles"/>.</param>

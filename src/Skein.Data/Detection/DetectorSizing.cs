@@ -36,8 +36,6 @@ internal sealed record DetectorSizing(int ObjectPixels = DetectorSizing.ClearObj
         double withoutEnlarging = Math.Min(original, Math.Clamp(ObjectPixels / size, UsualSide, LargestSide));
         int side = Round(requested ?? Math.Clamp(SmallObjectPixels / size, withoutEnlarging, LargestSide));
         var shape = new ImageShape(ChooseSide(side * height), ChooseSide(side * width), 3);
-        string reason = requested is null ? "; --image-size changes that" : $", as the sides must be multiples of {DetectorSpec.SideStep}";
-        if (side != requested) notices.Add(NoticeCode.AdjustedImages, $"images are resized to {shape.Width}×{shape.Height}{reason}");
         if (size * side < SmallObjectPixels / 2)
         {
             notices.Add(NoticeCode.SmallObjects,

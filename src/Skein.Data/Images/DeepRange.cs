@@ -50,7 +50,7 @@ internal static class DeepRange
         else
         {
             shape = shape with { Range = Choose(found) };
-            notices.Add(NoticeCode.AdjustedImages, Describe(shape.Range));
+            notices.Add(NoticeCode.PixelValues, Describe(shape.Range));
         }
 
         return shape;

@@ -54,7 +54,7 @@ internal static class ImageGroups
 
         if (column is null)
         {
-            notify.Invoke(NoticeCode.OptionEffect, $"the DICOM files are grouped by the {count:N0} patients that their headers name");
+            notify.Invoke(NoticeCode.HeldOutRows, $"the DICOM files are grouped by the {count:N0} patients that their headers name");
         }
 
         foreach ((ImageEntry image, ulong patient) in images.Zip(patients))
@@ -131,7 +131,7 @@ internal static class ImageGroups
 
         foreach ((ImageEntry image, ulong one) in images.Zip(cases)) image.Group = FindRoot(one);
         string kept = $"the table labels {Plural.Count(cases.Distinct().Count(), Case)}, whose images stay on one side of the split";
-        notify.Invoke(NoticeCode.OptionEffect, patients is null
+        notify.Invoke(NoticeCode.HeldOutRows, patients is null
             ? $"{kept}; if a patient has several cases, name the column of patients with --group-column"
             : $"{kept}, as do all cases of a patient");
         return patients is null ? Case : Patient;

@@ -53,11 +53,6 @@ internal static class ImageInput
         int usual = task.MatchesImageNet ? Math.Clamp(median, SmallestImageNetSide, ImageNetSide) : Math.Clamp(median, 1, UsualSide);
         double scale = (double)(task.Size ?? usual) / Math.Max(height, width);
         var shape = new ImageShape(Math.Max(1, (int)Math.Round(height * scale)), Math.Max(1, (int)Math.Round(width * scale)), 3);
-        if (sizes.Any(size => size != (shape.Height, shape.Width)))
-        {
-            notices.Add(NoticeCode.AdjustedImages,
-                $"images are resized to {shape.Width}×{shape.Height}{(task.Size is null ? "; --image-size changes that" : "")}");
-        }
 
         // A stream's sample has nameless stand-ins for other ranks' images, which would pass for DICOM files without an extension.
         IEnumerable<ImageEntry> named = images.Where(static image => image.Path != "");

@@ -30,7 +30,7 @@ internal static class ReleasedWhiteLevel
     {
         if (FindBrightest(images, group) is not (> 0 and <= short.MaxValue and var brightest)) return shape;
         int white = (int)BitOperations.RoundUpToPowerOf2((uint)brightest + 1) - 1;
-        notices.Add(NoticeCode.AdjustedImages,
+        notices.Add(NoticeCode.PixelValues,
             $"the 16-bit images have usual values up to {brightest}, so {white} counts as white (white_level in model.json)");
         return shape with { WhiteLevel = white };
     }

@@ -56,12 +56,6 @@ internal sealed class ObjectScale(MaskedImage[] images, double thinnest, double 
         int side = SegmenterSpec.RoundSide(requested ?? Math.Min(original, Math.Clamp(WantedThickness / thinnest, UsualSide, LargestSide)));
         int height = CoverSide(side * Math.Min(1, 1 / aspect));
         int width = CoverSide(side * Math.Min(1, aspect));
-        if (side != requested && sizes.Any(size => size != (height, width)))
-        {
-            string reason = requested is null ? "; --image-size changes that" : $", as sides must be multiples of {SegmenterSpec.SideStep}";
-            notices.Add(NoticeCode.AdjustedImages, $"images are resized to {width}×{height}{reason}");
-        }
-
         if (thinnest * side < MinThickness && side + SegmenterSpec.SideStep <= original)
         {
             notices.Add(NoticeCode.SmallObjects,

@@ -227,7 +227,7 @@ public sealed class Table
         if (Whole != this) return Group == group ? this : Whole.ShareOf(group, keepsColumns);
         (int Rank, int Count) peers = source.IsStored ? DataCopies.Check(group, Name, source.Files) : group.Peers;
         List<Notice> notices = [.. source.Notices];
-        if (peers != group.Peers) notices.Add(NoticeCode.OptionEffect, $"all hosts have the same data in {Name}, so its rows count once");
+        if (peers != group.Peers) notices.Add(NoticeCode.UnusedOption, $"all hosts have the same data in {Name}, so its rows count once");
         FileSlice[] slices = FileDivision.Divide(group, peers, source.Files, bytes => bytes.IsWhole && content.IsValueCreated
             ? Slices[bytes.File].Reader
             : source.Open(source.Files[bytes.File], Options with { IsDivided = !bytes.IsWhole }));

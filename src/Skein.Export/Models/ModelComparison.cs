@@ -11,7 +11,10 @@ namespace Skein.Export.Models;
 internal sealed class ModelComparison(nn.Module<Tensor, Tensor> module, OnnxModel export, ModelGraph graph, CancellationToken token)
 {
     private const int FewestTimings = 3, MaxTimings = 41;
-    private const double Worse = 1e-3;
+    private const double Worse = 0.01;
+
+    // Rounding may flip a row or two that lie on the border of their class.
+    private const double BorderRows = 2;
 
     private static readonly TimeSpan TimingBudget = TimeSpan.FromSeconds(1);
 
@@ -24,7 +27,7 @@ internal sealed class ModelComparison(nn.Module<Tensor, Tensor> module, OnnxMode
 
     /// <summary>Describes each way in which the export is noticeably slower or worse than the original.</summary>
     public static IEnumerable<string> Regressions(
-        OriginalAndExport<IReadOnlyDictionary<string, double>> metrics, OriginalAndExport<double> latency)
+        OriginalAndExport<IReadOnlyDictionary<string, double>> metrics, OriginalAndExport<double> latency, long rows)
     {
         if (latency.Export > latency.Original)
         {
@@ -34,8 +37,9 @@ internal sealed class ModelComparison(nn.Module<Tensor, Tensor> module, OnnxMode
         foreach ((string name, double original) in metrics.Original)
         {
             double exported = metrics.Export.GetValueOrDefault(name, original);
-            double loss = name is "rmse" or "mae" or "loss" or "perplexity" ? (exported / original) - 1 : original - exported;
-            if (loss > Worse) yield return $"the export is worse than the original: its {name} is {exported:G4} instead of {original:G4}";
+            bool isError = name is "rmse" or "mae" or "loss" or "perplexity";
+            bool isWorse = isError ? exported > (1 + Worse) * original : original - exported > Math.Max(Worse, BorderRows / rows);
+            if (isWorse) yield return $"the export is worse than the original: its {name} is {exported:G4} instead of {original:G4}";
         }
     }
 

@@ -86,7 +86,7 @@ internal abstract class TaskFormat
         {
             VerifiedDifference = exact.MaxDifference,
             Quantization = options.Quantization,
-            Notices = [.. result.Notices, .. notices, .. ModelComparison.Regressions(result.Metrics, result.LatencySeconds)],
+            Notices = [.. result.Notices, .. notices, .. ModelComparison.Regressions(result.Metrics, result.LatencySeconds, check.Rows)],
         };
     }
 

@@ -15,6 +15,11 @@ internal static class CompletionChecks
     /// <param name="leftOut">Receives a note if it stopped early without losing any.</param>
     public static Finding? Interrupted(RunRecord run, Action<string> leftOut)
     {
+        if (run.Rounds.Count > 0 && !HasSummary(run) && RunEnding.Read(run.Directory) is not null)
+        {
+            leftOut($"the run has not finished: it was stopped after round {run.Rounds[^1].Round}");
+        }
+
         if (run.Steps.Count == 0 || run.Text("skein_version") is null || HasSummary(run) || !HasEnded(run)) return null;
         long step = run.Steps.Values.Max(static lines => lines[^1].Step!.Value);
         long saved = RunTimeline.Checkpoints(run.Directory)
@@ -37,6 +42,13 @@ internal static class CompletionChecks
         {
             SinceStep = saved + 1,
         };
+    }
+
+    /// <summary>Says why a study, or a run that was stopped at once, has no steps; null for any other directory.</summary>
+    public static string? DescribeMissingSteps(RunRecord run)
+    {
+        if (StudyFiles.IsStudy(run.Directory)) return $"a study has no steps of its own: diagnose a trial, such as its {RunFiles.Trial(0)}";
+        return RunEnding.Read(run.Directory) is null ? null : "the run was stopped before its first step";
     }
 
     /// <summary>Describes the ranks whose health cannot be judged from this host and directory.</summary>

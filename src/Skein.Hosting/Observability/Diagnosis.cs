@@ -39,6 +39,12 @@ internal static class Diagnosis
         if (run.Recordings.Count == 0 && run.Steps.Count == 0 && run.Rounds.Count == 0)
         {
             if (CompletionChecks.Failed(run) is { } early) return [early];
+            if (CompletionChecks.DescribeMissingSteps(run) is { } reason)
+            {
+                leftOut?.Invoke(reason);
+                return [];
+            }
+
             throw new InvalidDataException(
                 $"{directory} is not a run directory: it has neither flight recorders (rank-N.recorder) nor metrics ({RunFiles.Metrics})");
         }

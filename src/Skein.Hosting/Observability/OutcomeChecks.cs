@@ -2,11 +2,13 @@ using System.Text.Json;
 
 namespace Skein.Hosting.Observability;
 
-/// <summary>Repeats a finished run's warning that its training has failed. Only the run knows the score of guessing.</summary>
+/// <summary>Repeats a finished run's warning or verdict that its training has failed. Only the run knows the score of guessing.</summary>
 internal static class OutcomeChecks
 {
     /// <summary>The words before the second of two remedies.</summary>
     public const string Otherwise = "if that does not help,";
+
+    private const string Overconfident = "overconfident";
 
     // A loss has stalled if its last tenth is not this much below its first, after so many lines.
     private const double MinFall = 0.02;
@@ -19,11 +21,14 @@ internal static class OutcomeChecks
         foreach (JsonElement notice in notices.EnumerateArray().Where(static notice => notice.ValueKind == JsonValueKind.Object))
         {
             string? code = notice.Text("code");
-            if (code is not (LossChecks.DivergingLoss or "at-chance" or "finds-nothing" or "overconfident")) continue;
+            if (code is not (LossChecks.DivergingLoss or "at-chance" or "finds-nothing")) continue;
             if (notice.Text("text")?.Split("; ", 2) is [var evidence, var advice]) return new Finding(code, evidence, advice);
         }
 
-        return null;
+        JsonElement verdict = summary.Object("verdict");
+        if (verdict.Text("outcome") != Overconfident) return null;
+        const string Remedy = "compare with a run with the default options, or add training data that resembles the held-out data";
+        return new Finding(Overconfident, Notice.Printable(verdict.Text("text") ?? ""), Remedy);
     }
 
     /// <summary>Returns a note if the loss of a run without a baseline, such as a live one, has not fallen; otherwise null.</summary>

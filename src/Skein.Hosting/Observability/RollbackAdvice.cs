@@ -46,8 +46,8 @@ internal static class RollbackAdvice
         string caveat = isUnchecked ? $"if {checkpoint.Place} no longer has step {checkpoint.Step}, name an earlier checkpoint; " : "";
         if (!canSkip)
         {
-            string slower = FormatCommand(run, checkpoint, HalveRate(run) is { } rate ? ["--learning-rate", rate] : []);
-            return $"{caveat}to roll back with half the learning rate, stop the job and run this command: {slower}";
+            string slower = FormatCommand(run, checkpoint, FindLowerRate(run) is { } rate ? ["--learning-rate", rate] : []);
+            return $"{caveat}to roll back with a lower learning rate, stop the job and run this command: {slower}";
         }
 
         string command = FormatCommand(run, checkpoint, ["--skip-steps", $"{Math.Max(first, checkpoint.Step + 1)}:{last}"]);
@@ -71,10 +71,14 @@ internal static class RollbackAdvice
     }
 
     private static string DescribeLowerRate(RunRecord run) =>
-        HalveRate(run) is { } rate ? $"add --learning-rate {rate} to halve the rate" : "add --learning-rate to lower the rate";
+        FindLowerRate(run) is { } rate ? $"add --learning-rate {rate} to lower the rate" : "add --learning-rate to lower the rate";
 
-    private static string? HalveRate(RunRecord run) =>
-        run.Configuration.Number("learning_rate") is { } rate ? FormattableString.Invariant($"{rate / 2:g3}") : null;
+    // The job's own messages advise the recorded rate. A program records none.
+    private static string? FindLowerRate(RunRecord run)
+    {
+        double? rate = run.Configuration.Number("rate_after_divergence") ?? run.Configuration.Number("learning_rate") / 2;
+        return rate is null ? null : FormattableString.Invariant($"{rate:g2}");
+    }
 
     private static IEnumerable<StoredStep> ListCheckpoints(RunRecord run)
     {

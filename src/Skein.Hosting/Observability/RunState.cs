@@ -4,7 +4,7 @@ using Skein.Core.Files;
 
 namespace Skein.Hosting.Observability;
 
-/// <summary>The status of a run: running, finished, stopped or failed.</summary>
+/// <summary>The status of a run: running, finished, paused, stopped or failed.</summary>
 [JsonConverter(typeof(JsonStringEnumConverter<RunPhase>))]
 internal enum RunPhase
 {
@@ -15,6 +15,10 @@ internal enum RunPhase
     /// <summary>The run completed.</summary>
     [JsonStringEnumMemberName("finished")]
     Finished,
+
+    /// <summary>The run has a result for a part of its schedule, like a trial that a study has not promoted.</summary>
+    [JsonStringEnumMemberName("paused")]
+    Paused,
 
     /// <summary>The run ended early, because of a stop request or for an unknown reason.</summary>
     [JsonStringEnumMemberName("stopped")]
@@ -36,7 +40,7 @@ internal sealed class RunState
 
     private RunState(StepPlan plan) => Plan = plan;
 
-    /// <summary>Whether the run is running, finished, stopped or failed.</summary>
+    /// <summary>Whether the run is running, finished, paused, stopped or failed.</summary>
     public RunPhase Phase { get; private init; }
 
     /// <summary>The message in the <c>status.json</c> of a stopped or failed run; otherwise null.</summary>
@@ -105,12 +109,13 @@ internal sealed class RunState
     /// <summary>Returns whether a directory is a run directory.</summary>
     public static bool IsRun(string directory) => RunReader.IsRun(directory);
 
-    /// <summary>Reads the state from a run directory.</summary>
+    /// <summary>Reads the state from the directory of a run or a study.</summary>
     /// <exception cref="DirectoryNotFoundException">There is no such folder.</exception>
     /// <exception cref="InvalidDataException">The directory is not a run directory.</exception>
     public static RunState Read(string directory)
     {
         StoredFormat.RunDirectory.CheckFolder(directory);
+        if (StudyFiles.IsStudy(directory)) return ReadStudy(directory);
         if (!IsRun(directory))
         {
             throw new InvalidDataException($"{directory} is not a run directory: it has no {RunFiles.Metrics} and no per-rank files");
@@ -127,7 +132,8 @@ internal sealed class RunState
         long done = last?.Step ?? last?.Round ?? 0;
         bool hasResult = result.EnumerateObject().Any();
         RunEnding? ending = hasResult ? null : RunEnding.Read(directory);
-        RunPhase phase = hasResult ? RunPhase.Finished : PhaseOf(ending) ?? InferPhase(directory, asked, changed);
+        RunPhase ofResult = result.Number("paused_at") is null ? RunPhase.Finished : RunPhase.Paused;
+        RunPhase phase = hasResult ? ofResult : PhaseOf(ending) ?? InferPhase(directory, asked, changed);
         bool hasTimeLeft = phase == RunPhase.Running && plan.HasKnownDuration && step > 0 && plan.Steps > done;
         double? loss = result.Number("test_loss") ?? last?.Loss;
         double? accuracy = result.Number("test_accuracy") ?? last?.TestAccuracy;
@@ -162,8 +168,26 @@ internal sealed class RunState
             lines.Sum(line => perStep(line) * line.Steps) / lines.Sum(static line => (double)line.Steps);
     }
 
+    // A study's status counts its ended trials as steps.
+    private static RunState ReadStudy(string directory)
+    {
+        bool isRunning = RunDirectoryLock.IsHeld(directory);
+        RunEnding? ending = isRunning ? null : RunEnding.Read(directory);
+        JsonElement status = RunReader.ReadObject(directory, RunFiles.Status);
+        // A tuner that was killed could not record its end.
+        RunPhase unrecorded = status.Text("state") == "running" ? RunPhase.Stopped : RunPhase.Finished;
+        return new RunState(new StepPlan("trial", Steps: null))
+        {
+            Phase = isRunning ? RunPhase.Running : PhaseOf(ending) ?? unrecorded,
+            Message = ending?.Message,
+            Strategy = "study",
+            Step = (long)(status.Number("step") ?? 0),
+            Changed = File.GetLastWriteTimeUtc(Path.Combine(directory, RunFiles.Study)),
+        };
+    }
+
     /// <summary>Returns the phase of a run or study that has ended without a result; null for any other.</summary>
-    internal static RunPhase? PhaseOf(RunEnding? ending) => ending switch
+    private static RunPhase? PhaseOf(RunEnding? ending) => ending switch
     {
         null => null,
         { IsFailure: true } => RunPhase.Failed,
@@ -174,13 +198,16 @@ internal sealed class RunState
     private static RunPhase InferPhaseAfterFarewell(string directory, DateTimeOffset silent)
     {
         if (RunReader.ReadObject(directory, RunFiles.Status).Text("state") != "running") return RunPhase.Finished;
-        return File.GetLastWriteTimeUtc(Path.Combine(directory, RunFiles.Status)) > silent ? RunPhase.Running : RunPhase.Stopped;
+        return HasHeartbeat(directory, silent) ? RunPhase.Running : RunPhase.Stopped;
     }
+
+    private static bool HasHeartbeat(string directory, DateTimeOffset since) =>
+        File.GetLastWriteTimeUtc(Path.Combine(directory, RunFiles.Status)) > since
+        && RunReader.ReadObject(directory, RunFiles.Status).Text("state") == "running";
 
     // A copy from a bucket has no lock, and its metrics and recorders may be minutes old.
     private static bool IsCopyOfLiveRun(string directory) => !File.Exists(Path.Combine(directory, RunFiles.Lock))
-        && TimeProvider.System.GetUtcNow() - File.GetLastWriteTimeUtc(Path.Combine(directory, RunFiles.Status)) < StatusSilence
-        && RunReader.ReadObject(directory, RunFiles.Status).Text("state") == "running";
+        && HasHeartbeat(directory, TimeProvider.System.GetUtcNow() - StatusSilence);
 
     // A single worker writes no recorder, so it leaves that of the workers whose run it resumes.
     private static bool IsOfPreviousRun(FlightRecording leader, string directory, JsonElement asked)
@@ -210,6 +237,7 @@ internal sealed class RunState
             // What is written has to tell.
         }
 
-        return changed > silent ? RunPhase.Running : RunPhase.Stopped;
+        // A step, a round or the final scoring may take minutes.
+        return changed > silent || HasHeartbeat(directory, silent) ? RunPhase.Running : RunPhase.Stopped;
     }
 }

@@ -114,7 +114,7 @@ internal sealed record CheckpointSettings(CheckpointStorage? Storage, bool Resum
             if (settings.Storage is null && options.RunDirectory is null) settings.ResumeFrom?.Open();
             else settings.ToOptions(options.RunDirectory ?? "", options).CheckResume();
         });
-        if (settings.Resume) WarnOfChangedSettings(options);
+        if (settings is { Resume: true, IsResumeImplied: false, ResumeFrom: null }) CheckWorkloadSettings(options);
         if (options is not { Checkpoints.Storage: null, RunDirectory: { } run } || settings.Continues(run)) return;
         var folder = new CheckpointFolder(settings.StorageOf(run));
         long last = folder.FindProtectedStep(replacesOptional: RepeatedCall.IsOfProgram);
@@ -197,11 +197,10 @@ internal sealed record CheckpointSettings(CheckpointStorage? Storage, bool Resum
                 DataVersion = (options as PreparedJob)?.Data.Options.DataVersion,
             },
             Warned = static text => Messages.Warn(NoticeCode.Checkpoint, text),
-            // A resume is progress; finding nothing may be a mistake.
             Resumed = result =>
             {
-                if (result.Step is not null) Messages.Inform($"{result}");
-                else if (!HasResumedFolds && !IsResumeImplied) Messages.Warn(NoticeCode.NothingToResume, $"{result}");
+                bool expectsCheckpoint = !HasResumedFolds && !IsResumeImplied;
+                if (result.Step is not null || expectsCheckpoint) Messages.Inform($"{result}");
             },
             Completed = index => Record(runDirectory, index, options),
         };
@@ -235,15 +234,19 @@ internal sealed record CheckpointSettings(CheckpointStorage? Storage, bool Resum
     }
 
     // A setting can change what a model computes without changing the shapes by which a checkpoint is checked.
-    private static void WarnOfChangedSettings(ValidatedJob options)
+    private static void CheckWorkloadSettings(ValidatedJob options)
     {
-        if (options.RunDirectory is not { } run || WorkloadSettings.Format(options.Network) is not { } current) return;
-        string file = Path.Combine(run, RunFiles.Job);
-        string[] earlier = [.. (File.Exists(file) ? JobSpec.Load(file).Set : null)?.Except(current) ?? []];
-        if (earlier.Length == 0) return;
-        Messages.Warn(NoticeCode.ChangedSettings,
-            $"{run} was trained with other settings: to keep them, resume with --set "
-            + $"{string.Join(" --set ", earlier.Select(ShellWord.Quote))}");
+        if (RunOf(options.RunDirectory) is not { } run || WorkloadSettings.Format(options.Network) is not { } current) return;
+        // No option could restore a setting that the workload has dropped.
+        string[] earlier =
+        [
+            .. from setting in ResumeRules.ReadJob(run)?.Set?.Except(current) ?? []
+               where options.Network!.Settings.ContainsKey(setting.Split('=')[0])
+               select ShellWord.Quote(setting),
+        ];
+        if (earlier is [] || options.Checkpoints.FindResumed(run) is null) return;
+        throw new UsageException(
+            $"{run} was trained with other settings: resume with --set {string.Join(" --set ", earlier)}, or choose another --run-dir");
     }
 
     /// <summary>Returns the requested run directory, or else the launcher's; null if there is neither.</summary>

@@ -210,6 +210,7 @@ internal static class JobResolver
     {
         TrainingPlan plan = PlanBuilder.Build(choice.AddPatience(job.Data.Splits), job.Size, job.Spec, job.Layout);
         plan = GpuSettings.AddTo(plan, job);
+        PlanChecks.CheckPruning(job with { NetworkPlan = plan });
         return OptimizerChoice.MoveMomentum(job with { NetworkPlan = plan, Strategy = job.Strategy.Follow(job, plan) });
     }
 

@@ -123,13 +123,13 @@ internal static class PrecisionSettings
         const string Unused = "matrix products run in float32, which leaves the GPU's tensor cores unused: pass --precision";
         if (card is null or { HasBFloat16: true })
         {
-            if (precision == Float32 && !allowsTf32) yield return new(NoticeCode.UnusedTensorCores, $"{Unused} {MixedBFloat16} or --tf32");
+            if (precision == Float32 && !allowsTf32) yield return new(NoticeCode.FasterPrecision, $"{Unused} {MixedBFloat16} or --tf32");
             yield break;
         }
 
         if (allowsTf32) yield return new(NoticeCode.UnusedOption, $"--tf32 has no effect on this GPU ({card}): it needs 8.0 or later");
         bool gainsFromFloat16 = card.HasTensorCores && canScaleLoss;
-        if (precision == Float32 && gainsFromFloat16) yield return new(NoticeCode.UnusedTensorCores, $"{Unused} {MixedFloat16}");
+        if (precision == Float32 && gainsFromFloat16) yield return new(NoticeCode.FasterPrecision, $"{Unused} {MixedFloat16}");
         if (precision is "bf16" or MixedBFloat16)
         {
             string better = gainsFromFloat16 ? MixedFloat16 : Float32;

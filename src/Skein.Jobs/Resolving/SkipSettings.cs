@@ -47,9 +47,9 @@ internal static class SkipSettings
     public static void Report(ValidatedJob job, long steps)
     {
         StepRanges skipped = Resolve(job);
-        if (skipped.UpTo(steps).Format() is { } past) NoticeLog.Raise(NoticeCode.OptionEffect, $"the run has skipped the steps {past}");
+        if (skipped.UpTo(steps).Format() is { } past) NoticeLog.Raise(NoticeCode.SkippedSteps, $"the run has skipped the steps {past}");
         if (skipped.After(steps).Format() is not { } future) return;
-        NoticeLog.Raise(NoticeCode.OptionEffect, $"{Option} includes {future}, but the run has ended after step {steps}");
+        NoticeLog.Raise(NoticeCode.UnusedOption, $"{Option} includes {future}, but the run has ended after step {steps}");
     }
 
     private static StepRanges Read(JobSpec spec)

@@ -30,6 +30,7 @@ internal sealed record TrainConfiguration
     public string? LossUnit => Prepared?.Data is { } data ? asked.Task.GetTrainingLossUnit(data) : null;
     public string Optimizer => Plan is null ? "none" : OptimizerChoice.NameLocal(Prepared!);
     public double LearningRate => Plan?.LearningRate ?? 0;
+    public double? RateAfterDivergence { get; init; }
     public int WarmupSteps => Plan?.WarmupSteps ?? 0;
     public string? LrSchedule => asked.Spec.LrSchedule;
     public LoraOptions? Lora => asked.Lora;

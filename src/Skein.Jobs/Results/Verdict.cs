@@ -9,8 +9,6 @@ internal static class Verdict
     // A log loss of this many times that of guessing outweighs a good ranking.
     private const double FarAboveGuessing = 1.5;
 
-    public static bool HasLossFarAboveGuessing(TrainSummary run) => run.TestLoss > FarAboveGuessing * run.GuessingLoss;
-
     /// <summary>Judges a task's score; returns null if it has no baseline.</summary>
     /// <param name="score">The score.</param>
     /// <param name="loss">The test loss; NaN if it is unknown.</param>

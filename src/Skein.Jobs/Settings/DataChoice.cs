@@ -79,7 +79,7 @@ internal static class DataChoice
     {
         foreach (JobOption idle in FindIdleOptions(spec, task))
         {
-            NoticeLog.Raise(NoticeCode.OptionEffect, $"{idle.Name} has no effect: {task.Traits.Summary}");
+            NoticeLog.Raise(NoticeCode.UnusedOption, $"{idle.Name} has no effect: {task.Traits.Summary}");
         }
     }
 

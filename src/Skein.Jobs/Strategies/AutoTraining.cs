@@ -72,7 +72,7 @@ internal sealed class AutoTraining() : TrainStrategy(Auto)
 
             if (strategy is { Method.IsExact: true, LossySteps: > 0 and var lossy })
             {
-                NoticeLog.Raise(NoticeCode.OptionEffect,
+                NoticeLog.Raise(NoticeCode.ChangedRecipe,
                     $"--strategy auto ended exact, but took {Plural.Count(lossy, "step")} with a lossy method: see {RunFiles.Choices}");
             }
 

@@ -28,7 +28,7 @@ internal static class BFloat16Advice
         double? ofSample = flopsPerSample ?? (FlopsPerWeight * job.Size.Parameters * job.Size.TokensPerSample);
         bool isLong = ofSample * job.Plan.BatchSize * job.Plan.Steps >= FewestFlops;
         if (!isLong) return null;
-        return new(NoticeCode.UnusedBfloat16,
+        return new(NoticeCode.FasterPrecision,
             $"matrix products run in float32, which leaves this processor's {instructions} instructions unused: try --precision "
             + PrecisionSettings.MixedBFloat16);
     }

@@ -120,12 +120,12 @@ internal sealed class CrossValidation(FitControl control, CancellationToken canc
 
         if (job.Spec.BackupWorkers > 0 && worker.Group is not { Rank: > 0 })
         {
-            NoticeLog.Raise(NoticeCode.OptionEffect, $"--backup-workers applies to the final fit only, and not to the score of {option}");
+            NoticeLog.Raise(NoticeCode.UnusedOption, $"--backup-workers applies to the final fit only, and not to the score of {option}");
         }
 
         if (job.Spec.EvaluateEvery is not null && worker.Group is not { Rank: > 0 })
         {
-            NoticeLog.Raise(NoticeCode.OptionEffect, $"--evaluate-every does not apply to the final fit of {option}, which has all rows");
+            NoticeLog.Raise(NoticeCode.UnusedOption, $"--evaluate-every does not apply to the final fit of {option}, which has all rows");
         }
     }
 

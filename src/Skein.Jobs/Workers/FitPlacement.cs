@@ -49,7 +49,7 @@ internal static class FitPlacement
         int? asked = FitWorkerSettings.Read(options.Spec);
         if (asked > options.WorldSize && options.Elastic is null && worker.Group is not { Rank: > 0 })
         {
-            NoticeLog.Raise(NoticeCode.OptionEffect, $"{Option} is {asked}, but the job has {Plural.Count(options.WorldSize, "worker")}");
+            NoticeLog.Raise(NoticeCode.UnusedOption, $"{Option} is {asked}, but the job has {Plural.Count(options.WorldSize, "worker")}");
         }
 
         if (worker.Group is not { WorldSize: > 1 } group || !FitWorkerSettings.AllowsFewer(options)) return worker;

@@ -163,7 +163,7 @@ internal sealed class LearnerFit(Worker worker, JoinedStrategy job, string? run)
         bool usesFewerWorkers = learner.FitWorkers < FitWorkerSettings.Read(Options.Spec) && !Worker.Timed.IsRecorded;
         if (usesFewerWorkers && Recording.OwnedDirectory is not null)
         {
-            NoticeLog.Raise(NoticeCode.OptionEffect, "--fit-workers has no effect, because one thread fits each model of a small table");
+            NoticeLog.Raise(NoticeCode.UnusedOption, "--fit-workers has no effect, because one thread fits each model of a small table");
         }
 
         return learner;

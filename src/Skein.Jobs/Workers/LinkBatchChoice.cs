@@ -4,7 +4,7 @@ namespace Skein.Jobs.Workers;
 
 /// <summary>
 /// Chooses the <see cref="PreparedJob.BatchFactor"/> of <c>--strategy auto</c>. Where even compressed gradients keep the workers waiting,
-/// or where each of many has a small share, a larger batch trains the same samples sooner. The enlarged recipe is stored like any other.
+/// or where each of many has a small share, a larger batch reaches the same loss sooner. The enlarged recipe is stored like any other.
 /// </summary>
 internal static class LinkBatchChoice
 {
@@ -39,7 +39,9 @@ internal static class LinkBatchChoice
         // With AdamW, a ResNet and a table's network did not reach the usual batch's loss, even with more epochs.
         bool suitsRecipe = job.Plan.Choice!.IsMuon && job.Plan.ScheduledSteps is not null;
         bool canBeTimed = job.Device == "cpu" && NetworkCost.MayChoose(job);
-        return suitsRecipe && canBeTimed && !repeatsRun && !FixingOptions.Any(job.Spec.Has);
+        // Such a default already takes all the epochs that its text can teach, so nothing could make up for a larger batch.
+        bool lacksText = job.Task.Traits.MaxBudgetEpochs is not null && job.Spec is { Epochs: null, Tokens: null };
+        return suitsRecipe && canBeTimed && !lacksText && !repeatsRun && !FixingOptions.Any(job.Spec.Has);
     }
 
     private static BatchCosts? Measure(Worker worker)

@@ -50,6 +50,7 @@ internal sealed class NetworkFit : WorkerFit
         trainableCount = LoraSettings.CountTrainable(worker.Model);
         if (Recording.OwnedDirectory is not null && !worker.IsSuccessor) ReportSize();
 
+        bool synchronizesNorms = SynchronizeBatchNorm();
         account = spec.Where ? new StepAccount() : null;
         string rateAdvice = PlanNotices.AdviseLowerRate(options);
         guard = spec.AllowNonFinite
@@ -103,13 +104,13 @@ internal sealed class NetworkFit : WorkerFit
         Trainer.Core.Budget = budget;
         Trainer.Core.FusesOperators = !options.Spec.Unfused;
         Trainer.Core.Replicas.NothingToCompare = _ => NoticeLog.Raise(
-            NoticeCode.OptionEffect, $"--verify-replicas has no effect: --strategy {options.Strategy.Name} keeps no identical replicas");
+            NoticeCode.UnusedOption, $"--verify-replicas has no effect: --strategy {options.Strategy.Name} keeps no identical replicas");
         Recording.StopsEarly = Trainer.Validation?.Patience is not null;
         // Reading each loss at once would make the host wait for the GPU.
         if (watching is not null && isOnGpu) Trainer.Core.LossRead = watching.Watch;
         Trainer.Core.DivergenceRemedy = DivergenceGuard.RemedyFor(rateAdvice, spec.AllowNonFinite);
         // Finding out would rewind the generator, which workers that are threads share.
-        Trainer.Core.CallsCollectives = false;
+        Trainer.Core.CallsCollectives = synchronizesNorms;
         Trainer.Core.MemoryRemedy = capacity => MemoryAdvice.ForFullGpu(options, capacity);
         if (Recording.OwnedDirectory is not null) PrecisionSettings.RaiseNotices(options);
         Trainer.Core.Balancer.Mode = balance;
@@ -159,6 +160,16 @@ internal sealed class NetworkFit : WorkerFit
         }
     }
 
+    /// <summary>Gives batch norm the statistics of all ranks if the hosts' own data may differ, and returns whether it has.</summary>
+    /// <remarks>Otherwise each rank would normalize its site's appearance away, which the saved model cannot do.</remarks>
+    private bool SynchronizeBatchNorm()
+    {
+        bool mayDiffer = Options.Spec.LocalData && Splits.Train is { RowPartition: not null, HasRepresentativeShards: false };
+        if (!mayDiffer || Job.Strategy is not DataParallel { WorldSize: > 1 } strategy) return false;
+        SyncBatchNorm.Convert(Worker.Model, strategy);
+        return SyncBatchNorm.IsIn(Worker.Model);
+    }
+
     /// <summary>Returns how a trainer validates during the fit; null if it does not.</summary>
     private static Validation<(Tensor Features, Tensor Labels)>? ValidationOf(PreparedJob options, TrainingData data, nn.Module model)
     {
@@ -171,7 +182,7 @@ internal sealed class NetworkFit : WorkerFit
         if (validation is { KeepBest: true } && ModuleTree.OfType<RemoteEmbedding>(model).Any())
         {
             validation = validation with { KeepBest = false };
-            NoticeLog.Raise(NoticeCode.OptionEffect,
+            NoticeLog.Raise(NoticeCode.ChangedRecipe,
                 "this job keeps its last epoch, because the servers hold no earlier copy of their embedding tables: use --strategy ddp to "
                 + "keep the best one");
         }
@@ -179,12 +190,16 @@ internal sealed class NetworkFit : WorkerFit
         // An earlier model has not reached the final sparsity.
         if (validation is not null && options.Spec.Sparsity is not null) validation = validation with { Patience = null, KeepBest = false };
         if (validation is { KeepBest: true }) validation = validation with { Metric = EpochChoice.For(options.Data) };
-        else if (data.Target?.Metric is { } metric && (!LauncherEnvironment.HasRank() || LauncherEnvironment.Read().Rank == 0))
-        {
-            NoticeLog.Raise(NoticeCode.OptionEffect, $"--metric {metric} does not choose the epoch, because this job keeps its last one");
-        }
-
+        else if (data.Target is { Metric: { } metric, OptimizesDecisions: false }) ReportIdleMetric(options, metric);
         return options.Spec.EvaluateEvery is { } every ? (validation ?? new(data.Test)) with { EverySteps = every } : validation;
+    }
+
+    private static void ReportIdleMetric(PreparedJob options, string metric)
+    {
+        string problem = $"--metric {metric} chooses nothing, because this job keeps its last epoch";
+        // The option of an initial model or of a stored run cannot be removed.
+        if (options is { Spec.Metric: not null, Continued: null }) throw new UsageException($"{problem}: remove --metric");
+        if (!LauncherEnvironment.HasRank() || LauncherEnvironment.Read().Rank == 0) NoticeLog.Raise(NoticeCode.UnusedOption, problem);
     }
 
     public override Task<bool> RunAsync(Supervision supervision, CancellationToken cancellationToken)

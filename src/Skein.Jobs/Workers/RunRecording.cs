@@ -75,7 +75,12 @@ internal sealed class RunRecording(Worker worker, JoinedStrategy job, string? di
             if (options.RunUrl is not null) ResultsClaim.Take(run);
             if (worker.IsSuccessor && options.RunUrl is { } url) new StagedRun(url, options.Spec.S3Endpoint).Inherit(run);
             writer!.Begin(appends, worker.Everyone?.Processes ?? (options.WorldSize > 1 ? Enumerable.Range(0, options.WorldSize) : []));
-            TrainConfiguration settings = TrainConfiguration.Of(options) with { TrainSamples = options.Data.Rows, Progress = Plan };
+            TrainConfiguration settings = TrainConfiguration.Of(options) with
+            {
+                TrainSamples = options.Data.Rows,
+                Progress = Plan,
+                RateAfterDivergence = options.NetworkPlan is null ? null : PlanNotices.FindLowerRate(options),
+            };
             JsonObject configuration = RunJson.ConfigurationOf(settings);
             if (!worker.IsSuccessor || !File.Exists(writer.PathOf(RunFiles.Job)))
             {
@@ -94,6 +99,7 @@ internal sealed class RunRecording(Worker worker, JoinedStrategy job, string? di
             }
 
             options.Resolved.IsRecorded = true;
+            if (worker.IsSuccessor) writer.InheritMetrics(worker.Place.Rank);
             WriteFolds(writer);
             events = new RunEvents(run, configuration);
         }

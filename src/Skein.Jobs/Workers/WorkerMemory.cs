@@ -54,7 +54,7 @@ internal static class WorkerMemory
             // Only the author of a model can act on the library's advice.
             bool isCustom = Workload.Registered.Any(known => known.Name == options.Spec.Workload);
             string reason = isCustom ? Messages.Describe(error) : "it has no layers to recompute";
-            NoticeLog.Raise(NoticeCode.OptionEffect, $"--activation-checkpointing has no effect on the model {options.Model}: {reason}");
+            NoticeLog.Raise(NoticeCode.UnusedOption, $"--activation-checkpointing has no effect on the model {options.Model}: {reason}");
         }
     }
 

@@ -179,8 +179,10 @@ internal sealed class ProgramRecorder(string directory, ProcessGroupOptions plac
     private void Open(FitContext fit, int? rank)
     {
         bool resumes = recorder is not null || fit.Position.TotalSteps > 0 || place.Restarts > 0 || fit.Generation?.Generation > 0;
+        bool takesOver = rank is null && metrics is { IsForeign: false };
         Close();
         Directory.CreateDirectory(run.FullPath);
+        if (takesOver) run.InheritMetrics(RankOf(fit, place));
         metrics = new SharedMetricsFile(run, rank, resumes);
         int worldSize = Math.Max(place.WorldSize, fit.Strategy.WorldSize);
         if (rank is null)

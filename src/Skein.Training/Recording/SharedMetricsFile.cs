@@ -22,6 +22,15 @@ internal sealed class SharedMetricsFile(RunWriter run, int? rank, bool appends) 
 
     public override long Length => appends || expected >= 0 ? CurrentLength : 0;
 
+    /// <summary>Whether the program writes the file itself.</summary>
+    public bool IsForeign
+    {
+        get
+        {
+            lock (gate) return isForeign;
+        }
+    }
+
     private long CurrentLength => new FileInfo(run.PathOf(name)) is { Exists: true } file ? file.Length : 0;
 
     /// <summary>Holds lines back until <see cref="Release"/>.</summary>

@@ -149,7 +149,7 @@ internal sealed record PreparedSequences(
             var saved = SavedFormat.Choose(model, template, own.Findings);
             if (data.ChatTemplateFile is not null && !own.Findings.UsedTemplate)
             {
-                notices.Add(NoticeCode.OptionEffect, $"{data.Path} has no conversations for --chat-template to format");
+                notices.Add(NoticeCode.UnmatchedOption, $"{data.Path} has no conversations for --chat-template to format");
             }
 
             Opened? given = sources.Validation is null ? null : Open(sources.Validation);

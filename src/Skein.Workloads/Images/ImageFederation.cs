@@ -38,7 +38,7 @@ internal static class ImageFederation
 
     /// <summary>Returns whether a finding about annotated images bears on a schema that is drafted from them.</summary>
     public static bool ConcernsSchema(Notice notice) =>
-        notice.Kind is NoticeCode.AdjustedAnnotations or NoticeCode.AdjustedImages or NoticeCode.SmallObjects or NoticeCode.SuspectLabels;
+        notice.Kind is NoticeCode.AdjustedAnnotations or NoticeCode.PixelValues or NoticeCode.SmallObjects or NoticeCode.SuspectLabels;
 
     public static FederatedRecipe CreateRecipe(DataSchema schema, ImageShape shape, TaskOptions options)
     {

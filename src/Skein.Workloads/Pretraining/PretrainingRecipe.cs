@@ -60,7 +60,7 @@ internal static class PretrainingRecipe
     /// <summary>Returns a note if a budget repeats the corpus too often to be of use.</summary>
     public static Notice[] NoteRepetitions(Workload fitted) => fitted.Defaults.Epochs <= MaxEpochs ? [] :
     [
-        new(NoticeCode.OptionEffect,
+        new(NoticeCode.UnsuitableOption,
             $"--tokens takes {fitted.Defaults.Epochs:N0} epochs, but more than {MaxEpochs} teach little, and training stops once the "
             + "validation loss no longer falls: add text"),
     ];

@@ -105,7 +105,7 @@ internal sealed class PretrainingTask : FineTuningTask
     {
         foreach (string option in options.Given.Intersect([ModelSize, Vocabulary, Tokenizer]))
         {
-            notices.Add(NoticeCode.OptionEffect, $"{option} has no effect, because --init-from keeps the model and its tokenizer");
+            notices.Add(NoticeCode.UnusedOption, $"{option} has no effect, because --init-from keeps the model and its tokenizer");
         }
 
         PretrainedModel model = Open(options);

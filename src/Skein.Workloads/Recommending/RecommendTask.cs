@@ -56,7 +56,7 @@ internal sealed class RecommendTask : LearningTask
         string[] known = initial?.ReadCatalog(options.Initial!.Folder) ?? [];
         var log = new InteractionLog(data, test, holdsOut ? holdOut : null, known, initial?.LearnedUntilIn(data), options.Decisions);
         if (holdsOut || options.ValidationSplit is null) return (log, files.Notices);
-        Notice unused = new(NoticeCode.OptionEffect, "--validation-split holds nothing out: with test data, a recommender learns all rows");
+        Notice unused = new(NoticeCode.UnusedOption, "--validation-split holds nothing out: with test data, a recommender learns all rows");
         return (log, [.. files.Notices, unused]);
     }
 

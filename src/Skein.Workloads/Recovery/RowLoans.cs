@@ -24,7 +24,7 @@ internal sealed class RowLoans(Dataset<(Tensor Features, Tensor Labels)> rows, R
     }
 
     public static void ReportNoRoom(string problem) =>
-        NoticeLog.Raise(NoticeCode.OptionEffect, $"balancing has stopped, because {problem}");
+        NoticeLog.Raise(NoticeCode.Storage, $"balancing has stopped, because {problem}");
 
     /// <summary>Moves rows until each rank holds its share of them. The previous result must no longer be read. Collective.</summary>
     /// <returns>The data to train on; null, with the previous result intact, if a rank has no room.</returns>

@@ -2,6 +2,7 @@ using Skein.Data.Preprocessing.Encoders;
 using Skein.Data.Preprocessing.Plan;
 using Skein.Data.Preprocessing.Stages;
 using Skein.Data.Schemas;
+using Skein.Preprocessing.Csv;
 using Skein.Workloads.Tables.Streaming;
 
 namespace Skein.Workloads.Tables;
@@ -50,6 +51,7 @@ internal sealed class TableNetworkTask : RowTask
         RecordChoice(table.Preprocessor, options);
         var data = new NetworkData(this, options, TableWorkload.Create(table, options));
         string? note = options is { Model: null, Rules.CountsNgrams: true } ? ExplainDefault(table.Preprocessor, options) : null;
+        if (options.Model is null) note ??= ExplainEpisodes(table.Preprocessor);
         if (note is not null) data.Report = table.Report.With([new(NoticeCode.ModelChoice, note)]);
         return data;
     }
@@ -98,6 +100,13 @@ internal sealed class TableNetworkTask : RowTask
 
         if (!options.Rules.ProbesText) return $"a network reads the text; {Linear}, which is usually faster";
         return ExplainNetwork(preprocessor, options) is { } reason ? $"a network reads the text, because {reason}; {Linear}" : null;
+    }
+
+    private static string? ExplainEpisodes(TablePreprocessor preprocessor)
+    {
+        string[] dates = [.. from date in preprocessor.Columns.OfType<DateTimeEncoder>() where date.HasEpisodes select date.Name];
+        if (dates is []) return null;
+        return $"'{preprocessor.Target.Name}' changes rarely along {NameLookup.List(dates)}, so the model is regularized more strongly";
     }
 
     // Null if a sample has shown that a linear model gains nothing from the text, which leaves the user nothing to try.

@@ -16,7 +16,7 @@ internal sealed class DataReport(IEnumerable<string> lines, IEnumerable<Notice> 
 
     public string[] Lines { get; } = [.. lines.Select(Notice.Printable)];
 
-    public Notice[] Notices { get; } = [.. notices.Distinct()];
+    public Notice[] Notices { get; } = [.. notices.Distinct().OrderByDescending(static notice => notice.IsSummaryLine)];
 
     /// <summary>What becomes of each column; null if the data is not a table.</summary>
     public ColumnUsage? Columns { get; init; }

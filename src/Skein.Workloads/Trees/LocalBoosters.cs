@@ -97,7 +97,7 @@ internal sealed class LocalBoosters : IRoundSource
         group.AllReduce(unable);
         if (unable[0] > 0 && group.Rank == 0)
         {
-            NoticeLog.Raise(NoticeCode.OptionEffect,
+            NoticeLog.Raise(NoticeCode.UndividedRows,
                 "every worker grows the trees from all rows, because LightGBM can divide the rows only among workers on Linux with "
                 + "glibc's allocator");
         }

@@ -107,7 +107,7 @@ internal sealed class TreeSettings
 
     /// <summary>Says which options are replaced, inherited or without effect, and which give up a guarantee of equal results.</summary>
     public IEnumerable<Notice> Notes =>
-        [.. origins, .. NotesOnUnused().Select(static text => new Notice(NoticeCode.OptionEffect, text)), .. NotesOnEquality];
+        [.. origins, .. NotesOnUnused().Select(static text => new Notice(NoticeCode.UnusedOption, text)), .. NotesOnEquality];
 
     private IEnumerable<Notice> NotesOnEquality =>
         from option in Changed
@@ -142,7 +142,7 @@ internal sealed class TreeSettings
             if (given.TryGetValue(option, out string? earlier) && earlier != read)
             {
                 origins.Add(
-                    NoticeCode.OptionEffect, $"--tree-option {name}={value} replaces the earlier value of {option.Name}, {earlier}");
+                    NoticeCode.UnusedOption, $"--tree-option {name}={value} replaces the earlier value of {option.Name}, {earlier}");
             }
 
             given[option] = read;
@@ -253,7 +253,7 @@ internal sealed class TreeSettings
             }
 
             if (option.IsNeutral(value) || !all.TryAdd(option, option.Check(value))) continue;
-            notes.Add(NoticeCode.OptionEffect, $"--tree-option {name}={value} is kept from the initial model");
+            notes.Add(NoticeCode.InheritedOption, $"--tree-option {name}={value} is kept from the initial model");
         }
 
         return new(rounds, all, seed, notes) { ScalesCategoryLimits = ScalesCategoryLimits, Limits = Limits };
@@ -290,7 +290,7 @@ internal sealed class TreeSettings
         IEnumerable<string> constraints = signs.Zip(features.All).Where(static one => one.First != "0")
             .Select(static one => $"{(one.First == "1" ? "rises" : "falls")} with {one.Second.Name}");
         string note = $"--tree-option monotone_constraints lists the columns sorted by name, so the score {string.Join(", ", constraints)}";
-        return constraints.Any() ? Notes.Append(new(NoticeCode.OptionEffect, note)) : Notes;
+        return constraints.Any() ? Notes.Append(new(NoticeCode.ModelChoice, note)) : Notes;
     }
 
     /// <summary>Returns the parameters that decide the trees. With them, LightGBM in one process grows the same ones.</summary>

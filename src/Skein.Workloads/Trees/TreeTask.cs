@@ -129,11 +129,9 @@ internal sealed class TreeTask : TableLearnerTask
         (TreeRows training, TreeRows? stopping) = Divide(data, settings, context.Options, SharedReading.Of(context.Group));
         bool weightsClasses = context.Options.Rules.WeightsClassesWhenStopping;
         if (stopping is not null && !weightsClasses) stopping = stopping with { TakesClassWeights = false };
-        if (stopping is null && data is { Validation: not null, Target.Metric: { } metric } && context.Group.Rank == 0)
+        if (stopping is null && data is { Validation: not null, Target: { Metric: { } metric, OptimizesDecisions: false } })
         {
-            NoticeLog.Raise(NoticeCode.OptionEffect,
-                $"--metric {metric} does not choose the number of trees, because early stopping is off or has too few rows; "
-                + "--tree-option early_stopping_round=30 turns it on");
+            ReportIdleMetric(context, settings, metric);
         }
 
         // After --folds, early stopping in the folds has chosen the number of steps.
@@ -200,6 +198,16 @@ internal sealed class TreeTask : TableLearnerTask
                     + "cannot fit: correct or remove such rows, or train without the option");
             }
         }
+    }
+
+    private static void ReportIdleMetric(LearnerContext context, TreeSettings settings, string metric)
+    {
+        string problem = $"--metric {metric} does not choose the number of trees, because early stopping "
+            + $"{(settings.Patience == 0 ? "is off" : "has too few rows")}: remove --metric, or pass --tree-option early_stopping_round=30";
+        // A blend has another use for the metric, and the option of an initial model or of a stored run cannot be removed.
+        bool isContradiction = settings.Patience == 0 && context is { Saved: null, Options: { Model: "trees", Metric: not null } };
+        if (isContradiction) throw new InvalidDataException(problem);
+        if (context.Group.Rank == 0) NoticeLog.Raise(NoticeCode.UnusedOption, problem);
     }
 
     // The rows that report the score must not choose the number of trees.

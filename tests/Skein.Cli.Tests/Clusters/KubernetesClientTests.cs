@@ -113,11 +113,11 @@ public sealed class KubernetesClientTests : IDisposable
     [InlineData("--volume runs:/runs -- skein train --run-dir /runs/a", false)]
     [InlineData("--run-dir s3://runs/a -- skein train", false)]
     [InlineData("-- mine", false)]
-    public async Task A_model_that_would_vanish_with_its_pod_gets_a_warning(string arguments, bool warns)
+    public async Task A_model_that_would_vanish_with_its_pod_is_refused(string arguments, bool isLost)
     {
         (int code, _, string[] errors) = await InProcess.RunAsync($"submit kubernetes --image i --dry-run {arguments}".Split(' '));
-        Assert.Equal(0, code);
-        Assert.Equal(warns, errors.Any(static line => line.Contains("lost with its pod", StringComparison.Ordinal)));
+        Assert.Equal(isLost ? 2 : 0, code);
+        Assert.Equal(isLost, errors.Any(static line => line.Contains("lost with its pod", StringComparison.Ordinal)));
     }
 
     [Fact]

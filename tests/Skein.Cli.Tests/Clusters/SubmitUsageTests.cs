@@ -3,6 +3,8 @@ namespace Skein.Cli.Tests;
 /// <summary>What <c>skein submit</c> prints or refuses before it contacts a cluster.</summary>
 public sealed class SubmitUsageTests
 {
+    private const string Train = "skein train --run-dir s3://r/a", Rank0 = "--run-dir s3://r/a --show rank-0";
+
     [Theory]
     [InlineData("the job name 'My_Job' is invalid…", "--name My_Job -- true")]
     [InlineData("--nodes is 0: …", "--nodes 0 -- true")]
@@ -36,7 +38,7 @@ public sealed class SubmitUsageTests
     }
 
     [Theory]
-    [InlineData("kubernetes --image i", "terminationGracePeriodSeconds: 210")]
+    [InlineData("kubernetes --image i --volume runs:/runs", "terminationGracePeriodSeconds: 210")]
     [InlineData("slurm", "#SBATCH --signal=B:USR1@200")]
     [InlineData("ssh --hosts HOSTS", " --grace 200 --run-dir /runs/a --elastic 1:2 ", Traits = ["Platform", "Linux"])]
     [Trait("Tier", "Full")]
@@ -56,12 +58,12 @@ public sealed class SubmitUsageTests
     }
 
     [Theory]
-    [InlineData("-- skein train --checkpoint-dir /c", "--show rank-0 -- skein train --checkpoint-dir /c --resume")]
-    [InlineData("--launch=--checkpoint-dir=/c -- skein train", "--show rank-0 -- skein train --checkpoint-dir /c --resume")]
+    [InlineData($"-- {Train} --checkpoint-dir /c", $"{Rank0} -- {Train} --checkpoint-dir /c --resume")]
+    [InlineData($"--launch=--checkpoint-dir=/c -- {Train}", $"{Rank0} -- {Train} --checkpoint-dir /c --resume")]
     [InlineData("--launch=--checkpoint-dir=/c -- mine", "--checkpoint-dir /c --resume -- mine")]
     [InlineData("-- skein launch -n 1 --run-dir /r --checkpoint-every 5 -- mine", "--run-dir /r --checkpoint-every 5 --resume -- mine")]
     [InlineData("-- skein train --config /job/a --epochs 2", "--show rank-0 -- skein train --epochs 2 --config /job/a --resume")]
-    [InlineData("-- skein train --trace steps=1..2 --json", "--show rank-0 --trace steps=1..2 -- skein train --trace steps=1..2 --json")]
+    [InlineData($"-- {Train} --trace steps=1..2 --json", $"{Rank0} --trace steps=1..2 -- {Train} --trace steps=1..2 --json --resume")]
     [InlineData("--run-dir /r -- skein evaluate /model train", "--run-dir /r --resume -- skein evaluate /model train")]
     public async Task A_pod_resumes_however_checkpoints_were_asked_for(string arguments, string expected)
     {

@@ -1,4 +1,3 @@
-using Skein.Core.Notices;
 using Skein.Core.Runs;
 using Skein.Jobs.Migrations;
 using Skein.Jobs.Specification;
@@ -50,6 +49,7 @@ internal static class OptionSamples
         ["--local-data"] = "the union of one host's files is those files",
         ["--checkpoint-sync"] = "writes the same checkpoints, only not in the background",
         ["--checkpoint-interval"] = "saves by the clock, and a small job ends first",
+        ["--resume"] = "applies only if there is a checkpoint, as in one of the modes in which every option is tried",
         ["--grace"] = "applies only after SIGTERM",
         ["--redundancy"] = "applies only when a rank is lost",
         ["--allow-non-finite"] = "applies only when the loss is NaN or infinite",
@@ -113,7 +113,6 @@ internal static class OptionSamples
         new("--checkpoint-dir", "{run}-saved", Saving) { Shows = ListCheckpoints, IdleAlone = "it is for the checkpoint after SIGTERM" },
         new("--keep", "1", Saving) { Shows = ListCheckpoints, IdleAlone = "it limits the checkpoints after signals" },
         new("--keep-every", "4", $"{Saving} --keep 1") { Shows = ListCheckpoints },
-        new("--resume", "true") { Shows = static job => job.Summary!.Notices.Any(static one => one.Kind == NoticeCode.NothingToResume) },
         new("--skip-steps", "2:3") { Shows = static job => job.Summary!.ParameterChecksum },
         new("--resume-from", "{earlier}") { Shows = static job => job.Summary!.ResumedFromStep },
         new("--pause-at", "0.5") { Shows = static job => job.Summary!.PausedAt },

@@ -42,15 +42,18 @@ public sealed class ScheduleResumeTests : IDisposable
     }
 
     [Fact]
-    public async Task A_limit_before_the_end_of_the_pruning_is_named()
+    public async Task A_limit_before_the_end_of_the_pruning_is_refused_unless_the_run_can_resume()
     {
-        LibraryBoundary.EnterCommand();
-        var job = new JobSpec { Workload = "digits", Epochs = 10, BatchSize = 2000, Sparsity = 0.9, MaxSteps = 2, RunDirectory = folder };
+        string run = Path.Combine(folder, "run");
+        string[] job = ["train", "digits", "--epochs", "10", "--batch-size", "2000", "--sparsity", "0.9", "--run-dir", run];
 
-        TrainSummary run = await TrainAsync(job);
+        await InProcess.RefusesAsync("--max-steps is 6…--sparsity 0.9…step 7 of 10…--epochs", [.. job, "--max-steps", "6"]);
+        Assert.False(Directory.Exists(run));
+        await InProcess.SucceedsAsync([.. job, "--max-steps", "7"]);
+        await InProcess.SucceedsAsync([.. job, "--max-steps", "2", "--checkpoint-every", "100"]);
 
-        string note = Assert.Single(run.Notices, static notice => notice.Kind == NoticeCode.OptionEffect).Text;
-        MessageAssert.Names("--max-steps…2…--sparsity 0.9…step 7 of 10", note);
+        Notice note = Assert.Single(TrainSummary.Read(run)!.Notices, static notice => notice.Kind == NoticeCode.UnsuitableOption);
+        MessageAssert.Names("step 7 of 10…--resume", note.Text);
     }
 
     private static Task<TrainSummary> TrainAsync(JobSpec job) => ThreadCluster.TrainAsync(job, job.Workers ?? 1);

@@ -1,6 +1,5 @@
 using System.Collections.Concurrent;
 using System.Globalization;
-using Skein.Core.Notices;
 using Skein.Jobs.Results;
 using Skein.Training.Checkpointing;
 
@@ -60,7 +59,7 @@ public sealed class SupervisedFitTests : IDisposable
         TrainSummary resumed = (await runner.RunAsync(job with { Resume = true })).Summary!;
 
         await AssertUndisturbedAsync(job, resumed);
-        Assert.DoesNotContain(resumed.Notices, static notice => notice.Kind == NoticeCode.NothingToResume);
+        Assert.DoesNotContain(lines, static line => line.StartsWith("no checkpoint to resume", StringComparison.Ordinal));
         int fits = 1 + (job.Folds ?? (job.Refit ? 1 : 0));
         Assert.InRange(lines.Count(ProgressLine.Matches), 0, (fits * Steps) - EventStep);
         string checkpoints = Path.Combine(job.RunDirectory!, "checkpoints");

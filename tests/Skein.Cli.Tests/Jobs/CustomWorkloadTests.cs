@@ -120,6 +120,20 @@ public sealed class CustomWorkloadTests : IDisposable
         Assert.Equal([5, 6], model.Module.get_parameter("module.shop.weight")!.shape);
     }
 
+    [Fact]
+    [Trait("Tier", "Full")]
+    public async Task A_resume_with_another_setting_is_refused_and_the_named_settings_resume_it()
+    {
+        string run = Path.Combine(folder, "run");
+        string[] job = ["train", "shops", "--run-dir", run, "--checkpoint-every", "2", "--resume"];
+        await InProcess.SucceedsAsync([.. job, "--set", "dropout=0.25", "--max-steps", "2"]);
+
+        await InProcess.RefusesAsync("…resume with --set dropout=0.25, or…", [.. job, "--set", "dropout=0.5", "--max-steps", "4"]);
+        await InProcess.SucceedsAsync([.. job, "--set", "dropout=0.25", "--max-steps", "4"]);
+
+        Assert.Equal(2, TrainSummary.Read(run)!.ResumedFromStep);
+    }
+
     [Theory]
     [InlineData("shops", "depth=2", "the workload shops has no setting 'depth'; choose one of: width, dropout, fails")]
     [InlineData("digits", "width=2", "the workload digits has no setting 'width'; it declares none")]
@@ -132,21 +146,6 @@ public sealed class CustomWorkloadTests : IDisposable
     [Fact]
     public void Null_restores_the_default_of_one_setting() =>
         Assert.Equal(["dropout=0.5"], new JobSpec { Set = ["width=9", "dropout=0.5"] }.With("set.width", null).Set);
-
-    [Fact]
-    [Trait("Tier", "Full")]
-    public async Task Resuming_with_other_settings_names_the_earlier_ones()
-    {
-        var logger = new RecordingLogger();
-        var runner = new JobRunner { Logger = logger };
-        var spec = new JobSpec { Workload = "shops", Set = ["dropout=0.5"], CheckpointEvery = 1, RunDirectory = folder };
-        await runner.RunAsync(spec with { MaxSteps = 1 }, TestContext.Current.CancellationToken);
-        await runner.RunAsync(spec with { MaxSteps = 2, Resume = true }, TestContext.Current.CancellationToken);
-        Assert.Empty(logger.Warnings);
-
-        await runner.RunAsync(spec with { Set = null, Resume = true }, TestContext.Current.CancellationToken);
-        Assert.EndsWith("resume with Set = [\"dropout=0.5\"]", Assert.Single(logger.Warnings), StringComparison.Ordinal);
-    }
 
     [Theory]
     [InlineData(true, "skein")]

@@ -131,12 +131,11 @@ public sealed class JobHostTests : IDisposable
         Assert.False(listener.SawSignalHandler);
         Assert.Single(listener.Lines, static line => line.Text.EndsWith("held-out rows", StringComparison.Ordinal));
         Assert.Contains(listener.Lines, static line => line.Level == LogLevel.Information && ProgressLine.Matches(line.Text));
-        // There was no checkpoint to resume from.
-        Assert.Contains(listener.Lines, static line => line.Level == LogLevel.Warning);
+        Assert.Contains(listener.Lines, static line => line.Text.StartsWith("no checkpoint to resume from", StringComparison.Ordinal));
+        Assert.Equal(workers > 1, listener.Lines.Any(static line => line.Level == LogLevel.Warning));
         Assert.Equal(result.Summary!.Notices.Select(Describe).Order(), listener.Notices.Order());
         Assert.Contains(listener.Notices, static logged => logged.Id == "unused-column");
         Assert.Equal(workers > 1, listener.Notices.Any(static logged => logged.Id == "runtime-event"));
-        Assert.Contains("warning: no checkpoint to resume from", result.Summary.ForPeople(), StringComparison.Ordinal);
         StepLine last = RunReader.ReadSteps(Path.Combine(result.RunDirectory!, RunFiles.Metrics))[^1];
         JobProgress reported = listener.Steps.Last();
         Assert.Equal((result.Summary.Steps, 1, 2), (reported.Step, reported.Epoch, reported.Epochs));

@@ -56,19 +56,23 @@ public sealed class LinkBatchTests : IDisposable
         Assert.Equal(2, new BatchCosts(Step with { FewestRanks = 2 }, CreateLink(1000), Ranks).ChooseFactor(1000));
 
     [Fact]
-    public void A_larger_batch_trains_the_same_samples_and_its_plan_says_why()
+    public void A_larger_batch_gets_the_steps_that_its_loss_needs_and_its_plan_says_why()
     {
-        TrainingPlan plan = Enlarge(Job).Plan;
+        PreparedJob job = Enlarge(Job);
+        TrainingPlan plan = job.Plan;
 
-        Assert.Equal((1536, 1, 40L), (plan.BatchSize, plan.Epochs, plan.Steps));
+        // 60 steps are needed in any case, and a quarter of the other 97. The budget is rounded to whole steps.
+        Assert.Equal(1536, plan.BatchSize);
+        Assert.InRange(plan.Steps!.Value, 83, 85);
+        Assert.Empty(PlanNotices.List(job));
         Assert.Equal(0.018 * Math.Sqrt(2), plan.LearningRate, 12);
         Assert.Equal("raised by --strategy auto", plan.Sources["batch_size"]);
     }
 
     [Fact]
-    public void A_larger_batch_says_that_it_costs_loss_and_names_a_longer_run_with_that_batch()
+    public void A_larger_batch_in_a_given_length_says_that_it_costs_loss_and_names_a_longer_run_with_that_batch()
     {
-        PreparedJob job = Enlarge(Job);
+        PreparedJob job = Enlarge(Job with { Epochs = 1 });
 
         // 60 steps are needed in any case, and a quarter of the other 97.
         string note = Assert.Single(PlanNotices.List(job)).Text;
@@ -110,7 +114,7 @@ public sealed class LinkBatchTests : IDisposable
     [Fact]
     public void The_options_of_the_plan_repeat_it_without_the_link()
     {
-        JobSpec job = Job with { Workload = "fashion-mnist" };
+        JobSpec job = Job with { Epochs = 1 };
         TrainingPlan plan = Enlarge(job).Plan;
 
         TrainingPlan byHand = Planned.Resolve((job with { Strategy = "ddp" }).WithOptions(string.Join(' ', plan.Arguments)), Ranks).Plan;
@@ -159,12 +163,10 @@ public sealed class LinkBatchTests : IDisposable
     private static PreparedJob Enlarge(JobSpec spec) => LinkBatchChoice.Apply(Planned.Resolve(spec, Ranks), factor: 4);
 
     [Fact]
-    public void A_text_that_already_takes_four_epochs_is_not_advised_to_take_more()
+    public void A_text_that_cannot_take_more_epochs_keeps_its_batch_unless_a_length_is_given()
     {
-        string note = PlanNotices.List(Enlarge(CreateLanguageJob(""))).First().Text;
-
-        MessageAssert.Names("higher loss…more than 4 epochs teach little, so add text…--batch-size 24", note);
-        Assert.DoesNotContain("--tokens", note, StringComparison.Ordinal);
+        Assert.False(LinkBatchChoice.MayChoose(Planned.Resolve(CreateLanguageJob(""), Ranks)));
+        Assert.True(LinkBatchChoice.MayChoose(Planned.Resolve(CreateLanguageJob("--tokens 60K"), Ranks)));
     }
 
     private JobSpec CreateLanguageJob(string length)

@@ -77,6 +77,23 @@ public sealed class RejectedModelTests : IDisposable
     }
 
     [Fact]
+    public async Task A_simulated_federation_keeps_its_good_model_too()
+    {
+        string[] night = ["federated", "simulate", Exports, "--target", "Fraud", "--model", "trees", "--clients", "2", "--run-dir", Run];
+        Export("monday.csv", Rows(1, noise: 0));
+        await InProcess.SucceedsAsync(night);
+        string[] good = SnapshotModel();
+        Export("tuesday.csv", Contradict(Rows(2, noise: 0)));
+
+        (int code, _, string[] errors) = await InProcess.RunAsync(night);
+
+        Assert.Equal(ExitCodes.Failed, code);
+        MessageAssert.Names($"guessing…{Model}…{Rejected}", errors[^1]);
+        Assert.Equal(good, SnapshotModel());
+        Assert.InRange(MeasureAccuracy(Rejected), 0, 0.8);
+    }
+
+    [Fact]
     public async Task A_model_at_chance_replaces_nothing_or_another_at_chance()
     {
         foreach (int seed in (int[])[2, 4])

@@ -118,7 +118,8 @@ public sealed class TrainingOutcomeTests : IDisposable
         Assert.Equal(Math.Log(2), run.GuessingLoss!.Value, 0.01);
         Assert.InRange(run.TestMetrics!["auc"], 0.7, 0.9);
         Assert.DoesNotContain("beats the baseline", run.ForPeople(), StringComparison.Ordinal);
-        Assert.Single(run.Notices, static notice => notice.Code == "overconfident");
+        Assert.Equal("overconfident", run.Verdict!.Outcome);
+        AssertOutcome("probabilities are worse…add training data…");
     }
 
     [Theory]

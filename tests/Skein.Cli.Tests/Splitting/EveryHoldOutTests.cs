@@ -11,12 +11,12 @@ public sealed class EveryHoldOutTests : IDisposable
     private const int Units = 31, Samples = Units * SampleLayout.GroupSize, TestSamples = 40;
 
     private static readonly string[] SplitCodes =
-        ["duplicate-leakage", "duplicates", "group-leakage", "held-out-rows", "unused-file", "unused-option"];
+        ["duplicate-leakage", "group-leakage", "held-out-rows", "unused-file", "unused-option"];
 
     // The exit code, the codes of the notices about the split, and whether there is a second score.
     private static readonly Dictionary<string, string> Outcomes = new()
     {
-        ["copies"] = "0 duplicates",
+        ["copies"] = "0",
         ["overlap"] = "0 duplicate-leakage unseen_test_metrics",
         ["named"] = "0 held-out-rows",
         ["groups"] = "0",

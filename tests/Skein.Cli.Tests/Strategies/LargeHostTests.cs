@@ -100,7 +100,7 @@ public sealed class LargeHostTests
 
         Notice notice = BFloat16Advice.Judge(job, Flops, "AMX")!;
 
-        Assert.Equal(("fp32", "unused-bfloat16"), (job.Precision, notice.Code));
+        Assert.Equal(("fp32", "faster-precision"), (job.Precision, notice.Code));
         MessageAssert.Names("AMX…--precision bf16-mixed", notice.Text);
         Assert.Null(BFloat16Advice.Judge(job, Flops, instructions: null));
         Assert.Null(BFloat16Advice.Judge(job, flopsPerSample: null, "AMX"));

@@ -13,6 +13,21 @@ public sealed class IdleOptionTests : IDisposable
     public void Dispose() => Directory.Delete(folder, recursive: true);
 
     [Theory]
+    [InlineData("--model trees --tree-option early_stopping_round=0")]
+    [InlineData("--model mlp --epochs 2 --sparsity 0.5")]
+    public async Task A_metric_that_another_option_leaves_nothing_to_choose_is_refused(string options)
+    {
+        string[] job = ["train", TaskSamples.Table(folder), "--target", "label", .. options.Split(' '), "--run-dir", $"{folder}/run"];
+
+        (int code, _, string[] errors) = await InProcess.RunAsync([.. job, "--metric", "auc"]);
+
+        Assert.Equal(2, code);
+        MessageAssert.Names("--metric auc…remove --metric", errors[^1]);
+        Assert.False(File.Exists($"{folder}/run/job.json"));
+        await InProcess.SucceedsAsync(job);
+    }
+
+    [Theory]
     [InlineData("--target label --model linear", "--activation-checkpointing")]
     [InlineData("--task anomaly", "--activation-checkpointing")]
     [InlineData("--target label --model trees", "--activation-checkpointing --detect-anomaly")]

@@ -122,6 +122,22 @@ public sealed class ElasticTests(TrainingRuns runs) : IDisposable
         MessageAssert.Names($"skein:…--strategy {strategy}", Assert.Single(errors));
     }
 
+    [Fact]
+    [Trait("Duration", "Long")]
+    [Trait("Workers", "Cold")]
+    public async Task The_metrics_have_the_local_steps_that_survivors_took_after_rank_0_was_killed()
+    {
+        await using SkeinProcess job = SkeinProcess.Start(
+            "train", "digits", "--strategy", "local-sgd", "--local-steps", "20", "--elastic", "1:2", "--epochs", "2",
+            "--chaos", "kill:rank=0,step=25", "--run-dir", directory, "--json");
+
+        JsonElement result = await TrainingResult.OfAsync(job);
+
+        Assert.Equal(1, result.GetProperty("members_lost").GetInt32());
+        IEnumerable<int> steps = Core.Runs.RunReader.ReadSteps(Path.Combine(directory, "metrics.jsonl")).Select(line => (int)line.Step!);
+        Assert.Equal(Enumerable.Range(1, 60), steps);
+    }
+
     /// <summary>Waits until the job has had so many generations of workers.</summary>
     private async Task GenerationsAsync(SkeinProcess job, int count)
     {

@@ -21,8 +21,7 @@ public sealed class NoticeTests : IDisposable
     [Fact]
     public async Task One_worker_trains_predicts_and_evaluates()
     {
-        await CheckAsync(
-            [.. Train, "--max-steps", "1", "--resume"], "unused-column", "target-leakage", "few-held-out", "nothing-to-resume");
+        await CheckAsync([.. Train, "--max-steps", "1", "--resume"], "unused-column", "target-leakage", "few-held-out");
         await File.AppendAllLinesAsync(Data, ["1.5,1,new,other"]);
         await CheckAsync(["predict", Run, Data, "--output", Path.Combine(folder, "out.csv")], "unseen-values");
         await CheckAsync(["evaluate", Run, Data], "unseen-values", "unknown-labels", "held-out-rows");
@@ -43,10 +42,10 @@ public sealed class NoticeTests : IDisposable
     }
 
     [Fact]
-    public async Task A_federation_lists_its_duplicates()
+    public async Task A_federation_lists_its_notices_but_not_the_lines_of_its_data_summary()
     {
         await File.AppendAllLinesAsync(Data, (await File.ReadAllLinesAsync(Data))[1..41]);
-        await CheckAsync([.. Train, "--strategy", "federated", "--clients", "2", "--rounds", "1"], "duplicates", "target-leakage");
+        await CheckAsync([.. Train, "--strategy", "federated", "--clients", "2", "--rounds", "1"], "target-leakage");
     }
 
     [Fact]

@@ -72,7 +72,7 @@ public sealed class GpuDefaultTests : IDisposable
         JsonElement summary = await TrainAsync(FineTune, "--workers 2 --device cuda --max-steps 2", OldCard);
 
         Assert.Equal(("fp32", "nccl"), ReadChoices(summary));
-        Assert.EndsWith("pass --precision fp16-mixed", FindNotice(summary, "unused-tensor-cores"));
+        Assert.Contains("pass --precision fp16-mixed", await File.ReadAllTextAsync(PathOf("run/rank-0.log")));
     }
 
     [Theory]

@@ -230,7 +230,7 @@ public sealed class GpuTests : IDisposable
         await using var process = SkeinProcess.Start(
             [("SIMULATED_GPU_LOG", PathOf("log"))],
             Expand($"train {job} --batch-size 2 --max-steps 3 --max-gradient-norm 0.001 --device cuda --run-dir {{run}} --json"));
-        JsonElement notices = (await TrainingResult.OfAsync(process)).GetProperty("notices");
+        await TrainingResult.OfAsync(process);
         string[] step = ThirdStep();
         (int waits, int launches) = CountsOf(step);
         Assert.Equal(2, waits);
@@ -240,7 +240,7 @@ public sealed class GpuTests : IDisposable
             step.Where(static line => Regex.IsMatch(line, "::(add)?mm ")).Select(static line => line.Split()[^1]).Distinct());
         Assert.Equal(
             products == "Float" && !job.Contains("--tf32"),
-            notices.EnumerateArray().Any(static notice => notice.GetProperty("code").GetString() == "unused-tensor-cores"));
+            process.Errors.Any(static line => line.Contains("tensor cores unused", StringComparison.Ordinal)));
     }
 
     [Theory]

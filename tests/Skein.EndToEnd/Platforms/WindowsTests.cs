@@ -257,7 +257,7 @@ public sealed class WindowsTests(Wine wine) : IClassFixture<Wine>, IDisposable
     [InlineData("doctor", "two ranks exchanged data over loopback")]
     [InlineData("plan digits --workers 2 --memory 2GiB", "best: skein train digits")]
     [InlineData("train digits --strategy parameter-server --workers 2 --max-steps 5 --run-dir größe文", "The model is in größe文")]
-    [InlineData("submit kubernetes --image skein --nodes 2 --dry-run -- skein train digits", "kind: Job")]
+    [InlineData("submit kubernetes --image skein --nodes 2 --dry-run -- skein train digits --run-dir s3://runs/a", "kind: Job")]
     public async Task Command_works(string command, string expected) =>
         Assert.Contains(expected, string.Join('\n', await OnWindowsAsync(command)));
 

@@ -28,7 +28,7 @@ public sealed class StreamedDataTests(TrainingRuns runs) : IDisposable
         JsonElement memory = await runs.AgainAsync([.. train[1..], "--max-steps", "20", "--run-dir", PathOf("memory")]);
 
         string[] streamed = [.. train, "--run-dir", PathOf("streamed")];
-        Assert.Contains("note: streaming", (await RunAsync([.. streamed, "--max-steps", "10", "--workers", "2"])).Errors);
+        Assert.Contains("of encoded rows from", (await RunAsync([.. streamed, "--max-steps", "10", "--workers", "2"])).Errors);
         (string resumed, string quiet) = await RunAsync([.. streamed, "--max-steps", "20", "--resume"]);
         await File.WriteAllTextAsync(data, Csv(Rows.Reverse()), TestContext.Current.CancellationToken);
         (_, string refusal) = await RunAsync([.. streamed, "--max-steps", "21", "--resume"], exitCode: 2);

@@ -160,9 +160,11 @@ public sealed class TableExportTests : ExportTest
         Dictionary<string, double> original = new() { ["accuracy"] = 0.9, ["rmse"] = 2 },
             worse = new() { ["accuracy"] = 0.8, ["rmse"] = 3 };
 
-        Assert.Empty(ModelComparison.Regressions(new(worse, original), new(2, 1)));
+        Assert.Empty(ModelComparison.Regressions(new(worse, original), new(2, 1), rows: 360));
+        Assert.DoesNotContain(
+            ModelComparison.Regressions(new(original, worse), new(2, 1), rows: 10), static line => line.Contains("accuracy"));
         Assert.Collection(
-            ModelComparison.Regressions(new(original, worse), new(1, 2)),
+            ModelComparison.Regressions(new(original, worse), new(1, 2), rows: 360),
             line => Assert.Contains("slower", line), line => Assert.Contains("accuracy", line), line => Assert.Contains("rmse", line));
     }
 

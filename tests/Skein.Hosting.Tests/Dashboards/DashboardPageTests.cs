@@ -1,5 +1,6 @@
 using System.Net;
 using System.Text.RegularExpressions;
+using System.Threading.Channels;
 using Deque.AxeCore.Commons;
 using Microsoft.Playwright;
 using Skein.Core.Runs;
@@ -32,11 +33,7 @@ public sealed class DashboardPageTests : IDisposable
     [Fact]
     public async Task Every_view_draws_live_and_is_accessible_and_a_report_needs_no_server()
     {
-        string? chromium = (Environment.GetEnvironmentVariable("PATH") ?? "").Split(Path.PathSeparator)
-            .SelectMany(static folder =>
-                new[] { "chromium", "chromium-browser", "google-chrome" }.Select(name => Path.Combine(folder, name)))
-            .FirstOrDefault(File.Exists);
-        Assert.SkipWhen(chromium is null, "Chromium is not installed (Debian: apt-get install chromium)");
+        string chromium = FindChromium();
         // The page opens with the run that has changed last.
         File.SetLastWriteTimeUtc(Path.Combine(other.Directory, "metrics.jsonl"), DateTime.UtcNow.AddHours(-1));
         using IPlaywright playwright = await Playwright.CreateAsync();
@@ -87,6 +84,70 @@ public sealed class DashboardPageTests : IDisposable
         Assert.Empty(errors);
     }
 
+    [Fact]
+    [Trait("Duration", "Long")]
+    public async Task A_live_run_disturbs_no_reader_and_the_address_keeps_the_view()
+    {
+        string chromium = FindChromium();
+        run.Write("job.json", """{"tree_option":["num_leaves=7"]}""");
+        using IPlaywright playwright = await Playwright.CreateAsync();
+        await using IBrowser browser = await playwright.Chromium.LaunchAsync(new BrowserTypeLaunchOptions { ExecutablePath = chromium });
+        await using Dashboard dashboard = await Dashboard.StartAsync([run.Root, other.Root], new IPEndPoint(IPAddress.Loopback, 0));
+        IPage page = await OpenAsync(browser, new Uri($"{dashboard.Address}#run=digits"), 1280, ColorScheme.Light);
+
+        await page.Locator("[data-choice=Log]").ClickAsync();
+        await page.ReloadAsync();
+        await Assertions.Expect(page.Locator("[data-choice=Log]")).ToHaveAttributeAsync("aria-pressed", "true");
+
+        await page.GetByLabel("Compare other").ClickAsync();
+        await page.Locator("[data-view=settings]").ClickAsync();
+        await page.Locator(".card:has-text('Settings that differ') tr:has-text('num_leaves=7')").WaitForAsync();
+        await page.Locator(".view summary").Last.ClickAsync();
+        await page.GetByLabel("Compare digits").FocusAsync();
+        foreach (int step in (int[])[401, 402])
+        {
+            run.AddSteps(step, 1);
+            await Assertions.Expect(page.Locator(".facts")).ToContainTextAsync($"{step}");
+        }
+
+        await Assertions.Expect(page.Locator(".view details[open]")).ToHaveCountAsync(1);
+        await Assertions.Expect(page.GetByLabel("Compare digits")).ToBeFocusedAsync();
+        await page.GoBackAsync();
+        await page.Locator("[data-view=curves][aria-current=true]").WaitForAsync();
+
+        await SwitchViewDuringRefreshAsync(page);
+        await page.SetViewportSizeAsync(400, 800);
+        await page.Locator("main .drawer").ClickAsync();
+        await page.Locator("aside .drawer").ClickAsync();
+        await Assertions.Expect(page.Locator("aside")).ToBeHiddenAsync();
+        Assert.Empty(errors);
+    }
+
+    private static string FindChromium()
+    {
+        string? path = Python.OnPath("chromium", "chromium-browser", "google-chrome").FirstOrDefault();
+        Assert.SkipWhen(path is null, "Chromium is not installed (Debian: apt-get install chromium)");
+        return path;
+    }
+
+    // The refresh gets its answer while the new view is still waiting for its own.
+    private async Task SwitchViewDuringRefreshAsync(IPage page)
+    {
+        await page.GetByLabel("Compare other").ClickAsync();
+        await page.Locator(".legend .value").First.WaitForAsync();
+        var held = Channel.CreateUnbounded<IRoute>();
+        await page.RouteAsync("**/api/run?*", route => held.Writer.TryWrite(route) ? Task.CompletedTask : route.ContinueAsync());
+        run.AddSteps(403, 1);
+        IRoute ofRefresh = await held.Reader.ReadAsync();
+        await page.Locator("[data-view=events]").ClickAsync();
+        IRoute ofNewView = await held.Reader.ReadAsync();
+        held.Writer.Complete();
+        await page.RunAndWaitForRequestFinishedAsync(() => ofRefresh.ContinueAsync());
+        await ofNewView.ContinueAsync();
+        while (held.Reader.TryRead(out IRoute? later)) await later.ContinueAsync();
+        await page.Locator(".card:has-text('Membership changes')").WaitForAsync();
+    }
+
     /// <summary>What only parameter servers, gossips and federations have.</summary>
     private async Task ShowOtherKindsAsync(IBrowser browser)
     {
@@ -113,7 +174,8 @@ public sealed class DashboardPageTests : IDisposable
             "summary.json",
             """
             {"target":"<b>fraud","test_rows":100,"validation":{"kind":"group","group_column":"customer"},"warnings":["<b>few rows"],
-            "test_metrics":{"accuracy":0.9,"average_precision":0.25},"baseline_metrics":{"accuracy":0.95,"average_precision":0.05},
+            "test_metrics":{"accuracy":0.9,"average_precision":0.25,"f1":0.286,"auc":0.9997},
+            "baseline_metrics":{"accuracy":0.95,"average_precision":0.05},
             "initial_metrics":{"average_precision":0.125},"test_intervals":{"average_precision":[0.04,0.5]},"decision_threshold":0.17,
             "verdict":{"outcome":"unclear","metric":"average_precision","text":"<b>could be chance"},
             "privacy_statement":{"text":"<b>each row"},"spending_text":"epsilon 3",
@@ -131,7 +193,8 @@ public sealed class DashboardPageTests : IDisposable
         Assert.Matches(
             "<b>fraud.*Average precision0.25.*0.04 to 0.5.*Baseline0.05.*0.125.*<b>could be chance.*100 rows held out by customer",
             await page.Locator(".overview").TextContentAsync());
-        Assert.Equal(["0.17 (in use)", "9", "25.0 %", "40.0 %", "0.300"], await page.Locator(".in-use td").AllTextContentsAsync());
+        Assert.Equal(["0.17 (in use)", "9", "22.2 %", "40.0 %", "0.286"], await page.Locator(".in-use td").AllTextContentsAsync());
+        await Assertions.Expect(page.Locator("tr:has-text('AUC')")).ToContainTextAsync("0.9997");
         Assert.Equal(["<b>a", "2", "b", "-1"], await page.Locator(".importance span").AllTextContentsAsync());
         Assert.Equal(["<b>few rows"], await page.Locator(".warnings p").AllTextContentsAsync());
         Assert.Equal(["<b>each row", "epsilon 3"], await page.Locator(".card:has(h2:text-is('Privacy')) p").AllTextContentsAsync());

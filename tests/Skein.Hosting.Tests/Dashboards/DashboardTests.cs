@@ -1,5 +1,6 @@
 using System.Net;
 using System.Text.Json;
+using Skein.Hosting.Observability;
 using Skein.Hosting.Observability.Dashboard;
 
 namespace Skein.Hosting.Tests.Dashboards;
@@ -112,6 +113,7 @@ public sealed class DashboardTests : IDisposable
     [InlineData("{}", "loss", "squared error of price")]
     [InlineData("""{"test_loss":9,"test_metrics":{"rmse":3,"r2":0.5},"units":{"rmse":"price"}}""", "rmse", "price")]
     [InlineData("""{"test_loss":9,"test_metrics":{"rmse":3,"r2":0.5}}""", "rmse", null)]
+    [InlineData("""{"test_accuracy":0.9,"test_metrics":{"accuracy":0.9,"f1":0.2},"verdict":{"metric":"f1"}}""", "f1", null)]
     public async Task A_listed_score_has_its_name_and_unit(string summary, string name, string? unit)
     {
         run.Write("config.json", """{"workload":"trees","loss_unit":"squared error of price"}""");
@@ -119,6 +121,25 @@ public sealed class DashboardTests : IDisposable
         await using Dashboard dashboard = await Dashboard.StartAsync([run.Root], Anywhere, TestContext.Current.CancellationToken);
         JsonElement score = (await AskAsync(dashboard, "runs")).GetProperty("runs")[0].GetProperty("score");
         Assert.Equal((name, unit), (score.GetProperty("name").GetString(), score.GetProperty("unit").GetString()));
+    }
+
+    [Fact]
+    public void A_trailing_separator_keeps_the_name_of_a_run() =>
+        Assert.Equal("digits", Assert.Single(new RunLibrary([run.Directory + Path.DirectorySeparatorChar]).Runs).Name);
+
+    [Fact]
+    public void A_run_with_a_heartbeat_is_running_however_long_its_step_takes()
+    {
+        File.SetLastWriteTimeUtc(Path.Combine(run.Directory, "metrics.jsonl"), DateTime.UtcNow.AddHours(-1));
+        run.Write("run.lock", "");
+        run.Write("status.json", """{"state":"running"}""");
+        Assert.Equal(RunPhase.Running, RunState.Read(run.Directory).Phase);
+
+        File.SetLastWriteTimeUtc(Path.Combine(run.Directory, "status.json"), DateTime.UtcNow.AddMinutes(-1));
+        Assert.Equal(RunPhase.Stopped, RunState.Read(run.Directory).Phase);
+
+        run.Write("summary.json", """{"paused_at":0.5}""");
+        Assert.Equal(RunPhase.Paused, RunState.Read(run.Directory).Phase);
     }
 
     [Fact]

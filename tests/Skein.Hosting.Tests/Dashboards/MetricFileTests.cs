@@ -46,6 +46,23 @@ public sealed class MetricFileTests : IDisposable
         }).QuickCheckThrowOnFailure();
     }
 
+    [Theory]
+    [InlineData(16)]
+    [InlineData(1024)]
+    public void The_throughput_of_several_steps_is_their_samples_over_their_time(int detail)
+    {
+        // Four steps of 10 samples take 0.1 + 0.1 + 0.1 + 1.7 seconds.
+        File.WriteAllLines(path, Enumerable.Range(4, 400).Select(static step => step % 4 == 3
+            ? $$"""{"step":{{step}},"samples":10,"step_seconds":1.7,"samples_per_second":5.88}"""
+            : $$"""{"step":{{step}},"samples":10,"step_seconds":0.1,"samples_per_second":100}"""));
+        var file = new MetricFile(path, detail);
+        while (file.ReadOn()) { }
+
+        MetricCurve rate = file.Curves(["samples_per_second"], 4, 403, points: 60).Curves["samples_per_second"];
+
+        Assert.All(rate.Mean, static mean => Assert.Equal(20, mean!.Value, 0.01));
+    }
+
     [Fact]
     public void Wide_buckets_keep_extremes_means_and_sums()
     {

@@ -58,7 +58,7 @@ public sealed class LongRunTests : IDisposable
         AppendLosses(1, 100, static step => step == 100 ? double.NaN : 1);
         File.WriteAllText(Path.Combine(run, RunFiles.Configuration), """{"on_functions":true,"learning_rate":0.5}""");
         string remedy = Assert.Single(Diagnosis.Of(run)).Remedy;
-        Assert.EndsWith("a new run is needed: add --learning-rate 0.25 to halve the rate", remedy, StringComparison.Ordinal);
+        Assert.EndsWith("a new run is needed: add --learning-rate 0.25 to lower the rate", remedy, StringComparison.Ordinal);
     }
 
     [Fact]

@@ -41,7 +41,7 @@ internal static class ClipDrawing
         clips.Conclude();
         if (painter.UnprintableLabel is { } label)
         {
-            options.Notify(NoticeCode.AdjustedImages, $"no installed font can draw the label '{label}': install one, such as Noto Sans");
+            options.Notify(NoticeCode.MissingFont, $"no installed font can draw the label '{label}': install one, such as Noto Sans");
         }
 
         return count;

@@ -34,7 +34,7 @@ internal sealed record ImageIndex(ImageShare Training, ImageShare Validation, Im
         ImageIndex? divided = Build(splits, group, task);
         if (divided is not null && task.NormalizesBatches && !MixesClasses(divided.Training))
         {
-            notices.Add(NoticeCode.OptionEffect,
+            notices.Add(NoticeCode.UndividedRows,
                 $"the shards of {splits.Name} are sorted by class, and batch norm needs a mix on each worker, so every worker reads from "
                 + "all of them: shuffle the images when you write the shards");
             return Build(splits, ReadingGroup.Alone, task);
@@ -42,7 +42,7 @@ internal sealed record ImageIndex(ImageShare Training, ImageShare Validation, Im
 
         if (imbalance >= MaxImbalance)
         {
-            notices.Add(NoticeCode.OptionEffect,
+            notices.Add(NoticeCode.UndividedRows,
                 $"workers read whole shards, so one of the {group.Size} has {imbalance:0.#} times its share of {splits.Name}, and the "
                 + "others wait for it: write more shards, of similar size");
         }

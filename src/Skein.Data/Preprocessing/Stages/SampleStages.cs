@@ -45,19 +45,13 @@ internal sealed class EpisodeStage : DecisionStage
         if (!draft.Target.IsClassification) return;
         KeySample sample = draft.Plan.Rules.SamplesKeysAndRareOutcomes ? draft.Get<StratifiedSample>().Rows : draft.Get<KeySample>();
         ColumnEncoder?[] encoders = draft.Get<FittedColumns>().Encoders;
-        List<string> dates = [];
         for (int column = 0; column < encoders.Length; column++)
         {
             if (encoders[column] is not DateTimeEncoder { FlagsMissing: false } time) continue;
             var changes = NeighborErrors.Measure(sample.CopyKeys(column), sample.CopyTargets(), isOrdered: true, hasClasses: true);
             if (changes is null || changes.Found >= ChangeRatio * changes.ByChance) continue;
             encoders[column] = time.WithEpisodes();
-            dates.Add(time.Name);
         }
-
-        if (dates is []) return;
-        draft.Notices.Add(NoticeCode.ModelChoice,
-            $"'{draft.Target.Name}' changes rarely along {NameLookup.List(dates)}, so the default model is regularized more strongly");
     }
 }
 

@@ -80,7 +80,7 @@ internal sealed class TargetStage : StatisticStage<TargetCensus>
             throw new ArgumentException($"--metric is {metric}, {problem}; choose one of: {string.Join(", ", names)}");
         }
 
-        if (draft.Plan.Metric is null) draft.Notices.Add(NoticeCode.OptionEffect, $"--metric {metric} is kept from the initial model");
+        if (draft.Plan.Metric is null) draft.Notices.Add(NoticeCode.InheritedOption, $"--metric {metric} is kept from the initial model");
         target = target with { Metric = metric };
         if (target.OptimizesDecisions) target = target with { Threshold = null };
         return target.DecidingAt(draft.Plan.Threshold);

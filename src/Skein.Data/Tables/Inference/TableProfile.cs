@@ -62,7 +62,7 @@ public sealed class TableProfile
         NotePlaceholders(table.Options, all, types, given, notices);
         NoteOtherMarks(table.Options, all, types, notices);
         NoteCells(table, usable, types, notices);
-        if (table.IgnoresSheet()) notices.Add(NoticeCode.OptionEffect, $"--sheet has no effect on {table.Name}, which is not a workbook");
+        if (table.IgnoresSheet()) notices.Add(NoticeCode.UnusedOption, $"--sheet has no effect on {table.Name}, which is not a workbook");
 
         ColumnProfile[] columns = usable.Summarize(types);
         notices.AddRange(MissingWordStatistics.Describe(usable.Statistics, columns, table.Options.Trained ?? table.Options.KnownWords));
@@ -175,7 +175,7 @@ public sealed class TableProfile
         if (skipped > 0) notices.Add(NoticeCode.BadRows, $"skipped {Plural.Count(skipped, "bad row")} of {table.Name}");
         foreach (string value in table.GatherUnseenMissing())
         {
-            notices.Add(NoticeCode.OptionEffect, $"no cell of {table.Name} is {CellText.Quote(value)}, which --missing names");
+            notices.Add(NoticeCode.UnmatchedOption, $"no cell of {table.Name} is {CellText.Quote(value)}, which --missing names");
         }
     }
 }

@@ -113,6 +113,7 @@ internal sealed class DashboardAnswers(RunLibrary library)
             run.Ranks,
             Axis = leader?.Axis ?? "step",
             Configuration = RunReader.ReadObject(run.Directory, RunFiles.Configuration),
+            Options = job,
             Result = result,
             Units = RunMeasures.LossFields.ToDictionary(static field => field, _ => lossUnit),
             Target = job?["target"]?.ToString(),

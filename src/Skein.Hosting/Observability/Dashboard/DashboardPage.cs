@@ -17,7 +17,7 @@ internal static partial class DashboardPage
     // Each uses those before it.
     private static readonly string[] Modules =
     [
-        "dom.js", "format.js", "api.js", "picture.js", "chart.js", "heat.js", "timeline.js", "clients.js", "events.js", "nodes.js",
+        "dom.js", "nodes.js", "format.js", "api.js", "picture.js", "chart.js", "heat.js", "timeline.js", "clients.js", "events.js",
         "language.js", "quality.js", "forecast.js", "detection.js", "masks.js", "mistakes.js", "sent.js", "result.js", "curves.js",
         "ranks.js", "logs.js", "settings.js", "study.js", Program,
     ];

@@ -20,6 +20,8 @@ internal sealed class MetricFile(string path, int detail)
     // More than this takes longer than somebody who zooms wants to wait.
     private const long MaxReadAgain = 24 << 20;
 
+    private const string Rate = "samples_per_second", Samples = "samples", StepSeconds = "step_seconds";
+
     private readonly Lock gate = new();
     private readonly List<Piece> pieces = [];
     private MetricTable table = new(() => new MetricSeries(detail));
@@ -121,7 +123,7 @@ internal sealed class MetricFile(string path, int detail)
         }
 
         int count = (int)((to - from) / width) + 1;
-        var detailed = new MetricTable(() => new MetricSeries(count, from, width), names);
+        var detailed = new MetricTable(() => new MetricSeries(count, from, width), [.. names, Samples, StepSeconds]);
         ReadAgain(again, detailed, from, to);
         lock (gate) return Collect(detailed, names, from, to, width);
     }
@@ -209,12 +211,26 @@ internal sealed class MetricFile(string path, int detail)
             series.AddTo(curves[name] = new MetricBucket[count], start, width);
         }
 
+        if (curves.TryGetValue(Rate, out MetricBucket[]? rates)) WeighByTime(rates, from, start, width);
         int[] filled = [.. Enumerable.Range(0, count).Where(at => curves.Values.Any(buckets => buckets[at].Count > 0))];
         double[] steps = [.. filled.Select(at => Math.Min(start + (at * width) + ((width - 1) / 2.0), last))];
         double?[] seconds = [.. steps.Select(TimeOf)];
         return new MetricCurves(
             width, steps, seconds.Contains(null) ? null : [.. seconds.Select(static time => (float)time!.Value)],
             curves.ToDictionary(static curve => curve.Key, curve => new MetricCurve(filled.Select(at => curve.Value[at]), width)));
+    }
+
+    // The mean of the steps' rates would overlook the slow steps, which take most of the time.
+    private static void WeighByTime(MetricBucket[] rates, MetricTable from, long start, long width)
+    {
+        var samples = new MetricBucket[rates.Length];
+        var seconds = new MetricBucket[rates.Length];
+        from.Find(Samples)?.AddTo(samples, start, width);
+        from.Find(StepSeconds)?.AddTo(seconds, start, width);
+        for (int at = 0; at < rates.Length; at++)
+        {
+            if (samples[at].Count > 0 && seconds[at].Mean > 0) rates[at].Mean = samples[at].Mean / seconds[at].Mean;
+        }
     }
 
     private void ReadAgain(Piece[] again, MetricTable detailed, long from, long to)

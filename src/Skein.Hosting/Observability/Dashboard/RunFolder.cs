@@ -70,7 +70,7 @@ internal sealed class RunFolder(string name, string directory)
             if (finished is { } known && known.Stamp == stamp) return known.State;
             var state = RunState.Read(directory);
             // Others may turn out to have stopped though nothing is written.
-            finished = state.Phase == RunPhase.Finished ? (stamp, state) : null;
+            finished = state.Phase is RunPhase.Finished or RunPhase.Paused ? (stamp, state) : null;
             return state;
         }
     }

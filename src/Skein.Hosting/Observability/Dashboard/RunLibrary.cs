@@ -29,7 +29,12 @@ internal sealed class RunLibrary(IReadOnlyList<string> folders)
                 if (refreshedAt != 0 && Stopwatch.GetElapsedTime(refreshedAt) < Refreshed) return runs.Values;
                 var found = new Dictionary<string, RunFolder>();
                 int visited = 0;
-                foreach (string folder in folders) Add(Path.GetFullPath(folder), Path.GetFullPath(folder), Depth, found, ref visited);
+                foreach (string folder in folders)
+                {
+                    string root = Path.TrimEndingDirectorySeparator(Path.GetFullPath(folder));
+                    Add(root, root, Depth, found, ref visited);
+                }
+
                 runs = found;
                 refreshedAt = Stopwatch.GetTimestamp();
                 return runs.Values;

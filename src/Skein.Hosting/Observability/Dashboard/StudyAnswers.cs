@@ -8,10 +8,9 @@ internal static class StudyAnswers
     /// <summary>Returns the study's entry in the list of runs, with the details by which that list ranks its trials.</summary>
     public static object Describe(RunFolder study, RunLibrary library)
     {
-        bool isRunning = RunDirectoryLock.IsHeld(study.Directory);
-        RunEnding? ending = isRunning ? null : RunEnding.Read(study.Directory);
+        RunState state = RunState.Read(study.Directory);
         // A running study sorts above its trials.
-        DateTimeOffset changed = isRunning ? TimeProvider.System.GetUtcNow() : File.GetLastWriteTimeUtc(PathOf(study));
+        DateTimeOffset changed = state.Phase == RunPhase.Running ? TimeProvider.System.GetUtcNow() : state.Changed;
         object? details = null;
         try
         {
@@ -25,9 +24,9 @@ internal static class StudyAnswers
         return new
         {
             study.Name,
-            Phase = isRunning ? RunPhase.Running : RunState.PhaseOf(ending) ?? RunPhase.Finished,
-            ending?.Message,
-            Strategy = "study",
+            state.Phase,
+            state.Message,
+            state.Strategy,
             IsStudy = true,
             Study = details,
             Changed = changed.ToUnixTimeMilliseconds(),
@@ -52,6 +51,4 @@ internal static class StudyAnswers
                 static number => number, number => names[StudyFiles.TrialFolder(study.Directory, header, number)].FirstOrDefault()),
         };
     }
-
-    private static string PathOf(RunFolder study) => Path.Combine(study.Directory, RunFiles.Study);
 }

@@ -5,6 +5,7 @@ using Skein.Jobs.Federated.Plan;
 using Skein.Jobs.Federated.Publishing;
 using Skein.Jobs.Resolving.Plan;
 using Skein.Jobs.Results;
+using Skein.Jobs.Workers;
 using Skein.Training.Data;
 using Skein.Training.Recording;
 using Skein.Workloads.Trained;
@@ -80,8 +81,10 @@ internal sealed class FederatedRun : IDisposable
             Delta = outcome.Privacy?.Delta,
             NoiseMultiplier = outcome.Privacy?.NoiseMultiplier,
             PrivacyStatement = outcome.Statement,
-            ModelDirectory = SaveModel(outcome),
         };
+        // A coordinator has published its models round by round.
+        if (job is SimulationJob) RejectFailedModel(outcome, summary);
+        summary = summary with { ModelDirectory = SaveModel(outcome) };
         if (outcome.Sites is { } sites)
         {
             configuration["sites"] = new JsonArray([.. sites.Select(static name => JsonValue.Create(name))]);
@@ -99,13 +102,25 @@ internal sealed class FederatedRun : IDisposable
         directory.Dispose();
     }
 
+    private static ModelDescription Describe(FederatedOutcome outcome) =>
+        outcome.Description with { HasUntrainedHead = outcome.HasPersonalHead, PrivacyStatement = outcome.Statement };
+
+    /// <summary>Ends the job if its training has failed, and its model would replace one that works.</summary>
+    private void RejectFailedModel(FederatedOutcome outcome, TrainSummary summary)
+    {
+        if (ModelGate.Open(FullPath) is not { } gate || FederatedWarning.Find(job, outcome, summary) is not { } warning) return;
+        if (gate.FindObjection(summary with { Notices = [warning] }) is null) return;
+        using var rejected = new RunWriter(Path.Combine(FullPath, RunFiles.RejectedFolder));
+        Directory.CreateDirectory(rejected.FullPath);
+        // These would describe an earlier rejected model.
+        rejected.Delete([RunFiles.Summary, RunFiles.Job, TrainedSamples.FileName]);
+        ModelFolder.Write(rejected.PathOf(ModelFolder.Name), Describe(outcome), outcome.Model);
+        throw new FederatedException(gate.Explain(warning, url: null));
+    }
+
     private string SaveModel(FederatedOutcome outcome)
     {
-        ModelDescription description = outcome.Description with
-        {
-            HasUntrainedHead = outcome.HasPersonalHead,
-            PrivacyStatement = outcome.Statement,
-        };
+        ModelDescription description = Describe(outcome);
         UncalibratedScores.Report(description);
         if (!outcome.IsWithheld) return Results.WriteModel(description, outcome.Model);
         string folder = Path.Combine(FullPath, PublishedFolder.WithheldName);

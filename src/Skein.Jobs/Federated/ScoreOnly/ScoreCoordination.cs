@@ -111,7 +111,7 @@ internal sealed class ScoreCoordination(CoordinatorJob job, ScoreRequest request
         NoticeLog.Raise(NoticeCode.ScoreCaveat, "the sites send exact sums over their rows, which no epsilon of any training covers");
         if (request.Model.Description.Architecture.Options?["stored_rows"] is { } rows)
         {
-            NoticeLog.Raise(NoticeCode.OptionEffect,
+            NoticeLog.Raise(NoticeCode.ModelChoice,
                 $"the model stores {rows} of its training rows, and every site receives them: --model gaussians trains one without");
         }
 

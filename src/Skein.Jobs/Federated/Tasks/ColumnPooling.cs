@@ -98,7 +98,7 @@ internal static class ColumnPooling
         bool mayBeSkewed = !isLinear || schema.Target.Type != ColumnType.Number;
         TablePreprocessor preferred = FitScales(schema, statistics, mayBeSkewed, growsTrees, minimumGroups);
         if (!statistics.NeedsPlainScales || FindSkewed(preferred) is not { } skewed) return preferred;
-        NoticeLog.Raise(NoticeCode.OptionEffect,
+        NoticeLog.Raise(NoticeCode.ModelChoice,
             $"'{skewed}' is a skewed amount, but this training began with a linear scale: a --new-run may fit it better");
         return FitScales(schema, statistics, mayBeSkewed: false, growsTrees, minimumGroups);
     }

@@ -83,7 +83,7 @@ internal sealed class MapInput
         notices.AddRange(ofRanks.SelectMany(static some => some).Take(MaxNotices));
         foreach (string value in hasReadAll ? share.GatherUnseenMissing() : [])
         {
-            notices.Add(NoticeCode.OptionEffect, $"no mapped cell of {share.Name} is {CellText.Quote(value)}, which --missing names");
+            notices.Add(NoticeCode.UnmatchedOption, $"no mapped cell of {share.Name} is {CellText.Quote(value)}, which --missing names");
         }
 
         return [.. FooterNotices.Merge(notices)];

@@ -21,6 +21,26 @@ internal static class PlanChecks
         Usage.AtLeast("--batch-size", job.Spec.BatchSize ?? recipe.BatchSize, 1);
     }
 
+    /// <summary>Refuses a run that would end for good before it has pruned its model. With checkpoints, it is only interrupted.</summary>
+    /// <exception cref="UsageException">It would.</exception>
+    public static void CheckPruning(PreparedJob job)
+    {
+        // The steps of an elastic batch change with the workers, which must not end a running job.
+        if (job.Spec is not { CheckpointEvery: null, ElasticBatch: null } || DescribeUnfinishedPruning(job) is not { } problem) return;
+        throw new UsageException($"{problem}: for a shorter run, replace --max-steps by fewer --epochs");
+    }
+
+    /// <summary>Describes a step limit that precedes the end of the pruning; null for any other job.</summary>
+    public static string? DescribeUnfinishedPruning(PreparedJob job)
+    {
+        if (job is not { Spec: { Sparsity: { } sparsity, MaxSteps: { } limit }, Plan.ScheduledSteps: { } steps }) return null;
+        steps = Math.Min(steps, job.Spec.DecaySteps ?? long.MaxValue);
+        long end = (long)Math.Ceiling(GradualPruning.DefaultEnd * steps);
+        // A resumed run keeps the schedule that it began with.
+        if (limit >= end || job.Continued is not null) return null;
+        return $"--max-steps is {limit}, but --sparsity {sparsity} is reached at step {end} of {steps}";
+    }
+
     private static void CheckMuon(ValidatedJob job, string? optimizer)
     {
         if (optimizer != OptimizerChoice.MuonName || job.Strategy.Traits.ObstacleToMuon is not { } obstacle) return;

@@ -26,11 +26,11 @@ internal static class PlanNotices
     }
 
     /// <summary>Advises a lower learning rate.</summary>
-    public static string AdviseLowerRate(PreparedJob job)
-    {
-        double lower = Math.Min(FindDefaultRate(job), job.Plan.LearningRate / RateDivisor);
-        return $"use a --learning-rate below {job.Plan.LearningRate:G6}, such as {lower:G2}";
-    }
+    public static string AdviseLowerRate(PreparedJob job) =>
+        $"use a --learning-rate below {job.Plan.LearningRate:G6}, such as {FindLowerRate(job):G2}";
+
+    /// <summary>Returns the rate to try after a divergence.</summary>
+    public static double FindLowerRate(PreparedJob job) => Math.Min(FindDefaultRate(job), job.Plan.LearningRate / RateDivisor);
 
     /// <summary>Returns the rate that a job's optimizer would get without <c>--learning-rate</c>.</summary>
     public static double FindDefaultRate(PreparedJob job) =>
@@ -42,7 +42,7 @@ internal static class PlanNotices
         string cause = job.Strategy.Traits.ObstacleToMuon is null
             ? $"it has {reason}: add --optimizer muon to keep the default recipe"
             : $"Muon does not work with {reason}; expect a higher loss from the same number of samples";
-        return new(NoticeCode.OptionEffect, $"this job uses the classic recipe of --optimizer {classic}, because {cause}");
+        return new(NoticeCode.ChangedRecipe, $"this job uses the classic recipe of --optimizer {classic}, because {cause}");
     }
 
     // A user who has not asked for Muon may have brought the rate from a run with AdamW.
@@ -51,7 +51,7 @@ internal static class PlanNotices
         if (job is not { Spec: { Optimizer: null, LearningRate: { } given }, Plan.Choice.IsMuon: true, Continued: null }) return null;
         double usual = FindDefaultRate(job);
         if (given >= LowRateShare * usual) return null;
-        return new(NoticeCode.OptionEffect,
+        return new(NoticeCode.UnsuitableOption,
             $"--learning-rate is {given:G6}, but this model trains with Muon, whose few steps are tuned for {usual:G2}, so it will learn "
             + "less: raise the rate, or add --optimizer adamw if the rate is meant for AdamW");
     }
@@ -66,31 +66,27 @@ internal static class PlanNotices
     {
         if (job is not { HasOwnData: false, Spec.Epochs: null, Plan: { Choice.IsMuon: true, ScheduledSteps: { } steps } }) return null;
         if (job.Spec.MaxSteps is not { } limit || limit <= steps) return null;
-        return new(NoticeCode.OptionEffect,
+        return new(NoticeCode.UnsuitableOption,
             $"--max-steps is {limit}, but the default recipe ends after {Plural.Count(steps, "step")}: pass --epochs to train longer");
     }
 
     private static Notice? NoteUnfinishedPruning(PreparedJob job)
     {
-        if (job is not { Spec: { Sparsity: { } sparsity, MaxSteps: { } limit }, Plan.ScheduledSteps: { } steps }) return null;
-        steps = Math.Min(steps, job.Spec.DecaySteps ?? long.MaxValue);
-        long end = (long)Math.Ceiling(GradualPruning.DefaultEnd * steps);
-        // A resumed run keeps the schedule that it began with.
-        if (limit >= end || job.Continued is not null) return null;
-        return new(NoticeCode.OptionEffect,
-            $"--max-steps is {limit}, but --sparsity {sparsity} is reached at step {end} of {steps}: for a shorter run, lower --epochs");
+        if (PlanChecks.DescribeUnfinishedPruning(job) is not { } problem) return null;
+        return new(NoticeCode.UnsuitableOption, $"{problem}: finish the run with --resume and without that limit");
     }
 
     private static Notice? NoteLargerBatch(PreparedJob job)
     {
         TrainingPlan plan = job.Plan;
         if (job is not { Strategy: AutoTraining, Spec.BatchSize: null, Plan.Choice: { IsMuon: true, IsEnlarged: true } }) return null;
-        if (plan.ScheduledSteps is not { } steps) return null;
+        // A default length has grown with the batch.
+        if (plan.ScheduledSteps is not { } steps || job.Spec is { Epochs: null, Tokens: null }) return null;
         int usualBatch = plan.Choice!.Usual.Settings.BatchSize;
         long samples = Math.Min(plan.EpochLimit * job.Size.Samples, plan.SampleBudget ?? long.MaxValue);
         long usualSteps = (samples + usualBatch - 1) / usualBatch;
         double sampleFactor = BatchCosts.EstimateSampleFactor((double)plan.BatchSize / usualBatch, usualSteps);
-        return new(NoticeCode.OptionEffect,
+        return new(NoticeCode.ChangedRecipe,
             $"--strategy auto has raised the batch from {usualBatch:N0} to {plan.BatchSize:N0}, so this run takes {steps:N0} steps instead "
             + $"of {usualSteps:N0}, and will probably end with a higher loss: about {sampleFactor:0.0#} times the samples make up for "
             + $"that, {AdviseLongerRun(job, sampleFactor * samples)}, or keep the usual batch with --batch-size {usualBatch}");
@@ -131,7 +127,7 @@ internal static class PlanNotices
         string effect = batch < workers
             ? $"leaves {workers - batch:N0} of {workers:N0} workers without a sample in each step"
             : $"gives each of {workers:N0} GPUs only one or two samples";
-        return new(NoticeCode.OptionEffect,
+        return new(NoticeCode.UnsuitableOption,
             $"the batch of {batch:N0} {effect}: use fewer workers, or --batch-size {UsefulShare * workers}, which takes fewer steps in an "
             + "epoch");
     }
@@ -147,7 +143,7 @@ internal static class PlanNotices
         int? given = job.Spec.MicroBatches ?? job.Spec.GradientAccumulation;
         if (!(given > job.Plan.GradientAccumulation)) return null;
         string option = job.Spec.MicroBatches is null ? "--gradient-accumulation" : "--micro-batches";
-        return new(NoticeCode.OptionEffect,
+        return new(NoticeCode.UnsuitableOption,
             $"{option} is {given}, but it only splits the batch of {job.Plan.BatchSize:N0}, so a worker takes "
             + $"{Plural.Count(job.Plan.GradientAccumulation, "micro-batch", "micro-batches")}: for larger steps, raise --batch-size");
     }

@@ -1,3 +1,4 @@
+using Skein.Jobs.Strategies;
 using Skein.Workloads.Migrations;
 
 namespace Skein.Jobs.Resolving.Plan;
@@ -42,7 +43,7 @@ internal sealed record RecipeChoice(ModelRecipes Offered, Recipe Usual, Recipe R
 
         var stored = new StoredRecipe(job, values, takesMuon);
         int factor = (job as PreparedJob)?.BatchFactor ?? 1;
-        Recipe recipe = stored.Resolve(usual.Enlarge(factor)) with { FitsWarmup = !job.HasCustomWorkload };
+        Recipe recipe = stored.Resolve(Enlarge(usual, factor, job)) with { FitsWarmup = !job.HasCustomWorkload };
         bool needsFirstBatch = takesMuon || job.Spec.LrSchedule is RateSchedule.Linear or RateSchedule.Cosine;
         return new(offered, usual, recipe, stored)
         {
@@ -67,6 +68,20 @@ internal sealed record RecipeChoice(ModelRecipes Offered, Recipe Usual, Recipe R
         Workload workload = job.Workload;
         if (workload.Recipes is { } list && !job.HasCustomWorkload) return list(job.Model, workload.Size);
         return new(new Recipe(workload.DefaultsOf(job.Model), workload.LearningRateSchedule));
+    }
+
+    // A larger batch needs more samples for the same loss. It gets them, unless an option has set the length.
+    private static Recipe Enlarge(Recipe usual, int factor, ValidatedJob job)
+    {
+        Recipe enlarged = usual.Enlarge(factor);
+        if (factor == 1 || job is not PreparedJob { Spec: { Epochs: null, Tokens: null }, Size.Samples: > 0 } prepared) return enlarged;
+        long epochLength = prepared.Size.Samples;
+        long samples = Math.Min(usual.Settings.Epochs * epochLength, usual.SampleBudget ?? long.MaxValue);
+        long steps = (samples + usual.Settings.BatchSize - 1) / usual.Settings.BatchSize;
+        long needed = (long)Math.Ceiling(samples * BatchCosts.EstimateSampleFactor(factor, steps));
+        int epochs = (int)((needed + epochLength - 1) / epochLength);
+        int? budget = needed <= int.MaxValue ? (int)needed : null;
+        return enlarged with { Settings = enlarged.Settings with { Epochs = epochs }, SampleBudget = budget };
     }
 
     private static bool TakesMuon(ValidatedJob job, ModelRecipes offered, out string? whyNot)

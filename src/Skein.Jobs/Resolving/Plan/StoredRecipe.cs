@@ -6,7 +6,7 @@ namespace Skein.Jobs.Resolving.Plan;
 /// <summary>Keeps a recipe in a job's <see cref="ResolvedValues"/>, so that its run resumes and repeats after a default changes.</summary>
 internal sealed class StoredRecipe
 {
-    private const string Group = "recipe", Optimizer = "optimizer";
+    private const string Group = "recipe", Optimizer = "optimizer", SampleBudget = "sample-budget";
 
     // A schedule in the user's code, which a run cannot store.
     private const string CustomDecay = "custom";
@@ -56,11 +56,13 @@ internal sealed class StoredRecipe
     /// <summary>Returns a recipe with the stored values in place of its own, and records the result.</summary>
     public Recipe Resolve(Recipe usual)
     {
+        // A run whose batch was enlarged has a budget that its usual recipe may lack.
+        bool hasSampleBudget = usual.SampleBudget is not null || stored.Find(SampleBudget) is not null;
         return usual with
         {
             Settings = ResolveSettings(usual.Settings),
             Decay = ResolveDecay(usual.Decay),
-            SampleBudget = usual.SampleBudget is null ? null : stored.Choose("sample-budget", usual.SampleBudget),
+            SampleBudget = hasSampleBudget ? stored.Choose(SampleBudget, usual.SampleBudget) : null,
             SmallestScaledBatch = usual.SmallestScaledBatch is null ? null : stored.Choose("scaled-from", usual.SmallestScaledBatch),
             ContinuesModel = usual.ContinuesModel && stored.Choose("lowers-rate", true),
         };

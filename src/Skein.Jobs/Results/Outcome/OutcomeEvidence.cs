@@ -6,8 +6,7 @@ namespace Skein.Jobs.Results.Outcome;
 
 /// <summary>The figures that show that a training has failed, for any kind of model.</summary>
 /// <remarks>
-/// Unless its loss spiked, a run is not called <c>at-chance</c> before step 50, or if an option ended it while the loss was falling. A
-/// model is <c>overconfident</c> if its test loss is over 1.5 times that of guessing by frequency.
+/// Unless its loss spiked, a run is not called <c>at-chance</c> before step 50, or if an option ended it while the loss was falling.
 /// </remarks>
 /// <param name="run">Its summary, with the test scores.</param>
 /// <param name="guessing">The scores of guessing; null if they are unknown, or the labels are not classes or tokens.</param>
@@ -96,11 +95,6 @@ internal sealed class OutcomeEvidence(TrainSummary run, Guessing? guessing)
         string figure = $"{metric} {metrics[metric]:0.000}";
         return Warn(NoticeCode.FindsNothing, $"the model finds next to nothing in the held-out data ({figure})", advice);
     }
-
-    /// <summary>Describes a test loss far above that of guessing; otherwise null.</summary>
-    public string? DescribeOverconfidence() => HasEnoughLabels && Verdict.HasLossFarAboveGuessing(run)
-        ? $"the model's probabilities are worse than guessing (held-out loss {run.TestLoss:G3} against {run.GuessingLoss:G3})"
-        : null;
 
     // A model that ranks well gives most positive rows a probability above the share of their class.
     private string SuggestThreshold()

@@ -76,15 +76,8 @@ internal sealed class TrainingOutcome(PreparedJob job, TrainSummary run, Guessin
         string? rise = job.Spec.Sparsity is null ? evidence.DescribeDivergence() : null;
         if (rise is not null) return Warn(NoticeCode.DivergingLoss, rise, AdviseOnInstability());
 
-        if (evidence.DescribeChance() is { } chance)
-        {
-            return evidence.Curve.HasSpiked || !IsCutShort() ? Warn(NoticeCode.AtChance, chance, AdviseOnPoorNetwork()) : null;
-        }
-
-        if (evidence.DescribeOverconfidence() is not { } loss || run.Steps < FewestSteps) return null;
-        if (!evidence.FitsTrainingData) return IsCutShort() ? null : Warn(NoticeCode.Overconfident, loss, AdviseOnPoorNetwork());
-        string advice = $"its training loss is only {run.TrainLoss:G3}, so add training data that resembles the held-out data";
-        return Warn(NoticeCode.Overconfident, loss, advice);
+        if (evidence.DescribeChance() is not { } chance) return null;
+        return evidence.Curve.HasSpiked || !IsCutShort() ? Warn(NoticeCode.AtChance, chance, AdviseOnPoorNetwork()) : null;
     }
 
     private Notice? JudgeFindings()

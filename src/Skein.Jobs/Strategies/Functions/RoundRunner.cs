@@ -58,7 +58,8 @@ internal sealed class RoundRunner(Invoker invoker, RoundFiles files, FitControl 
         if (files.FindProgress(request.From) is not { } stored) return null;
         if (!stored.Matches(request))
         {
-            NoticeLog.Raise(NoticeCode.OptionEffect, $"the options or the data have changed, so the functions repeat {Describe(stored)}");
+            NoticeLog.Raise(NoticeCode.ChangedSettings,
+                $"the options or the data have changed, so the functions repeat {Describe(stored)}");
             return null;
         }
 

@@ -242,7 +242,7 @@ internal sealed class SeriesCounts
 
         if (parts.Sum(static part => part.Zeros) is > 0 and var zeros)
         {
-            notice?.Invoke(NoticeCode.OptionEffect,
+            notice?.Invoke(NoticeCode.MissingValues,
                 $"{Plural.Count(zeros, plan.SummedBy!)} of a series "
                 + $"{Plural.Choose(zeros, "has no rows, and counts", "have no rows, and count")} as 0");
         }
@@ -260,7 +260,7 @@ internal sealed class SeriesCounts
         }
         else if (parts.Max(static part => part.LastReach) + MissingShare < parts.Max(static part => part.EarlierReach))
         {
-            notice?.Invoke(NoticeCode.OptionEffect,
+            notice?.Invoke(NoticeCode.MissingValues,
                 $"the rows end partway through the last {plan.SummedBy}: if it is incomplete, remove its rows, since its "
                 + $"{plan.Sums!.Noun} {(plan.Sums.IsAdditive ? "is too low" : "may still change")}");
         }

@@ -37,7 +37,7 @@ internal static class SharedSetup
     {
         long limit = strategy.Others.BroadcastFromFirst(local ?? long.MaxValue);
         if (local is null || local == limit) return limit;
-        NoticeLog.Raise(NoticeCode.OptionEffect,
+        NoticeLog.Raise(NoticeCode.UnusedOption,
             $"the limit of {local} steps on worker {strategy.Rank} has no effect, because the job's steps are shared: set it on worker 0");
         return limit;
     }

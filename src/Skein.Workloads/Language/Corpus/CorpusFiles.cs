@@ -89,7 +89,7 @@ internal sealed class CorpusFiles
         string[] unused = [.. given.Intersect([.. TableOptions.Flags, "--skip-bad-rows"]).Except(["--encoding"])];
         if (unused is [] || !IsText || test is { IsText: false }) return [];
         string effect = Plural.Choose(unused.Length, "has no effect", "have no effect");
-        return [new(NoticeCode.OptionEffect, $"{Name} is plain text, so {string.Join(", ", unused)} {effect}")];
+        return [new(NoticeCode.UnusedOption, $"{Name} is plain text, so {string.Join(", ", unused)} {effect}")];
     }
 
     /// <summary>Reads this rank's share of these files as a table. Collective.</summary>

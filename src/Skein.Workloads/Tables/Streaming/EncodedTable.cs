@@ -37,7 +37,7 @@ internal sealed class EncodedTable
         if (source.Bytes <= budget) return;
         streamed = file;
         string bytes = Quantity.FormatBytes(source.Splits.Sum(static rows => (long)rows.Count) * source.Format.Bytes);
-        Report = Report.With([new(NoticeCode.Streaming, $"streaming {bytes} of encoded rows from {cache.Folder}")]);
+        Report = Report.With([new(NoticeCode.StreamedRows, $"{bytes} of encoded rows from {cache.Folder}")]);
     }
 
     public TablePreprocessor Preprocessor => source.Preprocessor;

@@ -136,7 +136,8 @@ internal sealed class LanguageModelFolder
         if (model.Tokenizer.Difference is { } difference) notices.Add(NoticeCode.TokenizerDifference, difference);
         if (GenerationConfig.Unused(model.Folder) is [_, ..] unused)
         {
-            notices.Add(NoticeCode.OptionEffect, $"these settings of {GenerationConfig.Name} are not used: {string.Join(", ", unused)}");
+            notices.Add(NoticeCode.GenerationSettings,
+                $"these settings of {GenerationConfig.Name} are not used: {string.Join(", ", unused)}");
         }
 
         return new(path, model.Tokenizer, model.Context, () => model.LoadLanguageModel(WeightDtype.AsStored))

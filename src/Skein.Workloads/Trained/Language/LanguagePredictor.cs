@@ -93,7 +93,7 @@ internal sealed class LanguagePredictor(LanguageModelFolder folder, nn.Module<Te
         foreach (Notice notice in folder.Notices) options.Notify(notice);
         if (settings.Temperature == 0 && (asksToSample || options.Seed is not null))
         {
-            options.Notify(NoticeCode.OptionEffect,
+            options.Notify(NoticeCode.UnusedOption,
                 "decoding is greedy, so --seed, --top-k and --top-p have no effect; pass a --temperature above 0 to sample");
         }
 

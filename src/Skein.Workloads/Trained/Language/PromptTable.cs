@@ -131,7 +131,7 @@ internal sealed class PromptTable
         bool usedTemplate = group.Concat(format.UsedTemplate).Contains(true);
         if (options.ChatTemplateFile is not null && !usedTemplate)
         {
-            options.Notify(NoticeCode.OptionEffect, $"{table.Name} has no conversations for --chat-template to format");
+            options.Notify(NoticeCode.UnmatchedOption, $"{table.Name} has no conversations for --chat-template to format");
         }
     }
 

@@ -4,6 +4,7 @@ import { lineColor, make, oneAtATime } from './dom.js';
 import { eventsView } from './events.js';
 import { ago, duration, format, unitOf } from './format.js';
 import { logsView } from './logs.js';
+import { patchChildren } from './nodes.js';
 import { ranksView } from './ranks.js';
 import { resultView } from './result.js';
 import { settingsView } from './settings.js';
@@ -19,24 +20,25 @@ const keys = [
 ];
 const mostCompared = 8;
 
-// In milliseconds. A run that hangs writes nothing, so that no change tells of it.
-const betweenDiagnoses = 2000;
+// In milliseconds. A run that hangs or was killed writes nothing, so that no change tells of it.
+const betweenChecks = 2000;
 
 const app = {
   runs: [], selected: [], view: null, scale: null,
   state: { view: null, runs: [], from: null, to: null, axis: 'steps', log: false, smoothing: 0.6, find: '', measure: 'communication_seconds' },
 
   /** Changes what is shown, and keeps it in the address. */
-  set(changes) {
+  set(changes, isFromHistory = false) {
     const before = app.state;
     app.state = { ...before, ...changes };
-    if (!isReport) history.replaceState(null, '', `${location.pathname}#${addressOf(app.state)}`);
+    const isOtherPage = app.state.view !== before.view || app.state.runs.join() !== before.runs.join();
+    storeAddress(isOtherPage && !isFromHistory);
     // The diagnosis of a large run takes seconds, during which the previous run's must not stand under its name.
     if (app.state.runs[0] !== before.runs[0]) {
       shownFindings = '';
       banner.replaceChildren();
     }
-    if (app.state.view !== before.view || app.state.runs.join() !== before.runs.join()) open();
+    if (isOtherPage) open();
     else app.view?.refresh();
   },
 
@@ -48,18 +50,25 @@ const app = {
   },
 };
 
-function addressOf({ runs, ...state }) {
-  const address = new URLSearchParams(runs.map(run => ['run', run]));
-  for (const name of ['view', 'from', 'to', 'measure']) if (state[name] != null) address.set(name, state[name]);
-  return address;
+/** @param {boolean} isNewEntry Whether the browser's Back button returns to the previous address. */
+function storeAddress(isNewEntry) {
+  if (isReport) return;
+  const address = new URLSearchParams(app.state.runs.map(run => ['run', run]));
+  for (const name of ['view', 'from', 'to', 'measure', 'axis', 'log', 'smoothing']) {
+    if (app.state[name] != null) address.set(name, app.state[name]);
+  }
+  history[isNewEntry ? 'pushState' : 'replaceState'](null, '', `${location.pathname}#${address}`);
 }
 
 function readAddress() {
   const address = new URLSearchParams(location.hash.slice(1));
-  const step = name => (address.has(name) ? Number(address.get(name)) : null);
+  const number = name => (address.has(name) ? Number(address.get(name)) : null);
+  const smoothing = number('smoothing') ?? NaN;
   return {
     runs: address.getAll('run'), view: views.some(([name]) => name === address.get('view')) ? address.get('view') : null,
-    from: step('from'), to: step('to'), measure: address.get('measure') ?? app.state.measure,
+    from: number('from'), to: number('to'), measure: address.get('measure') ?? app.state.measure,
+    axis: address.get('axis') === 'time' ? 'time' : 'steps', log: address.get('log') === 'true',
+    smoothing: smoothing >= 0 && smoothing < 1 ? smoothing : app.state.smoothing,
   };
 }
 
@@ -101,7 +110,7 @@ function listRuns() {
   const words = search.value.toLowerCase().split(' ');
   const textOf = run => [run.name, run.workload, run.model, run.strategy, run.phase].join(' ').toLowerCase();
   const found = withTrials(app.runs).filter(run => words.every(word => textOf(run).includes(word)));
-  list.replaceChildren(...found.map(run => {
+  patchChildren(list, found.map(run => {
     const at = app.state.runs.indexOf(run.name);
     const measured = run.trial ? { name: run.metric, unit: run.trial.unit, value: run.trial.value } : run.score;
     const score = measured ? `${measured.name} ${format(measured.value, unitOf(measured.name))}` : '';
@@ -135,18 +144,18 @@ function describe() {
   const run = app.runs.find(one => one.name === app.state.runs[0]);
   if (!run) return;
   document.title = `${run.name} – Skein`;
-  title.replaceChildren(run.name, make(`span.phase.${run.phase}`, run.phase));
-  ending.textContent = run.message ?? '';
+  patchChildren(title, [new Text(run.name), make(`span.phase.${run.phase}`, run.phase)]);
+  patchChildren(ending, [new Text(run.message ?? '')]);
   ending.hidden = !run.message;
   const members = run.is_federated ? 'Clients' : 'Ranks';
-  tabs.querySelector('[data-view=ranks]').textContent = members;
+  patchChildren(tabs.querySelector('[data-view=ranks]'), [new Text(members)]);
   const fact = (name, value, more) => value !== '–' && make('div', make('dt', name), make('dd', value, more && make('small', more)));
   const speed = run.tokens_per_second ?? run.samples_per_second;
   const stepName = run.step_name ?? 'step';
   const total = run.steps > 0 && run.steps >= run.step && ` of ${run.stops_early ? 'at most ' : ''}${format(run.steps)}`;
-  facts.replaceChildren(...[
+  patchChildren(facts, [
     fact(stepName[0].toUpperCase() + stepName.slice(1), format(run.step), total),
-    fact(run.phase === 'finished' ? 'Test loss' : 'Loss', format(run.loss)), fact('Accuracy', format(run.accuracy, 'share')),
+    fact(['finished', 'paused'].includes(run.phase) ? 'Test loss' : 'Loss', format(run.loss)), fact('Accuracy', format(run.accuracy, 'share')),
     fact(run.tokens_per_second == null ? 'Samples/s' : 'Tokens/s', format(speed && Math.round(speed))), fact('Elapsed', duration(run.elapsed_seconds)),
     fact('Remaining', duration(run.remaining_seconds), run.stops_early && ' at most'),
     fact(members, run.workers ?? '–', run.strategy && ` ${run.strategy}`),
@@ -164,9 +173,9 @@ const diagnose = oneAtATime(async () => {
   const findings = await ask('findings', { run: name });
   if (name !== app.state.runs[0] || JSON.stringify(findings) === shownFindings) return;
   shownFindings = JSON.stringify(findings);
-  const opened = [...banner.querySelectorAll('[open]')].map(shown => shown.dataset.cause);
-  banner.replaceChildren(...findings.map(finding => make('details',
-    { open: findings.length === 1 || opened.includes(finding.cause), 'data-cause': finding.cause },
+  const isOpen = new Map([...banner.children].map(shown => [shown.dataset.cause, shown.open]));
+  patchChildren(banner, findings.map(finding => make('details',
+    { open: isOpen.get(finding.cause) ?? findings.length === 1, 'data-cause': finding.cause },
     make('summary', make('strong', finding.cause.replaceAll('-', ' ')), finding.rank != null && ` on rank ${finding.rank}`,
       finding.since_step != null && ` since step ${format(finding.since_step)}`,
       finding.expected_gain != null && ` · ${format(finding.expected_gain, 'share')} of the time`),
@@ -175,11 +184,16 @@ const diagnose = oneAtATime(async () => {
   if (app.state.view === 'ranks' && findings.length > 0) app.view?.refresh();
 });
 
+// Counts the calls of open, so that work for an earlier view can tell that it is outdated.
+let openings = 0;
+
 /** Opens the view that the state names, for the runs that it names. */
 async function open() {
+  const opening = ++openings;
   const known = app.state.runs.filter(name => app.runs.some(run => run.name === name));
   if (known.length === 0 && app.runs.length > 0) known.push(app.runs[0].name);
   app.state.runs = known;
+  storeAddress(false);
   listRuns();
   describe();
   app.view?.close();
@@ -199,9 +213,8 @@ async function open() {
     await app.view.refresh();
     return;
   }
-  const chosen = known.join();
   const details = await Promise.all(known.map(run => ask('run', { run })));
-  if (chosen !== app.state.runs.join()) return;
+  if (opening !== openings) return;
   app.selected = known.map((name, at) => ({ name, color: lineColor(at), detail: details[at] }));
   // Until a view is chosen, a finished model of the user's data opens with its result, and any other run with its curves.
   const isSite = details.every(detail => detail.result?.client != null);
@@ -215,7 +228,6 @@ async function open() {
   const hidden = isSite ? ['curves', 'ranks', 'events', 'logs'] : isFederation ? ['events', 'logs'] : [];
   for (const tab of tabs.children) tab.hidden = hidden.includes(tab.dataset.view);
   document.body.classList.toggle('outcome', isSite || (hasResults && view === 'result'));
-  app.view?.close();
   app.view = create(app);
   content.replaceChildren(app.view.element);
   diagnose();
@@ -225,17 +237,20 @@ async function open() {
 const refresh = oneAtATime(async () => {
   const answer = await ask('runs');
   app.folders = answer.folders;
-  const isFirst = app.view == null;
-  app.runs = answer.runs.sort((one, other) => other.changed - one.changed);
-  if (isFirst) {
+  // Live runs would otherwise swap their places with every step.
+  const recency = run => (run.phase === 'running' ? Number.MAX_SAFE_INTEGER : run.changed);
+  app.runs = answer.runs.sort((one, other) => recency(other) - recency(one) || one.name.localeCompare(other.name));
+  if (app.view == null) {
     await open();
     return;
   }
   listRuns();
   describe();
+  const opening = openings;
   for (const run of app.selected) run.detail = await ask('run', { run: run.name });
+  if (opening !== openings) return;
   diagnose();
-  await app.view.refresh();
+  await app.view?.refresh();
 });
 
 function report(error) {
@@ -260,12 +275,12 @@ document.addEventListener('keydown', event => {
   action();
 });
 addEventListener('unhandledrejection', event => report(event.reason));
-addEventListener('hashchange', () => app.set(readAddress()));
+addEventListener('hashchange', () => app.set(readAddress(), true));
 matchMedia('(prefers-color-scheme: dark)').addEventListener('change', () => app.view?.refresh());
 
 document.body.classList.toggle('report', isReport);
 document.body.append(
-  make('aside', make('header', make('span.logo', 'Skein'), connection), search, list),
+  make('aside', make('header', make('span.logo', 'Skein'), connection, make('button.drawer', { onclick: () => showRuns(false) }, 'Close')), search, list),
   make('main', make('header.top', drawer, title,
     make('button.quiet', { onclick: switchTheme, 'aria-label': 'Toggle theme', title: 'Toggle theme (t)' }, '◐'),
     make('button.quiet', { onclick: () => help.showModal(), 'aria-label': 'Shortcuts', title: 'Shortcuts (?)' }, '?')),
@@ -279,7 +294,13 @@ if (!isReport) {
 await refresh();
 forgetEarly();
 let isLost = false;
-if (!isReport) setInterval(() => app.view && !isLost && !document.hidden && diagnose(), betweenDiagnoses);
+if (!isReport) {
+  setInterval(() => {
+    if (!app.view || isLost || document.hidden) return;
+    if (app.runs.some(run => run.phase === 'running')) refresh();
+    else diagnose();
+  }, betweenChecks);
+}
 followChanges(changed => {
   connection.textContent = changed ? 'live' : 'no connection';
   connection.classList.toggle('lost', !changed);

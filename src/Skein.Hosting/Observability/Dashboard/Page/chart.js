@@ -28,12 +28,14 @@ export class Chart {
    * Draws lines: { label, color, x, mean, low, high }, where low and high are null if each point is one step.
    * Marks are { x, kind, text }.
    */
-  draw(lines, { smoothing = 0, isLogarithmic = false, isTime = false, marks = [] } = {}) {
+  draw(lines, { smoothing = 0, isRate = false, isLogarithmic = false, isTime = false, marks = [] } = {}) {
     this.lines = lines;
     this.marks = marks;
     const shown = value => (isLogarithmic && value <= 0 ? null : value);
+    // Slow steps take most of the time, so a rate is smoothed through its durations.
+    const invert = value => (isRate && value ? 1 / value : value);
     const tables = lines.map(line => [
-      line.x, smooth(line.mean, smoothing).map(shown),
+      line.x, smooth(line.mean.map(invert), smoothing).map(invert).map(shown),
       (line.high ?? line.mean).map(shown), (line.low ?? line.mean).map(shown),
     ]);
     const data = tables.length === 0 ? [[]] : uPlot.join(tables);

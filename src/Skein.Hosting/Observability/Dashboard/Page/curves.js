@@ -76,7 +76,7 @@ export function curvesView(app) {
       const lines = all.filter(line => line.unit === all[0].unit);
       charts.get(name)?.element.querySelector('.unit').replaceChildren(describeUnits(all));
       if (name === 'epsilon') charts.get(name)?.element.querySelector('h2').replaceChildren(epsilonTitle(app.selected));
-      charts.get(name)?.draw(lines, { smoothing: keep, isLogarithmic: log, isTime, marks });
+      charts.get(name)?.draw(lines, { smoothing: keep, isRate: name === 'samples_per_second', isLogarithmic: log, isTime, marks });
     }
     const read = Math.min(1, ...answers.map(answer => answer.read));
     reading.textContent = read < 1 ? `Reading: ${Math.floor(read * 100)} %` : '';

@@ -1,6 +1,7 @@
 import { isReport } from './api.js';
 import { card, make, table } from './dom.js';
 import { duration, format } from './format.js';
+import { trackChanges } from './nodes.js';
 
 const dateOf = time => new Date(time.endsWith('Z') ? time : `${time}Z`);
 
@@ -24,12 +25,13 @@ const places = { kept: 'in the run directory', incomplete: 'incomplete', deleted
 
 /** Who took part since when, what went wrong on purpose, and what was saved. */
 export function eventsView(app) {
-  const element = make('div.view');
+  const element = make('div.view'), hasChanged = trackChanges();
   const empty = text => make('p.hint', text);
   return {
     element,
     refresh() {
       const run = app.selected[0].detail;
+      if (!hasChanged(run)) return;
       element.replaceChildren(
         card('Membership changes', run.generations.length === 0 ? empty('No membership was recorded.') : table(
           ['#Step', 'Since', '#Ranks', '#Lost', '#Joined', '#Steps lost', 'Reason'],

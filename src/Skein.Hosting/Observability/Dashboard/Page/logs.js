@@ -1,5 +1,6 @@
 import { ask, isReport } from './api.js';
 import { lineColor, make, oneAtATime } from './dom.js';
+import { patchChildren } from './nodes.js';
 
 /** What the processes of a run have written. */
 export function logsView(app) {
@@ -20,7 +21,7 @@ export function logsView(app) {
       ? answer.lines.filter(line => line.text.toLowerCase().includes(text) && (!select.value || line.log === select.value))
       : answer.lines;
     const isAtEnd = lines.scrollTop + lines.clientHeight >= lines.scrollHeight - 20;
-    lines.replaceChildren(...found.map(line => make('p', { '--own': `var(${lineColor(answer.logs.indexOf(line.log))})` },
+    patchChildren(lines, found.map(line => make('p', { '--own': `var(${lineColor(answer.logs.indexOf(line.log))})` },
       make('b', line.log), make('span', marked(line.text, text)))));
     if (isAtEnd) lines.scrollTop = lines.scrollHeight;
     hint.textContent = found.length === 0 ? (text ? 'No matching lines.' : 'No log output yet.')

@@ -40,6 +40,49 @@ export function cardNode(title, hint, ...content) {
 }
 
 /**
+ * Gives an element new content, but keeps the nodes that it can. Replacing them would take the focus, and swallow a click under way.
+ * @param {Element} parent
+ * @param {Node[]} children New nodes, whose only handler is `onclick`.
+ */
+export function patchChildren(parent, children) {
+  for (const [at, child] of children.entries()) {
+    const shown = parent.childNodes[at];
+    if (!shown) parent.append(child);
+    else if (shown instanceof HTMLElement && child instanceof HTMLElement && shown.tagName === child.tagName) patchElement(shown, child);
+    else if (!shown.isEqualNode(child)) shown.replaceWith(child);
+  }
+  while (parent.childNodes.length > children.length) parent.lastChild?.remove();
+}
+
+/**
+ * @param {HTMLElement} shown
+ * @param {HTMLElement} model
+ */
+function patchElement(shown, model) {
+  for (const name of shown.getAttributeNames()) if (!model.hasAttribute(name)) shown.removeAttribute(name);
+  for (const { name, value } of model.attributes) {
+    // The page's policy forbids the style attribute, but not the property.
+    if (name === 'style') shown.style.cssText = value;
+    else if (shown.getAttribute(name) !== value) shown.setAttribute(name, value);
+  }
+  shown.onclick = model.onclick;
+  patchChildren(shown, [...model.childNodes]);
+}
+
+/**
+ * Returns a function that tells whether its argument differs from that of its previous call. Views redraw only then.
+ * @returns {(content: unknown) => boolean}
+ */
+export function trackChanges() {
+  let previous = '';
+  return content => {
+    const text = JSON.stringify(content), hasChanged = text !== previous;
+    previous = text;
+    return hasChanged;
+  };
+}
+
+/**
  * Lets wide content scroll, also by keyboard.
  * @param {HTMLElement} content
  */
@@ -66,7 +109,7 @@ export function tableNode(heads, rows, chosen) {
  * @param {number | null | undefined} value
  * @param {number} [digits]
  */
-export function numberText(value, digits = 3) {
+export function numberText(value, digits = 4) {
   if (value == null) return '–';
   const size = Math.abs(value);
   if (size >= 1e9 || (size > 0 && size < 1e-4)) return value.toExponential(1).replace('e+', 'e');

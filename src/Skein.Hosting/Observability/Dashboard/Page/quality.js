@@ -14,11 +14,12 @@ import { cardNode, htmlNode, numberText, percentText, plotNode, scrollNode, svgN
  * Returns the cards of a classifier: its thresholds, calibration, confusion matrix and curves.
  * @param {QualityCharts} charts
  * @param {number} threshold The one that the model uses.
+ * @param {Record<string, number>} metrics The run's test metrics.
  */
-export function classifierCards(charts, threshold) {
+export function classifierCards(charts, threshold, metrics) {
   const { curves, thresholds } = charts;
   return [
-    ...(thresholds ? [thresholdCard(thresholds, threshold, charts.positive_label)] : []),
+    ...(thresholds ? [thresholdCard(thresholds, threshold, charts, metrics)] : []),
     ...(curves.some(curve => curve.calibration) ? [calibrationCard(curves)] : []),
     ...(curves.length === 0 ? [] : [
       curveCard('Precision-recall curve', 'Each point is a threshold. Finding more of a class costs precision.', curves, 'Recall', 'Precision',
@@ -58,11 +59,15 @@ export function residualCards({ by_prediction: groups, limit, histogram }) {
 /**
  * @param {ThresholdResult[]} results
  * @param {number} threshold
- * @param {string | undefined} label
+ * @param {QualityCharts} charts
+ * @param {Record<string, number>} metrics
  */
-function thresholdCard(results, threshold, label) {
+function thresholdCard(results, threshold, { labels, confusion, positive_label: label }, { f1 }) {
   const chosen = results.findIndex(result => result.threshold === threshold);
-  const rows = results.map((result, at) => [
+  // A threshold that was tuned on these rows flatters them. The run's metrics decide each row by the best threshold of the other rows.
+  const isCrossFitted = chosen >= 0 && Math.abs(results[chosen].f1 - f1) > 5e-4;
+  const shown = isCrossFitted ? results.with(chosen, { threshold, f1, ...countFlags(confusion, labels.indexOf(label ?? '')) }) : results;
+  const rows = shown.map((result, at) => [
     `${numberText(result.threshold)}${at === chosen ? ' (in use)' : ''}`, numberText(result.rows), percentText(result.precision),
     percentText(result.recall), result.f1.toFixed(3),
   ]);
@@ -70,7 +75,18 @@ function thresholdCard(results, threshold, label) {
     'Decision threshold',
     `A row is flagged as “${label}” from this probability upwards. Precision is the share of flags that are right, and recall the share of cases found.`,
     tableNode(['Threshold', 'Flagged', 'Precision', 'Recall', 'F1'], rows, chosen),
+    isCrossFitted ? htmlNode('p', 'hint', 'The row in use is cross-validated, because these rows chose its threshold. The other rows are not.') : '',
     htmlNode('p', 'hint', 'To use another, pass ', htmlNode('code', '', '--threshold'), ' to predict or export.'));
+}
+
+/**
+ * Returns the flagged rows, precision and recall of a confusion matrix of two classes.
+ * @param {number[][]} confusion
+ * @param {number} positive
+ */
+function countFlags(confusion, positive) {
+  const negative = 1 - positive, found = confusion[positive][positive], rows = found + confusion[negative][positive];
+  return { rows, precision: rows > 0 ? found / rows : undefined, recall: found / (found + confusion[positive][negative]) };
 }
 
 /** @param {ClassCurve[]} curves */

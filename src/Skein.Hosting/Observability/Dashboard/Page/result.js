@@ -3,7 +3,7 @@ import { forecastCard } from './forecast.js';
 import { fineTuningCards, isFromScratch, languageGoal } from './language.js';
 import { maskCards, maskClassCards } from './masks.js';
 import { mistakesCard } from './mistakes.js';
-import { barsNode, cardNode, htmlNode, numberText, percentText, tableNode } from './nodes.js';
+import { barsNode, cardNode, htmlNode, numberText, percentText, tableNode, trackChanges } from './nodes.js';
 import { classifierCards, residualCards } from './quality.js';
 import { privacyCards, sentCards, unitOfEpsilon } from './sent.js';
 
@@ -61,16 +61,15 @@ const mostImportances = 15;
  */
 export function resultView(app) {
   const element = htmlNode('div', 'view quality');
-  let shown = '';
+  const hasChanged = trackChanges();
   return {
     element,
     refresh() {
-      // Other runs cause refreshes too, which must not take the reader's focus or selection.
-      const runs = app.selected, content = JSON.stringify(runs.map(run => run.detail.result));
-      if (content !== shown) element.replaceChildren(...(runs.length > 1 ? [resultComparison(runs)] : resultCards(runs[0])));
-      const only = content !== shown && runs.length === 1 ? runs[0].detail.result : undefined;
+      const runs = app.selected;
+      if (!hasChanged(runs.map(run => run.detail.result))) return;
+      element.replaceChildren(...(runs.length > 1 ? [resultComparison(runs)] : resultCards(runs[0])));
+      const only = runs.length === 1 ? runs[0].detail.result : undefined;
       if (only) element.append(...privacyCards(only), ...sentCards(only));
-      shown = content;
     },
     close() {},
   };
@@ -94,7 +93,7 @@ function resultCards({ detail }) {
       ...(result.task_charts?.segmentation ? maskCards(result.task_charts.segmentation) : []),
       ...(result.task_charts?.mistakes ? [mistakesCard(result.task_charts.mistakes)] : []),
       ...(importance ? [importanceCard(importance)] : []), ...(candidates?.length ? [candidatesCard(candidates, main)] : []),
-      ...(charts ? classifierCards(charts, result.decision_threshold ?? 0.5) : []), ...(residuals ? residualCards(residuals) : []),
+      ...(charts ? classifierCards(charts, result.decision_threshold ?? 0.5, metrics) : []), ...(residuals ? residualCards(residuals) : []),
       ...(result.task_charts?.forecast ? [forecastCard(result.task_charts.forecast)] : []),
       ...(result.task_charts?.detection ? detectionCards(result.task_charts.detection) : [])),
   ];

@@ -2,6 +2,7 @@ import { Chart } from './chart.js';
 import { card, make, table } from './dom.js';
 import { marksOf } from './events.js';
 import { format, titleOf, unitOf } from './format.js';
+import { trackChanges } from './nodes.js';
 
 const results = ['test_loss', 'test_accuracy', 'train_loss', 'perplexity', 'bits_per_byte', 'steps', 'samples_per_second', 'wall_seconds', 'peak_rss_bytes',
   'bytes_sent_per_worker', 'mean_staleness', 'max_staleness', 'consensus_distance', 'bytes_up', 'bytes_down', 'epsilon', 'privacy_unit',
@@ -10,19 +11,25 @@ const results = ['test_loss', 'test_accuracy', 'train_loss', 'perplexity', 'bits
 // A federation has clients, and no ranks that could send or restart.
 const resultsOfRanks = ['bytes_sent_per_worker', 'restarts'];
 
+// These are no options, or repeat the configuration.
+const fieldsOfJobFile = ['format', 'version', 'resolved', 'workers'], hiddenSettings = ['client_labels', 'rate_after_divergence'];
+
 /** What runs were started with and led to, side by side. */
 export function settingsView(app) {
-  const element = make('div.view'), consensus = new Chart({});
+  const element = make('div.view'), consensus = new Chart({}), hasChanged = trackChanges();
   return {
     element,
     refresh() {
       const runs = app.selected, isOne = runs.length === 1;
       const histogram = isOne && runs[0].detail.result?.staleness_histogram;
       const distances = runs.filter(run => run.detail.result?.consensus_history);
-      element.replaceChildren(make(isOne ? 'div.columns' : 'div.view',
-        make('div.view', comparison('Results', runs, runs.map(run => resultsOf(run.detail))), histogram && staleness(histogram),
-          distances.length > 0 && consensus.card('Distance of the ranks’ models from their mean')),
-        comparison(isOne ? 'Settings' : 'Settings that differ', runs, runs.map(run => settingsOf(run.detail.configuration)))));
+      const settings = runs.map(run => settingsOf(withOptions(run.detail)));
+      if (hasChanged(runs.map(({ detail }) => [detail.result, detail.configuration, detail.options]))) {
+        element.replaceChildren(make(isOne ? 'div.columns' : 'div.view',
+          make('div.view', comparison('Results', runs, runs.map(run => resultsOf(run.detail))), histogram && staleness(histogram),
+            distances.length > 0 && consensus.card('Distance of the ranks’ models from their mean')),
+          comparison(isOne ? 'Settings' : 'Settings that differ', runs, settings)));
+      }
       if (distances.length === 0) return;
       consensus.draw(distances.map(run => {
         const history = run.detail.result.consensus_history;
@@ -41,9 +48,18 @@ function resultsOf({ result, units }) {
   }));
 }
 
+/**
+ * Returns a run's configuration, followed by the options that only its job.json has.
+ * @param {{ configuration: Record<string, unknown>, options?: Record<string, unknown> }} detail
+ */
+function withOptions({ configuration, options }) {
+  const others = Object.entries(options ?? {}).filter(([name]) => configuration[name] == null && !fieldsOfJobFile.includes(name));
+  return { ...configuration, ...Object.fromEntries(others) };
+}
+
 /** Those within others have the names of both. */
 function settingsOf(configuration, within = '') {
-  return new Map(Object.entries(configuration).filter(([name]) => name !== 'client_labels').flatMap(([name, value]) =>
+  return new Map(Object.entries(configuration).filter(([name]) => !hiddenSettings.includes(name)).flatMap(([name, value]) =>
     (value?.constructor === Object ? [...settingsOf(value, `${within}${name} `)] : [[within + name, textOf(name, value)]])));
 }
 

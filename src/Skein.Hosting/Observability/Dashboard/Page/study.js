@@ -1,4 +1,4 @@
-import { htmlNode, scrollNode, svgNode } from './nodes.js';
+import { htmlNode, scrollNode, svgNode, trackChanges } from './nodes.js';
 
 /**
  * A hyperparameter study, as a sortable table and parallel coordinates.
@@ -29,6 +29,7 @@ export function studyView(load, openRun) {
   /** @type {number | null} */
   let sortedBy = null;
   let isDescending = false;
+  const hasChanged = trackChanges();
 
   function draw() {
     const ranked = rankTrials(study), best = ranked.find(trial => trial.state === 'completed');
@@ -92,7 +93,7 @@ export function studyView(load, openRun) {
     element,
     async refresh() {
       study = await load();
-      draw();
+      if (hasChanged(study)) draw();
     },
     close: () => element.remove(),
   };
