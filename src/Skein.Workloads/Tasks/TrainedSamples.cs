@@ -111,6 +111,29 @@ internal sealed record TrainedSamples(int Samples, long[] Hashes)
         return seen is null ? trained.NoteBlindSpot(hashes.Length) : [seen];
     }
 
+    /// <summary>Returns which samples a model must not be scored on, by the rules of <c>skein evaluate</c>; null for none.</summary>
+    /// <param name="model">The model.</param>
+    /// <param name="scored">The samples.</param>
+    /// <param name="data">Their path.</param>
+    /// <exception cref="InvalidDataException">The model was trained on the data, and no other samples can be found in it.</exception>
+    public static bool[]? FindTrained(InitialModel model, Dataset<(Tensor Features, Tensor Labels)> scored, string data)
+    {
+        if (Find(model.Folder) is not { } trained) return null;
+        bool[]? placeholders = FindPlaceholders(model.Description);
+        long[] sample = HashScored(scored, Input, ReadingGroup.Alone);
+        if (trained.WarnOfScored(trained.CountMatches(sample), sample.Length) is null) return null;
+
+        bool isComplete = trained.Hashes.Length == trained.Samples;
+        bool isTrainingData = TaskOptions.OfRun(model.Folder).Data == Path.GetFullPath(data);
+        if (!isTrainingData && (!isComplete || trained.HasRepeatedInputs())) return null;
+        long[] hashes = isComplete ? Hash(scored, [.. Enumerable.Sequence(0L, scored.Count - 1, 1)], Input, ReadingGroup.Alone) : [];
+        bool[] areTrained = Array.ConvertAll(hashes, trained.Hashes.ToHashSet().Contains);
+        if (areTrained.Contains(false)) return areTrained;
+        throw new InvalidDataException($"the model was trained on {data}, so its score would be too good: score newer data");
+
+        Tensor Input(Tensor features) => Hide(features, placeholders);
+    }
+
     /// <summary>Returns the hash of a sample's features: 48 bits, which every JSON reader holds exactly.</summary>
     public static long Hash(ReadOnlySpan<byte> features) => BinaryPrimitives.ReadInt64LittleEndian(SHA256.HashData(features)) >>> 16;
 

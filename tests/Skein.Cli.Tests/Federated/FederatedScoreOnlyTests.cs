@@ -39,9 +39,9 @@ public sealed class FederatedScoreOnlyTests : IDisposable
         if (!alsoOnTestData) return;
 
         (scored, sites) = await federation.RunAsync(job, _ => WithTestData(federation.Site("site", ListVisits(0, 50))));
-        Assert.Equal(400, scored.TestRows);
-        Assert.Contains(sites[0].Notices, static notice => notice.Text.Contains("320 of the 400 rows", StringComparison.Ordinal));
-        Assert.Contains(scored.Notices, static notice => notice.Code == "already-trained");
+        Assert.Equal(80, scored.TestRows);
+        Assert.Equal(trained.TestMetrics, scored.TestMetrics);
+        Assert.Contains(sites[0].Notices, static notice => notice.Text.Contains("not scoring 320 rows", StringComparison.Ordinal));
 
         static DeviceJob WithTestData(DeviceJob site) => site with { TestData = site.Data };
     }
@@ -102,7 +102,7 @@ public sealed class FederatedScoreOnlyTests : IDisposable
     }
 
     [Fact]
-    public async Task A_simulation_scores_images_like_evaluate_and_notices_the_training_data()
+    public async Task A_simulation_scores_images_like_evaluate_without_those_that_were_trained_on()
     {
         string data = TaskSamples.All["ImageClassificationTask"].Write(federation.PathOf(""));
         string run = await TrainAsync(data, "--epochs", "1");
@@ -110,14 +110,11 @@ public sealed class FederatedScoreOnlyTests : IDisposable
 
         TrainSummary scored = (await job.RunAsync()).Summary;
 
-        // Outside its run, a model has no record of its training rows, so evaluate scores them too.
-        string model = federation.PathOf("copied-model");
-        Directory.Move(Path.Combine(run, "model"), model);
-        Assert.Equal(Evaluate(model, data, "accuracy"), scored.TestMetrics!["accuracy"], 1e-9);
-        Directory.Move(model, Path.Combine(run, "model"));
+        Assert.Equal(TrainSummary.Read(run)!.TestRows, scored.TestRows);
+        Assert.Equal(TrainSummary.Read(run)!.TestAccuracy!.Value, scored.TestMetrics!["accuracy"], 1e-9);
         Assert.Equal(scored.TestMetrics["accuracy"], scored.SharedMetrics!.Average(static own => own["accuracy"]), 1e-9);
         // The run's record matches only pixels with the model's own scaling, which is not a federation's.
-        Assert.Contains(scored.Notices, static notice => notice.Text.Contains("trained on about 80%", StringComparison.Ordinal));
+        Assert.Contains(scored.Notices, static notice => notice.Text.Contains("that the model was trained on", StringComparison.Ordinal));
         Assert.Contains("RunDirectory", Assert.Throws<UsageException>((job with { RunDirectory = run }).Validate).Message);
         Assert.Contains("only with Rounds = 0", Assert.Throws<UsageException>((job with { Rounds = 1 }).Validate).Message);
     }

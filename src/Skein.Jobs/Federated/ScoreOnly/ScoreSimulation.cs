@@ -11,7 +11,7 @@ namespace Skein.Jobs.Federated.ScoreOnly;
 /// It does not mask the clients' sums, because masks change no total.
 /// <para>
 /// It scores <c>--test-data</c>, or else a named test or validation split, or else all rows. <c>shared_metrics</c> has each client's score.
-/// It warns <c>already-trained</c> unless the model's run shows that the model was trained on other rows.
+/// It leaves out the rows that the model's run shows to be trained on, and warns <c>already-trained</c> if the run cannot tell.
 /// </para>
 /// </remarks>
 internal sealed class ScoreSimulation(SimulationJob job, ScoreRequest request, ClientSplit split)
@@ -29,7 +29,8 @@ internal sealed class ScoreSimulation(SimulationJob job, ScoreRequest request, C
             SourceColumn = split.Column,
         };
         PartyFile file = sources.ChooseScored(new(task.Schema.Target.Name) { Group = job.GroupColumn });
-        var scored = new Selection(task.Read(file));
+        var all = new Selection(task.Read(file));
+        Selection scored = LeaveOutTrained(all, model, file.Path);
         (IReadOnlyList<IReadOnlyList<int>> clients, string[]? names) = Divide(task, scored);
         if (job.Privacy.SecureAggregation && clients.Count < FewestSecureClients)
         {
@@ -50,6 +51,10 @@ internal sealed class ScoreSimulation(SimulationJob job, ScoreRequest request, C
         });
         foreach (Notice notice in request.Notices.Concat(TrainedSamples.CheckScored(request.Model, test))) NoticeLog.Raise(notice);
         if (file.Path != job.Data) NoticeLog.Raise(NoticeCode.HeldOutRows, $"only {file.Path} is scored, and no other data of {job.Data}");
+        if (all.Rows.Length - scored.Rows.Length is > 0 and var trained)
+        {
+            NoticeLog.Raise(NoticeCode.HeldOutRows, $"left out {Plural.Count(trained, "row")} that the model was trained on");
+        }
 
         TaskScore score = model.Score(new(test, null, test) { TestBlocks = scored.ListGroupBlocks() });
         IReadOnlyDictionary<string, double>[] ofClients = [.. clients.Select(ScoreClient)];
@@ -69,12 +74,21 @@ internal sealed class ScoreSimulation(SimulationJob job, ScoreRequest request, C
         }
     }
 
+    private Selection LeaveOutTrained(Selection all, ScoringModel model, string data)
+    {
+        // A scan is encoded as several samples.
+        if (all.Samples.Sizes is not null) return all;
+        using InMemoryDataset encoded = all.Encode(model.Description);
+        bool[]? areTrained = Usage.OfData(() => TrainedSamples.FindTrained(request.Model, encoded, data));
+        return areTrained is null ? all : all with { Rows = [.. all.Rows.Where((_, place) => !areTrained[place])] };
+    }
+
     private (IReadOnlyList<IReadOnlyList<int>> Clients, string[]? Names) Divide(SchemaFederation task, Selection scored)
     {
         if (split.Column is null)
         {
             bool areClasses = task.Classifies;
-            long[] classes = Array.ConvertAll(scored.Samples.Targets, target => areClasses ? (long)target : 0);
+            long[] classes = Array.ConvertAll(scored.Rows, row => areClasses ? (long)scored.Samples.Targets[row] : 0);
             return (scored.Expand(split.Divide(classes, areClasses)), null);
         }
 

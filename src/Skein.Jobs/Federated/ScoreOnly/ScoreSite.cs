@@ -64,8 +64,10 @@ internal sealed class ScoreSite(DeviceJob job, SchemaFederation task, RunClaim c
 
         Selection all = whole.Train;
         RecordedRows used = history.FollowUpdates((whole.Test ?? all).Samples).FindUsedRows(all.Samples);
-        Selection scored = whole.Test ?? all with { Rows = Array.FindAll(all.Rows, row => !used.Contains(all.Samples, row)) };
-        int leftOut = whole.Test is null ? all.Rows.Length - scored.Rows.Length : 0;
+        bool isKnownModel = history.Models.Contains(checksum);
+        Selection offered = whole.Test ?? all;
+        Selection scored = offered with { Rows = Array.FindAll(offered.Rows, row => !IsUsed(row)) };
+        int leftOut = offered.Rows.Length - scored.Rows.Length;
         if (scored.Rows is [])
         {
             NoticeLog.Raise(NoticeCode.AlreadyTrained, "earlier runs have fitted all rows of this site, so it scores none: add rows");
@@ -74,18 +76,21 @@ internal sealed class ScoreSite(DeviceJob job, SchemaFederation task, RunClaim c
 
         if (leftOut > 0)
         {
-            NoticeLog.Raise(NoticeCode.HeldOutRows,
-                $"not scoring {Plural.Count(leftOut, "row")} that earlier runs have fitted or validated on; --test-data scores a "
-                + "whole file");
+            NoticeLog.Raise(
+                NoticeCode.HeldOutRows, $"not scoring {Plural.Count(leftOut, "row")} that earlier runs have fitted or validated on");
         }
 
-        Notice? doubt = FindDoubt(scored, whole.Test is not null, used, history.Models.Contains(checksum));
+        Notice? doubt = FindDoubt(scored, whole.Test is not null, used, isKnownModel);
         if (doubt is not null) NoticeLog.Raise(doubt);
         using InMemoryDataset test = scored.Encode(model.Description);
         var rows = new SiteRows(test, null, test) { TestBlocks = scored.ListGroupBlocks() };
         score = model.Score(rows);
         int groups = RowGroups.Number(scored)?.Distinct().Count() ?? scored.Rows.Length;
         return new(model.Sum(rows), leftOut, doubt is null ? 0 : 1, Math.Min(groups, task.Schema.MinimumCount));
+
+        // Test data may be meant for known groups, or for a model from outside the federation.
+        bool IsUsed(int row) =>
+            whole.Test is null ? used.Contains(all.Samples, row) : isKnownModel && used.ContainsItself(offered.Samples, row);
     }
 
     private void ReportOptions()

@@ -42,4 +42,11 @@ internal sealed class RecordedRows
 
     /// <summary>Returns whether a row, or its group, is recorded.</summary>
     public bool Contains(PartySamples samples, int row) => RowHashes.ListKeys(samples, row).Any(keys.Contains);
+
+    /// <summary>Returns whether a row itself is recorded.</summary>
+    public bool ContainsItself(PartySamples samples, int row)
+    {
+        long? group = RowHashes.HashGroup(samples, row);
+        return RowHashes.ListKeys(samples, row).Any(key => key != group && keys.Contains(key));
+    }
 }
