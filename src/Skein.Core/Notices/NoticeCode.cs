@@ -118,8 +118,8 @@ internal enum NoticeCode
     [Note] Duplicates,
 
     /// <summary>
-    /// Some inputs occur many times, and all of their copies are held out. A model learns those inputs only if it is trained again on all
-    /// rows after scoring. Pass <c>--refit</c> for that, unless the message says that Skein has already applied it.
+    /// Some inputs occur many times, and all of their copies are held out. Skein therefore trains the model again on all rows after
+    /// scoring. Functions and asynchronous workers cannot do that, so their model lacks those inputs.
     /// </summary>
     [Note] FrequentInputs,
 
@@ -294,16 +294,16 @@ internal enum NoticeCode
     [Warning] TargetLeakage,
 
     /// <summary>
-    /// Related rows, such as those of one customer or patient, are in both the training data and the held-out data. The metrics are
-    /// therefore too good for new customers or patients. Pass <c>--group-column</c> to keep each group on one side. In a federated
-    /// simulation, the warning can also mean that a group is divided among clients. Use fewer clients then, or a <c>--partition</c> that
-    /// keeps groups whole.
+    /// Related samples, such as those of one customer or patient, are in both the training data and the held-out data, and this job cannot
+    /// split them again by itself. The metrics are therefore too good for new customers or patients. Pass <c>--group-column</c> to keep
+    /// each group on one side. In a federated simulation, the warning can also mean that a group is divided among clients. Use fewer
+    /// clients then, or a <c>--partition</c> that keeps groups whole.
     /// </summary>
     [Warning] GroupLeakage,
 
     /// <summary>
-    /// The scored rows are not later than the training rows, so the metrics are too good for future data. Pass <c>--time-column</c> to hold
-    /// out the latest rows. If you pass <c>--test-data</c>, it should be later than the training data.
+    /// The scored rows are not later than the training rows, so the metrics are too good for future data. If you pass <c>--test-data</c>,
+    /// it should be later than the training data. Otherwise this job cannot split by time by itself, so pass <c>--time-column</c>.
     /// </summary>
     [Warning] TimeLeakage,
 
@@ -331,10 +331,9 @@ internal enum NoticeCode
     // Warnings about the data
 
     /// <summary>
-    /// A class has only one training sample or none, so the model cannot learn it. Add samples, or merge the class with another. If all of
-    /// its rows were held out, <c>--folds</c> trains the saved model on all rows. In a federation, the warning can also mean that fewer
-    /// rows or groups than the schema's <c>min_count</c> have the class. The model and its report then reveal that the class occurs, so
-    /// merge it before you pass them on.
+    /// A class has only one training sample or none, so the model cannot learn it. Add samples, or merge the class with another. In a
+    /// federation, the warning can also mean that fewer rows or groups than the schema's <c>min_count</c> have the class. The model and its
+    /// report then reveal that the class occurs, so merge it before you pass them on.
     /// </summary>
     [Warning] RareClass,
 

@@ -20,7 +20,7 @@ internal sealed record IntervalCalibration(int Rows, float[] Knots, float[] Scal
 {
     // Scales from fewer rows would fit their errors too closely, and the intervals would be too narrow.
     private const int RowsPerKnot = 50, MaxKnots = 10, MaxQuantiles = 200;
-    private const double MinScale = 0.05, Rounding = 1e-6;
+    private const double MinScale = 0.05, Rounding = 1e-6, DriftMargin = 2;
 
     /// <summary>The output columns.</summary>
     public static ColumnSpec[] Specs { get; } = [new("lower", ColumnKind.Number), new("upper", ColumnKind.Number)];
@@ -57,6 +57,20 @@ internal sealed record IntervalCalibration(int Rows, float[] Knots, float[] Scal
         for (int row = 0; row < errors.Length; row++) errors[row] /= fitted.ScaleAt(predictions[row]);
         Array.Sort(errors);
         return fitted with { Quantiles = QuantilesOf(rows.Length, place => errors[place]), ClipsAtZero = true };
+    }
+
+    /// <summary>Returns the calibration for rows that are later than the held-out ones.</summary>
+    /// <remarks>
+    /// The held-out periods show only one course of a drift, and the next may be steeper. So the part of the error that periods have in
+    /// common is doubled. For a random walk, a 90% interval then covers about 90% of an equally long future on average, instead of 73%.
+    /// </remarks>
+    /// <param name="drift">The result of <see cref="MetricIntervals.MeasureDrift"/>.</param>
+    public IntervalCalibration Widen(double drift)
+    {
+        if (drift == 0) return this;
+        // The next drift may also hit the predictions that the last has spared, so all get the same addition.
+        double added = ((DriftMargin * DriftMargin) - 1) * drift * Scales.Average(static scale => (double)scale * scale);
+        return this with { Scales = Array.ConvertAll(Scales, scale => (float)Math.Sqrt(((double)scale * scale) + added)) };
     }
 
     /// <summary>Returns the <see cref="Quantiles"/> of some rows, given the error at each place in their ascending order.</summary>

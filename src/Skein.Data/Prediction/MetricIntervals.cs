@@ -37,6 +37,19 @@ internal sealed class MetricIntervals(Target target, int rows, byte[]? blocks, R
 
     private int Sampling => dependent is null ? interval : 1;
 
+    /// <summary>Returns the share of a regression's squared error that whole periods have in common; 0 without periods.</summary>
+    public double MeasureDrift()
+    {
+        if (!IsByTime || dependent is null) return 0;
+        ILookup<int, double> periods = Residuals.Index().ToLookup(row => kept[row.Index].Block, static row => row.Item.Residual);
+        double all = periods.Sum(static period => period.Sum(static residual => residual * residual));
+        if (all == 0 || kept.Count <= periods.Count) return 0;
+        double shared = periods.Sum(static period => period.Count() * Math.Pow(period.Average(), 2));
+        // Independent errors add the variance to each period's sum on average, and seldom twice as much to all.
+        double ofChance = 2 * periods.Count * (all - shared) / (kept.Count - periods.Count);
+        return Math.Max(0, shared - ofChance) / all;
+    }
+
     /// <summary>Adds the rows of the other processes.</summary>
     public void Merge(ReadingGroup peers)
     {

@@ -188,8 +188,9 @@ public abstract class Predictor : IDisposable
             $"--interval needs a regression model of a table, not a {(Target.IsClassification ? "classifier" : "text model")}: "
             + "remove the option"),
         { } probability => Calibration?.For(probability) ?? throw new ArgumentException(
-            "--interval needs the model's errors on held-out rows, but it is from an earlier version of Skein or from a federation without "
-            + "validation rows: train it again, from scratch or with --init-from"),
+            "--interval needs the model's errors on held-out rows, but it is from an earlier version of Skein, from a federation without "
+            + "validation rows, or from a random split of drifting rows: train it again, from scratch or with --init-from, and name any "
+            + "--time-column"),
     };
 
     /// <summary>Opens the data, and returns the content of the predictions' file.</summary>

@@ -68,6 +68,9 @@ public sealed class TaskScore
     /// <summary>The metrics on the rows that do not repeat the training data, if only some do; otherwise null.</summary>
     internal IReadOnlyDictionary<string, double>? UnseenMetrics { get; set; }
 
+    /// <summary>The score of a random split, if a leak in that split has made the job hold out other rows; otherwise null.</summary>
+    internal TaskScore? OfRandomSplit { get; set; }
+
     /// <summary>The importance of a table model's columns, or null.</summary>
     internal ImportanceReport? Importance { get; set; }
 

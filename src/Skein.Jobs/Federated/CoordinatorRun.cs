@@ -72,7 +72,7 @@ internal sealed partial class CoordinatorRun(CoordinatorJob job, FederatedTask t
         RoundClock clock = run.StartClock(server.HadRounds);
         var rounds = new List<RoundRecord>();
         // Late devices must not hold the results back. Their reports are added afterwards.
-        server.OnDeliveryDelayed = () => ConcludeAsync(server, options, run, rounds, clock, cancellationToken);
+        server.OnDeliveryDelayed = ConcludeEarlyAsync;
         await foreach (RoundRecord measured in server.RoundsAsync(cancellationToken))
         {
             // The workload's test data say nothing about a task that the devices bring.
@@ -84,6 +84,18 @@ internal sealed partial class CoordinatorRun(CoordinatorJob job, FederatedTask t
         }
 
         return await ConcludeAsync(server, options, run, rounds, clock, cancellationToken);
+
+        async Task ConcludeEarlyAsync()
+        {
+            try
+            {
+                await ConcludeAsync(server, options, run, rounds, clock, cancellationToken);
+            }
+            catch (JobFailedException)
+            {
+                // The late devices are served first. The model is then judged again, which fails the job.
+            }
+        }
     }
 
     public void Dispose() => data?.Dispose();

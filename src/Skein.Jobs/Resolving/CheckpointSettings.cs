@@ -118,7 +118,8 @@ internal sealed record CheckpointSettings(CheckpointStorage? Storage, bool Resum
         if (options is not { Checkpoints.Storage: null, RunDirectory: { } run } || settings.Continues(run)) return;
         var folder = new CheckpointFolder(settings.StorageOf(run));
         long last = folder.FindProtectedStep(replacesOptional: RepeatedCall.IsOfProgram);
-        bool replacesFolds = options.Spec.Folds is not null && !RepeatedCall.IsOfProgram && folder.HasFolds();
+        bool mayHaveFolds = options.Spec.Folds is not null || options.Task.Traits.Options.Contains("--refit");
+        bool replacesFolds = mayHaveFolds && !RepeatedCall.IsOfProgram && folder.HasFolds();
         if (last == 0 && !replacesFolds) return;
 
         // If the earlier job is still running, report that instead.

@@ -6,7 +6,7 @@ public sealed record BaselineVerdict
     /// <summary>
     /// <c>better</c> if the whole <see cref="GainInterval"/> is above 0; <c>unclear</c> if only the <see cref="Gain"/> is;
     /// <c>not-better</c> if that is not; <c>overconfident</c> if it is, but the log loss is far above that of guessing; or <c>unknown</c>
-    /// if the test data has no labels or only repeats the training data.
+    /// if the test data has no labels, only repeats the training data, or has a leak that Skein has found but cannot remove.
     /// </summary>
     public required string Outcome { get; init; }
 

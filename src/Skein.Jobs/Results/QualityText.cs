@@ -18,6 +18,7 @@ internal static class QualityText
             NameScoredRows(run), OmitLoss(run.TestMetrics!), run.BaselineMetrics, run.TestIntervals,
             run.BaselineLoss is null ? run.InitialMetrics : null, run.Baseline),
         run.Validation?.ForPeople(),
+        DescribeRandomSplit(run),
         DescribeSavedStep(run),
         DescribeUnseen(run),
         run.Refitted && run.Validation?.Folds is null ? "the saved model was trained again on all rows" : null,
@@ -80,13 +81,22 @@ internal static class QualityText
         { } best => $"saved: step {best:N0} of {run.Steps:N0}, which had the lowest validation loss",
     };
 
+    private static string? DescribeRandomSplit(TrainSummary run)
+    {
+        if (run is not { RandomSplitMetrics: { } metrics, Validation: { } split }) return null;
+        IEnumerable<string> columns = new[] { split.GroupColumn, split.TimeColumn }.OfType<string>().Select(static name => $"'{name}'");
+        return Notice.Printable($"a random split, for rows of a known {string.Join(" and ", columns)}: {ListValues(metrics)}");
+    }
+
+    private static string ListValues(IReadOnlyDictionary<string, double> metrics) =>
+        string.Join(", ", OmitLoss(metrics).Select(static metric => $"{metric.Key} {metric.Value:0.0000}"));
+
     private static string? DescribeUnseen(TrainSummary run)
     {
         if (run.UnseenTestMetrics is not { } metrics) return null;
-        IEnumerable<string> values = OmitLoss(metrics).Select(static metric => $"{metric.Key} {metric.Value:0.0000}");
         string unit = run.TestUnit ?? (run.Perplexity is null ? "rows" : "passages");
         string repeated = run.Validation?.GroupColumn is null ? "inputs" : "inputs or groups";
-        return $"without the {unit} that repeat training {repeated}: {string.Join(", ", values)}";
+        return $"without the {unit} that repeat training {repeated}: {ListValues(metrics)}";
     }
 
     private static string? DescribeDecisions(TrainSummary run)

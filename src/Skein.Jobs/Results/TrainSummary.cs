@@ -490,6 +490,15 @@ public sealed record TrainSummary
     /// </summary>
     public IReadOnlyDictionary<string, double>? UnseenTestMetrics { get; init; }
 
+    /// <summary>
+    /// The metrics of a random split, if Skein found undeclared groups or a drift, and therefore took the <see cref="TestMetrics"/> from
+    /// whole groups or the latest rows. They apply only to new rows of known groups and times. Otherwise null, and in a study's trials.
+    /// </summary>
+    public IReadOnlyDictionary<string, double>? RandomSplitMetrics { get; init; }
+
+    /// <summary>The verdict of the random split, if a leak in that split has given the run another verdict; otherwise null.</summary>
+    public BaselineVerdict? RandomSplitVerdict { get; init; }
+
     /// <summary>A custom workload's own test metrics by name, from its objective and its <c>Evaluate</c> function.</summary>
     public IReadOnlyDictionary<string, double>? WorkloadMetrics { get; init; }
 
@@ -613,6 +622,8 @@ public sealed record TrainSummary
         Baseline = score.Evaluation is null ? score.Baseline : null,
         BaselineMetrics = score.BaselineMetrics,
         Verdict = Skein.Jobs.Results.Verdict.Decide(score, score.Loss ?? TestLoss),
+        RandomSplitMetrics = score.OfRandomSplit?.Metrics,
+        RandomSplitVerdict = score.OfRandomSplit is { } random ? Skein.Jobs.Results.Verdict.Decide(random, random.Loss!.Value) : null,
         DecisionThreshold = score.Evaluation?.Target.Threshold ?? score.BoxThreshold,
         TestCharts = score.Evaluation is null ? null : EvaluationCharts.Of(score.Evaluation),
         TestResiduals = score.Evaluation is null ? null : ResidualCharts.Of(score.Evaluation),

@@ -33,7 +33,7 @@ public sealed record ValidationSummary
         Rows = score.Rows,
         Folds = data.Options.Folds,
         GroupColumn = data.HeldOut.GroupColumn,
-        TimeColumn = data.Options.TimeColumn,
+        TimeColumn = data.Options.TimeColumn ?? data.Options.Leak?.Time,
         Note = score.Note,
     };
 

@@ -86,6 +86,20 @@ internal static class Verdict
         };
     }
 
+    /// <summary>Abstains if the run's own split has a leak that the job could not remove, unless the model loses even with it.</summary>
+    /// <param name="run">The summary.</param>
+    /// <param name="findings">The notices about the split that gave the score.</param>
+    public static TrainSummary AbstainOnLeak(TrainSummary run, IEnumerable<Notice> findings)
+    {
+        if (run is not { Verdict: { Outcome: "better" or "unclear" } leaked, Validation.Kind: not "file" }) return run;
+        if (!findings.Any(IsLeak)) return run;
+        const string Text = "The split may leak, as a warning explains, so the score cannot show whether the model beats the baseline.";
+        return run with { Verdict = new() { Outcome = "unknown", Metric = leaked.Metric, Text = Text }, RandomSplitVerdict = leaked };
+
+        static bool IsLeak(Notice notice) =>
+            notice.Kind is NoticeCode.GroupLeakage or NoticeCode.TimeLeakage or NoticeCode.DuplicateLeakage;
+    }
+
     /// <summary>Returns the part of a language model's test split that decides.</summary>
     public static ComparedRows FindComparedText(TaskData data)
     {

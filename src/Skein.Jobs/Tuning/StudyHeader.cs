@@ -12,7 +12,7 @@ namespace Skein.Jobs.Tuning;
 internal static class StudyHeader
 {
     public const string DataKey = "data_sha256", CheckpointDirectoryKey = "checkpoint_dir", DataRulesKey = "default_data_rules";
-    public const string ResolvedKey = "resolved";
+    public const string ResolvedKey = "resolved", RefitKey = "extended_refit";
 
     public const string JobKey = "job";
     private const int IdLength = 8;
@@ -45,7 +45,7 @@ internal static class StudyHeader
             .. (asked[DataKey]?.AsObject() ?? []).Where(input => input.Value is not null && stored[DataKey]?[input.Key] is not null)
                 .Select(static input => input.Key),
         ];
-        string[] kept = [StudyFiles.IdKey, DataKey, DataRulesKey, JobOption.KeyOf(DataRules.Option), ResolvedKey];
+        string[] kept = [StudyFiles.IdKey, DataKey, DataRulesKey, JobOption.KeyOf(DataRules.Option), ResolvedKey, RefitKey];
         if (FindDifference(stored, asked, [.. kept, .. unknown, .. hashed]) is { } difference)
         {
             throw new UsageException(

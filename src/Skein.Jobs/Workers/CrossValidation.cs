@@ -16,7 +16,8 @@ namespace Skein.Jobs.Workers;
 /// </summary>
 /// <remarks>
 /// Each fold fits its own preprocessing. Federations take no folds. In a refit, the held-out rows give the score and the threshold, and a
-/// tenth of the other rows decides early stopping. With test data, the saved model itself is scored.
+/// tenth of the other rows decides early stopping. With test data, the saved model itself is scored. After a found leak, one more fit
+/// scores a random split.
 /// </remarks>
 /// <param name="control">The job's requests to save and stop.</param>
 /// <param name="cancellationToken">The job's token.</param>
@@ -36,7 +37,7 @@ internal sealed class CrossValidation(FitControl control, CancellationToken canc
     /// <returns>The worker with the folds' results; null if the ranks have paused, so that new ones can join.</returns>
     public Worker? Run(Worker worker)
     {
-        if (worker.Options.Data.Options.ScoredFits is not { } fits) return worker;
+        if (worker.Options.Data.Options.EarlierFits is not { } fits) return worker;
         count = fits;
         CheckStrategy(worker);
         using FitTeams? alone = worker.Group is null ? FitTeams.CreateAlone() : null;
@@ -47,7 +48,12 @@ internal sealed class CrossValidation(FitControl control, CancellationToken canc
 
         HashSet<int> finished = [.. group.GatherObjects(ListFinished()).SelectMany(static folds => folds)];
         if (TrainFolds(worker, group, finished, run) is not { } results) return null;
-        var folds = new OutOfFold(store!.Key, results) { Interval = OutOfFold.IntervalOf(worker.Options.Data) };
+        int scored = worker.Options.Data.Options.ScoredFits!.Value;
+        var folds = new OutOfFold(store!.Key, results[..scored])
+        {
+            Interval = OutOfFold.IntervalOf(worker.Options.Data),
+            RandomFit = results.ElementAtOrDefault(scored),
+        };
         bool hasResumed = group.GatherObjects(finished.Count > 0 || store.HasResumedCheckpoint).Contains(true);
         PreparedJob options = worker.Options with { Checkpoints = worker.Options.Checkpoints with { HasResumedFolds = hasResumed } };
         return worker with { Options = options, Folds = folds, MaxSteps = FindLastStep(options, folds) };
@@ -98,8 +104,10 @@ internal sealed class CrossValidation(FitControl control, CancellationToken canc
     /// <summary>Returns the step at which training on all rows ends: where the folds' best models were, on average; or null.</summary>
     private static long? FindLastStep(PreparedJob options, OutOfFold result)
     {
-        if (result.Folds.Any(static fold => fold.Length is null)) return options.Spec.MaxSteps;
-        long steps = (long)Math.Round(result.Folds.Average(static fold => fold.Length!.Value) * FoldFit.UnitOfLength(options));
+        // So the saved model does not depend on whether a found leak is real.
+        FoldResult[] fits = result.RandomFit is { } random ? [random] : result.Folds;
+        if (fits.Any(static fold => fold.Length is null)) return options.Spec.MaxSteps;
+        long steps = (long)Math.Round(fits.Average(static fold => fold.Length!.Value) * FoldFit.UnitOfLength(options));
         return Math.Clamp(steps, 1, options.Spec.MaxSteps ?? long.MaxValue);
     }
 
@@ -166,7 +174,8 @@ internal sealed class CrossValidation(FitControl control, CancellationToken canc
         bool trains = finished.Count < count;
         bool speaks = trains && group.Rank == 0;
         using FitTeams teams = FitTeams.Split(group, trains ? ChooseTeamSize(worker) : group.WorldSize);
-        string work = worker.Options.Spec.Folds is null ? "training the model to score" : $"cross-validating {count} folds";
+        int? folds = worker.Options.Spec.Folds;
+        string work = folds is null ? $"training the {Plural.Inflect(count, "model")} to score" : $"cross-validating {folds} folds";
         if (speaks) Messages.Inform($"{work} on {Plural.Count(Math.Min(count, teams.Count) * teams.Size, "worker")}");
         int interval = OutOfFold.IntervalOf(worker.Options.Data);
         var queue = new FitQueue(teams, [.. Enumerable.Range(0, count).Select(Schedule)]);
@@ -178,7 +187,7 @@ internal sealed class CrossValidation(FitControl control, CancellationToken canc
                 if (AwaitFold(queue, fold) is not { } result) return null;
                 if (finished.Contains(fold) || group.Rank > 0) continue;
                 if (store!.IsPeriodic) store.WriteResult(fold, result);
-                if (count > 1) Messages.Inform($"fold {fold + 1} of {count}: loss {result.Loss:0.0000} on {result.Rows:N0} rows");
+                if (fold < folds) Messages.Inform($"fold {fold + 1} of {folds}: loss {result.Loss:0.0000} on {result.Rows:N0} rows");
             }
         }
         catch (UsageException)

@@ -98,7 +98,7 @@ internal sealed class FoldStore(PreparedJob job, string run, string key)
         var results = new Dictionary<int, FoldResult>();
         for (int fold = 0; fold < count; fold++)
         {
-            FoldResult? result = ofRun?.Key == key ? ofRun.Folds?.ElementAtOrDefault(fold) : null;
+            FoldResult? result = ofRun?.Key == key ? ofRun.Folds?.ElementAtOrDefault(fold) ?? ofRun.RandomFit : null;
             result ??= TryRead<FoldResult>(() => ReadFile($"{NameOf(fold)}.json"));
             if (result is { Predictions: not null, Truth: not null }) results[fold] = result;
         }
@@ -159,6 +159,7 @@ internal sealed class FoldStore(PreparedJob job, string run, string key)
         // These options change what the folds learn, so results without them must not match.
         string training = FoldFit.NeedsAllWorkers(job) ? job.Strategy.Name : "";
         if (job.Spec.QuantizationAware) training += "quantized";
+        if (job.Data.Options.Leak is { } leak) training += $"{leak.Group}\n{leak.Time}";
 
         using var keys = new MemoryStream();
         keys.Write(Encoding.UTF8.GetBytes(rows + training));

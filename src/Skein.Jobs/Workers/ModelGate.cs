@@ -7,7 +7,10 @@ namespace Skein.Jobs.Workers;
 /// Guards a run directory whose model has beaten its baseline. The new model is written to a staging folder, and replaces that one only if
 /// its training has not failed. Otherwise it goes to <see cref="RunFiles.RejectedFolder"/>. Only rank 0 uses it.
 /// </summary>
-/// <remarks>A score that is merely worse is no failure, because it may be noise or harder data.</remarks>
+/// <remarks>
+/// A score that is merely worse is no failure, because it may be noise or harder data. A found leak may be a false alarm, so a model that
+/// wins on a random split counts as working, whatever it scores on new groups or later rows.
+/// </remarks>
 internal sealed class ModelGate
 {
     // Temporary files are not uploaded to a bucket.
@@ -34,14 +37,14 @@ internal sealed class ModelGate
         DiscardStaging(directory);
         if (!File.Exists(Path.Combine(directory, ModelFolder.Name, ModelFolder.DescriptionFile))) return null;
         TrainSummary? summary = TrainSummary.ReadFile(Path.Combine(directory, RunFiles.PreviousSummary));
-        return summary is not null && IsKnownToWork(summary) ? new(directory, summary.Verdict!) : null;
+        return summary is not null && IsKnownToWork(summary) ? new(directory, SelectVerdict(summary)!) : null;
     }
 
     /// <summary>Returns the warning for which a new model must not replace the earlier one; null if it may.</summary>
     public Notice? FindObjection(TrainSummary summary)
     {
-        Notice? failure = summary.Notices.FirstOrDefault(IsFailure);
-        return failure?.Kind == NoticeCode.AtChance && IsWithinNoise(summary.Verdict) ? null : failure;
+        Notice? failure = FindFailure(summary);
+        return failure?.Kind == NoticeCode.AtChance && IsWithinNoise(SelectVerdict(summary)) ? null : failure;
     }
 
     /// <summary>Moves the new model into a run's folder, in place of any model there.</summary>
@@ -68,17 +71,28 @@ internal sealed class ModelGate
         if (Directory.Exists(staging)) SystemFiles.Current.DiscardDirectory(staging);
     }
 
-    private static bool IsFailure(Notice notice) =>
-        notice.Kind is NoticeCode.AtChance or NoticeCode.DivergingLoss or NoticeCode.FindsNothing;
+    private static BaselineVerdict? SelectVerdict(TrainSummary summary) => summary.RandomSplitVerdict ?? summary.Verdict;
+
+    // The warnings about the score then concern other rows.
+    private static bool WinsOnRandomFit(TrainSummary summary) =>
+        summary is { RandomSplitMetrics: { } metrics, RandomSplitVerdict.Outcome: "better" }
+        && !FindsNothing(summary with { TestMetrics = metrics });
+
+    private static bool FindsNothing(TrainSummary summary) =>
+        new OutcomeEvidence(summary, guessing: null).WarnOfNothingFound(OutcomeEvidence.CheckInputs) is not null;
+
+    private static Notice? FindFailure(TrainSummary summary) => summary.Notices.FirstOrDefault(notice =>
+        notice.Kind == NoticeCode.DivergingLoss
+        || (notice.Kind is NoticeCode.AtChance or NoticeCode.FindsNothing && !WinsOnRandomFit(summary)));
 
     private static bool IsKnownToWork(TrainSummary summary)
     {
         // A language model's score has no interval.
-        bool beatsBaseline = summary.Verdict is { Outcome: "better" } or { Outcome: "unclear", GainInterval: null };
+        bool beatsBaseline = SelectVerdict(summary) is { Outcome: "better" } or { Outcome: "unclear", GainInterval: null };
         // A paused run's model is only a stage of its own training.
-        if (!beatsBaseline || summary.PausedAt is not null || summary.Notices.Any(IsFailure)) return false;
+        if (!beatsBaseline || summary.PausedAt is not null || FindFailure(summary) is not null) return false;
         // A short run has no warning, even if it finds nothing.
-        return new OutcomeEvidence(summary, guessing: null).WarnOfNothingFound(OutcomeEvidence.CheckInputs) is null;
+        return WinsOnRandomFit(summary) || !FindsNothing(summary);
     }
 
     // A weak signal is just above chance on one night, and just below on the next.

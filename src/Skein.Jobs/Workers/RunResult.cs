@@ -100,6 +100,7 @@ internal sealed class RunResult(WorkerFit fit, string checksum, RankUsage[] usag
         summary = summary.WithEarlier(EarlierAttempts.Read(directory));
         summary = TrainingOutcome.Judge(Options, summary, saved.Test);
         summary = Verdict.CompareWithGuessing(summary, Options.Data);
+        summary = Verdict.AbstainOnLeak(summary, DataReport.NoticesIn(Options.Data.Report));
         summary = summary with { RunDirectory = Options.RunUrl ?? summary.RunDirectory, ModelDirectory = Locate(ModelFolder.Name) };
         summary = summary.WithJobNotices() with { FitWorkers = fit.FitWorkers ?? summary.Workers };
         return summary with { PhaseSeconds = Options.Context.Phases.Read() };

@@ -76,10 +76,13 @@ internal sealed record SavedModel(string? Folder, ModelDescription Description)
             throw new DivergenceException($"held-out loss {test.Loss}{remedy}");
         }
 
-        if (context.Description.PreprocessingKind == TablePreprocessor.Kind
-            && test.Evaluation is { Target.IsClassification: false, Intervals.Residuals: var residuals })
+        // The errors of random rows say nothing about those after a drift.
+        bool ignoresDrift = DataReport.NoticesIn(data.Report).Any(static notice => notice.Kind == NoticeCode.TimeLeakage)
+            && !data.HeldOut.IsGiven;
+        if (context.Description.PreprocessingKind == TablePreprocessor.Kind && !ignoresDrift
+            && test.Evaluation is { Target.IsClassification: false, Intervals: { } errors })
         {
-            var calibration = IntervalCalibration.Of(residuals);
+            var calibration = IntervalCalibration.Of(errors.Residuals)?.Widen(errors.MeasureDrift());
             // The interval of a model that may predict a negative value must be able to contain it.
             if (calibration is not null && test.Evaluation.Target.IsNeverNegative == false)
             {

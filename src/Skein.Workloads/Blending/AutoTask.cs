@@ -149,6 +149,6 @@ internal sealed class AutoTask : TableLearnerTask
         }
 
         // The fit on all rows gets whatever the folds leave.
-        return options.Fold is null ? seconds : seconds / (options.ScoredFits!.Value + 1);
+        return options.Fold is null ? seconds : seconds / (options.EarlierFits!.Value + 1);
     }
 }

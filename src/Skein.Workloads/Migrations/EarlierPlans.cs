@@ -6,6 +6,9 @@ internal static class EarlierPlans
     /// <summary>Stands for the values of a run, a study or a coordinator of the releases up to 0.2d, which stored none.</summary>
     public const string Unrecorded = $"{Mark}={Released}";
 
+    /// <summary>Keeps the new trials of a study from up to 0.6.0 on the split of its earlier ones.</summary>
+    public const string SplitOfStudy = "extended-refit=False";
+
     private const string Mark = "defaults", Released = "released";
 
     // Each of these decides a run's shapes, optimizer state, rows or privacy. A run that has the group but lacks the name had this value.
@@ -13,6 +16,7 @@ internal static class EarlierPlans
     [
         ("model", "divides-images", "False"),
         ("model", "empty-cells", "False"),
+        ("model", "extended-refit", "False"),
         ("model", "fits-context", "False"),
         ("model", "floor-at-zero", "False"),
         ("model", "group-norm", "True"),

@@ -60,6 +60,7 @@ internal sealed class DataReport(IEnumerable<string> lines, IEnumerable<Notice> 
                 .OrderBy(static type => type.Key)
                 .Select(static type => $"  {type.Key.ToName(),-11} {ListOnOneLine([.. type.Select(static column => column.Name)])}"),
         ];
+        if (table.Decisions?.Leak?.Describe(target.Name) is { } leak) lines = [.. lines, $"  {"split",-11} not at random, because {leak}"];
         return new(lines, NotesFirst([.. table.Findings, .. NoteImages(table)])) { Columns = table.Usage };
     }
 

@@ -16,12 +16,17 @@ internal sealed record OutOfFold(string Key, FoldResult[] Folds)
     /// <summary>The folds keep the predictions of one in so many rows.</summary>
     public int Interval { get; init; } = 1;
 
+    /// <summary>The result of the fit of <see cref="TaskOptions.HasRandomFit"/>, or null.</summary>
+    public FoldResult? RandomFit { get; init; }
+
     /// <summary>Returns the <see cref="Interval"/> for a job's data. It bounds what every rank holds and the run stores.</summary>
     public static int IntervalOf(TaskData data) =>
         1 + ((data.Rows - 1) / Math.Max(TablePlan.SmallTableRows, MaxScores / data.Splits!.Target!.Width));
 
     public TaskScore Score(Target target, bool isByTime, bool crossFitsThreshold = false)
     {
+        // After a drift, the mean of all rows would be a baseline that has seen the answers.
+        if (Folds is [{ Shares: { } shares } only]) target = target with { Shares = shares, Mean = only.Mean };
         (ScoredBatch[] batches, byte[]? blocks, ReadingGroup alone) = ([.. Batches()], Blocks(isByTime), ReadingGroup.Alone);
         double[] weights = Array.ConvertAll(batches, static batch => batch.Weights?.Sum() ?? batch.Rows.Length);
         IEnumerable<ScoredBatch> decided = crossFitsThreshold ? new CrossFit(blocks, alone).Decide(batches, target, alone) : batches;
@@ -72,6 +77,12 @@ internal sealed record FoldResult(byte[] Predictions, byte[] Truth, byte[]? Bloc
     /// <summary>The bytes of the float64 weights; null if they are equal.</summary>
     public byte[]? Weights { get; init; }
 
+    /// <summary>The shares of the classes in the fold's training rows, from which its baseline predicts; null unless split by time.</summary>
+    public IReadOnlyList<double>? Shares { get; init; }
+
+    /// <summary>The prediction of a regression's baseline, from those rows; null for a classifier.</summary>
+    public float? Mean { get; init; }
+
     internal int Rows => Truth.Length / sizeof(double);
 
     /// <summary>Predicts the rows of a fold. All of the context's peers call it.</summary>
@@ -99,12 +110,15 @@ internal sealed record FoldResult(byte[] Predictions, byte[] Truth, byte[]? Bloc
         int[] order = [.. Enumerable.Range(0, kept.Length).OrderBy(at => kept[at].Row)];
         float[] predictions = [.. order.SelectMany(at => new ArraySegment<float>(all, at * width, width))];
         double[] truth = Array.ConvertAll(order, at => kept[at].Truth);
-        byte[]? blocks = context.Splits.Split!.Of(RowRole.Test).Blocks()?.Where((_, row) => IsKept(first + row)).ToArray();
+        RowKeys keys = context.Splits.Split!.Of(RowRole.Test);
+        byte[]? blocks = keys.Blocks()?.Where((_, row) => IsKept(first + row)).ToArray();
         return new(
             [.. MemoryMarshal.AsBytes(predictions.AsSpan())], [.. MemoryMarshal.AsBytes(truth.AsSpan())],
             blocks is null ? null : context.Rows.OwnersAmong(peers).Concat(blocks), scorer.Loss ?? loss!.Value, length)
         {
             Weights = target.IsWeighted ? [.. MemoryMarshal.AsBytes(Array.ConvertAll(order, at => kept[at].Weight).AsSpan())] : null,
+            Shares = keys.Times is null ? null : target.Shares,
+            Mean = target.IsClassification ? null : target.Baseline,
             Importance = context.Options.Fold + 1 == context.Options.ScoredFits ? HeldOutImportance.Of(context) : null,
         };
 

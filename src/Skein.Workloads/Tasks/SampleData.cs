@@ -32,6 +32,7 @@ internal abstract class SampleData(LearningTask task, TaskOptions options) : Tas
     {
         get
         {
+            if (Options.Leak is { } leak) return new(leak.Time is null ? "group" : "time", leak.Group);
             bool mayDiffer = Options.Window is not null || Options.GroupColumn is not null;
             if (!mayDiffer || Splits!.Split?.TrainingKeys() is not { } keys) return HeldOutRows.Of(Options, HasTestData);
             string? group = keys.HasGroups ? Options.GroupColumn : null;
@@ -42,7 +43,7 @@ internal abstract class SampleData(LearningTask task, TaskOptions options) : Tas
 
     /// <summary>The rows behind the test metrics. A refit and folds by time score only some, which the ranks find together.</summary>
     public Dataset<(Tensor Features, Tensor Labels)> Scored =>
-        IsCrossValidated && Options is { Folds: null, Refit: true } or { TimeColumn: not null }
+        IsCrossValidated && Options is { Folds: null, Refit: true } or { TimeColumn: not null } or { Leak.Time: not null }
         ? later ??= Splits!.Train.Keep(FindScoredRows(), Options.Group)
         : Splits!.Test;
 

@@ -40,9 +40,10 @@ internal static class TargetScore
         OutOfFold? folds = data.IsCrossValidated || !isTest ? context.Folds : null;
         bool isReused = isTest && data.TestsOnValidation && (folds is not null || !context.HasOwnValidation);
         bool choseThreshold = isReused && target.Threshold != context.Splits.Target!.Threshold;
-        TaskScore score = folds?.Score(target, context.Options is { TimeColumn: not null, GroupColumn: null }, choseThreshold)
-            ?? Measure();
+        TaskScore score = folds?.Score(target, isByTime: data.HeldOut is { Kind: "time", GroupColumn: null }, choseThreshold) ?? Measure();
         if (!isTest) return score;
+
+        if (folds?.RandomFit is { } random) score.OfRandomSplit = new OutOfFold(folds.Key, [random]).Score(target, isByTime: false);
 
         bool canFold = !data.HasTestData && context.Folds is null && data.IsTable;
         string[] scarce = Scarcity(score.Evaluation!, canFold ? "--folds 5 scores more rows" : "add rows");

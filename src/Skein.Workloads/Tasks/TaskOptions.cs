@@ -102,7 +102,17 @@ internal sealed record TaskOptions
     /// <summary>The number of fits that give the score before the saved model trains on all rows; null for none.</summary>
     public int? ScoredFits => Folds ?? (Refit ? 1 : null);
 
-    /// <summary>The fold of <c>--folds</c> that is the test data, from 0. Null for the job itself.</summary>
+    /// <summary>The found columns that choose the rows of the <see cref="ScoredFits"/>, or null.</summary>
+    [JsonIgnore]
+    public SplitLeak? Leak { get; init; }
+
+    /// <summary>Whether one more fit scores a random split, for comparison. A study's trials do without it.</summary>
+    public bool HasRandomFit => Leak is not null && !ValidationMetrics;
+
+    /// <summary>The number of all fits that precede that of the saved model; null for none.</summary>
+    public int? EarlierFits => ScoredFits + (HasRandomFit ? 1 : 0);
+
+    /// <summary>The one of the <see cref="EarlierFits"/> whose held-out rows are the test data, from 0. Null for the job itself.</summary>
     public int? Fold { get; init; }
 
     /// <summary>The task's choices for its model, which the run stores and repeats. A fold follows its job.</summary>
@@ -212,13 +222,16 @@ internal sealed record TaskOptions
             Ignored = Ignore,
             Types = ColumnTypes.ParseOverrides(Column),
         };
+        bool isRandomFit = HasRandomFit && Fold == ScoredFits;
+        int? folds = isRandomFit ? null : Folds;
         return new(roles)
         {
             Source = source,
             Rules = Rules,
             ValidationSplit = ValidationSplit,
-            Folds = Folds,
-            Refit = Refit && Folds is null,
+            Folds = folds,
+            Refit = Refit && folds is null,
+            Leak = isRandomFit ? null : Leak,
             Fold = Fold,
             Seed = Seed,
             MaxSmallRows = MaxSmallRows,

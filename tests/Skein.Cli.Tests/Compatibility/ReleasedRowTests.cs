@@ -43,13 +43,15 @@ public sealed class ReleasedRowTests : IDisposable
         Assert.ThrowsAny<XunitException>(() => ReadReleasedRows(name).Single().AssertSame(observed));
     }
 
-    // These tasks do not scale their features by the training rows, so a row keeps its identity in another split.
+    // These tasks do not scale their features by the training rows, so a row keeps its identity in another split. The rules
+    // of a stored run keep the job from refitting on all rows.
     [Theory]
     [InlineData("e6fa931b/trees", "claims.csv --target cost --column note:text --model trees")]
     [InlineData("e6fa931b/recommendation", "purchases.csv --task recommend --user-column user --item-column item --target count")]
     public async Task The_same_job_with_another_seed_is_seen_to_train_on_held_out_rows(string name, string job)
     {
         Enter(name);
+        using var stored = new StoredRules(5);
         ObservedRows observed = await ResumedRows.ObserveAsync($"train {job} --seed 1 --run-dir new-run".Split(' '));
         Assert.NotEqual(0, ReadReleasedRows(name).Single().CountLeaks(observed));
     }

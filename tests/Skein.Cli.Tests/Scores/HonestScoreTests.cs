@@ -48,8 +48,8 @@ public sealed class HonestScoreTests : IDisposable
         TrainSummary random = await NewTaskTests.TrainAsync(Job);
         TrainSummary honest = await NewTaskTests.TrainAsync(Job with { GroupColumn = "customer_id", Folds = 3 });
 
-        Assert.InRange(random.TestMetrics!["auc"], 0.9, 1);
-        Assert.EndsWith("GroupColumn = \"customer_id\"", Assert.Single(random.Warnings!), StringComparison.Ordinal);
+        Assert.InRange(random.RandomSplitMetrics!["auc"], 0.9, 1);
+        Assert.Equal(("group", "customer_id"), (random.Validation!.Kind, random.Validation.GroupColumn));
         // For 30 + 30 independent customers, the AUC of guessing has a standard error of 0.075; for 300 rows it would be 0.033.
         Assert.Equal(0.5, honest.TestMetrics!["auc"], 3 * 0.075);
         Assert.Equal(4 * 0.075, honest.TestIntervals!["auc"][1] - honest.TestIntervals["auc"][0], 0.07);

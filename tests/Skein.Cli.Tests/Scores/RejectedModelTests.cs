@@ -77,6 +77,24 @@ public sealed class RejectedModelTests : IDisposable
     }
 
     [Fact]
+    public async Task A_federation_at_chance_keeps_the_good_model_too()
+    {
+        string[] night =
+            ["train", Exports, "--target", "Fraud", "--model", "trees", "--strategy", "federated", "--clients", "2", "--run-dir", Run];
+        Export("monday.csv", Rows(1, noise: 0));
+        await InProcess.SucceedsAsync(night);
+        string[] good = SnapshotModel();
+        Export("tuesday.csv", Contradict(Rows(2, noise: 0)));
+
+        (int code, _, string[] errors) = await InProcess.RunAsync(night);
+
+        Assert.Equal(ExitCodes.Failed, code);
+        MessageAssert.Names($"guessing…{Model}…{Rejected}", errors[^1]);
+        Assert.Equal(good, SnapshotModel());
+        Assert.InRange(MeasureAccuracy(Rejected), 0, 0.8);
+    }
+
+    [Fact]
     public async Task A_model_at_chance_replaces_nothing_or_another_at_chance()
     {
         foreach (int seed in (int[])[2, 4])
@@ -96,9 +114,10 @@ public sealed class RejectedModelTests : IDisposable
 
         Row Draw()
         {
-            int amount = random.Next(1000);
+            // Uniform integers over a longer range would pass for days, and change the split.
+            int amount = random.Next(360);
             bool isFlipped = random.NextDouble() < noise;
-            return new(amount, random.Next(18, 80), (amount >= 500) != isFlipped ? "yes" : "no");
+            return new(amount, random.Next(18, 80), (amount >= 180) != isFlipped ? "yes" : "no");
         }
     }
 

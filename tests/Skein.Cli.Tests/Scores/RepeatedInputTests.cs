@@ -30,7 +30,8 @@ public sealed class RepeatedInputTests : IDisposable
 
     [Theory]
     [InlineData("--seed 0", true, true)]
-    [InlineData("--validation-split 0.2", false, true)]
+    [InlineData("--validation-split 0.2", true, true)]
+    [InlineData("--validation-metrics", true, true)]
     [InlineData("--seed 0", false, false, 3)]
     public async Task Frequent_inputs_are_refitted_by_default(string options, bool refits, bool isNoted, int? rules = null)
     {

@@ -85,7 +85,8 @@ public sealed class StoredDecisionTests : IDisposable
     [InlineData("--window", "3")]
     public async Task A_table_resumes_to_the_model_of_its_own_split_and_reading(string option, string value)
     {
-        JobSpec job = CreateJob(hasAmbiguousDates: option == "--date-order");
+        // The scored fit of a refit is stored under its options, which this test changes.
+        JobSpec job = CreateJob(hasAmbiguousDates: option == "--date-order") with { Resolved = "extended-refit=False" };
         TrainSummary whole = await NewTaskTests.TrainAsync(job.With(option, value) with { RunDirectory = Path.Combine(folder, "whole") });
         await NewTaskTests.TrainAsync(job.With(option, value) with { PauseAt = 0.5 });
         PassAsDefault(Stored, option);

@@ -1,11 +1,13 @@
+using Skein.Data.Preprocessing.Plan;
 using Skein.Data.Preprocessing.Stages;
 
 namespace Skein.Data.Preprocessing.Checks;
 
 /// <summary>
-/// Warns when a random split flatters a model: when rows with the same identifier, or close in time, have similar targets. It compares each
-/// of the <see cref="AnchorRows"/> with all other rows of its group, so the size of the table does not change the estimate.
+/// Finds a <see cref="SplitLeak"/>: rows with the same identifier, or close in time, that have similar targets. It compares each of the
+/// <see cref="AnchorRows"/> with all other rows of its group, so the size of the table does not change the estimate.
 /// </summary>
+/// <remarks>A job that can refit prepares its table again for the finding, so only the others show the warnings.</remarks>
 internal sealed class SplitCheck : StatisticStage<IRowStatistic>
 {
     private const int FewestRows = 40, Periods = 20, Neighbors = 4;
@@ -19,7 +21,8 @@ internal sealed class SplitCheck : StatisticStage<IRowStatistic>
     public override TablePass Pass => TablePass.Training;
 
     public static bool IsSplitAtRandom(TableDraft draft) =>
-        draft is { Files.Test: null, Roles: { Group: null, Time: null }, Plan: { Fold: null, Window: null }, Table.Window: null };
+        draft is { Files.Test: null, Roles: { Group: null, Time: null }, Table.Window: null }
+        && draft.Plan is { Fold: null, Window: null, Leak: null };
 
     // A small table has no anchors yet: this pass takes all its rows, which saves an earlier one.
     protected override IEnumerable<IRowStatistic> CreateStatistics(TableDraft draft) => draft.Find<AnchorRows>() is { } anchors
@@ -56,6 +59,8 @@ internal sealed class SplitCheck : StatisticStage<IRowStatistic>
                 $"'{target}' drifts with '{time}', so the metrics of a random split are too good for later data: pass --time-column "
                 + ShellWord.Quote(time));
         }
+
+        if (group is not null || drift is not null) draft.Set(new SplitLeak(group, drift?.Suspect.Spec.Name));
     }
 
     private static GroupTally[] TallyInMemory(TableDraft draft, KeySample allRows)

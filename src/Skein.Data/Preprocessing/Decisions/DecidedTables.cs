@@ -17,7 +17,8 @@ internal static class DecidedTables
     {
         if (decisions is null) return TablePreparation.Run(plan, files, stages, group);
         TableDecisions? stored = decisions.Find<TableDecisions>(TableDecisions.Name);
-        if (stored?.Refit == plan.Refit && Follow(stored, plan, files, stages, group) is { } followed) return followed;
+        bool isSplitAlike = stored?.Refit == plan.Refit && stored.Leak == plan.Leak;
+        if (isSplitAlike && Follow(stored!, plan, files, stages, group) is { } followed) return followed;
 
         // The folds must divide the rows among them, although some are prepared only after a resume.
         PackedRoles[] folds = decisions.OfJob?.Find<TableDecisions>(TableDecisions.Name)?.Folds ?? [];
@@ -43,7 +44,8 @@ internal static class DecidedTables
         {
             ColumnSpec[] inputs = [.. stored.Inputs.Select(static input => input.ToSpec())];
             files = files with { Training = files.Training.ForRetraining(TableReading.FromJson(stored.Reading), inputs) };
-            TableDraft draft = TablePreparation.Run(plan with { Initial = null, Refit = stored.Refit }, files, following, group);
+            plan = plan with { Initial = null, Refit = stored.Refit, Leak = stored.Leak };
+            TableDraft draft = TablePreparation.Run(plan, files, following, group);
             draft.Notices.Clear();
             draft.Notices.AddRange(stored.Notices);
             return draft;
@@ -92,6 +94,8 @@ internal static class DecidedTables
             Inputs = inputs,
             ClassRows = draft.ClassRows,
             Refit = plan.Refit,
+            Leak = plan.Leak,
+            FoundLeak = draft.Find<SplitLeak>(),
             Split = split,
             Folds = folds,
             Target = draft.Target,
@@ -113,7 +117,7 @@ internal static class DecidedTables
     {
         bool areTooMany = split.Sides.TrainingRows * (plan.Folds ?? 1) > PackedRoles.MaxCount;
         if (!plan.IsScoredEarlier || plan.Fold is not null || areTooMany) return [];
-        RowKeys usable = split.Keys.Of(split.Roles, RowRole.Training);
+        RowKeys usable = split.ScoringKeys.Of(split.Roles, RowRole.Training);
         return [.. usable.DrawScoredSplits(plan.Folds, plan.ValidationSplit, plan.Seed).Select(Pack)];
 
         PackedRoles Pack(RowRole[] roles) => PackedRoles.Gather(roles, usable.Group)!;

@@ -49,6 +49,12 @@ internal sealed record TableDecisions : Decision
     /// <inheritdoc cref="TablePlan.Refit"/>
     public required bool Refit { get; init; }
 
+    /// <inheritdoc cref="TablePlan.Leak"/>
+    public SplitLeak? Leak { get; init; }
+
+    /// <summary>The leak that the checks have found in this split, which is random; or null.</summary>
+    public SplitLeak? FoundLeak { get; init; }
+
     /// <summary>The role of each row that has a target; null if they are too many.</summary>
     public required PackedRoles? Split { get; init; }
 

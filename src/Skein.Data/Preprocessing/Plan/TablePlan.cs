@@ -34,6 +34,12 @@ internal sealed record TablePlan(ColumnRoles Roles)
     /// <summary>Whether earlier fits give the score, so that the saved model needs no held-out rows.</summary>
     public bool IsScoredEarlier => Refit || Folds is not null;
 
+    /// <summary>
+    /// The columns that choose the scored rows of the earlier fits, or null. Unlike declared ones, they change neither the model's inputs
+    /// nor its early stopping, so the scored model is trained as the saved one is.
+    /// </summary>
+    public SplitLeak? Leak { get; init; }
+
     /// <summary>The fold whose rows take the place of the test data, from 0; or null.</summary>
     public int? Fold { get; init; }
 

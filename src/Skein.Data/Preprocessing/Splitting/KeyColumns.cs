@@ -15,7 +15,7 @@ internal sealed record KeyColumns(ColumnSpec[] Specs, int Features, int[] Group,
     {
         var compared = new ComparedColumns(draft);
         ColumnProfile[] features = compared.RepeatByChance(fewestRows) && !TestOverlap.IsMeasured(draft) ? [] : compared.Profiles;
-        string[] group = draft.Table.GetColumns(draft.Roles.Group);
+        string[] group = draft.Table.GetColumns(draft.Roles.Group ?? draft.Plan.Leak?.Group);
         ColumnSpec? time = FindTime(draft)?.ToSpec();
 
         List<ColumnSpec> wanted = [.. features.Select(static column => column.ToSpec())];
@@ -33,7 +33,7 @@ internal sealed record KeyColumns(ColumnSpec[] Specs, int Features, int[] Group,
 
     private static ColumnProfile? FindTime(TableDraft draft)
     {
-        if (draft.Roles.Time is not { } time) return null;
+        if ((draft.Roles.Time ?? draft.Plan.Leak?.Time) is not { } time) return null;
         string name = draft.Table.GetColumn(time);
         ColumnProfile? input = draft.Inputs.FirstOrDefault(column => draft.Table.FindColumn(column.Name) == name);
         return input ?? draft.Roles.InferColumn(draft.Types, name);

@@ -9,6 +9,9 @@ namespace Skein.Data.Preprocessing.Splitting;
 /// <param name="TestKeys">The keys of this rank's rows of the fold or the test data; null if there is neither.</param>
 internal sealed record TableSplit(ValidationSplit Sides, RowKeys Keys, RowRole[] Roles, RowKeys? TestKeys)
 {
+    /// <summary>The keys that choose the scored rows: the <see cref="Keys"/>, with any <see cref="LeakKeys"/>.</summary>
+    public RowKeys ScoringKeys { get; init; } = Keys;
+
     /// <summary>The number of rows with a target on earlier ranks.</summary>
     public long FirstRow { get; init; }
 

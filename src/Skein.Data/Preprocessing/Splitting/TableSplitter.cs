@@ -43,13 +43,14 @@ internal sealed class TableSplitter(TableDraft draft, ScannedTables scanned)
 
         var units = new RowUnits(draft, scanned);
         RowKeys keys = units.FindKeys(roles, firstRow);
+        RowKeys scoring = draft.Find<LeakKeys>()?.AddTo(keys, firstRow) ?? keys;
         RowKeys? testKeys = units.FindTestKeys();
         if (testKeys is not null) LeaveOutTested();
         if (keys.Times is not null && scanned.Test?.Times is { } testTimes) WarnOfEarlyTestRows(keys, testTimes);
 
         long unusable = Count(RowRole.LeftOut);
         RowRole[]? stored = draft.Find<TableDecisions>()?.Split?.Read(roles.Length, ranks);
-        if (stored is null) Assign(keys, share);
+        if (stored is null) Assign(keys, scoring, share);
         else stored.CopyTo(roles, 0);
         long straddling = Count(RowRole.LeftOut) - unusable;
         if (straddling > 0)
@@ -59,11 +60,17 @@ internal sealed class TableSplitter(TableDraft draft, ScannedTables scanned)
                 $"left out {Plural.Count(straddling, "row")}, so that no {unit} is both trained on and held out");
         }
 
-        if (plan.Fold is not null) testKeys = keys.Of(roles, RowRole.Test);
+        if (plan.Fold is not null) testKeys = scoring.Of(roles, RowRole.Test);
         var sides = ValidationSplit.Record(draft.ClassRows, keys, roles);
         long firstTrainingRow = ranks.Starts(RowKeys.CountOf(roles, RowRole.Training))[ranks.Rank];
         long testRows = testKeys is null ? 0 : ranks.Total(testKeys.Count);
-        return new(sides, keys, roles, testKeys) { FirstRow = firstRow, FirstTrainingRow = firstTrainingRow, TestRows = testRows };
+        return new(sides, keys, roles, testKeys)
+        {
+            ScoringKeys = scoring,
+            FirstRow = firstRow,
+            FirstTrainingRow = firstTrainingRow,
+            TestRows = testRows,
+        };
     }
 
     private static void Replace(Span<RowRole> roles, RowRole from, RowRole to) =>
@@ -126,11 +133,11 @@ internal sealed class TableSplitter(TableDraft draft, ScannedTables scanned)
             + "than the training data, so the test metrics do not show how the model does on later data");
     }
 
-    private void Assign(RowKeys keys, double? share)
+    private void Assign(RowKeys keys, RowKeys scoring, double? share)
     {
         bool onlyStopsEarly = draft.Test is not null && share is null;
-        if (plan.Refit) AssignRefit(keys);
-        else if (plan.Folds is { } folds) AssignFold(keys, folds);
+        if (plan.Refit) AssignRefit(keys, scoring);
+        else if (plan.Folds is { } folds) AssignFold(keys, scoring, folds);
         else if (draft.Files.Validation is not null) HoldOutFiles(keys);
         else if (onlyStopsEarly) keys.Divide(roles, usable => usable.HoldOutForStopping(plan.Seed));
         else keys.Divide(roles, HoldOut.Of(share, plan.Seed).Roles);
@@ -140,31 +147,31 @@ internal sealed class TableSplitter(TableDraft draft, ScannedTables scanned)
     }
 
     // The fit on all rows plans its earlier fits too, so that too few groups or times are refused before anything is trained.
-    private void AssignRefit(RowKeys keys)
+    private void AssignRefit(RowKeys keys, RowKeys scoring)
     {
         if (plan.Fold is null)
         {
-            _ = keys.Of(roles, RowRole.Training).HoldOutForScoring(plan.ValidationSplit, plan.Seed);
+            _ = scoring.Of(roles, RowRole.Training).HoldOutForScoring(plan.ValidationSplit, plan.Seed);
             return;
         }
 
         bool mayHaveFrequentInputs = FrequentInputs.ArePossible(draft, keys);
-        keys.Divide(roles, usable => ReadFold(usable) ?? usable.HoldOutForScoring(plan.ValidationSplit, plan.Seed));
+        scoring.Divide(roles, usable => ReadFold(usable) ?? usable.HoldOutForScoring(plan.ValidationSplit, plan.Seed));
         if (mayHaveFrequentInputs) keys.Divide(roles, rest => FrequentInputs.HoldOutForStopping(rest, plan.Seed));
         else keys.Divide(roles, rest => rest.HoldOutForStopping(plan.Seed));
     }
 
-    private void AssignFold(RowKeys keys, int folds)
+    private void AssignFold(RowKeys keys, RowKeys scoring, int folds)
     {
         if (plan.Fold is { } fold)
         {
-            keys.Divide(roles, usable => ReadFold(usable) ?? usable.TestFolds(folds, plan.Seed, [fold]).Single());
+            scoring.Divide(roles, usable => ReadFold(usable) ?? usable.TestFolds(folds, plan.Seed, [fold]).Single());
             keys.Divide(roles, rest => rest.HoldOutForStopping(plan.Seed));
             return;
         }
 
-        IEnumerable<int> planned = Enumerable.Range(0, keys.Times is null ? 1 : folds);
-        _ = keys.Of(roles, RowRole.Training).TestFolds(folds, plan.Seed, planned).ToList();
+        IEnumerable<int> planned = Enumerable.Range(0, scoring.Times is null ? 1 : folds);
+        _ = scoring.Of(roles, RowRole.Training).TestFolds(folds, plan.Seed, planned).ToList();
     }
 
     private RowRole[]? ReadFold(RowKeys usable) => draft.Find<FoldRows>()?.Roles.Read(usable.Count, ranks);

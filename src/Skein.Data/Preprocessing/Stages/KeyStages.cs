@@ -14,7 +14,8 @@ internal sealed class KeyStage : StatisticStage<RowScan>
 {
     public override TablePass Pass => TablePass.Labels;
 
-    public override IEnumerable<string> ListTypedColumns(TableDraft draft) => draft.Roles.Time is { } time ? [time] : [];
+    public override IEnumerable<string> ListTypedColumns(TableDraft draft) =>
+        (draft.Roles.Time ?? draft.Plan.Leak?.Time) is { } time ? [time] : [];
 
     protected override IEnumerable<RowScan> CreateStatistics(TableDraft draft)
     {
@@ -35,6 +36,12 @@ internal sealed class KeyStage : StatisticStage<RowScan>
         RowLimit.Check(draft.Table, rows);
 
         ScannedRows scanned = statistics[0].Finish(new(draft.Target));
+        if (draft.Plan.Leak is not null)
+        {
+            draft.Set(new LeakKeys(scanned.Groups, scanned.Times));
+            scanned = scanned with { Groups = null, Times = null };
+        }
+
         ulong[]? overlapPrints = TestOverlap.IsMeasured(draft) ? scanned.Prints : null;
         var compared = new ComparedColumns(draft);
         if (compared.RepeatByChance(rows))

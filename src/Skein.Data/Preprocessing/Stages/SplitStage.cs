@@ -14,6 +14,7 @@ internal sealed class SplitStage : DecisionStage
         var splitter = new TableSplitter(draft, draft.Get<ScannedTables>());
         TableSplit split = splitter.Split(draft.Plan.ValidationSplit ?? draft.DefaultShare ?? DefaultShare);
         draft.Remove<ScannedTables>();
+        draft.Remove<LeakKeys>();
         draft.Set(split);
 
         bool holdsRowsOut = split.Sides.ValidationRows > 0;

@@ -5,6 +5,7 @@ using Skein.Jobs.Federated.Plan;
 using Skein.Jobs.Federated.Publishing;
 using Skein.Jobs.Resolving.Plan;
 using Skein.Jobs.Results;
+using Skein.Jobs.Workers;
 using Skein.Training.Data;
 using Skein.Training.Recording;
 using Skein.Workloads.Trained;
@@ -65,7 +66,8 @@ internal sealed class FederatedRun : IDisposable
     /// <summary>Starts the clock of the rounds. If the training resumes, it continues from the previous attempt's metrics.</summary>
     public RoundClock StartClock(bool resumes) => new(resumes ? EarlierRoundEnds : []);
 
-    /// <summary>Saves the model, completes the summary, and writes it.</summary>
+    /// <summary>Judges and saves the model, completes the summary, and writes it.</summary>
+    /// <exception cref="JobFailedException">The model is too poor to replace the one in the run directory.</exception>
     public async Task<FederatedResult> ConcludeAsync(FederatedOutcome outcome)
     {
         TrainSummary summary = outcome.Summary with
@@ -80,8 +82,12 @@ internal sealed class FederatedRun : IDisposable
             Delta = outcome.Privacy?.Delta,
             NoiseMultiplier = outcome.Privacy?.NoiseMultiplier,
             PrivacyStatement = outcome.Statement,
-            ModelDirectory = SaveModel(outcome),
         };
+        if (FederatedWarning.Find(job, outcome, summary) is { } warning) summary = summary.With([warning]);
+        // Epsilon does not cover what the checks have found.
+        bool mayAbstain = outcome.Privacy is null && job is { GroupColumn: null, TimeColumn: null };
+        if (mayAbstain) summary = Verdict.AbstainOnLeak(summary, NoticeLog.All);
+        summary = summary with { ModelDirectory = SaveModel(outcome, summary) };
         if (outcome.Sites is { } sites)
         {
             configuration["sites"] = new JsonArray([.. sites.Select(static name => JsonValue.Create(name))]);
@@ -89,7 +95,6 @@ internal sealed class FederatedRun : IDisposable
         }
 
         if (outcome.AfterSaving is { } extend) summary = await extend(summary);
-        if (FederatedWarning.Find(job, outcome, summary) is { } warning) summary = summary.With([warning]);
         return Results.Finish(outcome.Privacy, summary);
     }
 
@@ -99,7 +104,7 @@ internal sealed class FederatedRun : IDisposable
         directory.Dispose();
     }
 
-    private string SaveModel(FederatedOutcome outcome)
+    private string SaveModel(FederatedOutcome outcome, TrainSummary summary)
     {
         ModelDescription description = outcome.Description with
         {
@@ -107,10 +112,30 @@ internal sealed class FederatedRun : IDisposable
             PrivacyStatement = outcome.Statement,
         };
         UncalibratedScores.Report(description);
+        // A publishing coordinator judges each model before it installs it.
+        ModelGate? gate = job is CoordinatorJob { PublishEvery: not null } ? null : ModelGate.Open(FullPath);
+        if (gate?.FindObjection(summary) is { } objection)
+        {
+            StoreRejected(outcome with { Description = description }, summary);
+            throw new JobFailedException(gate.Explain(objection, url: null));
+        }
+
         if (!outcome.IsWithheld) return Results.WriteModel(description, outcome.Model);
         string folder = Path.Combine(FullPath, PublishedFolder.WithheldName);
         ModelFolder.Write(folder, description, outcome.Model);
         return folder;
+    }
+
+    private void StoreRejected(FederatedOutcome outcome, TrainSummary summary)
+    {
+        using var rejected = new RunWriter(Path.Combine(FullPath, RunFiles.RejectedFolder));
+        Directory.CreateDirectory(rejected.FullPath);
+        rejected.Delete([RunFiles.Summary, RunFiles.Job, TrainedSamples.FileName]);
+        string folder = rejected.PathOf(ModelFolder.Name);
+        ModelFolder.Write(folder, outcome.Description, outcome.Model);
+        // A private run's summary has figures that epsilon does not cover.
+        if (outcome.Privacy is not null) return;
+        rejected.Write(RunFiles.Summary, summary.WithJobNotices() with { ModelDirectory = folder }, TrainSummary.Json);
     }
 
     private ValidationSummary? DescribeHeldOutRows(FederatedOutcome outcome)

@@ -52,6 +52,7 @@ internal abstract class JobTrials(JobTuner tuner, Study study, JobSpec spec, Tun
         header[StudyHeader.DataKey] = data.ToJson();
         header[StudyHeader.DataRulesKey] = DataRuleSet.LatestVersion;
         header[StudyHeader.ResolvedKey] = Resolved ?? "";
+        header[StudyHeader.RefitKey] = true;
     }
 
     public override void Open(StudyJournal journal)
@@ -60,6 +61,7 @@ internal abstract class JobTrials(JobTuner tuner, Study study, JobSpec spec, Tun
         Id = StudyHeader.IdOf(journal.Header);
         if (DataChoice.NamesData(spec)) earlierRules = DataRules.OfStudy(journal.Header);
         Resolved = (string?)journal.Header[StudyHeader.ResolvedKey] ?? EarlierPlans.Unrecorded;
+        if (journal.Header[StudyHeader.RefitKey] is null && spec.Target is not null) Resolved += $",{EarlierPlans.SplitOfStudy}";
         if (journal.Trials.Count == 0) return;
         foreach (string path in data.Unverifiable(journal.Header[StudyHeader.DataKey] as JsonObject))
         {
