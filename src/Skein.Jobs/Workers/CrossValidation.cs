@@ -197,7 +197,7 @@ internal sealed class CrossValidation(FitControl control, CancellationToken canc
             if (isFirstOfHost) store!.Delete(ofAllJobs: false);
             throw;
         }
-        catch (Exception error) when (error is SkeinException or OperationCanceledException)
+        catch (Exception error) when (error is SkeinException or OperationCanceledException or DivergenceException)
         {
             status?.TakeOver();
             throw;
@@ -224,6 +224,7 @@ internal sealed class CrossValidation(FitControl control, CancellationToken canc
             if (scheduler.Complete(queue, [$"{fold}"], cancellationToken) is [var bytes])
             {
                 FoldOutcome outcome = FoldOutcome.Read(bytes);
+                if (outcome.Divergence is { } fault) throw new DivergenceException(fault);
                 return outcome.Result ?? throw new UsageException(outcome.Refusal!);
             }
         }
@@ -256,6 +257,10 @@ internal sealed class CrossValidation(FitControl control, CancellationToken canc
             // All ranks then refuse the job alike, instead of reporting that this one has left.
             return new FoldOutcome(null, error.Message).ToBytes();
         }
+        catch (DivergenceException error) when (team.WorldSize == 1)
+        {
+            return new FoldOutcome(null, Divergence: error.Message[DivergenceException.Prefix.Length..]).ToBytes();
+        }
         catch (TrainingCanceledException stop)
         {
             if (stop is { SavedStep: null, Report.Steps: > 0 }) hasLostSteps = true;
@@ -267,7 +272,7 @@ internal sealed class CrossValidation(FitControl control, CancellationToken canc
     private bool SavesWhenStopped() =>
         !isDiscarded && (!cancellationToken.IsCancellationRequested || control.SavesOnStop(cancellationToken));
 
-    private sealed record FoldOutcome(FoldResult? Result, string? Refusal = null)
+    private sealed record FoldOutcome(FoldResult? Result, string? Refusal = null, string? Divergence = null)
     {
         public static FoldOutcome Read(byte[] bytes) => JsonSerializer.Deserialize<FoldOutcome>(bytes)!;
 

@@ -46,7 +46,7 @@ internal sealed record FoldFit(int Index, CheckpointOptions Saving, RunDecisions
             await supervisor.RunAsync(FitAndPredictAsync, cancellationToken);
             return result;
         }
-        catch (DivergenceException)
+        catch (DivergenceException) when (IsRequested(options))
         {
             throw Diverged(options);
         }
@@ -106,6 +106,10 @@ internal sealed record FoldFit(int Index, CheckpointOptions Saving, RunDecisions
         return FoldResult.Of(context with { MicroBatch = WorkerMemory.FindScoringLimit(worker.Options) }, loss, length, interval);
     }
 
-    private UsageException Diverged(PreparedJob options) =>
-        new($"the loss of fold {Index + 1} is NaN or infinite: {PlanNotices.AdviseLowerRate(options)}");
+    // A job that refits by default must fail as it would without the refit.
+    private static bool IsRequested(PreparedJob options) => options.Spec is not { Folds: null, Refit: false };
+
+    private Exception Diverged(PreparedJob options) => IsRequested(options)
+        ? new UsageException($"the loss of fold {Index + 1} is NaN or infinite: {PlanNotices.AdviseLowerRate(options)}")
+        : new DivergenceException($"the held-out loss is NaN or infinite; {PlanNotices.AdviseLowerRate(options)}");
 }

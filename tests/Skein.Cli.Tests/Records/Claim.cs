@@ -22,6 +22,6 @@ internal sealed record Claim(Guid Id, decimal Amount, Channel Channel, DateOnly 
         string? town = (row % 4) switch { 0 => null, 1 => "Köln", 2 => "Washington, D.C.", _ => "Oslo" };
         return new(
             new Guid(row * 7919, 0, 0, new byte[8]), amount, (Channel)(row % 3), new DateOnly(2024, 1, 1).AddDays(row * 2),
-            row % 7 == 0 ? null : 20 + (row % 50), town, amount > 600);
+            row % 7 == 0 ? null : 20 + (row % 25), town, amount > 600);
     }
 }

@@ -81,7 +81,7 @@ public sealed class TrainOnDataTests : IDisposable
     public async Task Regression_predicts_in_the_units_of_the_target()
     {
         string data = Path.Combine(folder, "line.csv"), output = Path.Combine(folder, "out.csv");
-        await File.WriteAllLinesAsync(data, ["x,price", .. Enumerable.Range(0, 200).Select(static x => $"{x}.5,{500_000 + (1000 * x)}")]);
+        await File.WriteAllLinesAsync(data, ["x,price", .. Enumerable.Range(50, 200).Select(static x => $"{x}.5,{450_000 + (1000 * x)}")]);
 
         JsonElement summary = await JsonAsync("train", data, "--target", "price", "--epochs", "40", "--run-dir", Run);
         await JsonAsync("predict", Run, data, "--output", output);

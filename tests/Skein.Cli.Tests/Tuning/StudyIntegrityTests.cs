@@ -372,7 +372,8 @@ public sealed class StudyIntegrityTests : IDisposable
     private void WriteTable(string name, int scale)
     {
         Directory.CreateDirectory(Path.GetDirectoryName(PathOf(name))!);
-        IEnumerable<string> rows = Enumerable.Range(0, 100).Select(row => $"{row}.5,{scale * ((2 * row) + (row % 3))}.5");
+        // An input that rises from 0 would pass for a time, and change the split.
+        IEnumerable<string> rows = Enumerable.Range(0, 100).Select(row => $"{row + 50}.5,{scale * ((2 * row) + (row % 3))}.5");
         File.WriteAllLines(PathOf(name), ["x,y", .. rows]);
     }
 
