@@ -77,7 +77,7 @@ internal sealed record FoldResult(byte[] Predictions, byte[] Truth, byte[]? Bloc
     /// <summary>The bytes of the float64 weights; null if they are equal.</summary>
     public byte[]? Weights { get; init; }
 
-    /// <summary>The shares of the classes in the fold's training rows, from which its baseline predicts; null unless split by time.</summary>
+    /// <summary>The shares of the classes in the fold's training rows, for its baseline; null unless it is split by time.</summary>
     public IReadOnlyList<double>? Shares { get; init; }
 
     /// <summary>The prediction of a regression's baseline, from those rows; null for a classifier.</summary>

@@ -238,8 +238,9 @@ public sealed class ElasticEventTests : IDisposable
     private void WritePart(string name, int part, int seed = 0)
     {
         var random = new Random((10 * seed) + part);
+        // Uniform integers from 0 would pass for times, and change the split.
         IEnumerable<string> rows = Enumerable.Range(0, 18_000).Select(_ => (A: random.Next(100_000), B: random.Next(100_000)))
-            .Select(row => $"{row.A},{row.B},{(row.A / 100) + (row.B % 500) + random.Next(50)}.5");
+            .Select(row => $"{row.A + 100_000},{row.B},{(row.A / 100) + (row.B % 500) + random.Next(50)}.5");
         Directory.CreateDirectory(Path.Combine(folder, name));
         File.WriteAllLines(Path.Combine(folder, name, $"part-{part}.csv"), ["a,b,y", .. rows]);
     }

@@ -225,8 +225,9 @@ public sealed class SupervisedFitTests : IDisposable
     private JobSpec CreateJob(string model, string kind, int rows)
     {
         var random = new Random(1);
+        // Uniform integers from 0 would pass for times, and change the split.
         IEnumerable<string> lines = Enumerable.Range(0, rows).Select(_ => (A: random.Next(100_000), B: random.Next(100_000)))
-            .Select(row => $"{row.A},{row.B},{(row.A / 100) + (row.B % 500) + random.Next(50)}.5");
+            .Select(row => $"{row.A + 100_000},{row.B},{(row.A / 100) + (row.B % 500) + random.Next(50)}.5");
         File.WriteAllLines(Data, ["a,b,y", .. lines]);
         return new()
         {

@@ -1,3 +1,4 @@
+using System.Globalization;
 using System.Text.Json;
 using System.Text.Json.Nodes;
 using Skein.Cli.Tests.Faults;
@@ -96,8 +97,10 @@ public sealed class FoundLeakTests : IDisposable
         Assert.InRange(run.TestMetrics!["rmse"], 8, 12);
         Assert.InRange(run.BaselineMetrics!["rmse"], 39, 42);
         Assert.InRange(run.RandomSplitMetrics!["rmse"], 0, 3);
-        double[][] rows = [.. File.ReadLines(output).Skip(1).Select(static line => Array.ConvertAll(line.Split(','), double.Parse))];
+        double[][] rows = [.. File.ReadLines(output).Skip(1).Select(static line => Array.ConvertAll(line.Split(','), Parse))];
         Assert.InRange(rows.Count(static row => row[2] <= row[0] && row[0] <= row[3]), 0.9 * rows.Length, rows.Length);
+
+        static double Parse(string cell) => double.Parse(cell, CultureInfo.InvariantCulture);
     }
 
     [Fact]
