@@ -11,6 +11,9 @@ internal static class EarlierPlans
     /// <summary>The value that says whether a run decides its readings on the evidence of whole columns.</summary>
     public const string ColumnEvidence = "column-evidence";
 
+    /// <summary>Keeps the new trials of a study from up to 0.6.0 on the split of its earlier ones.</summary>
+    public const string SplitOfStudy = "extended-refit=False";
+
     private const string Mark = "defaults", Released = "released";
 
     // Each of these decides a run's shapes, optimizer state, rows or privacy. A run that has the group but lacks the name had this value.
@@ -22,6 +25,7 @@ internal static class EarlierPlans
         ("model", "divides-images", "False"),
         ("model", "each-series", "False"),
         ("model", "empty-cells", "False"),
+        ("model", "extended-refit", "False"),
         ("model", "fits-context", "False"),
         ("model", "floor-at-zero", "False"),
         ("model", "group-norm", "True"),

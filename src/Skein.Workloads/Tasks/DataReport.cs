@@ -61,6 +61,7 @@ internal sealed class DataReport(IEnumerable<string> lines, IEnumerable<Notice> 
                 .Select(static type => $"  {type.Key.ToName(),-11} {ListOnOneLine([.. type.Select(static column => column.Name)])}"),
         ];
         if (table.Table.DropsIndex) lines = [.. lines, $"  {"left out",-11} the unnamed row index"];
+        if (table.Decisions?.Leak?.Describe(target.Name) is { } leak) lines = [.. lines, $"  {"split",-11} not at random, because {leak}"];
         return new(lines, NotesFirst([.. table.Findings, .. NoteImages(table)])) { Columns = table.Usage };
     }
 

@@ -77,9 +77,10 @@ public sealed class RejectedModelTests : IDisposable
     }
 
     [Fact]
-    public async Task A_simulated_federation_keeps_its_good_model_too()
+    public async Task A_federation_at_chance_keeps_the_good_model_too()
     {
-        string[] night = ["federated", "simulate", Exports, "--target", "Fraud", "--model", "trees", "--clients", "2", "--run-dir", Run];
+        string[] night =
+            ["train", Exports, "--target", "Fraud", "--model", "trees", "--strategy", "federated", "--clients", "2", "--run-dir", Run];
         Export("monday.csv", Rows(1, noise: 0));
         await InProcess.SucceedsAsync(night);
         string[] good = SnapshotModel();
@@ -113,9 +114,10 @@ public sealed class RejectedModelTests : IDisposable
 
         Row Draw()
         {
-            int amount = random.Next(1000);
+            // Uniform integers over a longer range would pass for days, and change the split.
+            int amount = random.Next(360);
             bool isFlipped = random.NextDouble() < noise;
-            return new(amount, random.Next(18, 80), (amount >= 500) != isFlipped ? "yes" : "no");
+            return new(amount, random.Next(18, 80), (amount >= 180) != isFlipped ? "yes" : "no");
         }
     }
 

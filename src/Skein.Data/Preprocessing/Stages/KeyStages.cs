@@ -14,7 +14,8 @@ internal sealed class KeyStage : StatisticStage<RowScan>
 {
     public override TablePass Pass => TablePass.Labels;
 
-    public override IEnumerable<string> ListTypedColumns(TableDraft draft) => draft.Roles.Time is { } time ? [time] : [];
+    public override IEnumerable<string> ListTypedColumns(TableDraft draft) =>
+        (draft.Roles.Time ?? draft.Plan.Leak?.Time) is { } time ? [time] : [];
 
     protected override IEnumerable<RowScan> CreateStatistics(TableDraft draft)
     {
@@ -39,6 +40,12 @@ internal sealed class KeyStage : StatisticStage<RowScan>
         {
             double[] progress = SeriesProgress.Measure(scanned.Groups!, draft.Table.Group);
             scanned = scanned with { Groups = null, Times = progress };
+        }
+
+        if (draft.Plan.Leak is not null)
+        {
+            draft.Set(new LeakKeys(scanned.Groups, scanned.Times));
+            scanned = scanned with { Groups = null, Times = null };
         }
 
         ulong[]? overlapPrints = TestOverlap.IsMeasured(draft) ? scanned.Prints : null;

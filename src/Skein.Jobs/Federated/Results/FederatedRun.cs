@@ -66,7 +66,8 @@ internal sealed class FederatedRun : IDisposable
     /// <summary>Starts the clock of the rounds. If the training resumes, it continues from the previous attempt's metrics.</summary>
     public RoundClock StartClock(bool resumes) => new(resumes ? EarlierRoundEnds : []);
 
-    /// <summary>Saves the model, completes the summary, and writes it.</summary>
+    /// <summary>Judges and saves the model, completes the summary, and writes it.</summary>
+    /// <exception cref="JobFailedException">The model is too poor to replace the one in the run directory.</exception>
     public async Task<FederatedResult> ConcludeAsync(FederatedOutcome outcome)
     {
         TrainSummary summary = outcome.Summary with
@@ -82,9 +83,11 @@ internal sealed class FederatedRun : IDisposable
             NoiseMultiplier = outcome.Privacy?.NoiseMultiplier,
             PrivacyStatement = outcome.Statement,
         };
-        // A coordinator has published its models round by round.
-        if (job is SimulationJob) RejectFailedModel(outcome, summary);
-        summary = summary with { ModelDirectory = SaveModel(outcome) };
+        if (FederatedWarning.Find(job, outcome, summary) is { } warning) summary = summary.With([warning]);
+        // Epsilon does not cover what the checks have found.
+        bool mayAbstain = outcome.Privacy is null && job is { GroupColumn: null, TimeColumn: null };
+        if (mayAbstain) summary = Verdict.AbstainOnLeak(summary, NoticeLog.All);
+        summary = summary with { ModelDirectory = SaveModel(outcome, summary) };
         if (outcome.Sites is { } sites)
         {
             configuration["sites"] = new JsonArray([.. sites.Select(static name => JsonValue.Create(name))]);
@@ -92,7 +95,6 @@ internal sealed class FederatedRun : IDisposable
         }
 
         if (outcome.AfterSaving is { } extend) summary = await extend(summary);
-        if (FederatedWarning.Find(job, outcome, summary) is { } warning) summary = summary.With([warning]);
         return Results.Finish(outcome.Privacy, summary);
     }
 
@@ -102,30 +104,38 @@ internal sealed class FederatedRun : IDisposable
         directory.Dispose();
     }
 
-    private static ModelDescription Describe(FederatedOutcome outcome) =>
-        outcome.Description with { HasUntrainedHead = outcome.HasPersonalHead, PrivacyStatement = outcome.Statement };
-
-    /// <summary>Ends the job if its training has failed, and its model would replace one that works.</summary>
-    private void RejectFailedModel(FederatedOutcome outcome, TrainSummary summary)
+    private string SaveModel(FederatedOutcome outcome, TrainSummary summary)
     {
-        if (ModelGate.Open(FullPath) is not { } gate || FederatedWarning.Find(job, outcome, summary) is not { } warning) return;
-        if (gate.FindObjection(summary with { Notices = [warning] }) is null) return;
-        using var rejected = new RunWriter(Path.Combine(FullPath, RunFiles.RejectedFolder));
-        Directory.CreateDirectory(rejected.FullPath);
-        // These would describe an earlier rejected model.
-        rejected.Delete([RunFiles.Summary, RunFiles.Job, TrainedSamples.FileName]);
-        ModelFolder.Write(rejected.PathOf(ModelFolder.Name), Describe(outcome), outcome.Model);
-        throw new FederatedException(gate.Explain(warning, url: null));
-    }
-
-    private string SaveModel(FederatedOutcome outcome)
-    {
-        ModelDescription description = Describe(outcome);
+        ModelDescription description = outcome.Description with
+        {
+            HasUntrainedHead = outcome.HasPersonalHead,
+            PrivacyStatement = outcome.Statement,
+        };
         UncalibratedScores.Report(description);
+        // A publishing coordinator judges each model before it installs it.
+        ModelGate? gate = job is CoordinatorJob { PublishEvery: not null } ? null : ModelGate.Open(FullPath);
+        if (gate?.FindObjection(summary) is { } objection)
+        {
+            StoreRejected(outcome with { Description = description }, summary);
+            throw new JobFailedException(gate.Explain(objection, url: null));
+        }
+
         if (!outcome.IsWithheld) return Results.WriteModel(description, outcome.Model);
         string folder = Path.Combine(FullPath, PublishedFolder.WithheldName);
         ModelFolder.Write(folder, description, outcome.Model);
         return folder;
+    }
+
+    private void StoreRejected(FederatedOutcome outcome, TrainSummary summary)
+    {
+        using var rejected = new RunWriter(Path.Combine(FullPath, RunFiles.RejectedFolder));
+        Directory.CreateDirectory(rejected.FullPath);
+        rejected.Delete([RunFiles.Summary, RunFiles.Job, TrainedSamples.FileName]);
+        string folder = rejected.PathOf(ModelFolder.Name);
+        ModelFolder.Write(folder, outcome.Description, outcome.Model);
+        // A private run's summary has figures that epsilon does not cover.
+        if (outcome.Privacy is not null) return;
+        rejected.Write(RunFiles.Summary, summary.WithJobNotices() with { ModelDirectory = folder }, TrainSummary.Json);
     }
 
     private ValidationSummary? DescribeHeldOutRows(FederatedOutcome outcome)
