@@ -43,8 +43,9 @@ internal sealed class ModelGate
     /// <summary>Returns the warning for which a new model must not replace the earlier one; null if it may.</summary>
     public Notice? FindObjection(TrainSummary summary)
     {
-        Notice? failure = FindFailure(summary);
-        return failure?.Kind == NoticeCode.AtChance && IsWithinNoise(SelectVerdict(summary)) ? null : failure;
+        BaselineVerdict? verdict = SelectVerdict(summary);
+        if (FindFailure(summary) is { } failure) return failure.Kind == NoticeCode.AtChance && IsWithinNoise(verdict) ? null : failure;
+        return IsLuckyAtBest(verdict) ? new(NoticeCode.AtChance, verdict!.Text.TrimEnd('.')) : null;
     }
 
     /// <summary>Moves the new model into a run's folder, in place of any model there.</summary>
@@ -94,6 +95,10 @@ internal sealed class ModelGate
         // A short run has no warning, even if it finds nothing.
         return WinsOnRandomFit(summary) || !FindsNothing(summary);
     }
+
+    // On few test rows, noise often scores well enough to escape the warning.
+    private bool IsLuckyAtBest(BaselineVerdict? verdict) =>
+        verdict is { GainInterval: [<= 0, var high] } && verdict.Metric == earlier.Metric && high < earlier.GainInterval?[0];
 
     // A weak signal is just above chance on one night, and just below on the next.
     private bool IsWithinNoise(BaselineVerdict? verdict) =>

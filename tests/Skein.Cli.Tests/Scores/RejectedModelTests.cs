@@ -1,4 +1,6 @@
 using System.Text.Json;
+using Skein.Core.Runs;
+using Skein.Jobs.Workers;
 using Skein.TestKit;
 
 namespace Skein.Cli.Tests;
@@ -92,6 +94,21 @@ public sealed class RejectedModelTests : IDisposable
         MessageAssert.Names($"guessing…{Model}…{Rejected}", errors[^1]);
         Assert.Equal(good, SnapshotModel());
         Assert.InRange(MeasureAccuracy(Rejected), 0, 0.8);
+    }
+
+    [Theory]
+    [InlineData(-0.04, 0.18, true)]
+    [InlineData(0.01, 0.23, false)]
+    [InlineData(-0.1, 0.5, false)]
+    public async Task A_lucky_score_is_rejected_if_it_may_be_chance_and_is_clearly_worse(double low, double high, bool isRejected)
+    {
+        using TableModel good = await new JobRunner().TrainAsync(Rows(1, noise: 0), Job, Token);
+        File.Copy(Path.Combine(Run, RunFiles.Summary), Path.Combine(Run, RunFiles.PreviousSummary), overwrite: true);
+        BaselineVerdict lucky = good.Summary!.Verdict! with { Gain = (low + high) / 2, GainInterval = [low, high] };
+
+        Notice? objection = ModelGate.Open(Run)!.FindObjection(good.Summary with { Verdict = lucky });
+
+        Assert.Equal(isRejected, objection is not null);
     }
 
     [Fact]
