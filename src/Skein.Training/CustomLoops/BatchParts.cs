@@ -24,13 +24,14 @@ internal static class BatchParts
         long[] lengths = [.. ListColumns(batch).Select(CountEntries)];
         bool isValid = lengths.Length > 0 && lengths[0] > 0 && Array.TrueForAll(lengths, length => length == lengths[0]);
         if (isValid) return checked((int)lengths[0]);
+        IEnumerable<string> shapes = ListColumns(batch).Select(Describe).Distinct().DefaultIfEmpty("nothing");
         string ofPairs = batch is ITuple
             ? ". If it pairs the batches of two loaders, give both the same batch size, and drop_last: true"
             : "";
         throw new ArgumentException(
-            $"the batch holds {string.Join(", ", ListColumns(batch).Select(Describe).DefaultIfEmpty("nothing"))}, but each of its parts "
+            $"the batch holds {string.Join(", ", shapes)}, but each of its parts "
             + $"needs one entry per sample in dimension {dimension}: name the right one, as in loop.Batches(source, dimension: 1), and "
-            + "flatten targets only inside the loop. Or split the samples before you collate them, as in "
+            + "flatten targets only inside the loop. Stack the samples' tensors, or split the samples before you collate them, as in "
             + $"loop.Batches(samples.Chunk(64)).Select(Collate){ofPairs}");
 
         long CountEntries(object column) => column switch

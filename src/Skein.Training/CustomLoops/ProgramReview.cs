@@ -30,8 +30,8 @@ internal sealed class ProgramReview(LoopJob job)
         string[] names = [.. from sum in Findings.PrintedSums where isWithinPass || sum.Kind != LoopKind.Batches select sum.Name];
         if (names.Distinct().ToArray() is not [_, ..] distinct) return;
         job.Inform($"the checkpoint lacks {string.Join(", ", distinct.Select(static name => $"'{name}'"))}, so the program's next output "
-            + "may lack earlier iterations. No model depends on that. For an exact output, add "
-            + $"loop.ExtraState.Register({string.Join(", ", distinct.Select(static name => $"() => {name}"))});");
+            + "may lack earlier iterations. No model depends on that. For an exact output, add after each declaration: "
+            + string.Join(' ', distinct.Select(static name => $"loop.ExtraState.Register(() => {name});")));
     }
 
     /// <summary>Returns what a program's code shows; nothing if it cannot be read.</summary>
@@ -67,7 +67,9 @@ internal sealed class ProgramReview(LoopJob job)
     private static void ReviewRanks(ReviewedProgram program, ProgramFindings found)
     {
         found.WholeEvaluations = new WholeEvaluations(program).Find();
-        (List<string> mistakes, List<string> notes) = new LocalValues(program, found.WholeEvaluations).Find();
+        var values = new LocalValues(program, found.WholeEvaluations);
+        (List<string> mistakes, List<string> notes) = values.Find();
+        found.KeepsTrainingSum = values.KeepsTrainingSum;
         found.Mistakes.AddRange(mistakes);
         found.Notes.AddRange(notes);
         found.Mistakes.AddRange(SharedFiles.FindMistakes(program));

@@ -10,6 +10,9 @@ internal sealed class ResultChecks(LoopJob job, LoopNegotiator negotiator)
 {
     private const string PerBatch = "combine each batch's value inside the loop instead, as in total += loop.Sum(value)";
 
+    // With so many samples for each rank, dummies change a sum by under a thousandth, which is not worth a whole epoch's work.
+    private const int LongPassSamples = 1000;
+
     private ProgramResults? program;
     private string? refusal;
 
@@ -73,7 +76,8 @@ internal sealed class ResultChecks(LoopJob job, LoopNegotiator negotiator)
         if (!pass.MixesDummies || pass.HasReduced) return;
         string problem = $"a batch had fewer samples than the {job.Group.WorldSize} ranks, so a sum over that pass counts a sample twice";
         // After training, the value may as well be the loss that Step has returned, or a time.
-        if (!pass.HasTrained) Refuse($"{problem}: {PerBatch}");
+        bool spoilsResult = isSum && job.Review.Findings.KeepsTrainingSum && pass.GlobalSamples < LongPassSamples * job.Group.WorldSize;
+        if (!pass.HasTrained || spoilsResult) Refuse($"{problem}: {PerBatch}");
         else if (isSum) job.Warn($"{problem}: {PerBatch}");
     }
 

@@ -105,7 +105,7 @@ internal sealed class CustomLoopCheck(Strategy strategy)
     /// </summary>
     public void WarnIfNeverStepped()
     {
-        if (hasStepped || isChecked || (strategy.WorldSize == 1 && !strategy.ShardsParameters)) return;
+        if (hasStepped || isChecked || IsOfDistributedLoop || (strategy.WorldSize == 1 && !strategy.ShardsParameters)) return;
         isChecked = true;
         bool seemsToHaveTrained = (batches > 1 && strategy.AttachedOptimizer is not null) || strategy.Trained.Any(HasGradient);
         if (seemsToHaveTrained) Warn($"the training loop never called Step, so the ranks have not trained one model together: {Remedy}");

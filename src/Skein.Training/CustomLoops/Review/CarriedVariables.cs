@@ -15,17 +15,30 @@ internal sealed class CarriedVariables(ReviewedProgram program)
     private const string Place = "after its declaration and new DistributedLoop";
 
     /// <summary>Returns a message for each variable on which the training or a saved model depends.</summary>
-    public IEnumerable<string> FindMistakes() => Find(static (_, _) => true, FindEffect);
+    public IEnumerable<string> FindMistakes() => Find(program.ResumableLoops, static (_, _) => true, FindEffect);
 
     /// <summary>Returns a message for each further metric that ends in a file, such as a history of losses.</summary>
     /// <remarks>A counter that divides no such metric may be meant to describe only this process.</remarks>
-    public IEnumerable<string> FindWritten() =>
-        Find(IsOnlyMetric, uses => new Influence(program.Setup).Trace(uses).FirstOrDefault(static use => use.IsFileOutput));
+    public IEnumerable<string> FindWritten()
+    {
+        List<string> found = [.. Find(program.ResumableLoops, IsOnlyMetric, FindFile)];
+        foreach (SourceLoop[] calls in ListSharedLoops())
+        {
+            // It is unknown which call trains, so only a mistake in all of them is certain.
+            List<string>[] ofCalls = Array.ConvertAll(calls, loop => Find([loop], IsOnlyMetric, FindFile).ToList());
+            if (Array.TrueForAll(ofCalls, static messages => messages.Count > 0)) found.AddRange(ofCalls[0]);
+        }
+
+        return found;
+
+        Operation? FindFile(IEnumerable<Operation> uses) =>
+            new Influence(program.Setup).Trace(uses).FirstOrDefault(static use => use.IsFileOutput);
+    }
 
     /// <summary>Returns each carried variable that the program prints, with the kind of the loop that carries it.</summary>
     public IEnumerable<(string Name, LoopKind Kind)> FindPrinted()
     {
-        foreach (SourceLoop loop in program.ResumableLoops)
+        foreach (SourceLoop loop in program.ResumableLoops.Concat(ListSharedLoops().SelectMany(static calls => calls)))
         {
             foreach (Slot slot in program.Graph.Slots.Where(slot => MayBeLost(slot, loop)))
             {
@@ -37,10 +50,18 @@ internal sealed class CarriedVariables(ReviewedProgram program)
         Operation? FindOutput(IEnumerable<Operation> uses) => new Influence(program.Setup).Trace(uses).FirstOrDefault(use => use.IsOutput);
     }
 
-    private IEnumerable<string> Find(Func<Slot, SourceLoop, bool> qualifies, Func<IEnumerable<Operation>, Operation?> findEffect)
+    /// <summary>Enumerates the loops that serve for both training and evaluation, each with its calls inside the epochs.</summary>
+    private IEnumerable<SourceLoop[]> ListSharedLoops() =>
+        from loop in program.Loops.Except(program.ResumableLoops)
+        where program.MayTrain(loop) && program.ResumableLoops.Exists(epochs => epochs.Contains(loop.Head))
+        group loop by (loop.Frame.Flow.Method, loop.Head.Index) into calls
+        select calls.ToArray();
+
+    private IEnumerable<string> Find(
+        List<SourceLoop> loops, Func<Slot, SourceLoop, bool> qualifies, Func<IEnumerable<Operation>, Operation?> findEffect)
     {
         HashSet<Slot> reported = [];
-        foreach (SourceLoop loop in program.ResumableLoops)
+        foreach (SourceLoop loop in loops)
         {
             foreach (Slot slot in program.Graph.Slots.Where(slot => MayBeLost(slot, loop) && qualifies(slot, loop)))
             {

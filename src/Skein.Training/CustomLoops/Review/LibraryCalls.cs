@@ -114,6 +114,7 @@ internal static class LibraryCalls
             WriteKind? kind = change ?? (index > 0 && target.Is<Generator>() && call.CallsTorch ? WriteKind.Update : null);
             if (kind is not null) call.Writes.Add(new Write(call, target.Contents, [call], kind.Value));
             if (isRead) call.Reads.AddRange(target.Elements.Append(target).Distinct().Select(static part => part.Contents));
+            if (call.Called.Name.StartsWith("Serialize", StringComparison.Ordinal)) call.Reads.AddRange(ListReachableSlots(target));
             IEnumerable<Instance> tuples = call.CallsTorch ? target.Elements.Where(static part => IsTuple(part.Type)) : [];
             call.Reads.AddRange(tuples.SelectMany(static tuple => tuple.Fields.Values));
 
@@ -123,6 +124,9 @@ internal static class LibraryCalls
             if (addsParts) graph.Add(target.Contents.Values, call.Operands.Skip(1).SelectMany(Instance.Dereference));
         }
     }
+
+    private static IEnumerable<Slot> ListReachableSlots(Instance root) =>
+        Instance.ListReachable([root]).SelectMany(static part => part.Fields.Values.Append(part.Contents));
 
     private static IEnumerable<Instance> FindResults(ProgramGraph graph, Operation call, Type type, List<Operation> callbackResults)
     {

@@ -15,6 +15,9 @@ internal sealed class LocalValues(ReviewedProgram program, IReadOnlyDictionary<L
     private readonly List<string> notes = [];
     private readonly HashSet<string> reported = [];
 
+    /// <summary>Whether a file or a decision depends on a <c>Sum</c> over a training pass. <see cref="Find"/> sets it.</summary>
+    public bool KeepsTrainingSum { get; private set; }
+
     /// <summary>Returns a message for each mistake, and one for each printed sum.</summary>
     public (List<string> Mistakes, List<string> Notes) Find()
     {
@@ -60,7 +63,9 @@ internal sealed class LocalValues(ReviewedProgram program, IReadOnlyDictionary<L
 
     private void JudgeSum(LocalSum sum, SourceLoop loop, bool mayTrain, bool isAlwaysSplit)
     {
-        if (sums.Trace(sum.Uses, mayMixValues: true).Any(static use => use.IsReduction)) return;
+        Operation[] reductions = [.. sums.Trace(sum.Uses, mayMixValues: true).Where(static use => use.IsReduction)];
+        KeepsTrainingSum |= mayTrain && isAlwaysSplit && reductions.Any(IsKeptSum);
+        if (reductions.Length > 0) return;
         if (SourceVariable.Find(program, sum.Write.Slot, loop) is not { } variable) return;
 
         string subject = $"{variable.Description} ({program.Source.Locate(sum.Write.Operation)}) {OfThisRank}";
@@ -74,6 +79,9 @@ internal sealed class LocalValues(ReviewedProgram program, IReadOnlyDictionary<L
             (mayTrain ? notes : mistakes).Add($"{subject}, and so does its output at {program.Source.Locate(output)}: {advice}");
         }
     }
+
+    private bool IsKeptSum(Operation reduction) => reduction.CallsLoop(nameof(DistributedLoop.Sum))
+        && FindLastingUse(new Influence(program.Setup).Trace([reduction]), static use => IsDecision(use) || use.IsFileOutput) is not null;
 
     private void JudgeNumbers(List<Operation> numbers)
     {

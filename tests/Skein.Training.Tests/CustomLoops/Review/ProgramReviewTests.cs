@@ -122,6 +122,33 @@ public sealed class ProgramReviewTests : IDisposable
 
     [Fact]
     [Trait("Tier", "Full")]
+    public async Task A_decision_by_a_training_sum_that_counts_a_dummy_is_refused()
+    {
+        string[] messages = await kit.RunAsync(2, static options => Assert.Throws<InvalidOperationException>(() => Train(options)).Message);
+
+        Assert.All(messages, static message => Assert.Contains("total += loop.Sum(value)", message));
+
+        // The last batch has one sample.
+        static void Train(DistributedLoopOptions options)
+        {
+            using Sequential model = CreateModel();
+            using SGD optimizer = optim.SGD(model.parameters(), 0.05);
+            using var loop = new DistributedLoop(model, optimizer, null, options);
+            foreach (int epoch in loop.Epochs(2))
+            {
+                double sum = 0;
+                foreach (IList<Tensor> batch in loop.Batches(CreateLoader()))
+                {
+                    sum += StepAlone(Loss(model, batch), optimizer) * batch[0].shape[0];
+                }
+
+                if (loop.Sum(sum) < 0.1) break;
+            }
+        }
+    }
+
+    [Fact]
+    [Trait("Tier", "Full")]
     public async Task Every_rank_is_refused_before_the_first_step()
     {
         kit.Checkpoints = kit.SaveEvery(2);

@@ -1,4 +1,5 @@
 using System.ComponentModel;
+using System.Text.Json;
 using TorchSharp.Modules;
 using static Skein.Training.Tests.ProgramParts;
 using static TorchSharp.torch;
@@ -532,6 +533,45 @@ internal static class WrongPrograms
         {
             if (epoch > 0 && epoch % 4 == 0) optimizer = later[(epoch / 4) - 1];
             foreach (IList<Tensor> batch in loop.Batches(Loader)) LoopKit.StepAlone(Loss(model, batch), optimizer);
+        }
+    }
+
+    [Description("Register(() => history)")]
+    public static void History_that_is_serialized_inside_an_object()
+    {
+        var (model, optimizer, loop) = SetUp();
+        List<double> history = [];
+        foreach (int epoch in loop.Epochs(10))
+        {
+            Train(loop, model, optimizer);
+            history.Add(Validate(loop, model));
+        }
+
+        if (loop.IsMain) File.WriteAllText("losses.json", JsonSerializer.Serialize(new { Losses = history.Select(Math.Abs) }));
+    }
+
+    [Description("Register(() => sum)")]
+    public static void Sum_of_a_loop_for_training_and_evaluation_that_ends_in_a_file()
+    {
+        var (model, _, loop) = SetUp();
+        foreach (int epoch in loop.Epochs(10))
+        {
+            double training = Run(trains: true);
+            double validation = Run(trains: false);
+            if (loop.IsMain) File.AppendAllText("losses.csv", $"{training},{validation}\n");
+        }
+
+        double Run(bool trains)
+        {
+            double sum = 0;
+            foreach (IList<Tensor> batch in loop.Batches(Loader))
+            {
+                Tensor loss = Loss(model, batch);
+                if (trains) loop.Step(loss);
+                sum += loss.item<float>();
+            }
+
+            return loop.Mean(sum);
         }
     }
 
