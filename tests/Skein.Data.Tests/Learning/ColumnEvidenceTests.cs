@@ -73,6 +73,18 @@ public sealed class ColumnEvidenceTests : TableTest
     }
 
     [Theory]
+    [InlineData(1, 5, ColumnType.Identifier)]
+    [InlineData(4, 5, ColumnType.Identifier)]
+    [InlineData(1, 2, ColumnType.Number)]
+    [InlineData(1500, 5, ColumnType.Number)]
+    public void Row_numbers_with_the_gaps_of_a_filter_are_no_input(int first, int dropsEvery, ColumnType expected)
+    {
+        IEnumerable<int> numbers = Enumerable.Range(first, 600).Where(number => number % dropsEvery != 0);
+        Write(string.Join('\n', numbers.Select(static number => $"{number}").Prepend("zeile")));
+        Assert.Equal(expected, InferOnRanks(1)[0].Columns[0].Type);
+    }
+
+    [Theory]
     [InlineData("zip", 100)]
     [InlineData("grade", 6)]
     public void A_word_among_codes_or_a_few_numbers_is_a_category(string name, int values)

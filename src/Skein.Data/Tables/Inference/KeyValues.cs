@@ -10,11 +10,18 @@ internal static partial class KeyValues
     // Shorter numbers may be years or the steps of an experiment.
     private const double MinKey = 10_000;
 
+    // Sparser numbers from 0 may be a grid of settings.
+    private const double MaxRangePerRow = 1.5;
+
     /// <summary>Returns whether unique integers number the rows. Measurements that filled half of their range would repeat.</summary>
     public static bool AreSerial(ColumnStatistics column)
     {
         if (column.Known < FewestRows) return false;
         double range = column.Max - column.Min + 1;
+        // A filter leaves gaps in the row numbers, and may remove the first rows.
+        bool startsAtTop = column.Min >= 0 && column.Min <= Math.Max(1, range / 100);
+        bool allowsGaps = column is { InfersKeysFromValues: true, KeepsEarlierReadings: false };
+        if (startsAtTop && allowsGaps && range <= MaxRangePerRow * column.Known) return true;
         if (column.Min is 0 or 1) return range == column.Known;
 
         bool mayBeUnixTimes = column is { Min: >= 1.1e9, Max: <= 2e9 } or { Min: >= 1.1e12, Max: <= 2e12 };
