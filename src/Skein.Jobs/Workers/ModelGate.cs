@@ -19,10 +19,14 @@ internal sealed class ModelGate
     private readonly string directory;
     private readonly BaselineVerdict earlier;
 
-    private ModelGate(string directory, BaselineVerdict earlier)
+    // Whether the earlier model has won only on a random split, in which its run found a leak.
+    private readonly bool mayOweWinToLeak;
+
+    private ModelGate(string directory, TrainSummary summary)
     {
         this.directory = directory;
-        this.earlier = earlier;
+        earlier = SelectVerdict(summary)!;
+        mayOweWinToLeak = summary is { RandomSplitVerdict: not null, Verdict.Outcome: not "better" };
     }
 
     /// <summary>The folder to write the new model to.</summary>
@@ -37,15 +41,19 @@ internal sealed class ModelGate
         DiscardStaging(directory);
         if (!File.Exists(Path.Combine(directory, ModelFolder.Name, ModelFolder.DescriptionFile))) return null;
         TrainSummary? summary = TrainSummary.ReadFile(Path.Combine(directory, RunFiles.PreviousSummary));
-        return summary is not null && IsKnownToWork(summary) ? new(directory, SelectVerdict(summary)!) : null;
+        return summary is not null && IsKnownToWork(summary) ? new(directory, summary) : null;
     }
 
     /// <summary>Returns the warning for which a new model must not replace the earlier one; null if it may.</summary>
     public Notice? FindObjection(TrainSummary summary)
     {
+        // A user who names the group or the time has confirmed that leak.
+        bool confirmsLeak = mayOweWinToLeak && summary is { RandomSplitVerdict: null, Validation.Kind: "group" or "time" };
+        if (confirmsLeak) return summary.Notices.FirstOrDefault(static notice => notice.Kind == NoticeCode.DivergingLoss);
+
         BaselineVerdict? verdict = SelectVerdict(summary);
         if (FindFailure(summary) is { } failure) return failure.Kind == NoticeCode.AtChance && IsWithinNoise(verdict) ? null : failure;
-        return IsLuckyAtBest(verdict) ? new(NoticeCode.AtChance, verdict!.Text.TrimEnd('.')) : null;
+        return summary.PausedAt is null && IsLuckyAtBest(verdict) ? new(NoticeCode.AtChance, verdict!.Text.TrimEnd('.')) : null;
     }
 
     /// <summary>Moves the new model into a run's folder, in place of any model there.</summary>
