@@ -37,7 +37,7 @@ public sealed class HostOptionTests : IDisposable
     private static readonly OptionSample[] Shared =
     [
         new("--verify-replicas", "2"), new("--balance", "true"), new("--local-data", "true"), new("--checkpoint-interval", "1h"),
-        new("--unfused", "true"), new("--allow-negative", "true"),
+        new("--unfused", "true"), new("--allow-negative", "true"), new("--resume", "true"),
         new("--redundancy", "2", $"{Sharded} --elastic 2:2"), new("--gradient-accumulation", "2", Sharded),
         new("--gradient-accumulation", "2", $"{Sharded} --zero 2"), new("--activation-checkpointing", "true", "--strategy tensor"),
         new("--target", "b", Trees), new("--validation-split", "0.4", Trees), new("--ignore", "a", "--model auto"),

@@ -44,7 +44,7 @@ public sealed class RollbackTests : IDisposable
         await InProcess.SucceedsAsync(Train);
         List<long?> resumed = [];
 
-        foreach (string rate in (string[])["0.001", "0.001", "0.0005"])
+        foreach (string rate in (string[])["0.04", "0.04", "0.03"])
         {
             await InProcess.SucceedsAsync([.. RollBack(4, "6:7"), "--learning-rate", rate, "--resume"]);
             resumed.Add(Summary.ResumedFromStep);
@@ -131,7 +131,7 @@ public sealed class RollbackTests : IDisposable
     public async Task A_replay_is_refused_while_the_model_has_steps_of_two_rates()
     {
         await InProcess.SucceedsAsync(Train);
-        await InProcess.SucceedsAsync([.. Train, "--resume-from", Locate(4), "--learning-rate", "0.001"]);
+        await InProcess.SucceedsAsync([.. Train, "--resume-from", Locate(4), "--learning-rate", "0.04"]);
         // This resume changes nothing itself.
         await InProcess.SucceedsAsync(RollBack(8, "10:10"));
 

@@ -50,6 +50,8 @@ public sealed class ScheduleResumeTests : IDisposable
         await InProcess.RefusesAsync("--max-steps is 6…--sparsity 0.9…step 7 of 10…--epochs", [.. job, "--max-steps", "6"]);
         Assert.False(Directory.Exists(run));
         await InProcess.SucceedsAsync([.. job, "--max-steps", "7"]);
+        // A model of two steps could not replace that one.
+        Directory.Delete(run, recursive: true);
         await InProcess.SucceedsAsync([.. job, "--max-steps", "2", "--checkpoint-every", "100"]);
 
         Notice note = Assert.Single(TrainSummary.Read(run)!.Notices, static notice => notice.Kind == NoticeCode.UnsuitableOption);

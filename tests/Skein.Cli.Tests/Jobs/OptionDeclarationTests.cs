@@ -30,7 +30,7 @@ public sealed class OptionDeclarationTests : IDisposable
     [Theory]
     [InlineData("slurm")]
     [InlineData("ssh --hosts HOSTS", Traits = ["Platform", "Linux"])]
-    [InlineData("kubernetes --image i")]
+    [InlineData("kubernetes --image i --volume runs:/some")]
     [Trait("Tier", "Full")]
     public async Task All_flags_and_their_config_keys_give_the_same_dry_run(string arguments)
     {

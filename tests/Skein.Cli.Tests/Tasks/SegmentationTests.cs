@@ -117,8 +117,9 @@ public sealed class SegmentationTests : IDisposable
         using SKBitmap expected = SKBitmap.Decode(PathOf("data/masks/7/IM2.png")), found = SKBitmap.Decode(PathOf("found/IM2.png"));
         Assert.Equal(expected.Pixels, found.Pixels);
         Assert.Equal(SlicePlane.Axial, data.Spec.Grid.Plane);
-        var coronal = PreparedSegmentation.Open(PathOf("data"), new(), data.Spec with { Grid = new(SlicePlane.Coronal) });
-        Assert.Contains(coronal.Notices, static notice => notice.Text.Contains("15 DICOM series", StringComparison.Ordinal));
+        SegmenterSpec coronal = data.Spec with { Grid = new(SlicePlane.Coronal) };
+        var refusal = Assert.Throws<InvalidDataException>(() => PreparedSegmentation.Open(PathOf("data"), new(), coronal));
+        Assert.Contains("another plane", refusal.Message, StringComparison.Ordinal);
 
         static IEnumerable<float> MarkBright(byte[] stack) => [.. new float[64], .. stack.Chunk(5).Select(static pixel => pixel[2] - 128)];
     }

@@ -75,7 +75,7 @@ public sealed class PreparationTests : TableTest
             "other", ';', true, 7, 7L, 0.5, 0.5f, NumberFeatures.Both, new[] { "customer,step" }, new[] { WindowStatistic.Std },
             new Dictionary<string, ColumnType> { ["x"] = ColumnType.Text }, new ColumnRoles("z"), new DataRuleSet(1), new Target("z"),
             new TableSource("a.csv", "b.csv", new()), new TablePreprocessor([new BooleanEncoder { Name = "x" }], new("z")),
-            TableStages.Supervised with { Fitting = [new EncoderStage()] }, NgramUse.Always,
+            TableStages.Supervised with { Fitting = [new EncoderStage()] }, NgramUse.Always, new SplitLeak("z", null),
         ];
         foreach (PropertyInfo option in typeof(T).GetProperties().Where(static one => one is { CanWrite: true, Name: not "Progress" }))
         {

@@ -217,7 +217,14 @@ public sealed class KubernetesJobTests(KubernetesTestCluster cluster, TrainingRu
 
     private void Start(ClusterJob job, Func<KubernetesOptions, KubernetesOptions>? change = null)
     {
+        // The stand-in pods share this machine's folders. Unlike a claim, an inline volume needs no provisioner.
+        string template = $$"""
+            spec:
+              volumes: [{name: runs, csi: {driver: nfs.csi.k8s.io} }]
+              containers: [{name: skein, volumeMounts: [{name: runs, mountPath: {{folder}} }]}]
+            """;
         var options = new KubernetesOptions { Image = "skein", KubeConfig = cluster.Plane.Config, Namespace = space };
+        options = options with { PodTemplate = template };
         run = Task.Run(async () =>
         {
             using var backend = new KubernetesBackend(change?.Invoke(options) ?? options);
