@@ -80,7 +80,7 @@ public sealed class ColumnEvidenceTests : TableTest
     public void Row_numbers_with_the_gaps_of_a_filter_are_no_input(int first, int dropsEvery, ColumnType expected)
     {
         IEnumerable<int> numbers = Enumerable.Range(first, 600).Where(number => number % dropsEvery != 0);
-        Write(string.Join('\n', numbers.Select(static number => $"{number}").Prepend("zeile")));
+        Write(string.Join('\n', numbers.Select(static number => $"{number},a,b").Prepend("zeile,x,y")));
         Assert.Equal(expected, InferOnRanks(1)[0].Columns[0].Type);
     }
 

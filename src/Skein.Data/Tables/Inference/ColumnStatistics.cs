@@ -39,6 +39,9 @@ internal sealed partial class ColumnStatistics(string name, int columns, bool? d
     /// <inheritdoc cref="TableOptions.KeepsEarlierReadings"/>
     public bool KeepsEarlierReadings { get; init; }
 
+    /// <summary>Whether the table has a further column beside this one and a target.</summary>
+    public bool HasOtherInputs { get; } = columns > 2;
+
     public string Name => name;
     public long Missing => seen.Missing;
     public long Values => seen.Values;

@@ -20,7 +20,7 @@ internal static partial class KeyValues
         double range = column.Max - column.Min + 1;
         // A filter leaves gaps in the row numbers, and may remove the first rows.
         bool startsAtTop = column.Min >= 0 && column.Min <= Math.Max(1, range / 100);
-        bool allowsGaps = column is { InfersKeysFromValues: true, KeepsEarlierReadings: false };
+        bool allowsGaps = column is { InfersKeysFromValues: true, KeepsEarlierReadings: false, HasOtherInputs: true };
         if (startsAtTop && allowsGaps && range <= MaxRangePerRow * column.Known) return true;
         if (column.Min is 0 or 1) return range == column.Known;
 
