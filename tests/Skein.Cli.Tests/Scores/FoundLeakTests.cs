@@ -23,7 +23,7 @@ public sealed class FoundLeakTests : IDisposable
 
     [Theory]
     [InlineData("trees", null, 120)]
-    [InlineData("trees", 3, 600)]
+    [InlineData("trees", 3, 600, Traits = ["Duration", "Long"])]
     [InlineData("mlp", null, 120, Traits = ["Duration", "Long"])]
     [InlineData("auto", null, 120, Traits = ["Duration", "Long"])]
     public async Task New_groups_give_the_score_and_known_ones_the_second(string model, int? folds, int rows)
@@ -40,6 +40,7 @@ public sealed class FoundLeakTests : IDisposable
     }
 
     [Fact]
+    [Trait("Duration", "Long")]
     public async Task The_saved_model_is_that_of_a_refit_without_the_finding_and_may_replace_itself()
     {
         TrainSummary plain = await NewTaskTests.TrainAsync(OfVisits with { Refit = true, Resolved = "extended-refit=False" });
