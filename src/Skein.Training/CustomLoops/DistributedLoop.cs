@@ -79,6 +79,7 @@ public sealed class DistributedLoop : IDisposable
         // The recovery returns to a restored state's position.
         var recovery = new LoopRecovery(job, negotiator);
         steps = new LoopSteps(job, negotiator, recovery);
+        job.Steps = steps;
         job.Backward = new ProgramBackward(job, negotiator);
         job.Updates = new ProgramUpdates(job, negotiator, steps);
         losses = new RoundLosses(job, negotiator);

@@ -37,7 +37,6 @@ internal sealed class LoopBoundaries(LoopJob job, LoopNegotiator negotiator, Loo
         if (level.Kind == LoopKind.Epochs && level.Index != LoopPosition.AfterBreak) Generation.Records?.BeginEpoch((int)level.Index);
 
         job.Data.Record(level);
-        Generation.WarnIfGradientsWereLost();
         replicas.RecordLocalSteps();
 
         if (!TryNegotiate(level, hasNext, isMajor, isResumable) || job.Position.IsFastForwarding) return;
@@ -63,7 +62,7 @@ internal sealed class LoopBoundaries(LoopJob job, LoopNegotiator negotiator, Loo
             replicas.Unify();
             job.Extra.Local.Compare(job.Group, Generation.Strategy, job.Warn);
             bool areAllWithoutGradients = ValueCollectives.AllTrue(job.Group, !job.IsAccumulating);
-            SaveFinishedTraining(lacksGradients: !areAllWithoutGradients);
+            SaveFinishedTraining(hasGradients: !areAllWithoutGradients);
         }
 
         EndOutermostLoop(level);
@@ -78,11 +77,11 @@ internal sealed class LoopBoundaries(LoopJob job, LoopNegotiator negotiator, Loo
 
     private void SaveIfPossible(LoopLevel level, bool hasNext, bool isMajor, bool isResumable)
     {
-        // A state that is saved during gradient accumulation loses the accumulated gradients. But no better boundary may follow the end of
-        // an outermost loop.
+        // During gradient accumulation, a checkpoint waits for the next step. But no step may follow the end of an outermost loop, whose
+        // checkpoint therefore includes the gradients.
         if (AnyRankHasGradients())
         {
-            if (!hasNext && level is { Depth: 1, HasTrained: true }) SaveFinishedTraining(lacksGradients: true);
+            if (!hasNext && level is { Depth: 1, HasTrained: true }) SaveFinishedTraining(hasGradients: true);
             return;
         }
 
@@ -93,9 +92,9 @@ internal sealed class LoopBoundaries(LoopJob job, LoopNegotiator negotiator, Loo
         else if (isCancelled && Generation.WeightsMatchResumePoint) Generation.SaveAndHandleRequests(hasRequests: true);
     }
 
-    private void SaveFinishedTraining(bool lacksGradients)
+    private void SaveFinishedTraining(bool hasGradients)
     {
-        Generation.UpdateResumePoint(lacksGradients);
+        Generation.UpdateResumePoint(hasGradients);
         Generation.Snapshots?.Capture(job.Position.LogicalTime, waits: true);
         Generation.SaveFinishedTraining();
     }

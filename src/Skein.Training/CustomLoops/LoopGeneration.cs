@@ -37,9 +37,9 @@ internal sealed class LoopGeneration(
     private const string PositionKind = StateKinds.Loop;
     private const string SchedulesKind = $"{StateKinds.Loop}.schedules";
     private const string DataKind = $"{StateKinds.Loop}.data";
-    private const string UnsavedGradientsKind = $"{StateKinds.Loop}.unsaved-gradients";
 
     private readonly TaskCompletionSource<bool> ended = new(TaskCreationOptions.RunContinuationsAsynchronously);
+    private readonly PendingGradients gradients = new(job);
     private Supervision supervision = null!;
     private CancellationToken cancellationToken;
     private TrainerState? trainerState;
@@ -47,9 +47,6 @@ internal sealed class LoopGeneration(
 
     // The step count when a checkpoint was last considered.
     private long savedSteps;
-
-    // The restored step, if the program had accumulated gradients after it, which the saved state lacks.
-    private long? stepWithLostGradients;
 
     // Whether the job ends with this generation.
     private bool isLast = true;
@@ -174,16 +171,19 @@ internal sealed class LoopGeneration(
     public void Start()
     {
         trainerState!.StartFit(State!);
+        gradients.Assign();
         Records = new LoopRecords(State!, job.Position, job.Metrics);
         job.LocalSteps.HaveDiverged = job.LocalSteps.AreActive && Steps > 0;
         if (job.IsElastic) Snapshots = new RollbackSnapshots(trainerState, supervision.Mirror);
     }
 
     /// <summary>Makes the current iteration boundary the resume point.</summary>
-    /// <param name="lacksGradients">Whether the models hold accumulated gradients, which are not saved.</param>
-    public void UpdateResumePoint(bool lacksGradients = false)
+    /// <param name="hasGradients">Whether any rank holds accumulated gradients. The call is then collective.</param>
+    public void UpdateResumePoint(bool hasGradients = false)
     {
-        resumePoint = new ResumePoint(job.Position.ToNumbers(), job.Models.SaveSchedules(), job.Data.ToNumbers(), lacksGradients);
+        if (hasGradients) gradients.Capture();
+        else gradients.Clear();
+        resumePoint = new ResumePoint(job.Position.ToNumbers(), job.Models.SaveSchedules(), job.Data.ToNumbers());
         WeightsMatchResumePoint = true;
         IsAtResumePoint = true;
     }
@@ -210,15 +210,6 @@ internal sealed class LoopGeneration(
         // A check resumes from the one checkpoint that it has asked for.
         if (job.Probe is not null) SaveFinal();
         else if (Steps > 0) trainerState!.Checkpoints.SaveFinishedLoop(State!);
-    }
-
-    /// <summary>Warns if the program has stepped after a restore that lacked its accumulated gradients.</summary>
-    public void WarnIfGradientsWereLost()
-    {
-        if (stepWithLostGradients is not { } step || Steps == step) return;
-        stepWithLostGradients = null;
-        job.Warn($"the restored step {step} ended a loop during gradient accumulation, so the next step lacks those micro-batches: for an "
-            + "exact resume, also step after the last batch of each loop");
     }
 
     /// <summary>Ends the generation, and returns control to the supervisor.</summary>
@@ -251,6 +242,7 @@ internal sealed class LoopGeneration(
         Checkpoints?.Dispose();
         if (trainerState is not null) supervision.Log?.Saved = trainerState.Checkpoints.Total;
         Snapshots?.Dispose();
+        gradients.Dispose();
         if (trainerState is null) Strategy.Dispose();
         else job.Models.Release(isLast);
         return default;
@@ -297,13 +289,12 @@ internal sealed class LoopGeneration(
     /// </summary>
     private IEnumerable<StateTensor> ListAddedState(TrainingState? saved)
     {
-        IEnumerable<StateTensor> learned = job.Models.ListAddedState(saved);
+        IEnumerable<StateTensor> learned = [.. job.Models.ListAddedState(saved), .. gradients.ListState(saved)];
         if (saved is not null || resumePoint is null) return learned;
         long[] schedules = Array.ConvertAll(resumePoint.Schedules, BitConverter.DoubleToInt64Bits);
         List<StateTensor> parts =
             [.. learned, StateTensor.OfNumbers(PositionKind, resumePoint.Position), StateTensor.OfNumbers(SchedulesKind, schedules)];
         if (resumePoint.Data.Length > 0) parts.Add(StateTensor.OfNumbers(DataKind, resumePoint.Data));
-        if (resumePoint.LacksGradients) parts.Add(StateTensor.OfNumbers(UnsavedGradientsKind, [1]));
         return parts;
     }
 
@@ -321,9 +312,8 @@ internal sealed class LoopGeneration(
         double[] schedules = Array.ConvertAll(saved.Numbers(SchedulesKind), BitConverter.Int64BitsToDouble);
         job.Models.Restore(schedules, job.Warn, job.RefuseResume);
         job.Position.SetTarget(position);
-        resumePoint = new ResumePoint(position, schedules, saved.Numbers(DataKind), saved.Numbers(UnsavedGradientsKind).Length > 0);
+        resumePoint = new ResumePoint(position, schedules, saved.Numbers(DataKind));
         job.Data.Restore(resumePoint.Data);
-        stepWithLostGradients = resumePoint.LacksGradients ? Steps : null;
         WeightsMatchResumePoint = true;
     }
 
@@ -364,5 +354,5 @@ internal sealed class LoopGeneration(
             $"training was cancelled after step {Steps}", report, trainerState!.Checkpoints.SavedStep, cancellationToken));
     }
 
-    private sealed record ResumePoint(long[] Position, double[] Schedules, long[] Data, bool LacksGradients);
+    private sealed record ResumePoint(long[] Position, double[] Schedules, long[] Data);
 }

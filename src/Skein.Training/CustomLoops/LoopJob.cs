@@ -60,6 +60,9 @@ internal sealed class LoopJob(DistributedLoopOptions options) : IDisposable
     /// <summary>Reduces the gradients of the program's own backward passes.</summary>
     public ProgramBackward Backward { get; set; } = null!;
 
+    /// <summary>Runs the calls of <c>Step</c> and <c>Backward</c>.</summary>
+    public LoopSteps Steps { get; set; } = null!;
+
     /// <summary>Counts the program's own optimizer steps.</summary>
     public ProgramUpdates Updates { get; set; } = null!;
 

@@ -64,6 +64,9 @@ internal sealed class LoopSteps
     /// <inheritdoc cref="LoopUpdates.HasSteppedAll"/>
     public bool HasSteppedAll => updates.HasSteppedAll;
 
+    /// <inheritdoc cref="LoopUpdates.HasAccumulated"/>
+    public bool HasAccumulated => updates.HasAccumulated;
+
     private LoopLocalSteps LocalSteps => job.LocalSteps;
 
     // Whether the call needs collectives besides the strategy's, or must tell a rank of local SGD that skips it that its loop trains.
@@ -168,6 +171,13 @@ internal sealed class LoopSteps
     /// <summary>Records that the program has run a backward pass of its own, without a step.</summary>
     public void RecordAccumulation() => hasEverAccumulated = true;
 
+    /// <summary>Records that the models hold gradients of <c>Backward</c> from another rank, or from a restored state.</summary>
+    public void RecordUnreducedGradients()
+    {
+        updates.HasAccumulated = true;
+        hasEverAccumulated = true;
+    }
+
     /// <summary>Counts a step that the program has taken itself. Under local SGD, the ranks may then synchronize. Collective.</summary>
     public void CountProgramStep()
     {
@@ -202,8 +212,7 @@ internal sealed class LoopSteps
         if (selected.Operation == LoopOperation.Backward)
         {
             PrepareModels(loss: null, runsOnAllRanks: false);
-            updates.HasAccumulated = true;
-            hasEverAccumulated = true;
+            RecordUnreducedGradients();
             return;
         }
 

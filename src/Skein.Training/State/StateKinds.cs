@@ -11,6 +11,7 @@ namespace Skein.Training.State;
 /// <c>strategy.loop.schedules</c> has the bits of doubles: for each optimizer, the initial and then the current values of its
 /// hyperparameters, its scheduler's fields and its parameters' <c>requires_grad</c>. From the second model on, the names of model n start
 /// with <c>model-n.</c>. With registered state, <c>strategy.loop.ranks</c> has the world size; see <see cref="RankLocalState"/>.
+/// <c>strategy.loop.gradient.model-n.NAME</c> are the gradients of an outermost loop that has ended during gradient accumulation.
 /// </remarks>
 internal static class StateKinds
 {

@@ -99,6 +99,75 @@ public sealed class LoopFinishTests : IDisposable
         Assert.Empty(kit.Warnings);
     }
 
+    [Theory]
+    [InlineData(0, true, false, 2)]
+    [InlineData(0, true, true, 3)]
+    [InlineData(0, false, false, 3)]
+    [InlineData(0, false, true, 1)]
+    [InlineData(2, false, false, 2)]
+    [InlineData(3, false, false, 3)]
+    [InlineData(3, false, true, 2)]
+    public async Task A_resume_keeps_the_gradients_of_a_loop_that_ends_during_accumulation(
+        int zero, bool ownBackward, bool hasSecondLoop, int resumedRanks)
+    {
+        // A pass has four batches, and every third batch takes a step.
+        using Sequential plain = CreateModel();
+        using var plainOptimizer = optim.SGD(plain.parameters(), 0.05);
+        for (int pass = 0; pass < (hasSecondLoop ? 2 : 1); pass++)
+        {
+            foreach ((int index, IList<Tensor> batch) in CreateLoader().Index())
+            {
+                Loss(plain, batch).backward();
+                if (((4 * pass) + index) % 3 == 2) Update(plainOptimizer);
+            }
+        }
+
+        Update(plainOptimizer);
+        kit.Zero = zero;
+        kit.Checkpoints = new CheckpointOptions(PathOf("checkpoints")) { Resume = true };
+        await kit.RunAsync(2, options => Accumulate(options, dies: true));
+        await kit.RunAsync(resumedRanks, options => Accumulate(options, dies: false));
+
+        AssertClose(ValuesOf(plain), Read("final"));
+        Assert.Empty(kit.Warnings);
+
+        int Accumulate(DistributedLoopOptions options, bool dies)
+        {
+            using Sequential model = CreateModel();
+            using var optimizer = optim.SGD(model.parameters(), 0.05);
+            using var loop = new DistributedLoop(model, optimizer, null, options);
+            RunPass(0);
+            if (dies) throw new ThreadJob.Death();
+            if (hasSecondLoop) RunPass(1);
+            if (ownBackward) Step();
+            else foreach (long _ in loop.Steps(1)) Step();
+            loop.Save(PathOf("final"));
+            return 0;
+
+            void RunPass(int pass)
+            {
+                foreach ((int index, IList<Tensor> batch) in loop.Batches(CreateLoader()).Index())
+                {
+                    if (ownBackward) Loss(model, batch).backward();
+                    else loop.Backward(Loss(model, batch));
+                    if (((4 * pass) + index) % 3 == 2) Step();
+                }
+            }
+
+            void Step()
+            {
+                if (ownBackward) Update(optimizer);
+                else loop.Step();
+            }
+        }
+
+        static void Update(optim.Optimizer optimizer)
+        {
+            optimizer.step();
+            optimizer.zero_grad();
+        }
+    }
+
     [Fact]
     public async Task A_finished_run_gets_no_batch_if_its_epochs_use_no_results()
     {

@@ -171,6 +171,9 @@ public sealed partial class ShardedDataParallel
         foreach (ShardedUnit unit in units) unit.Shard.ScaleGradient(factor);
     }
 
+    /// <summary>Called after a custom loop has restored the gradients that it had accumulated under <c>no_sync</c>.</summary>
+    internal void AdoptGradients() => passes!.AdoptGradients();
+
     /// <inheritdoc/>
     protected override IDisposable BeginNoSync()
     {

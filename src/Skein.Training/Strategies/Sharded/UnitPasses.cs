@@ -106,6 +106,12 @@ internal sealed partial class UnitPasses : IDisposable
         earlyReducedCount = 0;
     }
 
+    /// <summary>Takes the parameters' gradients for those of earlier passes, and not for a use outside their units.</summary>
+    public void AdoptGradients()
+    {
+        foreach (UnitPassState state in states) state.HasBegunBackward |= state.Unit.Gradients.HasAny;
+    }
+
     /// <summary>Announces stage 1's last backward pass, during which complete units may be reduced.</summary>
     public void BeginLastBackward() => isLastBackward = true;
 
