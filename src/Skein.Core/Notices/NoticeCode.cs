@@ -601,8 +601,9 @@ internal enum NoticeCode
     [Warning] RatingsAsWeights,
 
     /// <summary>
-    /// The workers' data differs so much that their batch norm statistics disagree, so the saved model may predict badly. Shuffle the
-    /// samples across the files, or use fewer workers. In C#, you can also synchronize batch norm with the method that the message names.
+    /// The workers' data differs so much that their batch norm statistics disagree, and Skein could not synchronize the layers. The saved
+    /// model may therefore predict badly. Run the layers with <c>call</c> instead of <c>forward</c>, or shuffle the samples across the
+    /// workers.
     /// </summary>
     [Warning] UnlikeWorkers,
 

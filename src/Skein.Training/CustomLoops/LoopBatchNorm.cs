@@ -32,14 +32,7 @@ internal sealed class LoopBatchNorm(LoopJob job, LoopNegotiator negotiator) : IB
         // Synchronizing in every pass would defeat local SGD.
         if (job.Group.WorldSize == 1 || job.Generation.Strategy is LocalSgd) return;
         globalNorm ??= new GlobalBatchNorm(job.Group) { ReportWait = AddWait, ReadWeight = job.Backward.PredictWeight };
-        foreach ((string name, nn.Module module) in ModuleTree.Named(model).ToArray())
-        {
-            if (module is not BatchNorm norm) continue;
-            BatchNormHooks hooks = BatchNormHooks.Install(norm);
-            hooks.Normalizer = this;
-            removeHooks += () => hooks.Normalizer = null;
-            removeHooks += ModuleTree.SubstituteField(model, name, () => new HookedCall(norm));
-        }
+        removeHooks += BatchNormHooks.Synchronize(model, this, skipsUnhooked: false);
     }
 
     public void Release()
@@ -93,23 +86,5 @@ internal sealed class LoopBatchNorm(LoopJob job, LoopNegotiator negotiator) : IB
         isPassSynchronized = negotiator.Negotiate(hasGradients ? LoopOperation.Forward : LoopOperation.Inference) && negotiator.IsUnanimous;
         pass = (norm, hasGradients, negotiator.Round, job.Position.LogicalTime);
         return isPassSynchronized;
-    }
-
-    /// <summary>
-    /// Replaces a layer in its parent's field, so that the layer's hooks run even if the parent calls <c>forward</c> directly.
-    /// </summary>
-    private sealed class HookedCall(BatchNorm norm) : nn.Module<Tensor, Tensor>(nameof(BatchNorm))
-    {
-        public override bool training => norm.training;
-
-        public override Tensor forward(Tensor input) => norm.call(input);
-
-        public override void train(bool train = true) => norm.train(train);
-
-        public override IEnumerable<(string name, Parameter parameter)> named_parameters(bool recurse = true) =>
-            norm.named_parameters(recurse);
-
-        // The parent module disposes the layer.
-        protected override void Dispose(bool disposing) => base.Dispose(disposing: false);
     }
 }

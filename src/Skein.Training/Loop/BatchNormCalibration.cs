@@ -16,8 +16,9 @@ namespace Skein.Training.Loop;
 /// <item>The ranks step independently, as in local SGD. Each has then tracked the statistics of its local weights, not those of the
 /// averaged model. The statistics are <em>measured</em> again (Izmailov et al., 2018), by forward passes over training samples, or over a
 /// stream's last batches if their tensors are unchanged.</item>
-/// <item>The ranks step in lockstep, but rank 0 has run out of data, or the ranks have different data and their statistics disagree (the
-/// warning <c>unlike-workers</c>). The statistics are <em>pooled</em>: combined into the mean and variance of all ranks' samples.</item>
+/// <item>The ranks step in lockstep, but rank 0 has run out of data, or the ranks have different data and their statistics disagree in
+/// layers that <see cref="BuiltIn.SyncBatchNormCallback"/> has not synchronized (the warning <c>unlike-workers</c>). The statistics are
+/// <em>pooled</em>: combined into the mean and variance of all ranks' samples.</item>
 /// <item>Otherwise nothing is done here. Rank 0's statistics are broadcast before each evaluation and at the end of a fit, as in
 /// PyTorch.</item>
 /// </list>
@@ -25,12 +26,6 @@ namespace Skein.Training.Loop;
 /// </remarks>
 internal sealed class BatchNormCalibration<TBatch>(TrainerState state, BatchSource<TBatch> source, Objective<TBatch> objective)
 {
-    // Two ranks reach this disagreement if their standard deviations differ by half, or their means by 0.6 standard deviations.
-    private const double MaxDisagreement = 1.1;
-
-    // With the default momentum, this many batches replace more than half of the running statistics.
-    private const int MaxMissedBatches = 8;
-
     // A single sample may have no variance.
     private const int MinBatchSize = 2;
 
@@ -132,23 +127,14 @@ internal sealed class BatchNormCalibration<TBatch>(TrainerState state, BatchSour
     /// <summary>Pools the ranks' running statistics if they disagree, or if those of rank 0 are stale. Collective.</summary>
     private void PoolIfDifferent(BatchNormView[] layers)
     {
-        // A rank whose stream has ended early has the statistics of earlier weights.
-        double tracked = layers.Max(static layer => layer.Batches?.ReadNumber() ?? 0);
-        double[][] trackedByRank = Strategy.Gather([tracked]);
-        double minTracked = trackedByRank.Max(static row => row[0]) - MaxMissedBatches;
-        bool isMainStale = trackedByRank[0][0] < minTracked;
-
-        var pooled = new BatchNormPool(layers);
-        if (tracked >= minTracked) pooled.Add(Strategy.RelativeBatchSize);
-        pooled.AllReduce(Strategy);
-        if (pooled.IsEmpty) return;
-        bool ranksDiffer = pooled.MeasureDisagreement() > MaxDisagreement;
-        if (ranksDiffer || isMainStale) pooled.Apply();
+        if (BatchNormPool.OfRanks(layers, Strategy) is not { } pooled) return;
+        bool ranksDiffer = pooled.Disagrees;
+        if (ranksDiffer || pooled.IsMainStale) pooled.Apply();
         if (!ranksDiffer || hasWarned || !Strategy.IsMain) return;
         hasWarned = true;
         NoticeLog.Raise(NoticeCode.UnlikeWorkers,
             "the workers' data differs so much that their batch norm statistics disagree. The model has the pooled statistics, but was "
-            + "trained with each worker's own, so it may predict badly: shuffle the samples across the files, use fewer workers, or in "
-            + $"C# call {nameof(SyncBatchNorm)}.{nameof(SyncBatchNorm.Convert)}");
+            + "trained with each worker's own, so it may predict badly: run the batch norm layers with call instead of forward, so that "
+            + "they can be synchronized, or shuffle the samples across the workers");
     }
 }

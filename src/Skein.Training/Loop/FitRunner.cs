@@ -17,6 +17,7 @@ internal sealed class FitRunner<TBatch>(Trainer<TBatch> trainer, BatchSource<TBa
 {
     private readonly TrainerState state = trainer.Core;
     private readonly BatchNormCalibration<TBatch> calibration = new(trainer.Core, source, trainer.Objective);
+    private SyncBatchNormCallback? syncBatchNorm;
 
     /// <summary>Runs the fit.</summary>
     /// <param name="mayResize">Whether the caller re-forms the process group when new ranks are waiting.</param>
@@ -68,6 +69,9 @@ internal sealed class FitRunner<TBatch>(Trainer<TBatch> trainer, BatchSource<TBa
             Seed = trainer.Seed,
             ListCpuKernels = () => products is { HasChosenOneDnn: true } ? [ProductWatch.Name] : [],
         };
+        // Ranks that draw from one shuffled dataset have alike statistics.
+        bool mayDisagree = !source.MixesSamples && source.EndsTogether && SyncBatchNormCallback.Suits(state.Strategy, state.Model);
+        if (mayDisagree) syncBatchNorm = new(state, batch, clock);
         fit.Callbacks = CreateCallbacks(fit, batch, modules, validation);
         return Train(fit, CreateStep(batch, products), validation);
     }
@@ -80,7 +84,7 @@ internal sealed class FitRunner<TBatch>(Trainer<TBatch> trainer, BatchSource<TBa
         [
             new LastBatchCallback(batch, trainer.BatchSize), trainer.RandomPerRank ? new RankSeedCallback(trainer.Seed) : null,
             state.Membership, new FaultCallback(batch, trainer.Slowdown), state.Replicas, state.Balancer, new TelemetryCallback(modules),
-            validation, trainer.Logger is { } logger && state.Strategy.IsMain ? new LoggerCallback(logger) : null,
+            syncBatchNorm, validation, trainer.Logger is { } logger && state.Strategy.IsMain ? new LoggerCallback(logger) : null,
             .. trainer.Callbacks,
             new DelegateCallback(trainer.StepCompleted, trainer.EvaluationCompleted, trainer.EpochCompleted),
             hasRecorder ? null : ProgramRecorder.For(fit) ?? (ITrainerCallback?)ShardedModelGather.For(fit),
@@ -201,7 +205,7 @@ internal sealed class FitRunner<TBatch>(Trainer<TBatch> trainer, BatchSource<TBa
 
     private OptimizerStep<TBatch> CreateStep(StepBatch<TBatch> batch, ProductWatch? products)
     {
-        IReadOnlyList<BackwardFailure> failures = BackwardFailure.Of(state.Model);
+        BackwardFailure?[] failures = [.. BackwardFailure.Of(state.Model), batch.Anomalies?.Failure, syncBatchNorm?.Failure];
         return new(state.Strategy, state.Optimizer.Current!, state.Optimizer.Optimized, batch)
         {
             MaxGradientNorm = trainer.MaxGradientNorm,
@@ -209,7 +213,7 @@ internal sealed class FitRunner<TBatch>(Trainer<TBatch> trainer, BatchSource<TBa
             FusesOperators = state.FusesOperators,
             OneDnn = state.Device.type == TorchSharp.DeviceType.CPU ? OneDnnMatmul.For(state.Model) : null,
             Products = products,
-            Failures = batch.Anomalies is { } anomalies ? [.. failures, anomalies.Failure] : [.. failures],
+            Failures = [.. failures.OfType<BackwardFailure>()],
             BeforeUpdate = state.Membership is { } membership ? membership.BeforeUpdate : null,
         };
     }

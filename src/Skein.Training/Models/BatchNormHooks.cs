@@ -50,6 +50,30 @@ internal sealed class BatchNormHooks
         return [.. synchronized];
     }
 
+    /// <summary>Gives a model's layers a normalizer. Returns the action that undoes this; null if no layer has changed.</summary>
+    /// <param name="model">The model.</param>
+    /// <param name="normalizer">The normalizer.</param>
+    /// <param name="skipsUnhooked">
+    /// Whether to leave out a layer that is synchronized already, or that the model has so far run without its hooks.
+    /// </param>
+    public static Action? Synchronize(nn.Module model, IBatchNormalizer normalizer, bool skipsUnhooked)
+    {
+        Action? undo = null;
+        foreach ((string name, nn.Module module) in ModuleTree.Named(model).ToArray())
+        {
+            if (module is not BatchNorm norm) continue;
+            BatchNormHooks hooks = Install(norm);
+            if (skipsUnhooked && hooks.Normalizer is not null) continue;
+            Action? restoreField = ModuleTree.SubstituteField(model, name, () => new HookedCall(norm));
+            if (skipsUnhooked && restoreField is null && !hooks.isChecked) continue;
+            hooks.Normalizer = normalizer;
+            undo += restoreField;
+            undo += () => hooks.Normalizer = null;
+        }
+
+        return undo;
+    }
+
     /// <summary>Returns the normalizer of a module that is synchronized through its hooks; otherwise null.</summary>
     public static IBatchNormalizer? NormalizerOf(nn.Module module) =>
         module is BatchNorm norm && OfLayers.TryGetValue(norm, out BatchNormHooks? hooks) ? hooks.Normalizer : null;
@@ -88,5 +112,23 @@ internal sealed class BatchNormHooks
         if (Normalizer is null || usesRunningStatistics) return output;
         output.Dispose();
         return Normalizer.Normalize(norm, input);
+    }
+
+    /// <summary>
+    /// Replaces a layer in its parent's field, so that the layer's hooks run even if the parent calls <c>forward</c> directly.
+    /// </summary>
+    private sealed class HookedCall(BatchNorm norm) : nn.Module<Tensor, Tensor>(nameof(BatchNorm))
+    {
+        public override bool training => norm.training;
+
+        public override Tensor forward(Tensor input) => norm.call(input);
+
+        public override void train(bool train = true) => norm.train(train);
+
+        public override IEnumerable<(string name, Parameter parameter)> named_parameters(bool recurse = true) =>
+            norm.named_parameters(recurse);
+
+        // The parent module disposes the layer.
+        protected override void Dispose(bool disposing) => base.Dispose(disposing: false);
     }
 }

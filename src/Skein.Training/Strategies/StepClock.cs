@@ -41,8 +41,10 @@ internal sealed class StepClock(Strategy strategy, ModuleSpans? modules = null)
     // The totals since the last ReadAndReset.
     private TimeSpan waited, copies;
 
-    private StepPhase phase;
     private long phaseStart = Stopwatch.GetTimestamp();
+
+    /// <summary>The current phase.</summary>
+    public StepPhase Phase { get; private set; }
 
     /// <summary>Ends the current phase, and starts another.</summary>
     /// <returns>The phase that has ended.</returns>
@@ -54,13 +56,13 @@ internal sealed class StepClock(Strategy strategy, ModuleSpans? modules = null)
         lastCommunicationTime += wait;
         lastCopyTime += copy;
 
-        spent[(int)phase] += Stopwatch.GetElapsedTime(phaseStart, now) - wait - copy;
+        spent[(int)Phase] += Stopwatch.GetElapsedTime(phaseStart, now) - wait - copy;
         waited += wait;
         copies += copy;
         if (modules is not null) Trace(now, next);
 
-        StepPhase previous = phase;
-        phase = next;
+        StepPhase previous = Phase;
+        Phase = next;
         phaseStart = now;
         return previous;
     }
@@ -68,7 +70,7 @@ internal sealed class StepClock(Strategy strategy, ModuleSpans? modules = null)
     /// <summary>Returns the time of each phase since the last call.</summary>
     public StepPhases ReadAndReset()
     {
-        Enter(phase);
+        Enter(Phase);
         // Some strategies report the waits in their passes only at the end of a step, which makes a later phase negative. That excess
         // is subtracted from the forward and backward passes instead, in proportion.
         TimeSpan excess = TimeSpan.Zero;
@@ -102,8 +104,8 @@ internal sealed class StepClock(Strategy strategy, ModuleSpans? modules = null)
 
     private void Trace(long now, StepPhase next)
     {
-        if (phase == StepPhase.Backward) modules!.EndBackward(now);
-        if (Traced[(int)phase] is (var kind, var name) && now > phaseStart) TraceLog.OfThisProcess.Add(kind, name, phaseStart, now);
+        if (Phase == StepPhase.Backward) modules!.EndBackward(now);
+        if (Traced[(int)Phase] is (var kind, var name) && now > phaseStart) TraceLog.OfThisProcess.Add(kind, name, phaseStart, now);
         if (next == StepPhase.Backward) modules!.BeginBackward(now);
     }
 

@@ -128,7 +128,7 @@ public sealed class BatchNormCalibrationTests : IDisposable
     [Theory]
     [InlineData(1)]
     [InlineData(3)]
-    public async Task Ranks_with_unlike_data_pool_their_statistics_and_warn(int contrast)
+    public async Task Ranks_with_unlike_data_pool_the_statistics_of_a_layer_without_hooks_and_warn(int contrast)
     {
         NoticeLog.Begin();
         using Tensor all = cat([features, features * contrast]);
@@ -136,15 +136,48 @@ public sealed class BatchNormCalibrationTests : IDisposable
         await RankThreads.Run(2, async group =>
         {
             using var strategy = new DataParallel(group);
-            using Sequential model = CreateModel();
-            foreach (Parameter parameter in ((Linear)model[0]).parameters()) parameter.requires_grad = false;
+            using Sequential layers = CreateModel();
+            foreach (Parameter parameter in ((Linear)layers[0]).parameters()) parameter.requires_grad = false;
+            using var model = new WithoutHooks(layers);
             using var data = new InMemoryDataset(all.narrow(0, group.Rank * Rows, Rows), labels.clone());
             await CreateTrainer(model, strategy).FitAsync(data.OfThisRank(), epochs: 10);
-            AssertStatisticsOf(all, model, meanTolerance: 0.02);
+            AssertStatisticsOf(all, layers, meanTolerance: 0.02);
             return true;
         });
 
         Assert.Equal(contrast > 1, NoticeLog.All.Any(static notice => notice.Kind == NoticeCode.UnlikeWorkers));
+    }
+
+    // Each rank has one class, which only its offset reveals. Local statistics would remove that offset, and leave a guess.
+    [Theory]
+    [InlineData("data", false)]
+    [InlineData("data", true)]
+    [InlineData("sharded", false)]
+    public async Task Ranks_with_unlike_data_learn_what_tells_them_apart(string kind, bool isStream)
+    {
+        NoticeLog.Begin();
+        using Tensor all = cat([features, features + 1]);
+        using Tensor classes = arange(2 * Rows).floor_divide(Rows);
+
+        float[] losses = await RankThreads.Run(2, async group =>
+        {
+            using Strategy strategy = kind == "data" ? new DataParallel(group) : new ShardedDataParallel(group);
+            using Sequential model = CreateModel();
+            (Tensor, Tensor) local = (all.narrow(0, group.Rank * Rows, Rows), classes.narrow(0, group.Rank * Rows, Rows));
+            using var data = new InMemoryDataset(local.Item1.clone(), local.Item2.clone());
+            // One stream ends early, and its rank must still join the layer's collectives.
+            var stream = new IterableDataset<(Tensor, Tensor)>(Enumerable.Repeat(local, (2 * ManyBatches) + group.Rank), static _ => Rows);
+            Trainer trainer = CreateTrainer(model, strategy);
+            await (isStream ? trainer.FitAsync(stream) : trainer.FitAsync(data.OfThisRank(), epochs: 10));
+
+            Assert.False(SyncBatchNorm.IsIn(model));
+            model.eval();
+            using IDisposable noGradient = no_grad();
+            return Models.CrossEntropy(model.call(all), classes).item<float>();
+        });
+
+        Assert.InRange(losses[0], 0, 0.1);
+        Assert.DoesNotContain(NoticeLog.All, static notice => notice.Kind == NoticeCode.UnlikeWorkers);
     }
 
     [Fact]
@@ -194,7 +227,8 @@ public sealed class BatchNormCalibrationTests : IDisposable
     private static Sequential CreateModel() =>
         Models.Seeded(1, static () => nn.Sequential(nn.Linear(4, 6), nn.BatchNorm1d(6), nn.Tanh(), nn.Linear(6, 4)));
 
-    private static Trainer CreateTrainer(Sequential model, Strategy strategy, Validation<(Tensor, Tensor)>? validation = null) =>
+    private static Trainer CreateTrainer(
+        nn.Module<Tensor, Tensor> model, Strategy strategy, Validation<(Tensor, Tensor)>? validation = null) =>
         new(model, static parameters => optim.SGD(parameters, 0.1), Models.CrossEntropy)
         {
             Strategy = strategy,
@@ -210,5 +244,21 @@ public sealed class BatchNormCalibrationTests : IDisposable
         Models.AssertClose([.. inputs.mean([0]).data<float>()], [.. norm.get_buffer("running_mean")!.data<float>()], 0, meanTolerance);
         // A mean of the batches' variances only estimates the variance of all samples.
         Models.AssertClose([.. inputs.var(0).data<float>()], [.. norm.get_buffer("running_var")!.data<float>()], 0.1, 0);
+    }
+
+    private sealed class WithoutHooks : nn.Module<Tensor, Tensor>
+    {
+        private readonly Linear first;
+        private readonly BatchNorm1d norm;
+        private readonly Linear last;
+
+        public WithoutHooks(Sequential layers)
+            : base(nameof(WithoutHooks))
+        {
+            (first, norm, last) = ((Linear)layers[0], (BatchNorm1d)layers[1], (Linear)layers[3]);
+            RegisterComponents();
+        }
+
+        public override Tensor forward(Tensor input) => last.call(norm.forward(first.call(input)).tanh());
     }
 }

@@ -266,6 +266,15 @@ public sealed partial class DataParallel : GroupStrategy, IDeclaresTraits
         if (TraceLog.OfThisProcess is { IsOn: true } trace) trace.Add(TraceKind.Backward, $"bucket {startedBuckets}", start, end);
     }
 
+    /// <summary>Keeps compressed buckets out of the backward pass, whose own collectives they would race with.</summary>
+    internal void AllowCollectivesInBackward()
+    {
+        if (compression is null) return;
+        sendsDuringBackward = false;
+        observer?.Dispose();
+        observer = null;
+    }
+
     /// <inheritdoc/>
     protected override IDisposable BeginNoSync()
     {
