@@ -118,13 +118,23 @@ internal sealed record SchemaRows(DataSchema Schema, Table Table, Column[] Input
     }
 
     /// <summary>Splits and checks the table as <c>skein train</c> does, with the schema's columns, types and classes.</summary>
+    /// <param name="asked">The options of the split.</param>
+    /// <param name="test">Separate test data, or null.</param>
+    /// <param name="notice">Is told of the findings.</param>
+    /// <param name="followsLeak">Whether a found <see cref="SplitLeak"/> changes the split, unless training would lose too much.</param>
     /// <exception cref="InvalidDataException">A column of the split is bad, or there are too few rows, groups or times.</exception>
-    public TableDraft Split(TablePlan asked, Table? test, Action<Notice> notice)
+    public TableDraft Split(TablePlan asked, Table? test, Action<Notice> notice, bool followsLeak = false)
     {
         TablePlan plan = Plan(asked, Table, Schema.Inputs.Select(static column => (column.Name, column.Type)), Schema.ToTarget());
-        // The federation fits the encoders, from the statistics of all sites.
-        TableStage[] stages = [.. plan.Stages.Splitting.Select(AdaptToSite), .. plan.Stages.Checks, new VariationCheck()];
-        TableDraft draft = TablePreparation.RunAlone(plan, new(Table, test) { Validation = Validation }, stages);
+        TableDraft draft = Split(plan, test);
+        if (followsLeak && draft.Find<SplitLeak>() is { } leak && TrySplitByLeak(plan with { Leak = leak }, draft) is { } separated)
+        {
+            draft = separated;
+            notice.Invoke(NoticeCode.HeldOutRows,
+                $"the rows are not held out at random, because {leak.Describe(Schema.Target.Name)}; with the federation's --refit, the "
+                + "saved model also trains on the held-out rows");
+        }
+
         foreach (Notice found in draft.Notices.Where(static found => !OfOwnModel.Contains(found.Kind)))
         {
             notice(found.Kind == NoticeCode.TargetLeakage
@@ -133,6 +143,41 @@ internal sealed record SchemaRows(DataSchema Schema, Table Table, Column[] Input
         }
 
         return draft;
+    }
+
+    private TableDraft Split(TablePlan plan, Table? test)
+    {
+        // The federation fits the encoders, from the statistics of all sites.
+        TableStage[] stages = [.. plan.Stages.Splitting.Select(AdaptToSite), .. plan.Stages.Checks, new VariationCheck()];
+        return TablePreparation.RunAlone(plan, new(Table, test) { Validation = Validation }, stages);
+    }
+
+    /// <summary>Returns null if the split fails, or leaves a class or a client without training rows. The finding is a heuristic.</summary>
+    private TableDraft? TrySplitByLeak(TablePlan plan, TableDraft random)
+    {
+        try
+        {
+            TableDraft separated = Split(plan, test: null);
+            return ListTrained(separated).IsSupersetOf(ListTrained(random)) ? separated : null;
+        }
+        catch (InvalidDataException)
+        {
+            return null;
+        }
+    }
+
+    /// <summary>Returns the indices of the classes and the names of the clients that have training rows.</summary>
+    private HashSet<object> ListTrained(TableDraft draft)
+    {
+        HashSet<object> trained = [];
+        foreach ((int row, RowRole role) in Targets.Select(draft.Split.Sides.StartRoles("the data")).Index())
+        {
+            if (role != RowRole.Training) continue;
+            if (draft.Target.IsClassification) trained.Add(Targets[row]);
+            if (Sources?.Texts[row] is { } client) trained.Add(client);
+        }
+
+        return trained;
     }
 
     // A federation has no --folds to advise, and its coordinator finds the target's limits.

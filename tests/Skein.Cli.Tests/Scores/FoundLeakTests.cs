@@ -2,6 +2,11 @@ using System.Globalization;
 using System.Text.Json;
 using System.Text.Json.Nodes;
 using Skein.Cli.Tests.Faults;
+using Skein.Data.Schemas;
+using Skein.Jobs.Federated;
+using Skein.Jobs.Federated.Data;
+using Skein.Jobs.Federated.Sites;
+using Skein.Jobs.Federated.Tasks;
 
 namespace Skein.Cli.Tests;
 
@@ -77,13 +82,48 @@ public sealed class FoundLeakTests : IDisposable
     }
 
     [Fact]
-    public async Task A_federation_that_cannot_split_again_claims_no_win()
+    public async Task A_simulated_federation_scores_new_groups()
     {
         JsonElement result = await NewTaskTests.JsonAsync(
             "train", WriteVisits(), "--target", "ill", "--model", "trees", "--trees", "20", "--strategy", "federated", "--clients", "2",
             "--run-dir", Run);
 
-        Assert.Equal("unknown", result.GetProperty("verdict").GetProperty("outcome").GetString());
+        Assert.Equal("patient", result.GetProperty("validation").GetProperty("group_column").GetString());
+        Assert.InRange(result.GetProperty("test_metrics").GetProperty("auc").GetDouble(), 0.2, 0.8);
+        Assert.NotEqual("better", result.GetProperty("verdict").GetProperty("outcome").GetString());
+    }
+
+    [Fact]
+    public async Task A_site_scores_its_latest_rows()
+    {
+        using var federation = new JobFederation();
+        string data = WritePrices("past.csv", 0, 400);
+        DataSchema schema = SchemaFiles.Draft(new() { Target = "price" }, data, isShared: true);
+        var job = new CoordinatorJob { Schema = schema, Model = "trees", Trees = 60, Clients = 1 };
+
+        (TrainSummary run, _) = await federation.RunAsync(job, _ => federation.Device("site", data));
+
+        // Trees stay at the last level that they have seen, after which the price rises by 16 or more. A random split gives about 1.
+        Assert.InRange(run.TestMetrics!["rmse"], 8, 25);
+    }
+
+    [Fact]
+    public void A_site_keeps_the_random_split_of_a_training_that_has_begun()
+    {
+        string data = WritePrices("past.csv", 0, 400);
+        DataSchema schema = SchemaFiles.Draft(new() { Target = "price" }, data, isShared: true);
+        var task = SchemaFederation.Of(new CoordinatorJob { Schema = schema });
+        using var federation = new JobFederation();
+        DeviceJob site = federation.Device("site", data);
+        string state = site.Options.StateDirectory;
+        var random = SiteSplit.Read(site, task, OwnFiles.Find(data, null));
+        SiteHistory.Read(state).Save(state, run: 0, random, random.Train);
+
+        Assert.Equal(random.Test!.Rows, ReadTestRows(run: 0));
+        Assert.Equal(Enumerable.Range(640, 160), ReadTestRows(run: 1));
+
+        int[] ReadTestRows(int run) =>
+            SiteSplit.Read(site, task, OwnFiles.Find(data, null), followsLeak: SiteHistory.Read(state).MayFollowLeak(run)).Test!.Rows;
     }
 
     [Fact]

@@ -98,7 +98,7 @@ internal sealed record DeviceData(
     {
         SiteHistory history = Usage.OfData(() => SiteHistory.Read(job.Options.StateDirectory));
         int run = job.Options.Run ?? 0;
-        var split = SiteSplit.Read(job, task, files, history.FindRules(run));
+        var split = SiteSplit.Read(job, task, files, history.FindRules(run), history.MayFollowLeak(run));
 
         // A training that has begun on all rows must not hold any of them out.
         bool hasFittedAll = run == history.Run && history.Sides is [_, 0, 0];

@@ -1,4 +1,5 @@
 using Skein.Data.Prediction;
+using Skein.Data.Preprocessing.Plan;
 using Skein.Federated.Devices.Statistics;
 using Skein.Federated.Privacy;
 using Skein.Federated.Simulation;
@@ -19,6 +20,8 @@ internal sealed class OwnSimulationData(SchemaFederation task, SiteSplit sides, 
     public override bool HasPrivateTestRows => task.Privacy is not null && !HasTestData;
 
     protected override bool HasTestData => sides.Test!.Samples != train.Samples;
+
+    protected override SplitLeak? Leak => sides.Leak;
 
     /// <summary>The class of each training row, if the partition follows the classes; otherwise null.</summary>
     private double[]? PartitionClasses { get; init; }

@@ -1,3 +1,4 @@
+using Skein.Data.Preprocessing.Plan;
 using Skein.Federated.Privacy;
 using Skein.Jobs.Federated.Results;
 using Skein.Jobs.Federated.Scoring;
@@ -52,6 +53,9 @@ internal class SimulationData(FederatedTask task) : IDisposable
     /// <summary>Whether the user has named separate test data.</summary>
     protected virtual bool HasTestData => false;
 
+    /// <inheritdoc cref="SiteSplit.Leak"/>
+    protected virtual SplitLeak? Leak => null;
+
     /// <summary>All clients' rows together.</summary>
     public SiteRows Rows => new(Samples.Train, Validation, Samples.Test) { TestBlocks = TestBlocks, Groups = Groups };
 
@@ -80,6 +84,7 @@ internal class SimulationData(FederatedTask task) : IDisposable
         {
             Privacy = privacy,
             HasTestData = HasTestData,
+            Leak = Leak,
             TestData = HasPrivateTestRows ? null : Samples.Test,
         };
     }

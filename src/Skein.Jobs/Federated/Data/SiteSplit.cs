@@ -33,6 +33,9 @@ internal sealed record SiteSplit(Selection Train, Selection? Validation, Selecti
     /// <summary>The <see cref="RowKeys.Seen"/> of separate test samples. It never leaves the site.</summary>
     public bool[]? SeenTests { get; private init; }
 
+    /// <summary>The found leak that has chosen the held-out rows; null for none.</summary>
+    public SplitLeak? Leak { get; private init; }
+
     /// <summary>The target with the limits of its extreme values in these samples; null if they were not checked.</summary>
     public Target? OwnTarget { get; private init; }
 
@@ -78,16 +81,16 @@ internal sealed record SiteSplit(Selection Train, Selection? Validation, Selecti
         }
 
         if (!task.Rules.SplitsSitesLikeTraining) whole.NoteUnusedColumns(task, asked, "under this run's data rules");
-        SiteSplit split = whole.Divide(task, asked, task.Rules.SplitsSitesLikeTraining ? FewestInSimulation : int.MaxValue);
+        SiteSplit split = whole.Divide(task, asked, task.Rules.SplitsSitesLikeTraining ? FewestInSimulation : int.MaxValue, task.FollowsLeak);
         return (split.Test ?? split.Validation) is not null
             ? split
             : throw new UsageException("the data has too few samples to hold any out: add more, or pass --test-data");
     }
 
     /// <summary>Splits a device's data. Its notices stay on the device.</summary>
-    /// <remarks>A coordinator publishes no rules for the split, so a site keeps <paramref name="ownRules"/> in its history.</remarks>
+    /// <remarks>A coordinator publishes no rules for the split, so a site keeps the last two arguments in its history.</remarks>
     /// <exception cref="UsageException">The data is bad, or cannot be split as asked.</exception>
-    public static SiteSplit Read(DeviceJob job, SchemaFederation task, OwnFiles files, DataRuleSet? ownRules = null)
+    public static SiteSplit Read(DeviceJob job, SchemaFederation task, OwnFiles files, DataRuleSet? ownRules = null, bool followsLeak = false)
     {
         TablePlan asked = PlanSplit(task, job.GroupColumn, job.TimeColumn, job.Seed) with
         {
@@ -109,7 +112,7 @@ internal sealed record SiteSplit(Selection Train, Selection? Validation, Selecti
         if (protectsSamples) return Unchanged(UnderSamplePrivacy).AuditTestData(asked);
 
         // A private run sends no scores, so it holds rows out only for the site's own use.
-        SiteSplit split = whole.Divide(task, asked, task.Privacy is null ? FewestAtSite : int.MaxValue);
+        SiteSplit split = whole.Divide(task, asked, task.Privacy is null ? FewestAtSite : int.MaxValue, followsLeak);
         if (!task.Schema.HasTarget) return split.Validation is null ? throw TooFew() : split;
         return task.Privacy is null || job.Compare || whole.Test is not null || NamesColumns(asked)
             ? split
@@ -247,7 +250,7 @@ internal sealed record SiteSplit(Selection Train, Selection? Validation, Selecti
         return audit;
     }
 
-    private SiteSplit Divide(SchemaFederation task, TablePlan asked, int fewestToValidate)
+    private SiteSplit Divide(SchemaFederation task, TablePlan asked, int fewestToValidate, bool followsLeak)
     {
         PartySamples all = Train.Samples;
         if (all.Images is not null && task.Rules.SplitsSitesLikeTraining) return DivideImages(asked, fewestToValidate);
@@ -255,7 +258,8 @@ internal sealed record SiteSplit(Selection Train, Selection? Validation, Selecti
         TableDraft? table;
         try
         {
-            table = Usage.Refusing(Usage.IsBadDataOrArgument, () => cells?.Split(asked, Test?.Samples.Rows?.Table, NoticeLog.Raise));
+            Table? testTable = Test?.Samples.Rows?.Table;
+            table = Usage.Refusing(Usage.IsBadDataOrArgument, () => cells?.Split(asked, testTable, NoticeLog.Raise, followsLeak));
         }
         catch (UsageException error) when (!NamesColumns(asked))
         {
@@ -289,6 +293,7 @@ internal sealed record SiteSplit(Selection Train, Selection? Validation, Selecti
             TestBlocks = testKeys?.Blocks(),
             SeenTests = testKeys?.Seen,
             OwnTarget = table?.Target,
+            Leak = table?.Plan.Leak,
         };
 
         Selection? With(RowRole role) => Array.FindAll(all.All, row => roles[row] == role) is [_, ..] found ? new(all, found) : null;

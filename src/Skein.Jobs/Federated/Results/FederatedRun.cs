@@ -1,4 +1,5 @@
 using System.Text.Json.Nodes;
+using Skein.Data.Preprocessing.Plan;
 using Skein.Federated;
 using Skein.Federated.Privacy;
 using Skein.Jobs.Federated.Plan;
@@ -141,13 +142,15 @@ internal sealed class FederatedRun : IDisposable
     private ValidationSummary? DescribeHeldOutRows(FederatedOutcome outcome)
     {
         if (outcome.Summary.TestRows is not { } rows) return null;
-        var heldOut = HeldOutRows.Of(new() { GroupColumn = job.GroupColumn, TimeColumn = job.TimeColumn }, outcome.HasTestData);
+        string? group = job.GroupColumn ?? outcome.Leak?.Group;
+        string? time = job.TimeColumn ?? outcome.Leak?.Time;
+        var heldOut = HeldOutRows.Of(new() { GroupColumn = group, TimeColumn = time }, outcome.HasTestData);
         return new()
         {
             Kind = heldOut.Kind,
             Rows = rows,
-            GroupColumn = job.GroupColumn,
-            TimeColumn = job.TimeColumn,
+            GroupColumn = group,
+            TimeColumn = time,
             Note = outcome.Sites is null ? null : "a site may have chosen its own test data, groups or times instead",
         };
     }
@@ -167,6 +170,9 @@ internal sealed record FederatedOutcome(TrainSummary Summary, ModelDescription D
 
     /// <summary>Whether the score is known to come from separate test data.</summary>
     public bool HasTestData { get; init; }
+
+    /// <summary>The found leak that has chosen a simulation's scored rows; null for none.</summary>
+    public SplitLeak? Leak { get; init; }
 
     /// <summary>The scored samples, which are public under differential privacy; null if only the sites have them.</summary>
     public InMemoryDataset? TestData { get; init; }
