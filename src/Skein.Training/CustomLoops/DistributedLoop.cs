@@ -248,7 +248,7 @@ public sealed class DistributedLoop : IDisposable
 
     /// <summary>
     /// Returns the mean of a value over the ranks, each weighted by its samples: those of the current batch or, after a loop over
-    /// <c>Batches</c>, those of the whole pass. Call it on every rank.
+    /// <c>Batches</c>, those of the whole pass, unless the value is that of its last batch. Call it on every rank.
     /// </summary>
     /// <param name="value">A mean over this rank's samples, such as a loss or an accuracy.</param>
     public double Mean(double value) => results.Mean(value);

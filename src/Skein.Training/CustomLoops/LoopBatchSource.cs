@@ -21,7 +21,11 @@ namespace Skein.Training.CustomLoops;
 internal abstract class LoopBatchSource<TBatch>(LoopBatches batches, LoopCall call) : LoopSource<TBatch>
 {
     private readonly long reductionsBefore = batches.Results.ReductionCount;
-    private readonly LoopPass pass = new() { SumUse = batches.Job.Review.Findings.CombinedSums.GetValueOrDefault(call) };
+    private readonly LoopPass pass = new()
+    {
+        SumUse = batches.Job.Review.Findings.CombinedSums.GetValueOrDefault(call),
+        AveragesLastBatch = batches.Job.Review.Findings.LastBatchMeans.Contains(call),
+    };
 
     // Set if the review has found that every rank needs the whole batches.
     private readonly WholeEvaluation? reviewed =

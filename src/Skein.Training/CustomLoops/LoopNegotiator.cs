@@ -189,9 +189,12 @@ internal sealed class LoopNegotiator(LoopJob job)
 
     /// <summary>Ends the job. In the background it only throws, because the program's thread is still using the strategy.</summary>
     [DoesNotReturn]
-    public void Fail(string message)
+    public void Fail(string message) => Fail(DescribeMismatch(message));
+
+    /// <inheritdoc cref="Fail(string)"/>
+    [DoesNotReturn]
+    public void Fail(InvalidOperationException error)
     {
-        InvalidOperationException error = DescribeMismatch(message);
         if (!IsInBackground && !isInHook) job.Fail(error);
         throw error;
     }

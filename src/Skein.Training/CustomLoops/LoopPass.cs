@@ -36,6 +36,12 @@ internal sealed class LoopPass
     /// <summary>The use of the program's sums over this pass.</summary>
     public SumUse SumUse { get; init; }
 
+    /// <summary>Whether the program's calls of <c>Mean</c> after this pass get values of only its last batch.</summary>
+    public bool AveragesLastBatch { get; init; }
+
+    /// <summary>The number of this rank's samples by which a mean after this pass is weighted.</summary>
+    public long AveragedSamples => AveragesLastBatch && Parts is [.., var last] ? Math.Max(0, last) : LocalSamples;
+
     /// <summary>Whether a <c>break</c> has ended the pass.</summary>
     public bool IsLeft { get; set; }
 

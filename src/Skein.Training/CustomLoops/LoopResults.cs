@@ -49,6 +49,8 @@ internal sealed class LoopResults(LoopJob job, LoopNegotiator negotiator, LoopRe
     // The number of this rank's samples that a reduction describes.
     private double LocalSamples => completedPass?.LocalSamples ?? job.Position.BatchSizes?.Local ?? 1;
 
+    private double WeightOfMean => completedPass?.AveragedSamples ?? LocalSamples;
+
     private double GlobalSamples => completedPass?.ExpectedSamples ?? job.Position.BatchSizes?.Global ?? job.Group.WorldSize;
 
     // Whether this rank has only had dummy samples, which must not count.
@@ -77,7 +79,7 @@ internal sealed class LoopResults(LoopJob job, LoopNegotiator negotiator, LoopRe
     }
 
     /// <summary>Returns the participants' mean, weighted by their samples.</summary>
-    public double Mean(double value) => Reduce(value, LocalSamples, isSum: false, hasGradient: false).Value;
+    public double Mean(double value) => Reduce(value, WeightOfMean, isSum: false, hasGradient: false).Value;
 
     /// <summary>Returns the sum of the participants' values.</summary>
     public double Sum(double value) => Reduce(value, LocalSamples, isSum: true, hasGradient: false).Value;
@@ -91,7 +93,8 @@ internal sealed class LoopResults(LoopJob job, LoopNegotiator negotiator, LoopRe
         using DisposeScope scope = NewDisposeScope();
         bool isInGraph = BeginTensorReduction(value);
         double number = value.ReadNumber();
-        Reduction reduction = Reduce(number, IsDummy ? 0 : weight ?? LocalSamples, isSum, isInGraph);
+        double samples = isSum ? LocalSamples : WeightOfMean;
+        Reduction reduction = Reduce(number, IsDummy ? 0 : weight ?? samples, isSum, isInGraph);
 
         ScalarType integerResult = isSum ? int64 : float32;
         Tensor result = full([1], reduction.Value, value.is_floating_point() ? value.dtype : integerResult, value.device);

@@ -23,6 +23,9 @@ internal sealed class ProgramFindings
     /// <summary>The calls of <c>Batches</c> over which the program adds up a value, to combine the ranks' sums afterwards.</summary>
     public Dictionary<LoopCall, SumUse> CombinedSums { get; set; } = [];
 
+    /// <summary>The calls of <c>Batches</c> after which the program passes only values of the last batch to <c>Mean</c>.</summary>
+    public HashSet<LoopCall> LastBatchMeans { get; set; } = [];
+
     /// <summary>A message for each printed sum that covers only one rank.</summary>
     public List<string> Notes { get; } = [];
 

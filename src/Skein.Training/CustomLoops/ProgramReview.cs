@@ -30,8 +30,7 @@ internal sealed class ProgramReview(LoopJob job)
         string[] names = [.. from sum in Findings.PrintedSums where isWithinPass || sum.Kind != LoopKind.Batches select sum.Name];
         if (names.Distinct().ToArray() is not [_, ..] distinct) return;
         job.Inform($"the checkpoint lacks {string.Join(", ", distinct.Select(static name => $"'{name}'"))}, so the program's next output "
-            + "may lack earlier iterations. No model depends on that. For an exact output, add after each declaration: "
-            + string.Join(' ', distinct.Select(static name => $"loop.ExtraState.Register(() => {name});")));
+            + $"may lack earlier iterations. No model depends on that. For an exact output, {AdviseRegistration(distinct)}");
     }
 
     /// <summary>Returns what a program's code shows; nothing if it cannot be read.</summary>
@@ -66,12 +65,16 @@ internal sealed class ProgramReview(LoopJob job)
         }
     }
 
+    private static string AdviseRegistration(string[] names) =>
+        $"add after each declaration: {string.Join(' ', names.Select(static name => $"loop.ExtraState.Register(() => {name});"))}";
+
     private static void ReviewRanks(ReviewedProgram program, ProgramFindings found)
     {
         found.WholeEvaluations = new WholeEvaluations(program).Find();
         var values = new LocalValues(program, found.WholeEvaluations);
         (List<string> mistakes, List<string> notes) = values.Find();
         found.CombinedSums = values.CombinedSums;
+        found.LastBatchMeans = values.LastBatchMeans;
         found.Mistakes.AddRange(mistakes);
         found.Notes.AddRange(notes);
         found.Mistakes.AddRange(SharedFiles.FindMistakes(program));
@@ -103,8 +106,18 @@ internal sealed class ProgramReview(LoopJob job)
         // --check resumes even if the job never will, so a file that only a resume would spoil does not fail it.
         bool mayResume = CheckPlan.Current is null or { PrecedesJob: true };
         if (mayResume || Findings.Mistakes.Count > 0) Findings.Mistakes.AddRange(Findings.LostOutputs);
-        string[] errors = [.. Findings.Mistakes.Distinct().Select(static mistake => $"error: {mistake}")];
-        if (errors.Length > 0) job.Fail(StopExit.Refuse(string.Join(Environment.NewLine, errors)));
+        if (Findings.Mistakes.Count > 0) job.Fail(StopExit.Refuse(string.Join(Environment.NewLine, DescribeRefusal())));
         Findings.Notes.ForEach(job.Inform);
+    }
+
+    private IEnumerable<string> DescribeRefusal()
+    {
+        foreach (string mistake in Findings.Mistakes.Distinct()) yield return $"error: {mistake}";
+
+        // With only its counter registered, a printed mean would be further off than before.
+        string[] printed = [.. Findings.PrintedSums.Select(static sum => sum.Name).Distinct().Where(IsUnnamed)];
+        if (printed is not []) yield return $"note: to keep the printed output exact after a resume too, {AdviseRegistration(printed)}";
+
+        bool IsUnnamed(string name) => !Findings.Mistakes.Exists(mistake => mistake.Contains($"'{name}'", StringComparison.Ordinal));
     }
 }

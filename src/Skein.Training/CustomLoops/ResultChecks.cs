@@ -75,6 +75,7 @@ internal sealed class ResultChecks(LoopJob job, LoopNegotiator negotiator)
     /// <summary>Refuses a mean or sum over a pass in which some ranks have also computed on a dummy sample.</summary>
     public void CheckDummies(LoopPass pass, bool isSum)
     {
+        if (pass.AveragesLastBatch && !isSum) return;
         // The value may as well be a time, or come from Step or from each batch's Mean.
         bool mayAddSamples = pass.SumUse != SumUse.Unknown || (!pass.HasReduced && (isSum || !pass.HasTrained));
         if (!pass.MixesDummies || !mayAddSamples) return;
@@ -105,7 +106,7 @@ internal sealed class ResultChecks(LoopJob job, LoopNegotiator negotiator)
 
     private void Refuse(string message)
     {
-        if (job.Position.Current.Depth > 0) negotiator.Fail(message);
+        if (job.Position.Current.Depth > 0) negotiator.Fail(StopExit.Refuse(LoopNegotiator.DescribeMismatch(message)));
         job.Warn(message);
         refusal ??= message;
     }

@@ -43,13 +43,16 @@ internal static class StopExit
     /// Creates the error for a launcher's option that the program cannot follow. If the program does not catch it, the process prints only
     /// the message, and exits like a refused command.
     /// </summary>
-    public static NotSupportedException Refuse(string message)
+    public static NotSupportedException Refuse(string message) => Refuse(new NotSupportedException(message));
+
+    /// <summary>Gives another error the same exit, and returns it.</summary>
+    public static T Refuse<T>(T refusal)
+        where T : Exception
     {
-        var refusal = new NotSupportedException(message);
         AppDomain.CurrentDomain.UnhandledException += (_, unhandled) =>
         {
             if (unhandled.ExceptionObject != refusal) return;
-            HostProcess.WriteLine($"skein: {message}");
+            HostProcess.WriteLine($"skein: {refusal.Message}");
             Environment.Exit(RefusedCode);
         };
         return refusal;

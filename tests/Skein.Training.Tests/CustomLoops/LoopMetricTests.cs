@@ -54,6 +54,64 @@ public sealed class LoopMetricTests : IDisposable
         Assert.All(ranks, rank => AssertClose(ValuesOf(expected), rank));
     }
 
+    // The last batch has one sample or four, and the ranks' parts of it are unlike those of the pass.
+    [Theory]
+    [InlineData(8)]
+    [InlineData(7)]
+    [Trait("Tier", "Full")]
+    public async Task The_mean_of_a_last_batchs_loss_is_that_batchs_loss(int batchSize)
+    {
+        using Sequential alone = CreateModel();
+        using var ofAlone = optim.SGD(alone.parameters(), 0.05);
+        float expected = CreateLoader(batchSize).Select(batch => StepAlone(Loss(alone, batch), ofAlone)).ToList()[^1];
+
+        float[][] ranks = await kit.RunAsync(3, options =>
+        {
+            using Sequential model = CreateModel();
+            using var optimizer = optim.SGD(model.parameters(), 0.05);
+            using var loop = new DistributedLoop(model, optimizer, null, options);
+            float number = 0;
+            Tensor loss = null!;
+            foreach (IList<Tensor> batch in loop.Batches(CreateLoader(batchSize)))
+            {
+                loss = Loss(model, batch);
+                number = StepAlone(loss, optimizer);
+            }
+
+            return new[] { (float)loop.Mean(number), (float)loop.Mean(loss.item<float>()), loop.Mean(loss.detach()).ToSingle() };
+        });
+
+        Assert.All(ranks, rank => AssertClose([expected, expected, expected], rank));
+        Assert.Empty(kit.Warnings);
+    }
+
+    [Fact]
+    [Trait("Tier", "Full")]
+    public async Task A_running_mean_is_weighted_by_the_whole_pass()
+    {
+        using Sequential alone = CreateModel();
+        using var ofAlone = optim.SGD(alone.parameters(), 0.05);
+        float expected = CreateLoader(7).Sum(batch => StepAlone(Loss(alone, batch), ofAlone) * batch[0].shape[0]) / Samples;
+
+        float[] ranks = await kit.RunAsync(3, static options =>
+        {
+            using Sequential model = CreateModel();
+            using var optimizer = optim.SGD(model.parameters(), 0.05);
+            using var loop = new DistributedLoop(model, optimizer, null, options);
+            double total = 0, samples = 0, mean = 0;
+            foreach (IList<Tensor> batch in loop.Batches(CreateLoader(7)))
+            {
+                total += StepAlone(Loss(model, batch), optimizer) * batch[0].shape[0];
+                samples += batch[0].shape[0];
+                mean = total / samples;
+            }
+
+            return (float)loop.Mean(mean);
+        });
+
+        AssertClose([expected, expected, expected], ranks);
+    }
+
     [Fact]
     [Trait("Tier", "Full")]
     public async Task An_evaluation_that_is_not_combined_is_right_beside_a_combined_training_sum()

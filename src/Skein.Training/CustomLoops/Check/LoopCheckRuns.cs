@@ -24,7 +24,7 @@ internal sealed class LoopCheckRuns(int ranks, Func<CheckPlan, int, Task<RunFail
     private static readonly long[] SaveSteps = [11, 7, 5, 4, 3, 2, 1];
 
     private TimeSpan referenceTime;
-    private bool hasReferenceFailed;
+    private string? referenceFailure;
 
     /// <summary>Whether a resumed run is compared even if the program has no checkpoint options of its own. Default: true.</summary>
     public bool ComparesResume { get; init; } = true;
@@ -105,7 +105,7 @@ internal sealed class LoopCheckRuns(int ranks, Func<CheckPlan, int, Task<RunFail
         }
 
         if (FindObstacle(alone) is { } obstacle) return CannotJudge(obstacle);
-        hasReferenceFailed = failure.IsOfProgram;
+        referenceFailure = failure.IsOfProgram ? failure.Description : null;
 
         bool comparesResume = ComparesResume || alone.HasOwnCheckpoints;
         CheckPlan saving = comparesResume
@@ -137,7 +137,11 @@ internal sealed class LoopCheckRuns(int ranks, Func<CheckPlan, int, Task<RunFail
     private async Task<LoopCheckResult> CompareRanksAsync(CheckTrace alone, CheckTrace together, Func<string, CheckPlan> repeat)
     {
         string agreement = $"The runs on one rank and {OnRanks} agree in {Plural.Count(alone.Updates[^1].Step, "step")}";
-        if (hasReferenceFailed) agreement += " before the failure above, which may only be due to a file that the check does not save";
+        if (referenceFailure is not null)
+        {
+            agreement += $" before a failure that may only be due to a file that the check does not save ({referenceFailure})";
+        }
+
         var comparison = new TraceComparison(alone, together);
         if (ranks == 1 || comparison.FindDifference(control: null) is null) return new(LoopCheckResult.Agree, $"{agreement}.");
 

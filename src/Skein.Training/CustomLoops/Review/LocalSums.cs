@@ -56,6 +56,20 @@ internal sealed class LocalSums(ReviewedProgram program)
         }
     }
 
+    /// <summary>Returns the operations that read, after a pass, a variable that holds a value of only its last batch.</summary>
+    public List<Operation> ListUsesOfLastBatch(SourceLoop loop)
+    {
+        HashSet<Operation> data = TraceData(program.ListItems(loop));
+        Slot[] sums = [.. List(loop).Select(static sum => sum.Write.Slot)];
+        return [.. program.Graph.Slots.Where(HoldsLastValue).SelectMany(slot => ListLaterUses(slot, loop))];
+
+        bool HoldsLastValue(Slot slot) => !slot.IsContents && !loop.Contains(slot.Origin) && slot.Writes.Exists(StoresBatch);
+
+        // A running mean such as total / count is also replaced in each batch.
+        bool StoresBatch(Write write) => loop.Contains(write.Operation) && Array.Exists(write.Sources, data.Contains)
+            && !Array.Exists(sums, new Dependencies(loop, write.Sources, followsConditions: false).Reads);
+    }
+
     private static bool ReadsNumber(Operation operation) => operation.CallsTorch
         && operation.Called!.Name is "item" or "data" or "op_Explicit" or "ToDouble" or "ToSingle" or "ToInt32" or "ToInt64" or "ToBoolean";
 

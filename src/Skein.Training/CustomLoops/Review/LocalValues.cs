@@ -30,6 +30,9 @@ internal sealed class LocalValues(ReviewedProgram program, IReadOnlyDictionary<L
     /// <summary>The value of <see cref="ProgramFindings.CombinedSums"/>. <see cref="Find"/> fills it.</summary>
     public Dictionary<LoopCall, SumUse> CombinedSums { get; } = [];
 
+    /// <summary>The value of <see cref="ProgramFindings.LastBatchMeans"/>. <see cref="Find"/> fills it.</summary>
+    public HashSet<LoopCall> LastBatchMeans { get; } = [];
+
     /// <summary>Returns a message for each mistake, and one for each printed sum.</summary>
     public (List<string> Mistakes, List<string> Notes) Find()
     {
@@ -45,6 +48,7 @@ internal sealed class LocalValues(ReviewedProgram program, IReadOnlyDictionary<L
             if (!isAlwaysSplit && !mayTrain) continue;
             if (isAlwaysSplit) numbers.AddRange(sums.ListNumbers(program.ListItems(loop)));
             foreach (LocalSum sum in sums.List(loop)) JudgeSum(sum, loop, mayTrain, isAlwaysSplit);
+            JudgeLastBatch(loop);
         }
 
         // A sum's name says more than the place of one of its terms.
@@ -96,6 +100,24 @@ internal sealed class LocalValues(ReviewedProgram program, IReadOnlyDictionary<L
         {
             (mayTrain ? notes : mistakes).Add($"{subject}, and so does its output at {program.Source.Locate(output)}: {advice}");
         }
+    }
+
+    /// <summary>Finds a <c>Mean</c> after a pass that gets the last batch's value, to which the samples of the pass do not apply.</summary>
+    private void JudgeLastBatch(SourceLoop loop)
+    {
+        Operation[] ofPass = ListMeans(sums.List(loop).SelectMany(static sum => sum.Uses));
+        if (ListMeans(sums.ListUsesOfLastBatch(loop)).Except(ofPass).FirstOrDefault() is not { } mean) return;
+        if (ofPass is [])
+        {
+            LastBatchMeans.Add(WholeEvaluations.Locate(loop.Call));
+            return;
+        }
+
+        (IsLasting(mean) ? mistakes : notes).Add($"loop.Mean ({program.Source.Locate(mean)}) gets a value of the last batch, but weighs "
+            + "the ranks by their samples in the whole pass: call it inside that loop, as in last = loop.Mean(loss.ToDouble());");
+
+        Operation[] ListMeans(IEnumerable<Operation> uses) =>
+            [.. sums.Trace(uses).Where(static use => use.CallsLoop(nameof(DistributedLoop.Mean)))];
     }
 
     private bool IsLasting(Operation reduction) =>

@@ -21,6 +21,23 @@ internal static class WrongRankPrograms
         if (loop.IsMain) File.WriteAllText("loss.txt", $"{total}");
     }
 
+    [Description("last = loop.Mean(loss.ToDouble());")]
+    public static void Mean_of_the_last_batch_beside_that_of_the_pass()
+    {
+        var (model, _, loop) = SetUp();
+        double total = 0, last = 0;
+        foreach (IList<Tensor> batch in loop.Batches(Loader))
+        {
+            Tensor loss = model.call(batch[0]).mean();
+            loop.Step(loss);
+            last = loss.ToDouble();
+            total += last;
+        }
+
+        string line = $"{loop.Mean(total)} {loop.Mean(last)}";
+        if (loop.IsMain) File.WriteAllText("loss.txt", line);
+    }
+
     [Description("total += loop.Mean(value);")]
     public static void Training_loss_that_chooses_the_best_model()
     {
