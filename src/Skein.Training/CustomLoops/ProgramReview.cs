@@ -108,6 +108,8 @@ internal sealed class ProgramReview(LoopJob job)
         if (mayResume || Findings.Mistakes.Count > 0) Findings.Mistakes.AddRange(Findings.LostOutputs);
         if (Findings.Mistakes.Count > 0) job.Fail(StopExit.Refuse(string.Join(Environment.NewLine, DescribeRefusal())));
         Findings.Notes.ForEach(job.Inform);
+        bool startsSaving = job.Checkpoints is not null && job.Probe is null;
+        if (startsSaving && DescribePrinted() is { } advice) job.Inform(advice);
     }
 
     private IEnumerable<string> DescribeRefusal()
@@ -115,8 +117,14 @@ internal sealed class ProgramReview(LoopJob job)
         foreach (string mistake in Findings.Mistakes.Distinct()) yield return $"error: {mistake}";
 
         // With only its counter registered, a printed mean would be further off than before.
+        if (DescribePrinted() is { } advice) yield return $"note: {advice}";
+    }
+
+    /// <summary>Returns the advice for the printed variables that no mistake names; null if there are none.</summary>
+    private string? DescribePrinted()
+    {
         string[] printed = [.. Findings.PrintedSums.Select(static sum => sum.Name).Distinct().Where(IsUnnamed)];
-        if (printed is not []) yield return $"note: to keep the printed output exact after a resume too, {AdviseRegistration(printed)}";
+        return printed is [] ? null : $"to keep the printed output exact after a resume, {AdviseRegistration(printed)}";
 
         bool IsUnnamed(string name) => !Findings.Mistakes.Exists(mistake => mistake.Contains($"'{name}'", StringComparison.Ordinal));
     }

@@ -37,14 +37,14 @@ internal sealed class CarriedVariables(ReviewedProgram program)
             new Influence(program.Setup).Trace(uses).FirstOrDefault(static use => use.IsFileOutput);
     }
 
-    /// <summary>Returns each carried variable that the program prints, with the kind of the loop that carries it.</summary>
+    /// <summary>Returns each carried variable that the program prints or plots, with the kind of the loop that carries it.</summary>
     public IEnumerable<(string Name, LoopKind Kind)> FindPrinted()
     {
         foreach (SourceLoop loop in program.ResumableLoops.Concat(ListSharedLoops().SelectMany(static calls => calls)))
         {
             foreach (Slot slot in program.Graph.Slots.Where(slot => MayBeLost(slot, loop)))
             {
-                if (FindLoss(slot, loop, FindOutput) is null) continue;
+                if (FindLoss(slot, loop, uses => FindOutput(uses) ?? FindPlot(slot, uses)) is null) continue;
                 if (SourceVariable.Find(program, slot, loop)?.SourceName is { } name) yield return (name, loop.Kind);
             }
         }
@@ -94,7 +94,7 @@ internal sealed class CarriedVariables(ReviewedProgram program)
         // A registered module is restored in place, so the variable must keep referring to it.
         if (IsChoice(slot) || (HoldsModule(slot) && program.Setup.IsRegistered(slot))) return true;
         if (!StoredValue.CanStore(slot.Type) || program.Setup.IsRestored(slot)) return false;
-        if (!slot.IsContents) return true;
+        if (!slot.IsContents) return !slot.Writes.Exists(write => loop.Contains(write.Operation) && RewindsIterator(write, loop));
 
         Instance owner = slot.Owner!;
         // A Random without a seed draws new numbers after a resume, as it should.
@@ -103,6 +103,11 @@ internal sealed class CarriedVariables(ReviewedProgram program)
         return program.Setup.IsComplete && (owner.IsNew || (owner.Origin is null && owner.Is<LRScheduler>()));
     }
 
+    // As in a dataset whose iterator counts its batches in a field, and ends with index = 0.
+    private static bool RewindsIterator(Write write, SourceLoop loop) =>
+        write is { Sources: [{ Instruction.Constant: 0 }], Slot.Name: not null } && write.Operation.Frame != loop.Frame
+        && write.Operation.Frame.Flow.Method?.DeclaringType?.IsAssignableTo(typeof(System.Collections.IEnumerator)) == true;
+
     // A variable that selects among the loop's optimizers or schedulers. A resume restores their states, but not the selection.
     private bool IsChoice(Slot slot) => !slot.IsContents && slot.Values.Count > 1 && slot.Values.All(program.Setup.IsAdded);
 
@@ -110,6 +115,14 @@ internal sealed class CarriedVariables(ReviewedProgram program)
 
     private Operation? FindOutput(IEnumerable<Operation> uses) =>
         new Influence(program.Setup).Trace(uses).FirstOrDefault(static use => use.IsOutput);
+
+    // A history that reaches another library, which may plot it.
+    private Operation? FindPlot(Slot slot, IEnumerable<Operation> uses) => slot is { IsContents: true, Owner.IsContainer: true }
+        ? new Influence(program.Setup) { EndsAt = static use => use.IsBranch }.Trace(uses).FirstOrDefault(CallsOtherLibrary)
+        : null;
+
+    private static bool CallsOtherLibrary(Operation use) => use is { Called.DeclaringType.Namespace: { } name, Callees: [] }
+        && name.Split('.')[0] is not (nameof(System) or nameof(TorchSharp) or nameof(Skein));
 
     private static bool HoldsModule(Slot slot) => slot.Type.IsAssignableTo(typeof(nn.Module));
 
@@ -147,7 +160,8 @@ internal sealed class CarriedVariables(ReviewedProgram program)
         if (uses.Count == 0) return null;
         foreach (Write write in slot.Writes.Where(write => loop.Contains(write.Operation) && !IsAmbiguous(write, loop)))
         {
-            HashSet<Operation> later = Operation.Walk(write.Operation.Next, operation => Overwrites(operation) || operation == loop.Head);
+            HashSet<Operation> later = Operation.Walk(
+                write.Operation.Next, next => Overwrites(next) || next == loop.Head || StopFlags.EndsLoop(next, write, loop));
             if (!later.Contains(loop.Head) || IsRecomputed(write, loop)) continue;
             IEnumerable<Operation> staleUses = uses.Where(use => !later.Contains(use) || !MayShareCondition(write, use, loop));
             if (findEffect(staleUses) is { } effect) return (write, effect);
@@ -165,11 +179,15 @@ internal sealed class CarriedVariables(ReviewedProgram program)
     {
         if (!slot.IsContents || !slot.Owner!.IsContainer) return false;
         if (use.Writes.Exists(write => write.Slot == slot)) return true;
-        if (use.Called?.Name != "get_Item") return use.Called?.Name is "get_Count" or "Last" or "LastOrDefault";
-        // After the loop, a variable as the index runs over the whole history.
+        if (use.Called?.Name == "get_Count") return loop.Contains(use) || use.Users.TrueForAll(IsIndexOrGuard);
+        if (use.Called?.Name != "get_Item") return use.Called?.Name is "Last" or "LastOrDefault";
+        // A constant index counts from the oldest entry. After the loop, a variable as the index runs over the whole history.
         bool isOfList = use.Called.DeclaringType!.IsAssignableTo(typeof(System.Collections.IList));
+        if (isOfList && use.Operands[^1] is [{ Instruction.Constant: not null }]) return false;
         if (isOfList && !loop.Contains(use) && use.Operands[^1] is [{ Verb: "ldloc" or "ldarg" }]) return false;
         return use.Operands[^1] is not [{ Verb: "sub", Operands: [_, [{ Instruction.Constant: > 1 }]] }];
+
+        static bool IsIndexOrGuard(Operation user) => user.IsBranch || user.Verb is "sub" or "cgt" or "clt" or "ceq";
     }
 
     // Whether a resumed program computes the value again by itself, or has no use for the old one.

@@ -62,6 +62,31 @@ public sealed class ProgramReviewTests : IDisposable
     }
 
     [Fact]
+    public void A_history_is_named_if_more_than_its_latest_entry_is_shown()
+    {
+        ProgramFindings found = ProgramReview.Read([((Action)Train).Method], [], isRestorable: true, isDistributed: true);
+
+        Assert.Equal(["counted", "first", "plotted"], found.PrintedSums.Select(static sum => sum.Name).Order());
+
+        static void Train()
+        {
+            var (model, _, loop) = ProgramParts.SetUp();
+            List<double> counted = [], first = [], plotted = [], latest = [];
+            foreach (int epoch in loop.Epochs(10))
+            {
+                double loss = loop.Step(ProgramParts.Loss(model));
+                counted.Add(loss);
+                first.Add(loss);
+                plotted.Add(loss);
+                latest.Add(loss);
+            }
+
+            Console.WriteLine($"{counted.Count} {first[0]} {latest[^1]}");
+            Assert.NotEmpty(plotted);
+        }
+    }
+
+    [Fact]
     [Trait("Tier", "Full")]
     public async Task Steps_on_a_loader_that_is_not_split_are_refused()
     {

@@ -29,6 +29,36 @@ internal static class RightPrograms
         }
     }
 
+    public static void Flag_that_leaves_both_loops()
+    {
+        var (model, _, loop) = SetUp();
+        bool stop = false;
+        foreach (int epoch in loop.Epochs(10))
+        {
+            foreach (IList<Tensor> batch in loop.Batches(Loader))
+            {
+                if (loop.Step(Loss(model, batch)) > 0.01) continue;
+                stop = true;
+                break;
+            }
+
+            if (stop) break;
+        }
+    }
+
+    public static void Validation_data_that_rewinds_itself()
+    {
+        var (model, _, loop) = SetUp();
+        var validation = new RewindingBatches();
+        foreach (int epoch in loop.Epochs(10))
+        {
+            foreach (IList<Tensor> batch in loop.Batches(Loader)) loop.Step(Loss(model, batch));
+            double loss = 0;
+            foreach (Tensor batch in validation.Read()) loss += model.call(batch).mean().ToDouble();
+            if (loss < 0.01) break;
+        }
+    }
+
     public static void Printed_tensor_sum_and_history()
     {
         var (model, _, loop) = SetUp();
@@ -686,6 +716,17 @@ internal static class RightPrograms
         {
             await Task.Yield();
             return Validate(loop, model);
+        }
+    }
+
+    private sealed class RewindingBatches
+    {
+        private int index;
+
+        public IEnumerable<Tensor> Read()
+        {
+            while (index < 4) yield return full([8, 4], index++);
+            index = 0;
         }
     }
 }

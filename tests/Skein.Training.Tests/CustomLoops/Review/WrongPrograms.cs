@@ -11,6 +11,18 @@ internal static class WrongPrograms
 {
     private static int globalStep;
 
+    [Description("loop.ExtraState.Register(() => hasConverged);")]
+    public static void Flag_that_keeps_the_loop_going()
+    {
+        var (model, _, loop) = SetUp();
+        bool hasConverged = false;
+        foreach (int epoch in loop.Epochs(10))
+        {
+            if (loop.Step(Loss(model)) < 1) hasConverged = true;
+            if (!hasConverged) break;
+        }
+    }
+
     [Description("'best'")]
     public static void Best_loss()
     {
