@@ -121,18 +121,17 @@ internal sealed record SchemaRows(DataSchema Schema, Table Table, Column[] Input
     /// <param name="asked">The options of the split.</param>
     /// <param name="test">Separate test data, or null.</param>
     /// <param name="notice">Is told of the findings.</param>
-    /// <param name="followsLeak">Whether a found <see cref="SplitLeak"/> changes the split, unless training would lose too much.</param>
+    /// <param name="follows">Says whether a found leak changes the split; null for never.</param>
     /// <exception cref="InvalidDataException">A column of the split is bad, or there are too few rows, groups or times.</exception>
-    public TableDraft Split(TablePlan asked, Table? test, Action<Notice> notice, bool followsLeak = false)
+    public TableDraft Split(TablePlan asked, Table? test, Action<Notice> notice, Func<SplitLeak, bool>? follows = null)
     {
         TablePlan plan = Plan(asked, Table, Schema.Inputs.Select(static column => (column.Name, column.Type)), Schema.ToTarget());
         TableDraft draft = Split(plan, test);
-        if (followsLeak && draft.Find<SplitLeak>() is { } leak && TrySplitByLeak(plan with { Leak = leak }, draft) is { } separated)
+        SplitLeak? leak = draft.Find<SplitLeak>();
+        if (leak is not null && follows?.Invoke(leak) == true && TrySplitByLeak(plan with { Leak = leak }, draft) is { } separated)
         {
             draft = separated;
-            notice.Invoke(NoticeCode.HeldOutRows,
-                $"the rows are not held out at random, because {leak.Describe(Schema.Target.Name)}; with the federation's --refit, the "
-                + "saved model also trains on the held-out rows");
+            notice.Invoke(NoticeCode.HeldOutRows, $"the rows are not held out at random, because {leak.Describe(Schema.Target.Name)}");
         }
 
         foreach (Notice found in draft.Notices.Where(static found => !OfOwnModel.Contains(found.Kind)))

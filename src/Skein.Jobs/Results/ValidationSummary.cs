@@ -27,6 +27,9 @@ public sealed record ValidationSummary
     /// </summary>
     public string? Note { get; init; }
 
+    /// <summary>Whether each site of a federation has split its own rows.</summary>
+    internal bool IsChosenBySites { get; init; }
+
     internal static ValidationSummary Of(TaskData data, TaskScore score) => new()
     {
         Kind = data.HeldOut.Kind,
@@ -50,6 +53,7 @@ public sealed record ValidationSummary
         string folds = Folds is null
             ? ""
             : $"{(Kind == "file" ? ", after" : ", in")} {Folds} folds; the saved model was trained on all rows";
-        return Notice.Printable($"held out: {rows}{folds}");
+        string sites = IsChosenBySites ? ", unless a site has chosen others" : "";
+        return Notice.Printable($"held out: {rows}{folds}{sites}");
     }
 }

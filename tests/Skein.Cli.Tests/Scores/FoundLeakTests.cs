@@ -82,29 +82,39 @@ public sealed class FoundLeakTests : IDisposable
     }
 
     [Fact]
-    public async Task A_simulated_federation_scores_new_groups()
+    public async Task A_simulated_federation_scores_new_groups_if_it_refits_and_otherwise_claims_no_win()
     {
-        JsonElement result = await NewTaskTests.JsonAsync(
-            "train", WriteVisits(), "--target", "ill", "--model", "trees", "--trees", "20", "--strategy", "federated", "--clients", "2",
-            "--run-dir", Run);
+        string[] train =
+            ["train", WriteVisits(), "--target", "ill", "--model", "trees", "--trees", "20", "--strategy", "federated", "--clients", "2"];
 
-        Assert.Equal("patient", result.GetProperty("validation").GetProperty("group_column").GetString());
-        Assert.InRange(result.GetProperty("test_metrics").GetProperty("auc").GetDouble(), 0.2, 0.8);
-        Assert.NotEqual("better", result.GetProperty("verdict").GetProperty("outcome").GetString());
+        JsonElement plain = await NewTaskTests.JsonAsync([.. train, "--run-dir", Path.Combine(folder, "plain")]);
+        JsonElement refitted = await NewTaskTests.JsonAsync([.. train, "--refit", "--run-dir", Run]);
+
+        Assert.Equal("unknown", plain.GetProperty("verdict").GetProperty("outcome").GetString());
+        Assert.Equal("patient", refitted.GetProperty("validation").GetProperty("group_column").GetString());
+        Assert.InRange(refitted.GetProperty("test_metrics").GetProperty("auc").GetDouble(), 0.2, 0.8);
     }
 
-    [Fact]
-    public async Task A_site_scores_its_latest_rows()
+    [Theory]
+    [InlineData("trees", true)]
+    [InlineData("trees", false, Traits = ["Duration", "Long"])]
+    [InlineData("linear", false, Traits = ["Duration", "Long"])]
+    [InlineData("linear", true, Traits = ["Duration", "Long"])]
+    public async Task A_site_with_a_drift_scores_its_latest_rows_or_none_and_the_model_learns_them(string model, bool refits)
     {
         using var federation = new JobFederation();
         string data = WritePrices("past.csv", 0, 400);
         DataSchema schema = SchemaFiles.Draft(new() { Target = "price" }, data, isShared: true);
-        var job = new CoordinatorJob { Schema = schema, Model = "trees", Trees = 60, Clients = 1 };
+        var job = new CoordinatorJob { Schema = schema, Model = model, Clients = 1, Refit = refits };
+        if (model == "trees") job = job with { Trees = 60 };
 
         (TrainSummary run, _) = await federation.RunAsync(job, _ => federation.Device("site", data));
 
         // Trees stay at the last level that they have seen, after which the price rises by 16 or more. A random split gives about 1.
-        Assert.InRange(run.TestMetrics!["rmse"], 8, 25);
+        if (model == "trees" && refits) Assert.InRange(run.TestMetrics!["rmse"], 8, 25);
+        else Assert.Equal((null, null), (run.TestMetrics, run.Verdict));
+        JsonElement latest = await NewTaskTests.JsonAsync("evaluate", run.RunDirectory, WritePrices("latest.csv", 360, 40));
+        Assert.InRange(latest.GetProperty("metrics").GetProperty("rmse").GetDouble(), 0, 6);
     }
 
     [Fact]
@@ -112,7 +122,7 @@ public sealed class FoundLeakTests : IDisposable
     {
         string data = WritePrices("past.csv", 0, 400);
         DataSchema schema = SchemaFiles.Draft(new() { Target = "price" }, data, isShared: true);
-        var task = SchemaFederation.Of(new CoordinatorJob { Schema = schema });
+        var task = SchemaFederation.Of(new CoordinatorJob { Schema = schema, Model = "trees", Refit = true });
         using var federation = new JobFederation();
         DeviceJob site = federation.Device("site", data);
         string state = site.Options.StateDirectory;
@@ -123,7 +133,7 @@ public sealed class FoundLeakTests : IDisposable
         Assert.Equal(Enumerable.Range(640, 160), ReadTestRows(run: 1));
 
         int[] ReadTestRows(int run) =>
-            SiteSplit.Read(site, task, OwnFiles.Find(data, null), followsLeak: SiteHistory.Read(state).MayFollowLeak(run)).Test!.Rows;
+            SiteSplit.Read(site, task, OwnFiles.Find(data, null), actsOnLeaks: SiteHistory.Read(state).MayActOnLeak(run)).Test!.Rows;
     }
 
     [Fact]

@@ -98,7 +98,7 @@ internal sealed record DeviceData(
     {
         SiteHistory history = Usage.OfData(() => SiteHistory.Read(job.Options.StateDirectory));
         int run = job.Options.Run ?? 0;
-        var split = SiteSplit.Read(job, task, files, history.FindRules(run), history.MayFollowLeak(run));
+        var split = SiteSplit.Read(job, task, files, history.FindRules(run), history.MayActOnLeak(run));
 
         // A training that has begun on all rows must not hold any of them out.
         bool hasFittedAll = run == history.Run && history.Sides is [_, 0, 0];
@@ -162,7 +162,8 @@ internal sealed record DeviceData(
         Selection fitted = task.Refits ? split.All : split.Train;
         history = history with { FoundGroup = job.HasFoundGroup ? job.GroupColumn : null };
         if (!job.WasFinished) history.Save(job.Options.StateDirectory, run, split, fitted, SiteRoles.Of(split, job));
-        InMemoryDataset? validation = split.Validation?.Encode(description), test = split.Test?.Encode(description) ?? validation;
+        InMemoryDataset? validation = split.Validation?.Encode(description);
+        InMemoryDataset? test = split.WithholdsScore ? null : split.Test?.Encode(description) ?? validation;
         return new(Usage.OfData(() => task.CreateModel(description, job.Seed)), description, train, test)
         {
             Validation = validation,

@@ -36,8 +36,14 @@ internal sealed record SiteSplit(Selection Train, Selection? Validation, Selecti
     /// <summary>The found leak that has chosen the held-out rows; null for none.</summary>
     public SplitLeak? Leak { get; private init; }
 
+    /// <summary>Whether the site has no test rows, because they would leak. Its validation rows must not stand in for them.</summary>
+    public bool WithholdsScore { get; init; }
+
     /// <summary>The target with the limits of its extreme values in these samples; null if they were not checked.</summary>
     public Target? OwnTarget { get; private init; }
+
+    /// <summary>The found leak that the held-out rows still have; null for none.</summary>
+    private SplitLeak? RemainingLeak { get; init; }
 
     /// <summary>The samples of <c>--refit</c>: all but those of separate test data.</summary>
     public Selection All => Test is null || Test.Samples == Train.Samples
@@ -81,7 +87,8 @@ internal sealed record SiteSplit(Selection Train, Selection? Validation, Selecti
         }
 
         if (!task.Rules.SplitsSitesLikeTraining) whole.NoteUnusedColumns(task, asked, "under this run's data rules");
-        SiteSplit split = whole.Divide(task, asked, task.Rules.SplitsSitesLikeTraining ? FewestInSimulation : int.MaxValue, task.FollowsLeak);
+        int fewestToValidate = task.Rules.SplitsSitesLikeTraining ? FewestInSimulation : int.MaxValue;
+        SiteSplit split = whole.Divide(task, asked, fewestToValidate, task.ActsOnLeaks, NoticeLog.Raise);
         return (split.Test ?? split.Validation) is not null
             ? split
             : throw new UsageException("the data has too few samples to hold any out: add more, or pass --test-data");
@@ -90,7 +97,8 @@ internal sealed record SiteSplit(Selection Train, Selection? Validation, Selecti
     /// <summary>Splits a device's data. Its notices stay on the device.</summary>
     /// <remarks>A coordinator publishes no rules for the split, so a site keeps the last two arguments in its history.</remarks>
     /// <exception cref="UsageException">The data is bad, or cannot be split as asked.</exception>
-    public static SiteSplit Read(DeviceJob job, SchemaFederation task, OwnFiles files, DataRuleSet? ownRules = null, bool followsLeak = false)
+    public static SiteSplit Read(
+        DeviceJob job, SchemaFederation task, OwnFiles files, DataRuleSet? ownRules = null, bool actsOnLeaks = false)
     {
         TablePlan asked = PlanSplit(task, job.GroupColumn, job.TimeColumn, job.Seed) with
         {
@@ -112,7 +120,15 @@ internal sealed record SiteSplit(Selection Train, Selection? Validation, Selecti
         if (protectsSamples) return Unchanged(UnderSamplePrivacy).AuditTestData(asked);
 
         // A private run sends no scores, so it holds rows out only for the site's own use.
-        SiteSplit split = whole.Divide(task, asked, task.Privacy is null ? FewestAtSite : int.MaxValue, followsLeak);
+        List<Notice> notices = [];
+        SiteSplit split = whole.Divide(task, asked, task.Privacy is null ? FewestAtSite : int.MaxValue, actsOnLeaks, notices.Add);
+        bool mayWithhold = actsOnLeaks && task.Privacy is null && !job.Compare;
+        if (mayWithhold && split is { RemainingLeak: { } leak, Test: not null })
+        {
+            split = SiteLeaks.WithholdScore(split, leak, task.Schema.Target.Name, notices);
+        }
+
+        notices.ForEach(NoticeLog.Raise);
         if (!task.Schema.HasTarget) return split.Validation is null ? throw TooFew() : split;
         return task.Privacy is null || job.Compare || whole.Test is not null || NamesColumns(asked)
             ? split
@@ -250,7 +266,7 @@ internal sealed record SiteSplit(Selection Train, Selection? Validation, Selecti
         return audit;
     }
 
-    private SiteSplit Divide(SchemaFederation task, TablePlan asked, int fewestToValidate, bool followsLeak)
+    private SiteSplit Divide(SchemaFederation task, TablePlan asked, int fewestToValidate, bool actsOnLeaks, Action<Notice> notify)
     {
         PartySamples all = Train.Samples;
         if (all.Images is not null && task.Rules.SplitsSitesLikeTraining) return DivideImages(asked, fewestToValidate);
@@ -259,7 +275,7 @@ internal sealed record SiteSplit(Selection Train, Selection? Validation, Selecti
         try
         {
             Table? testTable = Test?.Samples.Rows?.Table;
-            table = Usage.Refusing(Usage.IsBadDataOrArgument, () => cells?.Split(asked, testTable, NoticeLog.Raise, followsLeak));
+            table = Usage.Refusing(Usage.IsBadDataOrArgument, () => cells?.Split(asked, testTable, notify, Follows));
         }
         catch (UsageException error) when (!NamesColumns(asked))
         {
@@ -294,7 +310,10 @@ internal sealed record SiteSplit(Selection Train, Selection? Validation, Selecti
             SeenTests = testKeys?.Seen,
             OwnTarget = table?.Target,
             Leak = table?.Plan.Leak,
+            RemainingLeak = table is { Plan.Leak: null } ? table.Find<SplitLeak>() : null,
         };
+
+        bool Follows(SplitLeak leak) => actsOnLeaks && SiteLeaks.CanFollow(task, leak);
 
         Selection? With(RowRole role) => Array.FindAll(all.All, row => roles[row] == role) is [_, ..] found ? new(all, found) : null;
     }

@@ -151,6 +151,7 @@ internal sealed class FederatedRun : IDisposable
             Rows = rows,
             GroupColumn = group,
             TimeColumn = time,
+            IsChosenBySites = outcome.Sites is not null,
             Note = outcome.Sites is null ? null : "a site may have chosen its own test data, groups or times instead",
         };
     }

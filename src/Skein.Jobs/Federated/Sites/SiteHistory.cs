@@ -40,8 +40,8 @@ internal sealed record SiteHistory(int Run, long[] Sides, long[] Fitted, long[] 
     /// <summary>The group column that the site has recognized for that training; null for none.</summary>
     public string? FoundGroup { get; init; }
 
-    /// <summary>Whether a found leak has chosen the held-out rows of that training.</summary>
-    public bool FollowsLeak { get; init; }
+    /// <summary>Whether a found leak has changed the split of that training.</summary>
+    public bool HasActedOnLeak { get; init; }
 
     // It has a file of its own.
     private CellRecord Cells { get; init; } = CellRecord.Empty;
@@ -105,8 +105,8 @@ internal sealed record SiteHistory(int Run, long[] Sides, long[] Fitted, long[] 
         return DataRules is { } version ? new(version) : DataRuleSet.OfUnmarkedSite;
     }
 
-    /// <summary>Returns whether a found leak may choose the held-out rows. A training that has begun keeps its kind of split.</summary>
-    public bool MayFollowLeak(int run) => run != Run || FollowsLeak;
+    /// <summary>Returns whether a found leak may change the split. A training that has begun keeps its kind of split.</summary>
+    public bool MayActOnLeak(int run) => run != Run || HasActedOnLeak;
 
     /// <summary>Finds the rows that have had any part in a training.</summary>
     public RecordedRows FindUsedRows(PartySamples today) => new(ListUsed(), today);
@@ -168,7 +168,7 @@ internal sealed record SiteHistory(int Run, long[] Sides, long[] Fitted, long[] 
             Models = Models,
             Roles = roles,
             FoundGroup = FoundGroup,
-            FollowsLeak = split.Leak is not null,
+            HasActedOnLeak = split.Leak is not null || split.WithholdsScore,
             DataRules = FindRules(run).Version,
         };
         next.Write(state);

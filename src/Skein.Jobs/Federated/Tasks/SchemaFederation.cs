@@ -122,8 +122,8 @@ internal sealed class SchemaFederation : FederatedTask
     // The schema from which the features follow.
     private DataSchema Completed => findsEmptyCells ? EmptyCells.Complete(Schema, isPrivate: Privacy is not null) : Schema;
 
-    /// <summary>Whether a simulation holds rows out by a leak that it finds. A site decides that by itself.</summary>
-    public bool FollowsLeak { get; private init; }
+    /// <summary>Whether a simulation may act on a leak that it finds. A site has that in its own history.</summary>
+    public bool ActsOnLeaks { get; private init; }
 
     private bool FloorsAtZero { get; init; }
 
@@ -158,12 +158,12 @@ internal sealed class SchemaFederation : FederatedTask
         bool findsEmptyCells = schema.Image is null && Usage.Of(() => options.Resolved.Choose("empty-cells", true));
         bool floorsAtZero = schema.Target.Minimum >= 0 && options.ChooseFloor();
         bool withholdsCategories = job.Spec.InitFrom is not null && Usage.Of(() => options.Resolved.Choose("withholds-categories", true));
-        bool followsLeak = job is SimulationJob && schema.Image is null && Usage.Of(() => options.Resolved.Choose("extended-refit", true));
+        bool actsOnLeaks = job is SimulationJob { Refit: true } && Usage.Of(() => options.Resolved.Choose("extended-refit", true));
         var task = new SchemaFederation(schema.ToJson(), "the schema", options, sites, findsEmptyCells)
         {
             FloorsAtZero = floorsAtZero,
             WithholdsCategories = withholdsCategories,
-            FollowsLeak = followsLeak,
+            ActsOnLeaks = actsOnLeaks,
         };
         task.CheckWeights(job);
         if (task.Learner is null) return task;
@@ -176,7 +176,7 @@ internal sealed class SchemaFederation : FederatedTask
         {
             FloorsAtZero = floorsAtZero,
             WithholdsCategories = withholdsCategories,
-            FollowsLeak = followsLeak,
+            ActsOnLeaks = actsOnLeaks,
         };
     }
 
