@@ -79,10 +79,10 @@ internal sealed class LoopResults(LoopJob job, LoopNegotiator negotiator, LoopRe
     }
 
     /// <summary>Returns the participants' mean, weighted by their samples.</summary>
-    public double Mean(double value) => Reduce(value, WeightOfMean, isSum: false, hasGradient: false).Value;
+    public double Mean(double value) => Record(nameof(Mean), Reduce(value, WeightOfMean, isSum: false, hasGradient: false).Value);
 
     /// <summary>Returns the sum of the participants' values.</summary>
-    public double Sum(double value) => Reduce(value, LocalSamples, isSum: true, hasGradient: false).Value;
+    public double Sum(double value) => Record(nameof(Sum), Reduce(value, LocalSamples, isSum: true, hasGradient: false).Value);
 
     /// <summary>Like the mean or sum of numbers, but for a tensor of one element, to which the result's gradient flows back.</summary>
     /// <param name="value">This rank's tensor.</param>
@@ -144,6 +144,12 @@ internal sealed class LoopResults(LoopJob job, LoopNegotiator negotiator, LoopRe
         }
 
         if (job.Position.Current.Depth == 0 && selected.LogicalTime == job.Position.LogicalTime) job.Position.LogicalTime++;
+    }
+
+    private double Record(string method, double result)
+    {
+        job.Probe?.AddResult(method, result);
+        return result;
     }
 
     /// <summary>Returns whether a tensor has a gradient. It then describes the current batch, even after an inner evaluation.</summary>

@@ -1,4 +1,3 @@
-using Skein.Collectives.Primitives;
 using Skein.Training.Checkpointing;
 using TorchSharp;
 using TorchSharp.Modules;

@@ -78,6 +78,8 @@ internal sealed class ProgramReview(LoopJob job)
         found.Mistakes.AddRange(mistakes);
         found.Notes.AddRange(notes);
         found.Mistakes.AddRange(SharedFiles.FindMistakes(program));
+        found.Mistakes.AddRange(MainOnlyReductions.FindMistakes(program));
+        found.Mistakes.AddRange(RepeatedSums.FindMistakes(program));
         found.UnsplitLoader = UnsplitLoaders.FindMistake(program);
     }
 

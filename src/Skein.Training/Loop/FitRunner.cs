@@ -17,7 +17,6 @@ internal sealed class FitRunner<TBatch>(Trainer<TBatch> trainer, BatchSource<TBa
 {
     private readonly TrainerState state = trainer.Core;
     private readonly BatchNormCalibration<TBatch> calibration = new(trainer.Core, source, trainer.Objective);
-    private SyncBatchNormCallback? syncBatchNorm;
 
     /// <summary>Runs the fit.</summary>
     /// <param name="mayResize">Whether the caller re-forms the process group when new ranks are waiting.</param>
@@ -71,13 +70,14 @@ internal sealed class FitRunner<TBatch>(Trainer<TBatch> trainer, BatchSource<TBa
         };
         // Ranks that draw from one shuffled dataset have alike statistics.
         bool mayDisagree = !source.MixesSamples && source.EndsTogether && SyncBatchNormCallback.Suits(state.Strategy, state.Model);
-        if (mayDisagree) syncBatchNorm = new(state, batch, clock);
-        fit.Callbacks = CreateCallbacks(fit, batch, modules, validation);
-        return Train(fit, CreateStep(batch, products), validation);
+        using SyncBatchNormCallback? syncBatchNorm = mayDisagree ? new(state, batch, clock) : null;
+        fit.Callbacks = CreateCallbacks(fit, batch, modules, syncBatchNorm, validation);
+        return Train(fit, CreateStep(batch, products, syncBatchNorm), validation);
     }
 
     /// <summary>Returns the callbacks in calling order.</summary>
-    private ITrainerCallback[] CreateCallbacks(FitState fit, StepBatch batch, ModuleSpans? modules, ValidationCallback<TBatch>? validation)
+    private ITrainerCallback[] CreateCallbacks(
+        FitState fit, StepBatch batch, ModuleSpans? modules, SyncBatchNormCallback? syncBatchNorm, ValidationCallback<TBatch>? validation)
     {
         bool hasRecorder = trainer.Callbacks.OfType<IRunRecorder>().Any();
         ITrainerCallback?[] callbacks =
@@ -203,7 +203,7 @@ internal sealed class FitRunner<TBatch>(Trainer<TBatch> trainer, BatchSource<TBa
         LossRead = state.LossRead,
     };
 
-    private OptimizerStep<TBatch> CreateStep(StepBatch<TBatch> batch, ProductWatch? products)
+    private OptimizerStep<TBatch> CreateStep(StepBatch<TBatch> batch, ProductWatch? products, SyncBatchNormCallback? syncBatchNorm)
     {
         BackwardFailure?[] failures = [.. BackwardFailure.Of(state.Model), batch.Anomalies?.Failure, syncBatchNorm?.Failure];
         return new(state.Strategy, state.Optimizer.Current!, state.Optimizer.Optimized, batch)

@@ -33,6 +33,56 @@ public sealed class LoopCheckTests : IDisposable
         Assert.False(Directory.Exists(scratch));
     }
 
+    [Fact]
+    [Trait("Tier", "Full")]
+    public async Task A_generators_loss_may_add_to_the_discriminators_old_gradients()
+    {
+        LoopCheckResult result = await CheckAsync(2, options =>
+        {
+            using Sequential generator = CreateModel();
+            using Linear critic = Initialize(nn.Linear(1, 1));
+            using SGD ofGenerator = optim.SGD(generator.parameters(), 0.05), ofCritic = optim.SGD(critic.parameters(), 0.05);
+            using var loop = new DistributedLoop(generator, ofGenerator, null, options);
+            loop.Add(critic, ofCritic);
+            foreach (int epoch in loop.Epochs(5))
+            {
+                foreach (IList<Tensor> batch in loop.Batches(CreateLoader(5)))
+                {
+                    ofGenerator.zero_grad();
+                    Tensor fake = generator.call(batch[0]);
+                    critic.call(fake).sigmoid().mean().backward();
+                    ofGenerator.step();
+                    ofCritic.zero_grad();
+                    (critic.call(batch[1]) - critic.call(fake.detach())).sigmoid().mean().backward();
+                    ofCritic.step();
+                }
+            }
+        });
+
+        Assert.True(result.Verdict == "agree", result.Message);
+    }
+
+    [Theory]
+    [InlineData(false)]
+    [InlineData(true)]
+    [Trait("Tier", "Full")]
+    public async Task A_mean_of_each_ranks_ratio_is_named(bool sumsTerms)
+    {
+        LoopCheckResult result = await CheckAsync(2, options =>
+        {
+            using Sequential model = CreateModel();
+            using var loop = new DistributedLoop(model, optim.SGD(model.parameters(), 0.05), null, options);
+            foreach (IList<Tensor> batch in loop.Batches(CreateLoader(5)))
+            {
+                loop.Step(Loss(model, batch));
+                double numerator = batch[0].abs().sum().item<float>(), denominator = batch[1].sum().item<float>();
+                _ = sumsTerms ? loop.Sum(numerator) / loop.Sum(denominator) : loop.Mean(numerator / denominator);
+            }
+        });
+
+        Assert.Equal(("agree", !sumsTerms), (result.Verdict, result.Message.Contains("loop.Sum(numerator)", StringComparison.Ordinal)));
+    }
+
     [Theory]
     [InlineData("sum")]
     [InlineData("rmse")]

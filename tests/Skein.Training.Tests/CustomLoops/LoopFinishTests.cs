@@ -50,6 +50,23 @@ public sealed class LoopFinishTests : IDisposable
     }
 
     [Fact]
+    public async Task The_checkpoint_of_another_model_is_named_with_the_remedy()
+    {
+        kit.Checkpoints = kit.SaveEvery(3, resumes: true);
+        await kit.RunAsync(1, options => Train(options, "end"));
+
+        var refusal = await Assert.ThrowsAsync<InvalidDataException>(() => kit.RunAsync(1, static options =>
+        {
+            using Linear model = nn.Linear(4, 1);
+            using var loop = new DistributedLoop(model, optim.SGD(model.parameters(), 0.05), null, options);
+            return loop.Epochs(1).Count();
+        }));
+
+        Assert.StartsWith($"cannot resume from {PathOf("checkpoints")}: ", refusal.Message);
+        Assert.EndsWith("choose another --run-dir", refusal.Message);
+    }
+
+    [Fact]
     public async Task A_program_that_never_reaches_its_position_fails()
     {
         kit.Checkpoints = kit.SaveEvery(3, resumes: true);

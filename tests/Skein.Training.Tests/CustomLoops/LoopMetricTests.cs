@@ -299,11 +299,11 @@ public sealed class LoopMetricTests : IDisposable
                     foreach (IList<Tensor> batch in loop.Batches(CreateLoader()))
                     {
                         float loss = loop.Step(Loss(model, batch));
-                        if (habit == "main-in-step" && loop.IsMain) loop.Mean(loss);
+                        if (habit == "main-in-step" && loop.Rank == 0) loop.Mean(loss);
                     }
 
                     int batches = loop.Batches(CreateLoader()).Count();
-                    if (habit == "dummy" || (habit == "main-in-epoch" && loop.IsMain)) loop.Sum(batches);
+                    if (habit == "dummy" || (habit == "main-in-epoch" && loop.Rank == 0)) loop.Sum(batches);
                 }
             }).Message;
         });
@@ -320,7 +320,7 @@ public sealed class LoopMetricTests : IDisposable
             using Sequential model = CreateModel();
             using var loop = new DistributedLoop(model, optim.SGD(model.parameters(), 0.05), null, options);
             foreach (IList<Tensor> batch in loop.Batches(CreateLoader())) loop.Step(Loss(model, batch));
-            if (loop.IsMain) loop.Mean(1);
+            if (loop.Rank == 0) loop.Mean(1);
             if (loop.IsMain) loop.Save(path);
         }));
 

@@ -70,8 +70,8 @@ internal sealed record CheckCause(string Cause, string Code)
         "loop.ExtraState.Register(() => count);");
 
     private static readonly CheckCause CarriedState = new(
-        "An EMA or teacher model, a tensor or a Generator is carried from step to step. Register it:",
-        "loop.ExtraState.Register(\"teacher\", teacher);");
+        "An EMA or teacher model, a tensor such as the next batch, or a Generator is carried from step to step. Register it:",
+        "loop.ExtraState.Register(() => teacher);");
 
     private static readonly CheckCause SystemRandom = new(
         "The program draws with System.Random. Draw with torch, or seed a new Random from the step or the epoch:",

@@ -11,6 +11,9 @@ internal sealed class CheckTrace
 
     public List<TracedUpdate> Updates { get; init; } = [];
 
+    /// <summary>The first rank's results of <c>Mean</c> and <c>Sum</c>.</summary>
+    public List<TracedResult> Results { get; init; } = [];
+
     /// <inheritdoc cref="CheckPlan.Cuts"/>
     public List<string> Cuts { get; init; } = [];
 
@@ -62,6 +65,9 @@ internal sealed class CheckTrace
 
     private static string PathOf(string folder, int rank) => Path.Combine(folder, $"updates-{rank}.json");
 }
+
+/// <summary>A number that <c>Mean</c> or <c>Sum</c> has returned, at a <see cref="TracedUpdate.Position"/>.</summary>
+internal sealed record TracedResult(string Position, string Method, double Value);
 
 /// <summary>One update of an optimizer. Its measurements are linear, so that the ranks' parts add up to those of the full model.</summary>
 /// <param name="Step">The training step, from 1.</param>

@@ -127,7 +127,7 @@ internal sealed class LoopCheckRuns(int ranks, Func<CheckPlan, int, Task<RunFail
         if (resumed.Updates.Count == 0) return CannotJudge(DescribeMissingResume());
         if (ofRanks.Verdict == LoopCheckResult.Unknown) return ofRanks;
         return new(LoopCheckResult.Agree, ranks > 1
-            ? $"{ofRanks.Message} So does a run that resumes after step {resumed.FirstStep}."
+            ? $"{ofRanks.Message} A run that resumes after step {resumed.FirstStep} agrees too."
             : $"The run that resumes after step {resumed.FirstStep} agrees, but with one rank only the resume is judged: pass -n 3 for the "
                 + "rest.");
 
@@ -143,7 +143,10 @@ internal sealed class LoopCheckRuns(int ranks, Func<CheckPlan, int, Task<RunFail
         }
 
         var comparison = new TraceComparison(alone, together);
-        if (ranks == 1 || comparison.FindDifference(control: null) is null) return new(LoopCheckResult.Agree, $"{agreement}.");
+        if (ranks == 1 || comparison.FindDifference(control: null) is null)
+        {
+            return new(LoopCheckResult.Agree, $"{agreement}.{ResultComparison.Describe(alone, together)}");
+        }
 
         (CheckTrace? control, RunFailure failure) = await TraceAsync(repeat("control") with { IsControl = true }, 1).ConfigureAwait(false);
         if (control is null) return CannotJudge($"the second run on one rank has ended with {failure.Description}");
@@ -186,7 +189,10 @@ internal sealed class LoopCheckRuns(int ranks, Func<CheckPlan, int, Task<RunFail
         (CheckTrace? together, _) = await TraceAsync(Plan("ranks"), ranks).ConfigureAwait(false);
         if (together is null) return null;
         var comparison = new TraceComparison(alone, together);
-        if (comparison.FindDifference(control: null) is null) return new(LoopCheckResult.Agree, $"{agreement}, without random numbers.");
+        if (comparison.FindDifference(control: null) is null)
+        {
+            return new(LoopCheckResult.Agree, $"{agreement}, without random numbers.{ResultComparison.Describe(alone, together)}");
+        }
 
         (CheckTrace? control, _) = await TraceAsync(Plan("control") with { IsControl = true }, 1).ConfigureAwait(false);
         if (control is null) return null;

@@ -32,6 +32,9 @@ internal sealed class LoopProbe(LoopJob job, CheckPlan plan)
     // More backward passes than this in one iteration come from an inner loop that the check can neither count nor cut short.
     private const int MaxPassesOfStep = 256;
 
+    // A program may combine a value for each of its classes or samples.
+    private const int MaxResults = 10_000;
+
     // A few units in the last place of a float, which make all later operations round differently.
     private const double Nudge = 1 + 2.4e-7;
 
@@ -115,6 +118,12 @@ internal sealed class LoopProbe(LoopJob job, CheckPlan plan)
     /// <summary>Adds this rank's fraction of a micro-batch's loss to the next update's.</summary>
     public void AddLoss(Tensor loss, double fraction) => accumulatedLoss += fraction > 0 ? fraction * loss.ReadNumber() : 0;
 
+    /// <summary>Records a result of <c>Mean</c> or <c>Sum</c>.</summary>
+    public void AddResult(string method, double value)
+    {
+        if (job.Group.Rank == 0 && Trace.Results.Count < MaxResults) Trace.Results.Add(new(Describe(job.Position.Current), method, value));
+    }
+
     /// <summary>Returns the <see cref="TrainingStep.ObserveUpdate"/> of an optimizer's step.</summary>
     /// <param name="optimizer">The optimizer.</param>
     /// <param name="isNewStep">False if another optimizer has begun the training step.</param>
@@ -164,7 +173,12 @@ internal sealed class LoopProbe(LoopJob job, CheckPlan plan)
         Trace.Updates.AddRange(programPasses.Select(static pass => pass.Update));
         HashSet<Parameter> changed = new(programPasses.SelectMany(static pass => pass.Weights), ModelParameters.Identity);
         // Undoing the latest update first lets each earlier one be measured by itself.
-        foreach (UpdateMeasurement pass in Enumerable.Reverse(programPasses)) pass.Undo();
+        foreach (UpdateMeasurement pass in Enumerable.Reverse(programPasses))
+        {
+            if (programPasses.Count > 1) pass.ForgetUnusedGradients(job.Models.All);
+            pass.Undo();
+        }
+
         EndUpdate(changed);
     }
 

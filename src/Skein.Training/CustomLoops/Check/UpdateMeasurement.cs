@@ -19,6 +19,9 @@ internal sealed class UpdateMeasurement(TracedUpdate update, bool isRecorded) : 
 
     private readonly List<(Parameter Weights, Tensor Before, Tensor Gradient)> saved = [];
 
+    // The names of the recorded gradients of each parameter or shard.
+    private readonly List<(Parameter Weights, string Name)> recorded = [];
+
     public TracedUpdate Update => update;
 
     /// <summary>The parameters or shards that have a gradient.</summary>
@@ -43,11 +46,25 @@ internal sealed class UpdateMeasurement(TracedUpdate update, bool isRecorded) : 
             {
                 TensorSlice slice = piece.Placement.Slice;
                 update.AddGradient(prefix + piece.Name, Project(flat.narrow(0, piece.Offset, slice.Count), slice.First, divisor));
+                recorded.Add((holder.Parameter, prefix + piece.Name));
             }
         }
     }
 
     public bool HaveWeightsChanged() => saved.Exists(static entry => !entry.Weights.Equals(entry.Before));
+
+    /// <summary>Forgets the gradients of each model that the update has not changed. Call it before <see cref="Undo"/>.</summary>
+    /// <remarks>A generator's loss also adds to the discriminator's old gradients, which a resume lacks and the program discards.</remarks>
+    public void ForgetUnusedGradients(IEnumerable<LoopModel> models)
+    {
+        if (!HaveWeightsChanged()) return;
+        foreach (LoopModel model in models)
+        {
+            HashSet<Parameter> own = new(model.Parameters, ModelParameters.Identity);
+            if (saved.Exists(entry => own.Contains(entry.Weights) && !entry.Weights.Equals(entry.Before))) continue;
+            foreach ((_, string name) in recorded.Where(entry => own.Contains(entry.Weights))) update.Gradients.Remove(name);
+        }
+    }
 
     /// <summary>Measures the optimizer's change, and gives the weights their earlier values.</summary>
     public void Undo()

@@ -37,12 +37,25 @@ internal sealed class LocalSums(ReviewedProgram program)
         return influence.Trace([number]).Where(use => !guards.Contains(use));
     }
 
+    /// <summary>Like <see cref="Trace"/>, but follows only values, and no decisions.</summary>
+    public HashSet<Operation> TraceData(IEnumerable<Operation> batches)
+    {
+        var influence = new Influence(program.Setup) { EndsAt = operation => operation.IsBranch || EndsLocality(operation) };
+        return [.. influence.Trace(batches).Where(static operation => !IsLoopCall(operation))];
+    }
+
+    /// <summary>Returns the operations that read a number from this rank's part of a loop's batch, or that part's size.</summary>
+    public Operation[] ListNumbersAndSizes(SourceLoop loop)
+    {
+        HashSet<Operation> data = TraceData(program.ListItems(loop));
+        return [.. data.Where(ReadsNumber), .. ListSizes(loop, data)];
+    }
+
     /// <summary>Enumerates the sums of a pass.</summary>
     public IEnumerable<LocalSum> List(SourceLoop loop)
     {
         HashSet<Operation> data = TraceData(program.ListItems(loop));
-        bool namesDimension = loop.Call.FindArgument("dimension") is [{ Called: ConstructorInfo }];
-        Operation[] sizes = namesDimension ? [] : [.. data.Where(use => IsBatchSize(use) || CountsSamples(use, loop))];
+        Operation[] sizes = ListSizes(loop, data);
         Operation[] numbers = [.. data.Where(ReadsNumber)];
         HashSet<Operation> local = [.. Trace([.. numbers, .. sizes]).Where(static operation => !IsLoopCall(operation))];
         HashSet<Operation> ofSamples = TraceProducts([.. sizes, .. numbers.Where(ReadsSum)]);
@@ -70,8 +83,14 @@ internal sealed class LocalSums(ReviewedProgram program)
             && !Array.Exists(sums, new Dependencies(loop, write.Sources, followsConditions: false).Reads);
     }
 
-    private static bool ReadsNumber(Operation operation) => operation.CallsTorch
+    public static bool ReadsNumber(Operation operation) => operation.CallsTorch
         && operation.Called!.Name is "item" or "data" or "op_Explicit" or "ToDouble" or "ToSingle" or "ToInt32" or "ToInt64" or "ToBoolean";
+
+    private static Operation[] ListSizes(SourceLoop loop, HashSet<Operation> data)
+    {
+        bool namesDimension = loop.Call.FindArgument("dimension") is [{ Called: ConstructorInfo }];
+        return namesDimension ? [] : [.. data.Where(use => IsBatchSize(use) || CountsSamples(use, loop))];
+    }
 
     // The compiler negates a comparison of floating-point numbers by its unordered opposite.
     private static bool ExceedsHugeLimit(Operation comparison) => comparison.Operands is [_, [{ Instruction.Real: >= MinHugeLoss }]]
@@ -102,12 +121,6 @@ internal sealed class LocalSums(ReviewedProgram program)
         HashSet<Operation> later = Operation.Walk([loop.Head], operation => operation == slot.Origin
             || (!loop.Contains(operation) && operation.Writes.Exists(write => write.Slot == slot && write.Kind == WriteKind.Replace)));
         return slot.Readers.FindAll(use => !loop.Contains(use) && later.Contains(use));
-    }
-
-    private HashSet<Operation> TraceData(IEnumerable<Operation> batches)
-    {
-        var influence = new Influence(program.Setup) { EndsAt = operation => operation.IsBranch || EndsLocality(operation) };
-        return [.. influence.Trace(batches).Where(static operation => !IsLoopCall(operation))];
     }
 
     // The values that grow with the number of samples, such as a mean loss times the batch's size.

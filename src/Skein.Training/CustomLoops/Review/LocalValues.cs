@@ -1,3 +1,5 @@
+using static TorchSharp.torch;
+
 namespace Skein.Training.CustomLoops.Review;
 
 /// <summary>The use of a sum over a pass, once the program has combined the ranks' sums.</summary>
@@ -49,6 +51,7 @@ internal sealed class LocalValues(ReviewedProgram program, IReadOnlyDictionary<L
             if (isAlwaysSplit) numbers.AddRange(sums.ListNumbers(program.ListItems(loop)));
             foreach (LocalSum sum in sums.List(loop)) JudgeSum(sum, loop, mayTrain, isAlwaysSplit);
             JudgeLastBatch(loop);
+            if (isAlwaysSplit) JudgeBatchOutputs(loop);
         }
 
         // A sum's name says more than the place of one of its terms.
@@ -119,6 +122,24 @@ internal sealed class LocalValues(ReviewedProgram program, IReadOnlyDictionary<L
         Operation[] ListMeans(IEnumerable<Operation> uses) =>
             [.. sums.Trace(uses).Where(static use => use.CallsLoop(nameof(DistributedLoop.Mean)))];
     }
+
+    /// <summary>Finds a number of this rank's part that the program prints or writes during the pass.</summary>
+    /// <remarks>Only a loss is sure to be wrong. Other numbers may describe the batch's first samples, which the main rank has.</remarks>
+    private void JudgeBatchOutputs(SourceLoop loop)
+    {
+        foreach (Operation number in sums.ListNumbersAndSizes(loop).Where(loop.Contains))
+        {
+            Operation[] outputs = [.. sums.TraceData([number]).Where(use => use.IsOutput && loop.Contains(use))];
+            if (outputs is []) continue;
+            Operation? file = Array.Find(outputs, static output => output.IsFileOutput);
+            string message = $"the value that is read at {program.Source.Locate(number)} {OfThisRank}, and so does its output at "
+                + $"{program.Source.Locate(file ?? outputs[0])}: {Advise(name: null, typeof(double), addsSamples: false)}";
+            (file is not null && IsOfLoss(number) ? mistakes : notes).Add(message);
+        }
+    }
+
+    private bool IsOfLoss(Operation number) => LocalSums.ReadsNumber(number) && program.Graph.Operations.Exists(operation =>
+        operation.Calls(typeof(Tensor), "backward") && operation.ListObjects(0).Intersect(number.ListObjects(0)).Any());
 
     private bool IsLasting(Operation reduction) =>
         FindLastingUse(new Influence(program.Setup).Trace([reduction]), static use => IsDecision(use) || use.IsFileOutput) is not null;

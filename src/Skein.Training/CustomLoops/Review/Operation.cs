@@ -98,6 +98,9 @@ internal sealed class Operation(Frame frame, int index)
         return position < 0 ? [] : Operands[Operands.Length - parameters.Length + position];
     }
 
+    /// <summary>For a load of a variable with one source, returns that source. A Debug build copies each condition in this way.</summary>
+    public Operation SkipCopy() => Verb == "ldloc" && Reads is [{ Writes: [{ Sources: [var source] }] }] ? source : this;
+
     /// <summary>Returns the operation of an enclosing frame during which this one runs; null if the frame does not enclose it.</summary>
     public Operation? FindCallIn(Frame outer)
     {

@@ -18,7 +18,5 @@ internal static class StopFlags
         bool IsTarget(Operation next) => next.FindCallIn(branch.Frame)?.Instruction.Offset == branch.Instruction.Target;
     }
 
-    // A Debug build copies a condition through a variable.
-    private static bool Reads(Operation load, Slot slot) =>
-        load.Reads.Contains(slot) || (load.Reads is [{ Writes: [{ Sources: [var original] }] }] && original.Reads.Contains(slot));
+    private static bool Reads(Operation load, Slot slot) => load.Reads.Contains(slot) || load.SkipCopy().Reads.Contains(slot);
 }

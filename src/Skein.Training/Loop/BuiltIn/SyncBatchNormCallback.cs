@@ -12,7 +12,8 @@ namespace Skein.Training.Loop.BuiltIn;
 /// <param name="state">The trainer's state.</param>
 /// <param name="batch">The fit's batch, whose passes then call collectives.</param>
 /// <param name="clock">Tells a step's passes from those of a callback, which only some ranks may run.</param>
-internal sealed class SyncBatchNormCallback(TrainerState state, StepBatch batch, StepClock clock) : ITrainerCallback, IBatchNormalizer
+internal sealed class SyncBatchNormCallback(TrainerState state, StepBatch batch, StepClock clock)
+    : ITrainerCallback, IBatchNormalizer, IDisposable
 {
     // The running statistics forget their initial values within these steps, so the checks are frequent. Their interval then doubles.
     private const int EarlySteps = 64, EarlyInterval = 8;
@@ -57,6 +58,8 @@ internal sealed class SyncBatchNormCallback(TrainerState state, StepBatch batch,
         return normalizer.Normalize(norm, input);
     }
 
+    public void Dispose() => normalizer.Dispose();
+
     // A layer in evaluation mode is frozen.
     private static BatchNormView[] ListLocalLayers(nn.Module model) =>
     [
@@ -68,6 +71,5 @@ internal sealed class SyncBatchNormCallback(TrainerState state, StepBatch batch,
     {
         removeHooks?.Invoke();
         removeHooks = null;
-        normalizer.Dispose();
     }
 }

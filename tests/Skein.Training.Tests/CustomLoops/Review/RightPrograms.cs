@@ -29,6 +29,49 @@ internal static class RightPrograms
         }
     }
 
+    public static void Log_of_a_combined_loss_and_of_the_first_sample()
+    {
+        var (model, optimizer, loop) = SetUp();
+        foreach (IList<Tensor> batch in loop.Batches(Loader))
+        {
+            Tensor loss = Loss(model, batch);
+            optimizer.zero_grad();
+            loss.backward();
+            optimizer.step();
+            double value = loss.ToDouble();
+            value = loop.Mean(value);
+            if (loop.IsMain) File.AppendAllText("loss.csv", $"{value} {batch[1][0].ToDouble()}\n");
+        }
+    }
+
+    public static void Variable_that_is_summed_in_every_batch()
+    {
+        var (model, _, loop) = SetUp();
+        double count = 0;
+        foreach (IList<Tensor> batch in loop.Batches(Loader))
+        {
+            loop.Step(Loss(model, batch));
+            count = batch[0].shape[0];
+            count = loop.Sum(count);
+            Console.WriteLine(loop.Sum(loop.Mean(count) * batch[0].shape[0]));
+        }
+    }
+
+    public static void Mean_on_both_sides_of_the_main_rank()
+    {
+        var (model, _, loop) = SetUp();
+        foreach (IList<Tensor> batch in loop.Batches(Loader))
+        {
+            float loss = loop.Step(Loss(model, batch));
+            if (loop.IsMain) Console.WriteLine(loop.Mean(loss));
+            else loop.Mean(loss);
+            if (!loop.IsMain) continue;
+            Console.WriteLine(loss);
+        }
+
+        loop.Sum(1);
+    }
+
     public static void Flag_that_leaves_both_loops()
     {
         var (model, _, loop) = SetUp();

@@ -21,6 +21,46 @@ internal static class WrongRankPrograms
         if (loop.IsMain) File.WriteAllText("loss.txt", $"{total}");
     }
 
+    [Description("without a second loop.Sum")]
+    public static void Sum_of_a_summed_loss()
+    {
+        var (model, optimizer, loop) = SetUp();
+        foreach (IList<Tensor> batch in loop.Batches(Loader))
+        {
+            Tensor loss = model.call(batch[0]).sum();
+            loss = loop.Sum(loss);
+            loss.backward();
+            optimizer.step();
+            Console.WriteLine(loop.Sum(loss.ToDouble()));
+        }
+    }
+
+    [Description("call it before that condition")]
+    public static void Mean_on_the_main_rank()
+    {
+        var (model, _, loop) = SetUp();
+        foreach ((int index, IList<Tensor> batch) in loop.Batches(Loader).Index())
+        {
+            Tensor loss = Loss(model, batch);
+            loop.Step(loss);
+            if (index % 32 == 0 && loop.IsMain) Console.WriteLine(loop.Mean(loss.ToDouble()));
+        }
+    }
+
+    [Description("first pass a mean to loop.Mean")]
+    public static void Log_of_each_steps_loss()
+    {
+        var (model, optimizer, loop) = SetUp();
+        foreach (IList<Tensor> batch in loop.Batches(Loader))
+        {
+            Tensor loss = Loss(model, batch);
+            optimizer.zero_grad();
+            loss.backward();
+            optimizer.step();
+            if (loop.IsMain) File.AppendAllText("loss.csv", $"{loss.ToDouble()}\n");
+        }
+    }
+
     [Description("last = loop.Mean(loss.ToDouble());")]
     public static void Mean_of_the_last_batch_beside_that_of_the_pass()
     {
