@@ -28,6 +28,7 @@ internal sealed class Installation(UserFolders user, string work)
         """;
 
     private static readonly TimeSpan ProgressInterval = TimeSpan.FromSeconds(3);
+    private static readonly TimeSpan MaxSilence = TimeSpan.FromMinutes(1);
 
     private readonly Stopwatch clock = Stopwatch.StartNew();
 
@@ -144,10 +145,15 @@ internal sealed class Installation(UserFolders user, string work)
         Directory.CreateDirectory(packed);
         Report($"packing {projects.Length} packages");
         Task<string[]> packing = Task.Run(() => (pack with { Folder = Repository.Root }).Require($"pack {sources}"));
+        var silence = Stopwatch.StartNew();
         for (int shown = 0; Task.WaitAny([packing], ProgressInterval) < 0;)
         {
             int done = Directory.GetFiles(packed, "*.nupkg").Length;
-            if (done > shown) Report($"packed {shown = done} of {projects.Length}");
+            // Precompiling one package can take minutes.
+            if (done == shown && silence.Elapsed < MaxSilence) continue;
+            shown = done;
+            silence.Restart();
+            Report($"packed {done} of {projects.Length}; compiling the others");
         }
 
         string output = string.Join('\n', packing.GetAwaiter().GetResult());

@@ -160,7 +160,10 @@ internal sealed partial record JobSnapshot(V1Job? Job, IReadOnlyList<V1Pod> Pods
             return $"the cluster refuses to create its pods: {refusal.Message.Split("is forbidden: ", 2)[^1]}";
         }
 
-        return lost is null ? null : ExplainReplacement(lost);
+        // The Job is about to fail after its program's own error.
+        bool endsJob = lost is not null && StateOf(lost)?.Terminated is { ExitCode: var code } && PodFailures.ProgramErrors.Contains(code)
+            && !HasCondition(lost, "DisruptionTarget", "True");
+        return lost is null || endsJob ? null : ExplainReplacement(lost);
     }
 
     // The Job controller also counts the failures that the policy ignores, such as evictions.

@@ -11,6 +11,9 @@ namespace Skein.Training.Checkpointing;
 /// </summary>
 internal static class LearnedState
 {
+    /// <summary>The start of the message for the state of another model.</summary>
+    public const string Mismatch = "the saved state does not match this model";
+
     private const int MaxDifferences = 5;
 
     /// <summary>Lists this rank's parts of the model, the strategy's state and the optimizer's state, without copying them.</summary>
@@ -56,7 +59,7 @@ internal static class LearnedState
         saved = saved.WithTiedNames(model);
         if (strategy.FrozenBase?.DifferenceFrom(saved) is { } difference)
         {
-            throw new InvalidDataException($"the saved state does not match this model: {difference}");
+            throw new InvalidDataException($"{Mismatch}: {difference}");
         }
 
         string[] differences =
@@ -69,7 +72,7 @@ internal static class LearnedState
             string more = differences.Length > MaxDifferences ? $", and {differences.Length - MaxDifferences} more" : "";
             if (strategy.FrozenBase is null && saved.Numbers(StateKinds.FrozenBase).Length > 0) more += "; it holds only LoRA adapters";
             throw new InvalidDataException(
-                $"the saved state does not match this model: {string.Join("; ", differences.Take(MaxDifferences))}{more}");
+                $"{Mismatch}: {string.Join("; ", differences.Take(MaxDifferences))}{more}");
         }
 
         using DisposeScope scope = NewDisposeScope();
