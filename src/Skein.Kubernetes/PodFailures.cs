@@ -1,3 +1,4 @@
+using Skein.Hosting.Launching;
 using k8s.Models;
 
 namespace Skein.Kubernetes;
@@ -25,7 +26,7 @@ internal static class PodFailures
 
     /// <summary>The codes that mean the program's own error, which another pod would repeat. In ascending order.</summary>
     public static IReadOnlyList<int> ProgramErrors { get; } =
-        [.. Enumerable.Range(1, LargestOwnCode).Except([Left, Unavailable, Preempted]), .. Crashes];
+        [.. Enumerable.Range(1, LargestOwnCode).Except([Left, Unavailable, Preempted]), .. Crashes, .. Signals.HostErrors];
 
     /// <summary>Returns the policy. Its first matching rule applies, and pods that match none count towards the retry limit.</summary>
     /// <remarks>

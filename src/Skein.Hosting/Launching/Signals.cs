@@ -12,7 +12,10 @@ internal static class Signals
     /// <summary>The exit code after SIGTERM, without a checkpoint.</summary>
     public const int Terminated = 143;
 
-    private static readonly Dictionary<int, string> Names = new()
+    /// <summary>The codes with which <c>dotnet</c> says that it cannot find a program or its runtime. They look like signals.</summary>
+    public static IReadOnlyList<int> HostErrors { get; } = [145, 150, 155];
+
+    private static Dictionary<int, string> Names { get; } = new()
     {
         [1] = "SIGHUP",
         [2] = "SIGINT",
@@ -37,7 +40,7 @@ internal static class Signals
         // The status codes of Windows are known by their hexadecimal form.
         if (exitCode < 0) return $"exited with code 0x{exitCode:X8}";
         var signal = exitCode - SystemProcesses.SignalExit;
-        if (signal is <= 0 or > 64) return $"exited with code {exitCode}";
+        if (signal is <= 0 or > 64 || HostErrors.Contains(exitCode)) return $"exited with code {exitCode}";
         var name = Names.TryGetValue(signal, out var known) ? $" ({known})" : "";
         return $"was ended by signal {signal}{name}";
     }

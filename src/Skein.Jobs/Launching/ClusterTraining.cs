@@ -67,7 +67,10 @@ public static class ClusterTraining
     /// Returns a job whose program a <c>KubernetesBackend</c> uploads to the run directory, from which each pod fetches it. The job is
     /// unchanged unless its run directory is in a bucket, and it runs a .NET program that exists on this machine.
     /// </summary>
-    /// <remarks>The program's whole folder is uploaded, without hidden files and the LibTorch for CPUs that Skein's image has.</remarks>
+    /// <remarks>
+    /// The program's whole folder is uploaded, without hidden files and the LibTorch for CPUs that Skein's image has. Unless
+    /// <see cref="ClusterJob.Resume"/> is set, the submission is refused if another build or other arguments have left checkpoints there.
+    /// </remarks>
     /// <param name="job">The job, with a command such as <c>dotnet publish/Train.dll</c>.</param>
     /// <exception cref="ClusterException">The program was published for another system, or its folder has too many files.</exception>
     public static ClusterJob WithLocalProgram(this ClusterJob job)
@@ -75,7 +78,14 @@ public static class ClusterTraining
         ArgumentNullException.ThrowIfNull(job);
         string[] command = [job.Program, .. job.Arguments];
         int entry = ProgramFolder.FindEntry(command);
-        if (NodeCommand.SkeinArgumentsOf(job) is not null || !ProgramFolder.IsProgram(command[entry])) return job;
+        if (NodeCommand.SkeinArgumentsOf(job) is not null) return job;
+        if (!ProgramFolder.IsProgram(command[entry]))
+        {
+            bool isAssembly = command[entry].EndsWith(".dll", StringComparison.Ordinal);
+            if (isAssembly) Messages.Inform($"{command[entry]} is no program on this machine, so the image or a volume must have it");
+            return job;
+        }
+
         if (RunUrl.Of(job.RunDirectory) is not { } url)
         {
             Messages.Inform($"the image or a volume must have {command[entry]}: Skein uploads a program only to a --run-dir in a bucket");
@@ -87,8 +97,18 @@ public static class ClusterTraining
             !folder.LacksLinuxBinding,
             $"{command[entry]} lacks TorchSharp's library for Linux: publish it with dotnet publish -r linux-x64");
         command[entry] = command[entry].Replace(Path.DirectorySeparatorChar, '/');
-        var shipment = new ProgramShipment(folder.Id, token => folder.Upload(CheckpointLocation.Open(url, FindEndpoint(job)), token));
-        return job with { Program = entry == 0 ? command[0] : "dotnet", Arguments = command[1..], Shipment = shipment };
+        return job with { Program = entry == 0 ? command[0] : "dotnet", Arguments = command[1..], Shipment = new(folder.Id, Upload) };
+
+        void Upload(CancellationToken cancellationToken)
+        {
+            string? endpoint = FindEndpoint(job);
+            CheckpointStorage run = CheckpointLocation.Open(url, endpoint);
+            string checkpoints = $"{url.TrimEnd('/')}/{RunFiles.CheckpointFolder}";
+            string[] submitted = [folder.Id, .. command[(entry + 1)..]];
+            SubmittedCommand.Record(run, job.Resume ? null : CheckpointLocation.Open(checkpoints, endpoint), submitted);
+            Messages.Inform($"uploading the folder of {command[entry]} to {run.Name}");
+            folder.Upload(run, cancellationToken);
+        }
     }
 
     // The pods may reach the service at another address than this machine does, so this machine's variables come before theirs.

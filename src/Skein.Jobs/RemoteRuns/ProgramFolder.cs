@@ -12,7 +12,7 @@ namespace Skein.Jobs.RemoteRuns;
 /// </summary>
 internal sealed partial class ProgramFolder
 {
-    private const string StoredFolder = "program";
+    public const string StoredFolder = "program";
 
     private readonly IReadOnlyList<CopiedFile> files;
     private readonly byte[] listing;

@@ -10,7 +10,7 @@ namespace Skein.Cli.Tests.Clusters;
 public sealed class KubernetesManifestTests
 {
     [Theory]
-    [InlineData("", "FailJob", 1, 2, 3, 7, 127, 134, 139)]
+    [InlineData("", "FailJob", 1, 2, 3, 7, 127, 134, 139, 150, 155)]
     [InlineData("", "Count", 69, 128, 129, 135, 137, 143, 255)]
     [InlineData("", "Ignore", 75)]
     [InlineData("--elastic 1:2", "Count", 1, 69, 137, 255)]

@@ -41,6 +41,21 @@ public sealed class ShippedProgramTests : IDisposable
     }
 
     [Fact]
+    public void Another_command_resumes_a_runs_checkpoints_only_on_request()
+    {
+        var checkpoints = new FolderStorage(box.PathOf("run/checkpoints"));
+        SubmittedCommand.Record(storage, checkpoints, ["crashes at its start"]);
+        SubmittedCommand.Record(storage, checkpoints, ["first"]);
+        box.Write("run/checkpoints/step-00000010/index.json", "{}");
+
+        SubmittedCommand.Record(storage, checkpoints, ["first"]);
+        Assert.Throws<ClusterException>(() => SubmittedCommand.Record(storage, checkpoints, ["second"]));
+        Assert.Throws<ClusterException>(() => SubmittedCommand.Record(storage, checkpoints, ["first", "--rate", "0.1"]));
+        SubmittedCommand.Record(storage, checkpoints: null, ["second"]);
+        SubmittedCommand.Record(storage, checkpoints, ["second"]);
+    }
+
+    [Fact]
     public void A_CUDA_build_keeps_its_own_LibTorch()
     {
         box.Write("publish/libtorch_cuda.so", "");

@@ -82,6 +82,11 @@ public sealed class KubernetesRecipeTests(KubernetesTestCluster cluster) : IDisp
         run.Read("", "model.dat", 0, model);
         Assert.Equal(await File.ReadAllBytesAsync($"{folder}/model.dat"), model);
         Assert.False(File.Exists($"{AppContext.BaseDirectory}model.dat"));
+
+        // A changed command must not succeed with this model.
+        await using SkeinProcess changed = await FollowRecipeAsync(endpoint, step + 1, ["--namespace", space], createsSecret: false);
+        Assert.Equal(2, await changed.ExitAsync());
+        Assert.Contains(changed.Errors, static line => line.Contains("choose a new --run-dir", StringComparison.Ordinal));
     }
 
     private static string FindResult(SkeinProcess process) =>
@@ -95,7 +100,7 @@ public sealed class KubernetesRecipeTests(KubernetesTestCluster cluster) : IDisp
         return FindResult(process);
     }
 
-    private async Task<SkeinProcess> FollowRecipeAsync(Uri endpoint, int step, string[] options)
+    private async Task<SkeinProcess> FollowRecipeAsync(Uri endpoint, int step, string[] options, bool createsSecret = true)
     {
         CodeBlock recipe = Document.BlocksOf("sh").Single(static block => block.Code.Contains("--from-env-file=s3.env"));
         string script = recipe.Code.Replace("s3://runs/", $"s3://{S3Server.Bucket}/");
@@ -104,9 +109,12 @@ public sealed class KubernetesRecipeTests(KubernetesTestCluster cluster) : IDisp
         await File.WriteAllLinesAsync($"{folder}/s3.env", bucket.Select(static variable => $"{variable.Name}={variable.Value}"));
         (string, string?)[] variables = [.. bucket, ("KUBECONFIG", cluster.Plane.Config), ("XDG_STATE_HOME", folder)];
 
-        string[] secret = commands.Single(static words => words[0] == "kubectl");
-        await using var kubectl = SkeinProcess.StartIn(folder, secret[0], variables, [.. secret[1..], "--namespace", space]);
-        Assert.Equal(0, await kubectl.ExitAsync());
+        if (createsSecret)
+        {
+            string[] secret = commands.Single(static words => words[0] == "kubectl");
+            await using var kubectl = SkeinProcess.StartIn(folder, secret[0], variables, [.. secret[1..], "--namespace", space]);
+            Assert.Equal(0, await kubectl.ExitAsync());
+        }
 
         string[] submit = commands.Single(static words => words[0] == "skein");
         string[] arguments = [SkeinProcess.Program, .. submit[1..3], .. options, .. submit[3..], $"{step}", $"{folder}/recovered"];
