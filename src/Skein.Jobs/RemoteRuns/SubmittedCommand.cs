@@ -1,7 +1,6 @@
 using System.Security.Cryptography;
 using System.Text;
 using Skein.Hosting.Clusters;
-using Skein.Training.Checkpointing.Buckets;
 
 namespace Skein.Jobs.RemoteRuns;
 

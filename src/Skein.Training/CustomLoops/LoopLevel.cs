@@ -38,6 +38,9 @@ internal sealed class LoopLevel(LoopLevel? parent, LoopKind kind)
     /// <summary>A checksum of the data and its order, which shows whether a resume continues the same pass.</summary>
     public long Fingerprint { get; set; }
 
+    /// <summary>Whether the sequence keeps its position outside its enumerator, so that a pass that is cut short shifts the next.</summary>
+    public bool HasOutsidePosition { get; set; }
+
     /// <summary>A summary of the values in the loop's data; null if they are unknown.</summary>
     public DataSummary? Content { get; set; }
 

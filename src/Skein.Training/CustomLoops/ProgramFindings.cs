@@ -32,7 +32,7 @@ internal sealed class ProgramFindings
     /// <summary>The printed variables that a resume would reset, each with the kind of the loop that carries it.</summary>
     public List<(string Name, LoopKind Kind)> PrintedSums { get; } = [];
 
-    /// <summary>A note for each printed index that a resume within a pass would reset.</summary>
+    /// <summary>A note for each printed index that a resume within its pass would reset.</summary>
     public List<string> PrintedIndices { get; } = [];
 
     /// <summary>The refusal for a step without a split batch, if the program trains on a loader's whole batches; otherwise null.</summary>

@@ -26,7 +26,6 @@ internal sealed class ProgramReview(LoopJob job)
     /// <param name="isWithinPass">Whether that is in the middle of a loop over batches.</param>
     public void ReportResume(bool isWithinPass)
     {
-        if (isWithinPass) Findings.PrintedIndices.ForEach(job.Inform);
         string[] names = [.. from sum in Findings.PrintedSums where isWithinPass || sum.Kind != LoopKind.Batches select sum.Name];
         if (names.Distinct().ToArray() is not [_, ..] distinct) return;
         job.Inform($"the checkpoint lacks {string.Join(", ", distinct.Select(static name => $"'{name}'"))}, so the program's next output "
@@ -110,8 +109,9 @@ internal sealed class ProgramReview(LoopJob job)
         if (mayResume || Findings.Mistakes.Count > 0) Findings.Mistakes.AddRange(Findings.LostOutputs);
         if (Findings.Mistakes.Count > 0) job.Fail(StopExit.Refuse(string.Join(Environment.NewLine, DescribeRefusal())));
         Findings.Notes.ForEach(job.Inform);
-        bool startsSaving = job.Checkpoints is not null && job.Probe is null;
-        if (startsSaving && DescribePrinted() is { } advice) job.Inform(advice);
+        if (job.Checkpoints is null || job.Probe is not null) return;
+        Findings.PrintedIndices.ForEach(job.Inform);
+        if (DescribePrinted() is { } advice) job.Inform(advice);
     }
 
     private IEnumerable<string> DescribeRefusal()

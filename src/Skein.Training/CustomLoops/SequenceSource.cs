@@ -32,6 +32,7 @@ internal sealed class SequenceSource<TBatch>(LoopBatches batches, IEnumerable<TB
             // The sequence may shuffle as soon as it is enumerated.
             Job.Position.SeedCommonAt(-1);
             using (SeedLoaders(-1)) enumerator = source.GetEnumerator();
+            level.HasOutsidePosition = Job.Probe is not null && ProgramCode.WritesOutsideItself(enumerator);
             currentIndex = -1;
             hasCurrent = true;
         }

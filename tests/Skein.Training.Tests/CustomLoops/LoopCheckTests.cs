@@ -35,6 +35,24 @@ public sealed class LoopCheckTests : IDisposable
 
     [Fact]
     [Trait("Tier", "Full")]
+    public async Task A_dataset_may_keep_its_own_position()
+    {
+        LoopCheckResult result = await CheckAsync(2, static options =>
+        {
+            using Sequential model = CreateModel();
+            using var loop = new DistributedLoop(model, optim.SGD(model.parameters(), 0.05), null, options);
+            var data = new RewindingBatches();
+            foreach (int epoch in loop.Epochs(2))
+            {
+                foreach (Tensor[] batch in loop.Batches(data.Read())) loop.Step(Loss(model, batch));
+            }
+        });
+
+        Assert.True(result.Verdict == "agree", result.Message);
+    }
+
+    [Fact]
+    [Trait("Tier", "Full")]
     public async Task A_generators_loss_may_add_to_the_discriminators_old_gradients()
     {
         LoopCheckResult result = await CheckAsync(2, options =>
@@ -314,4 +332,15 @@ public sealed class LoopCheckTests : IDisposable
     [System.Diagnostics.CodeAnalysis.SuppressMessage("Design", "CA1064", Justification = "It stands for the exit of a process.")]
     [System.Diagnostics.CodeAnalysis.SuppressMessage("Design", "CA1032", Justification = "It has no message.")]
     private sealed class ExitException : Exception;
+
+    private sealed class RewindingBatches
+    {
+        private int first;
+
+        public IEnumerable<Tensor[]> Read()
+        {
+            while (first++ < 15) yield return [Features.narrow(0, first, 4), Labels.narrow(0, first, 4)];
+            first = 0;
+        }
+    }
 }

@@ -214,7 +214,7 @@ internal sealed class LoopProbe(LoopJob job, CheckPlan plan)
         if (level.Kind == LoopKind.Epochs || level.Parent is not { Kind: LoopKind.Epochs } epochs) return false;
 
         // An epoch ends only directly after a step, so that no gradients are half accumulated.
-        bool mayEnd = hasJustStepped && epochs.Index + 1 < epochs.Length;
+        bool mayEnd = hasJustStepped && epochs.Index + 1 < epochs.Length && !level.HasOutsidePosition;
         hasJustStepped = false;
         return mayEnd && step >= (epochs.Index == 0 ? FirstEpochSteps : FullEpochSteps);
     }

@@ -43,8 +43,8 @@ internal sealed class CountedBatches(ReviewedProgram program)
     public IEnumerable<string> FindPrinted() =>
         from counter in ListOperators()
         where new Influence(program.Setup).Trace(ListIndexUses(counter.Call, counter.Loop)).Any(static use => use.IsOutput)
-        select $"{counter.Call.Called!.Name} ({program.Source.Locate(counter.Call)}) counts the rest of this pass from 0. For an exact "
-            + $"output, {Remedy}";
+        select $"{counter.Call.Called!.Name} ({program.Source.Locate(counter.Call)}) counts from 0 again after a resume within "
+            + $"its pass. For an exact output, {Remedy}";
 
     private static bool IsOperatorOn(Operation call, SourceLoop loop) =>
         call.Called?.DeclaringType == typeof(Enumerable) && call.Operands.Length > 0

@@ -123,19 +123,22 @@ internal sealed class LocalValues(ReviewedProgram program, IReadOnlyDictionary<L
             [.. sums.Trace(uses).Where(static use => use.CallsLoop(nameof(DistributedLoop.Mean)))];
     }
 
-    /// <summary>Finds a number of this rank's part that the program prints or writes during the pass.</summary>
+    /// <summary>Finds a number of this rank's part that the program prints or writes, during the pass or for its last batch.</summary>
     /// <remarks>Only a loss is sure to be wrong. Other numbers may describe the batch's first samples, which the main rank has.</remarks>
     private void JudgeBatchOutputs(SourceLoop loop)
     {
-        foreach (Operation number in sums.ListNumbersAndSizes(loop).Where(loop.Contains))
+        HashSet<Operation> ofLastBatch = sums.TraceData(sums.ListUsesOfLastBatch(loop));
+        foreach (Operation number in sums.ListNumbersAndSizes(loop).Where(IsOfOneBatch))
         {
-            Operation[] outputs = [.. sums.TraceData([number]).Where(use => use.IsOutput && loop.Contains(use))];
+            Operation[] outputs = [.. sums.TraceData([number]).Where(use => use.IsOutput && IsOfOneBatch(use))];
             if (outputs is []) continue;
             Operation? file = Array.Find(outputs, static output => output.IsFileOutput);
             string message = $"the value that is read at {program.Source.Locate(number)} {OfThisRank}, and so does its output at "
                 + $"{program.Source.Locate(file ?? outputs[0])}: {Advise(name: null, typeof(double), addsSamples: false)}";
             (file is not null && IsOfLoss(number) ? mistakes : notes).Add(message);
         }
+
+        bool IsOfOneBatch(Operation operation) => loop.Contains(operation) || ofLastBatch.Contains(operation);
     }
 
     private bool IsOfLoss(Operation number) => LocalSums.ReadsNumber(number) && program.Graph.Operations.Exists(operation =>

@@ -62,6 +62,28 @@ public sealed class ProgramReviewTests : IDisposable
     }
 
     [Fact]
+    public void The_rows_of_a_last_batch_in_a_file_get_a_note()
+    {
+        ProgramFindings found = ProgramReview.Read([((Action)Train).Method], [], isRestorable: false, isDistributed: true);
+
+        Assert.Empty(found.Mistakes);
+        Assert.Contains("rows to loop.Gather", Assert.Single(found.Notes));
+
+        static void Train()
+        {
+            var (model, _, loop) = ProgramParts.SetUp();
+            Tensor output = null!;
+            foreach (IList<Tensor> batch in loop.Batches(ProgramParts.Loader))
+            {
+                output = model.call(batch[0]);
+                loop.Step(output.mean());
+            }
+
+            if (loop.IsMain) File.WriteAllText("rows.txt", string.Join(' ', output.data<float>()));
+        }
+    }
+
+    [Fact]
     public void A_history_is_named_if_more_than_its_latest_entry_is_shown()
     {
         ProgramFindings found = ProgramReview.Read([((Action)Train).Method], [], isRestorable: true, isDistributed: true);
