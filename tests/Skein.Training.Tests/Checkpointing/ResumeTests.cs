@@ -34,7 +34,7 @@ public sealed class ResumeTests : IDisposable
         for (int attempt = 0; attempt < 2; attempt++)
         {
             var error = await Assert.ThrowsAsync<InvalidDataException>(() => TrainAsync(layers: 1, resume: true));
-            Assert.EndsWith("this model has no '1.bias'; this model has no '1.weight'", error.Message);
+            Assert.Contains("this model has no '1.bias'; this model has no '1.weight'. To start a new run", error.Message);
         }
 
         Assert.Equal(4, await TrainAsync(layers: 2, resume: true));

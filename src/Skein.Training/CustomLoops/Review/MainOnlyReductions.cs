@@ -11,8 +11,9 @@ internal static class MainOnlyReductions
         {
             HashSet<int> region = branch.Frame.Flow.Regions.Find(branch.Index);
             Operation[][] sides = [.. branch.Next.Select(ListReductions).Where(static side => side is not [])];
-            // A helper may skip its reductions for this caller.
-            if (sides is not [var calls] || Array.Find(calls, one => one.Frame == branch.Frame) is not { } call) continue;
+            // A further condition may keep every rank from the call, and a rank that skips a step may skip its metrics too.
+            HashSet<Operation> direct = Operation.Walk(branch.Next, static next => next.IsBranch || next.IsTraining);
+            if (sides is not [var calls] || Array.Find(calls, direct.Contains) is not { } call) continue;
             yield return $"only some ranks call loop.{call.Called!.Name} ({program.Source.Locate(call)}), because it depends on "
                 + $"loop.IsMain: call it before that condition, as in var all = loop.{call.Called.Name}(value); "
                 + "if (loop.IsMain) Console.WriteLine(all);";
