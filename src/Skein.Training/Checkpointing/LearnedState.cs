@@ -11,10 +11,11 @@ namespace Skein.Training.Checkpointing;
 /// </summary>
 internal static class LearnedState
 {
-    /// <summary>The start of the message for the state of another model.</summary>
-    public const string Mismatch = "the saved state does not match this model";
-
+    private const string Mismatch = "the saved state does not match this model";
     private const int MaxDifferences = 5;
+
+    /// <summary>Returns whether an error says that a state is that of another model.</summary>
+    public static bool IsMismatch(InvalidDataException error) => error.Message.Contains(Mismatch, StringComparison.Ordinal);
 
     /// <summary>Lists this rank's parts of the model, the strategy's state and the optimizer's state, without copying them.</summary>
     /// <param name="strategy">The strategy, with the model attached.</param>

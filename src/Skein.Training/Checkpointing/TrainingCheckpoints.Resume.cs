@@ -1,5 +1,4 @@
 using Skein.Training.Checkpointing.Transfer;
-using Skein.Training.Loop;
 using Skein.Training.Migrations;
 using Skein.Training.Strategies.LocalUpdates;
 using static TorchSharp.torch;
@@ -66,14 +65,12 @@ public sealed partial class TrainingCheckpoints
             IReadOnlySet<string> restoredNames = LearnedState.Restore(state, parts, strategy, model);
             if (strategy.IsMain && isOfCheckpoint) RecordResume(resumedCheckpoint!, model, restoredNames);
         }
-        catch (InvalidDataException error) when (isOfCheckpoint && resumedStepInStorage is not null && IsMismatch(error))
+        catch (InvalidDataException error) when (isOfCheckpoint && resumedStepInStorage is not null && LearnedState.IsMismatch(error))
         {
             // A cluster's job resumes without being asked to, so its user may not know of the checkpoint.
-            throw StopExit.Refuse(new InvalidDataException(
-                $"cannot resume from {options.Storage.Name}: {error.Message}. To start a new run, choose another --run-dir", error));
+            throw new InvalidDataException(
+                $"cannot resume from {options.Storage.Name}: {error.Message}. To start a new run, choose another --run-dir", error);
         }
-
-        static bool IsMismatch(Exception error) => error.Message.StartsWith(LearnedState.Mismatch, StringComparison.Ordinal);
     }
 
     /// <summary>Frees the checkpoint's tensors that this rank has received from other hosts. Call it once all state is restored.</summary>

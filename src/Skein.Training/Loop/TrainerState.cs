@@ -257,8 +257,17 @@ internal sealed class TrainerState
         TrainingState saved = stateToLoad;
         stateToLoad = null;
         StateTensor[] parts = [.. targets, RankGenerator.State(Strategy)];
-        if (Checkpoints.Current is { } checkpoints) checkpoints.Restore(saved, parts, Model);
-        else LearnedState.Restore(saved, parts, Strategy, Model);
+        try
+        {
+            if (Checkpoints.Current is { } checkpoints) checkpoints.Restore(saved, parts, Model);
+            else LearnedState.Restore(saved, parts, Strategy, Model);
+        }
+        catch (InvalidDataException error) when (LearnedState.IsMismatch(error))
+        {
+            StopExit.Refuse(error);
+            throw;
+        }
+
         Schedules.Restore(saved);
         Strategy.TrainedAhead.Restore(saved);
         StreamCursor = StreamCursor.Of(saved);
