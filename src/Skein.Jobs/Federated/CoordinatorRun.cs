@@ -3,7 +3,6 @@ using Skein.Federated.Devices.Statistics;
 using Skein.Federated.Privacy;
 using Skein.Federated.Server;
 using Skein.Federated.Server.Grains;
-using Skein.Jobs.Federated.Data;
 using Skein.Jobs.Federated.Plan;
 using Skein.Jobs.Federated.Results;
 using Skein.Jobs.Federated.Scoring;
@@ -244,7 +243,7 @@ internal sealed partial class CoordinatorRun(CoordinatorJob job, FederatedTask t
             NoticeLog.Raise(NoticeCode.ScoreCaveat, "the result has no held-out metrics, because "
                 + (heldOut is null ? "an earlier version of Skein began this federation"
                     : Scoring.ScoreLength == 0 ? $"there are more than {PooledScoring.MaxClasses:N0} classes"
-                    : $"too few devices sent sums over held-out rows. {SiteLeaks.ReasonForNoScore}"));
+                    : "too few devices sent sums over held-out rows"));
         }
         else if (absent.Length > 0)
         {

@@ -163,7 +163,7 @@ internal sealed record DeviceData(
         history = history with { FoundGroup = job.HasFoundGroup ? job.GroupColumn : null };
         if (!job.WasFinished) history.Save(job.Options.StateDirectory, run, split, fitted, SiteRoles.Of(split, job));
         InMemoryDataset? validation = split.Validation?.Encode(description);
-        InMemoryDataset? test = split.WithholdsScore ? null : split.Test?.Encode(description) ?? validation;
+        InMemoryDataset? test = split.Test?.Encode(description) ?? validation;
         return new(Usage.OfData(() => task.CreateModel(description, job.Seed)), description, train, test)
         {
             Validation = validation,

@@ -36,14 +36,8 @@ internal sealed record SiteSplit(Selection Train, Selection? Validation, Selecti
     /// <summary>The found leak that has chosen the held-out rows; null for none.</summary>
     public SplitLeak? Leak { get; private init; }
 
-    /// <summary>Whether the site has no test rows, because they would leak. Its validation rows must not stand in for them.</summary>
-    public bool WithholdsScore { get; init; }
-
     /// <summary>The target with the limits of its extreme values in these samples; null if they were not checked.</summary>
     public Target? OwnTarget { get; private init; }
-
-    /// <summary>The found leak that the held-out rows still have; null for none.</summary>
-    private SplitLeak? RemainingLeak { get; init; }
 
     /// <summary>The samples of <c>--refit</c>: all but those of separate test data.</summary>
     public Selection All => Test is null || Test.Samples == Train.Samples
@@ -88,7 +82,7 @@ internal sealed record SiteSplit(Selection Train, Selection? Validation, Selecti
 
         if (!task.Rules.SplitsSitesLikeTraining) whole.NoteUnusedColumns(task, asked, "under this run's data rules");
         int fewestToValidate = task.Rules.SplitsSitesLikeTraining ? FewestInSimulation : int.MaxValue;
-        SiteSplit split = whole.Divide(task, asked, fewestToValidate, task.ActsOnLeaks, NoticeLog.Raise);
+        SiteSplit split = whole.Divide(task, asked, fewestToValidate, task.ActsOnLeaks);
         return (split.Test ?? split.Validation) is not null
             ? split
             : throw new UsageException("the data has too few samples to hold any out: add more, or pass --test-data");
@@ -120,15 +114,7 @@ internal sealed record SiteSplit(Selection Train, Selection? Validation, Selecti
         if (protectsSamples) return Unchanged(UnderSamplePrivacy).AuditTestData(asked);
 
         // A private run sends no scores, so it holds rows out only for the site's own use.
-        List<Notice> notices = [];
-        SiteSplit split = whole.Divide(task, asked, task.Privacy is null ? FewestAtSite : int.MaxValue, actsOnLeaks, notices.Add);
-        bool mayWithhold = actsOnLeaks && task.Privacy is null && !job.Compare;
-        if (mayWithhold && split is { RemainingLeak: { } leak, Test: not null })
-        {
-            split = SiteLeaks.WithholdScore(split, leak, task.Schema.Target.Name, notices);
-        }
-
-        notices.ForEach(NoticeLog.Raise);
+        SiteSplit split = whole.Divide(task, asked, task.Privacy is null ? FewestAtSite : int.MaxValue, actsOnLeaks);
         if (!task.Schema.HasTarget) return split.Validation is null ? throw TooFew() : split;
         return task.Privacy is null || job.Compare || whole.Test is not null || NamesColumns(asked)
             ? split
@@ -266,7 +252,7 @@ internal sealed record SiteSplit(Selection Train, Selection? Validation, Selecti
         return audit;
     }
 
-    private SiteSplit Divide(SchemaFederation task, TablePlan asked, int fewestToValidate, bool actsOnLeaks, Action<Notice> notify)
+    private SiteSplit Divide(SchemaFederation task, TablePlan asked, int fewestToValidate, bool actsOnLeaks)
     {
         PartySamples all = Train.Samples;
         if (all.Images is not null && task.Rules.SplitsSitesLikeTraining) return DivideImages(asked, fewestToValidate);
@@ -275,7 +261,7 @@ internal sealed record SiteSplit(Selection Train, Selection? Validation, Selecti
         try
         {
             Table? testTable = Test?.Samples.Rows?.Table;
-            table = Usage.Refusing(Usage.IsBadDataOrArgument, () => cells?.Split(asked, testTable, notify, Follows));
+            table = Usage.Refusing(Usage.IsBadDataOrArgument, () => cells?.Split(asked, testTable, NoticeLog.Raise, Follows));
         }
         catch (UsageException error) when (!NamesColumns(asked))
         {
@@ -310,10 +296,10 @@ internal sealed record SiteSplit(Selection Train, Selection? Validation, Selecti
             SeenTests = testKeys?.Seen,
             OwnTarget = table?.Target,
             Leak = table?.Plan.Leak,
-            RemainingLeak = table is { Plan.Leak: null } ? table.Find<SplitLeak>() : null,
         };
 
-        bool Follows(SplitLeak leak) => actsOnLeaks && SiteLeaks.CanFollow(task, leak);
+        // Without a refit, the model would lose the held-out rows. A network's refit clips times to those of its first training rows.
+        bool Follows(SplitLeak leak) => actsOnLeaks && task.Refits && (task.Learner is not null || leak.Time is null);
 
         Selection? With(RowRole role) => Array.FindAll(all.All, row => roles[row] == role) is [_, ..] found ? new(all, found) : null;
     }

@@ -168,7 +168,7 @@ internal sealed record SiteHistory(int Run, long[] Sides, long[] Fitted, long[] 
             Models = Models,
             Roles = roles,
             FoundGroup = FoundGroup,
-            HasActedOnLeak = split.Leak is not null || split.WithholdsScore,
+            HasActedOnLeak = split.Leak is not null,
             DataRules = FindRules(run).Version,
         };
         next.Write(state);

@@ -1,7 +1,6 @@
 using Skein.Federated;
 using Skein.Federated.Server;
 using Skein.Federated.Server.Sites;
-using Skein.Jobs.Federated.Data;
 using Skein.Jobs.Federated.Results;
 using Skein.Jobs.Federated.Scoring;
 
@@ -48,8 +47,7 @@ internal sealed class TreeCoordination(CoordinatorJob job, FederatedTask task, M
             summary = scoring.AddTo(summary, scoring.Calibrate(calibration), score) with { TestData = "devices" };
             if (summary.TestMetrics is null)
             {
-                NoticeLog.Raise(NoticeCode.ScoreCaveat,
-                    $"metrics need held-out rows and at most {PooledScoring.MaxClasses} classes. {SiteLeaks.ReasonForNoScore}");
+                NoticeLog.Raise(NoticeCode.ScoreCaveat, $"metrics need held-out rows and at most {PooledScoring.MaxClasses} classes");
             }
         }
 
