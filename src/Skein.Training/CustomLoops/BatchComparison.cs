@@ -1,6 +1,7 @@
 using System.Numerics;
 using System.Runtime.CompilerServices;
 using System.Runtime.InteropServices;
+using Skein.Training.Loop;
 using TorchSharp;
 using static TorchSharp.torch;
 
@@ -51,8 +52,8 @@ internal sealed class BatchComparison(LoopJob job, LoopNegotiator negotiator)
         if (areOtherSamples || (outcome is Outcome.OtherBatches or Outcome.OtherSize && !isRounding))
         {
             // After an InvalidDataException, the job still saves its state.
-            job.Fail(new InvalidDataException(
-                $"the ranks have different batches, so their parts would repeat some samples and miss others: {remedy}"));
+            job.Fail(StopExit.Refuse(new InvalidDataException(
+                $"the ranks have different batches, so their parts would repeat some samples and miss others: {remedy}")));
         }
 
         if (outcome != Outcome.OtherSample) return;
@@ -70,19 +71,19 @@ internal sealed class BatchComparison(LoopJob job, LoopNegotiator negotiator)
         Outcome outcome = Compare(sizes, order, sample.Checksum);
         if (outcome is Outcome.OtherBatches or Outcome.OtherSize)
         {
-            job.Fail(new InvalidOperationException(
+            job.Fail(StopExit.Refuse(new InvalidOperationException(
                 $"the ranks' loaders differ in their samples, batch size or seed, and this one has {sizes[0]} samples in batches of "
                 + $"{sizes[1]}: create the same loader over all the data on every rank, and enumerate it on every rank, not only if "
-                + "IsMain"));
+                + "IsMain")));
         }
 
         if (outcome != Outcome.OtherSample || AreEqualUpToRounding(sample.Summary)) return;
         sample.IsRandom ??= Enumerable.Range(0, RepeatedReads).Any(_ => ReadFirstSample(dataset).Checksum != sample.Checksum);
         if (!IsTrueOnAnyRank(sample.IsRandom.Value))
         {
-            job.Fail(new InvalidDataException(
+            job.Fail(StopExit.Refuse(new InvalidDataException(
                 "the ranks read different values for a loader's first sample, so each would train or evaluate on other data: call "
-                + "torch.manual_seed(1) before creating or splitting the data, give any System.Random a seed, and sort a list of files"));
+                + "torch.manual_seed(1) before creating or splitting the data, give any System.Random a seed, and sort a list of files")));
         }
 
         job.Warn("a loader's samples are random, and the ranks draw different numbers for them, so no run or resume can be repeated "

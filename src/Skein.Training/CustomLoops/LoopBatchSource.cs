@@ -56,6 +56,7 @@ internal abstract class LoopBatchSource<TBatch>(LoopBatches batches, LoopCall ca
             return true;
         }
 
+        if (level.Index == 0) batches.Results.Checks.CheckWrittenRows(call, sizes.Global);
         bool hasIdleRanks = sizes.Global < Job.Group.WorldSize;
         bool skipsIdleRanks = hasIdleRanks && MaySkipIdleRanks(level);
         pass.AddPart(Job.Generation, sizes, givesDummies: hasIdleRanks && !skipsIdleRanks);

@@ -79,10 +79,10 @@ internal sealed class LoopResults(LoopJob job, LoopNegotiator negotiator, LoopRe
     }
 
     /// <summary>Returns the participants' mean, weighted by their samples.</summary>
-    public double Mean(double value) => Record(nameof(Mean), Reduce(value, WeightOfMean, isSum: false, hasGradient: false).Value);
+    public double Mean(double value) => RecordMean(Reduce(value, WeightOfMean, isSum: false, hasGradient: false).Value);
 
     /// <summary>Returns the sum of the participants' values.</summary>
-    public double Sum(double value) => Record(nameof(Sum), Reduce(value, LocalSamples, isSum: true, hasGradient: false).Value);
+    public double Sum(double value) => Reduce(value, LocalSamples, isSum: true, hasGradient: false).Value;
 
     /// <summary>Like the mean or sum of numbers, but for a tensor of one element, to which the result's gradient flows back.</summary>
     /// <param name="value">This rank's tensor.</param>
@@ -95,6 +95,7 @@ internal sealed class LoopResults(LoopJob job, LoopNegotiator negotiator, LoopRe
         double number = value.ReadNumber();
         double samples = isSum ? LocalSamples : WeightOfMean;
         Reduction reduction = Reduce(number, IsDummy ? 0 : weight ?? samples, isSum, isInGraph);
+        if (!isSum) RecordMean(reduction.Value);
 
         ScalarType integerResult = isSum ? int64 : float32;
         Tensor result = full([1], reduction.Value, value.is_floating_point() ? value.dtype : integerResult, value.device);
@@ -146,9 +147,11 @@ internal sealed class LoopResults(LoopJob job, LoopNegotiator negotiator, LoopRe
         if (job.Position.Current.Depth == 0 && selected.LogicalTime == job.Position.LogicalTime) job.Position.LogicalTime++;
     }
 
-    private double Record(string method, double result)
+    // A program that reads Rank may average each rank's own value on purpose.
+    private double RecordMean(double result)
     {
-        job.Probe?.AddResult(method, result);
+        if (job.Probe is null || job.Review.Findings.ReadsRank) return result;
+        job.Probe.AddMean(result, isOfUnevenPass: completedPass?.Parts.Distinct().Count() > 1);
         return result;
     }
 

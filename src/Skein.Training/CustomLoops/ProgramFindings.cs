@@ -17,6 +17,9 @@ internal sealed class ProgramFindings
     /// <summary>The layout of the program's epochs, which only a site reads.</summary>
     public EpochLayout Epoch { get; set; } = new();
 
+    /// <inheritdoc cref="ReviewedProgram.ReadsRank"/>
+    public bool ReadsRank { get; set; }
+
     /// <summary>Whether the program iterates over a loader that may shuffle without the loop's seed.</summary>
     public bool HasUnseededOrder { get; set; }
 
@@ -25,6 +28,9 @@ internal sealed class ProgramFindings
 
     /// <summary>The calls of <c>Batches</c> after which the program passes only values of the last batch to <c>Mean</c>.</summary>
     public HashSet<LoopCall> LastBatchMeans { get; set; } = [];
+
+    /// <summary>The calls of <c>Batches</c> of whose batches the program writes the first rows to a file.</summary>
+    public Dictionary<LoopCall, WrittenRows> WrittenRows { get; set; } = [];
 
     /// <summary>A message for each printed sum that covers only one rank.</summary>
     public List<string> Notes { get; } = [];

@@ -50,6 +50,7 @@ internal sealed class ProgramReview(LoopJob job)
             found.Mistakes.AddRange([.. new LeftoverCalls(program).FindMistakes(isDistributed), .. optimizers.FindIgnored()]);
             if (found.Mistakes.Count == 0) found.Mistakes.AddRange(optimizers.FindStepped(isRestorable, isDistributed));
             found.Mistakes.AddRange(UnnamedSaves.FindMistakes(program));
+            found.ReadsRank = program.ReadsRank;
             found.HasUnseededOrder = UnsplitLoaders.MayShuffle(program);
             if (isSite) found.Epoch = EpochLayout.Read(program);
             using ReviewedProgram? fromMain = isDistributed || isRestorable ? program.ReadFromMain() : null;
@@ -74,6 +75,7 @@ internal sealed class ProgramReview(LoopJob job)
         (List<string> mistakes, List<string> notes) = values.Find();
         found.CombinedSums = values.CombinedSums;
         found.LastBatchMeans = values.LastBatchMeans;
+        found.WrittenRows = values.WrittenRows;
         found.Mistakes.AddRange(mistakes);
         found.Notes.AddRange(notes);
         found.Mistakes.AddRange(SharedFiles.FindMistakes(program));

@@ -1,4 +1,5 @@
 using Skein.Training.CustomLoops.Review;
+using Skein.Training.Data;
 using Skein.Training.Loop;
 
 namespace Skein.Training.CustomLoops;
@@ -70,6 +71,21 @@ internal sealed class ResultChecks(LoopJob job, LoopNegotiator negotiator)
     public void Finish()
     {
         if ((refusal ?? FindUnreducedEvaluation()) is { } message) throw StopExit.Refuse(message);
+    }
+
+    /// <summary>Refuses a program that writes more of a batch's first rows than the main rank gets.</summary>
+    /// <param name="call">The call of <c>Batches</c>.</param>
+    /// <param name="samples">The size of its first global batch.</param>
+    public void CheckWrittenRows(LoopCall call, int samples)
+    {
+        if (!job.Review.Findings.WrittenRows.TryGetValue(call, out WrittenRows? written)) return;
+        int ofMainRank = DistributedSampler.Split(samples, job.Group.WorldSize, 0).Count;
+        if (ofMainRank >= Math.Min(samples, written.Count)) return;
+        string message = $"the file at {written.Place} gets the first {written.Count} rows of a batch, but the main rank has only "
+            + $"{ofMainRank} of its {samples}: on every rank, first write Tensor all = loop.Gather(rows); and select the rows of that";
+        // A job that has trained must not end for this, as when an elastic job has gained ranks.
+        if (job.Generation.Steps == 0 || job.Probe is not null) job.Fail(StopExit.Refuse(message));
+        job.Warn(message);
     }
 
     /// <summary>Refuses a mean or sum over a pass in which some ranks have also computed on a dummy sample.</summary>

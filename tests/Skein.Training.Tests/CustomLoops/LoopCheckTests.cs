@@ -81,24 +81,33 @@ public sealed class LoopCheckTests : IDisposable
     }
 
     [Theory]
-    [InlineData(false)]
-    [InlineData(true)]
+    [InlineData("ratio", "differ")]
+    [InlineData("summed terms", "agree")]
+    [InlineData("time", "agree")]
+    [InlineData("one outlier", "agree")]
     [Trait("Tier", "Full")]
-    public async Task A_mean_of_each_ranks_ratio_is_named(bool sumsTerms)
+    public async Task A_mean_of_each_ranks_ratio_is_refused(string metric, string verdict)
     {
         LoopCheckResult result = await CheckAsync(2, options =>
         {
             using Sequential model = CreateModel();
             using var loop = new DistributedLoop(model, optim.SGD(model.parameters(), 0.05), null, options);
-            foreach (IList<Tensor> batch in loop.Batches(CreateLoader(5)))
+            foreach ((int index, IList<Tensor> batch) in loop.Batches(CreateLoader(5)).Index())
             {
                 loop.Step(Loss(model, batch));
                 double numerator = batch[0].abs().sum().item<float>(), denominator = batch[1].sum().item<float>();
-                _ = sumsTerms ? loop.Sum(numerator) / loop.Sum(denominator) : loop.Mean(numerator / denominator);
+                _ = metric switch
+                {
+                    "ratio" => loop.Mean(numerator / denominator),
+                    "time" => loop.Mean(Random.Shared.NextDouble()),
+                    "one outlier" => loop.Mean(index == 1 ? numerator / denominator : 1),
+                    _ => loop.Sum(numerator) / loop.Sum(denominator),
+                };
             }
         });
 
-        Assert.Equal(("agree", !sumsTerms), (result.Verdict, result.Message.Contains("loop.Sum(numerator)", StringComparison.Ordinal)));
+        Assert.Equal(verdict, result.Verdict);
+        Assert.Equal(verdict == "differ", result.Causes.Contains(CheckCause.OfResult));
     }
 
     [Theory]

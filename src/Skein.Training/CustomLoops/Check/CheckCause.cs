@@ -82,6 +82,11 @@ internal sealed record CheckCause(string Cause, string Code)
         + "other values. Shuffle a copy, or replace loop.Batches by a plain loop, so that checkpoints fall between epochs:",
         "foreach (var whole in batches) { var batch = loop.Batch(() => whole); ... }");
 
+    public static CheckCause OfResult { get; } = new(
+        "The value is not a mean over the samples, but a sum, a root or a ratio such as an IoU. Combine its parts first, or compute it "
+        + "from the rows of loop.Gather:",
+        "double iou = loop.Sum(intersection) / loop.Sum(union);   double rmse = Math.Sqrt(loop.Mean(meanSquaredError));");
+
     public static CheckCause[] OfNoise { get; } =
     [
         new("The program draws noise, augments its samples or calls a dropout function, which is not a mistake. Turn that off while "

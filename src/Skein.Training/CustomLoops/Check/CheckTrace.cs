@@ -11,7 +11,7 @@ internal sealed class CheckTrace
 
     public List<TracedUpdate> Updates { get; init; } = [];
 
-    /// <summary>The first rank's results of <c>Mean</c> and <c>Sum</c>.</summary>
+    /// <summary>The first rank's results of <c>Mean</c>.</summary>
     public List<TracedResult> Results { get; init; } = [];
 
     /// <inheritdoc cref="CheckPlan.Cuts"/>
@@ -34,6 +34,9 @@ internal sealed class CheckTrace
 
     /// <summary>Whether a model has 16-bit weights, whose rounding hides small faults.</summary>
     public bool HasHalfWeights { get; set; }
+
+    /// <summary>Whether the check has turned off a dropout layer.</summary>
+    public bool HasDropout { get; set; }
 
     /// <summary>Whether the ranks draw from a seeded <see cref="Random"/> for their samples, which no control run can vary.</summary>
     public bool DrawsFromSystemRandom { get; set; }
@@ -66,8 +69,11 @@ internal sealed class CheckTrace
     private static string PathOf(string folder, int rank) => Path.Combine(folder, $"updates-{rank}.json");
 }
 
-/// <summary>A number that <c>Mean</c> or <c>Sum</c> has returned, at a <see cref="TracedUpdate.Position"/>.</summary>
-internal sealed record TracedResult(string Position, string Method, double Value);
+/// <summary>A number that <c>Mean</c> has returned.</summary>
+/// <param name="Position">The <see cref="TracedUpdate.Position"/> of the call.</param>
+/// <param name="Value">The number.</param>
+/// <param name="IsOfUnevenPass">Whether it describes a pass whose batches have different sizes.</param>
+internal sealed record TracedResult(string Position, double Value, bool IsOfUnevenPass);
 
 /// <summary>One update of an optimizer. Its measurements are linear, so that the ranks' parts add up to those of the full model.</summary>
 /// <param name="Step">The training step, from 1.</param>

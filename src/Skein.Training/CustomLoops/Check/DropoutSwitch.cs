@@ -17,15 +17,19 @@ internal sealed class DropoutSwitch(nn.Module parent) : nn.Module<Tensor, Tensor
 {
     private const BindingFlags Fields = BindingFlags.Instance | BindingFlags.Public | BindingFlags.NonPublic;
 
-    public static void TurnOff(nn.Module model)
+    /// <summary>Returns whether the model had a dropout layer with a rate above 0.</summary>
+    public static bool TurnOff(nn.Module model)
     {
+        bool hadDropout = false;
         nn.Module[] modules = [.. ModuleTree.All(model)];
         // A module without parameters works even if the program has not registered it.
         foreach (nn.Module module in modules.Concat(modules.SelectMany(ListFieldModules)))
         {
             if (module is Dropout or Dropout1d or Dropout2d or Dropout3d or AlphaDropout or FeatureAlphaDropout)
             {
-                module.GetType().GetProperty(nameof(Dropout.p))!.SetValue(module, 0.0);
+                PropertyInfo rate = module.GetType().GetProperty(nameof(Dropout.p))!;
+                hadDropout |= rate.GetValue(module) is > 0.0;
+                rate.SetValue(module, 0.0);
             }
         }
 
@@ -36,6 +40,8 @@ internal sealed class DropoutSwitch(nn.Module parent) : nn.Module<Tensor, Tensor
             module.register_module("skein_check", child);
             child.train(module.training);
         }
+
+        return hadDropout;
     }
 
     // The base class would register the parent as a child.

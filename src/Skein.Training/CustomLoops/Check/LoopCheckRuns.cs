@@ -137,18 +137,20 @@ internal sealed class LoopCheckRuns(int ranks, Func<CheckPlan, int, Task<RunFail
     private async Task<LoopCheckResult> CompareRanksAsync(CheckTrace alone, CheckTrace together, Func<string, CheckPlan> repeat)
     {
         string agreement = $"The runs on one rank and {OnRanks} agree in {Plural.Count(alone.Updates[^1].Step, "step")}";
+        if (alone.HasDropout) agreement += " without dropout";
         if (referenceFailure is not null)
         {
             agreement += $" before a failure that may only be due to a file that the check does not save ({referenceFailure})";
         }
 
         var comparison = new TraceComparison(alone, together);
+        CheckPlan ofControl = repeat("control") with { IsControl = true };
         if (ranks == 1 || comparison.FindDifference(control: null) is null)
         {
-            return new(LoopCheckResult.Agree, $"{agreement}.{ResultComparison.Describe(alone, together)}");
+            return await CompareResultsAsync(alone, together, ofControl, agreement).ConfigureAwait(false);
         }
 
-        (CheckTrace? control, RunFailure failure) = await TraceAsync(repeat("control") with { IsControl = true }, 1).ConfigureAwait(false);
+        (CheckTrace? control, RunFailure failure) = await TraceAsync(ofControl, 1).ConfigureAwait(false);
         if (control is null) return CannotJudge($"the second run on one rank has ended with {failure.Description}");
         var noise = new TraceComparison(alone, control);
         GradientBias[] biases = GradientBias.Measure(alone, together, control);
@@ -189,12 +191,13 @@ internal sealed class LoopCheckRuns(int ranks, Func<CheckPlan, int, Task<RunFail
         (CheckTrace? together, _) = await TraceAsync(Plan("ranks"), ranks).ConfigureAwait(false);
         if (together is null) return null;
         var comparison = new TraceComparison(alone, together);
+        CheckPlan ofControl = Plan("control") with { IsControl = true };
         if (comparison.FindDifference(control: null) is null)
         {
-            return new(LoopCheckResult.Agree, $"{agreement}, without random numbers.{ResultComparison.Describe(alone, together)}");
+            return await CompareResultsAsync(alone, together, ofControl, $"{agreement}, without random numbers").ConfigureAwait(false);
         }
 
-        (CheckTrace? control, _) = await TraceAsync(Plan("control") with { IsControl = true }, 1).ConfigureAwait(false);
+        (CheckTrace? control, _) = await TraceAsync(ofControl, 1).ConfigureAwait(false);
         if (control is null) return null;
         var noise = new TraceComparison(alone, control);
         if (noise.IsNoisy || comparison.FindDifference(noise) is not { } found) return null;
@@ -202,6 +205,21 @@ internal sealed class LoopCheckRuns(int ranks, Func<CheckPlan, int, Task<RunFail
 
         // A rejection sampler may never end.
         CheckPlan Plan(string name) => repeat($"{name}-without-noise") with { IsNoiseOff = true, Patience = 2 * referenceTime };
+    }
+
+    /// <summary>Compares the metrics of two runs whose updates agree.</summary>
+    private async Task<LoopCheckResult> CompareResultsAsync(CheckTrace alone, CheckTrace together, CheckPlan ofControl, string agreement)
+    {
+        var agreed = new LoopCheckResult(LoopCheckResult.Agree, $"{agreement}.");
+        var results = new ResultComparison(alone, together);
+        if (!results.NeedsControl) return agreed;
+        (CheckTrace? control, _) = await TraceAsync(ofControl, 1).ConfigureAwait(false);
+        if (control is null || results.FindDifference(control) is not { } difference) return agreed;
+        return new(LoopCheckResult.Differ, $"The run {OnRanks} trains as one process does, but {difference}.")
+        {
+            Differs = "ranks",
+            Causes = [CheckCause.OfResult],
+        };
     }
 
     private LoopCheckResult ReportRanks(RunDifference found, GradientBias? bias)

@@ -118,10 +118,11 @@ internal sealed class LoopProbe(LoopJob job, CheckPlan plan)
     /// <summary>Adds this rank's fraction of a micro-batch's loss to the next update's.</summary>
     public void AddLoss(Tensor loss, double fraction) => accumulatedLoss += fraction > 0 ? fraction * loss.ReadNumber() : 0;
 
-    /// <summary>Records a result of <c>Mean</c> or <c>Sum</c>.</summary>
-    public void AddResult(string method, double value)
+    /// <inheritdoc cref="TracedResult"/>
+    public void AddMean(double value, bool isOfUnevenPass)
     {
-        if (job.Group.Rank == 0 && Trace.Results.Count < MaxResults) Trace.Results.Add(new(Describe(job.Position.Current), method, value));
+        if (job.Group.Rank != 0 || Trace.Results.Count == MaxResults) return;
+        Trace.Results.Add(new(Describe(job.Position.Current), value, isOfUnevenPass));
     }
 
     /// <summary>Returns the <see cref="TrainingStep.ObserveUpdate"/> of an optimizer's step.</summary>
@@ -203,7 +204,7 @@ internal sealed class LoopProbe(LoopJob job, CheckPlan plan)
 
     private void BeginOutermostLoop()
     {
-        foreach (LoopModel model in job.Models.All) DropoutSwitch.TurnOff(model.Module);
+        foreach (LoopModel model in job.Models.All) Trace.HasDropout |= DropoutSwitch.TurnOff(model.Module);
         foreach (nn.Module registered in job.Extra.Modules) DropoutSwitch.TurnOff(registered);
     }
 

@@ -246,6 +246,13 @@ internal sealed class CarriedVariables(ReviewedProgram program)
                 + "the samples";
         }
 
+        // The same holds for data that each epoch reorders: a restored order would be reordered once more.
+        if (changed is null && PrecedesInnerLoop(write.Operation, loop) && IsReordered(write, loop))
+        {
+            return $"{DescribeLoss(variable.Description, write, effect)}: leave it unchanged, and give each epoch's shuffled inputs and "
+                + "labels new variables, as in var (inputs, labels) = (allInputs[order], allLabels[order]);";
+        }
+
         // Other variables may refer to a tensor that lives through all loops, so it is restored in place.
         bool isLasting = changed is not null && !program.Loops.Exists(outer => outer.Contains(changed.Origin));
         if (isLasting && variable.Slot.Type.IsAssignableTo(typeof(Tensor)))
@@ -260,6 +267,10 @@ internal sealed class CarriedVariables(ReviewedProgram program)
 
         return $"{DescribeLoss(variable.Description, write, effect)}: {registration}";
     }
+
+    private static bool IsReordered(Write write, SourceLoop loop) => !write.Slot.Type.IsValueType
+        && new Dependencies(loop, write.Sources, followsConditions: false).Operations.Any(static source =>
+            source.Called?.Name is nameof(randperm) or nameof(Enumerable.Shuffle) or nameof(Enumerable.OrderBy));
 
     private string DescribeLoss(string variable, Write write, Operation effect) =>
         $"{variable} ({program.Source.Locate(write.Operation)}) is carried from one iteration to the next, and "

@@ -74,7 +74,7 @@ internal static class LibraryCalls
             {
                 "zero_" or "fill_" or "copy_" or "normal_" or "uniform_" or "random_" or "bernoulli_" => WriteKind.Replace,
                 "load" or "load_state_dict" or "manual_seed" or "set_state" when !call.Called.IsStatic => WriteKind.Replace,
-                "set_Item" or "index_put_" or "index_copy_" or "scatter_" => WriteKind.Element,
+                Operation.TensorSetter or "index_put_" or "index_copy_" or "scatter_" => WriteKind.Element,
                 "requires_grad_" or "detach_" or "clip_grad_norm_" or "clip_grad_value_" => null,
                 _ when name.EndsWith('_') => type == typeof(nn.init) ? WriteKind.Replace : WriteKind.Update,
                 _ => null,
@@ -115,7 +115,8 @@ internal static class LibraryCalls
             if (kind is not null) call.Writes.Add(new Write(call, target.Contents, [call], kind.Value));
             if (isRead) call.Reads.AddRange(target.Elements.Append(target).Distinct().Select(static part => part.Contents));
             if (call.Called.Name.StartsWith("Serialize", StringComparison.Ordinal)) call.Reads.AddRange(ListReachableSlots(target));
-            IEnumerable<Instance> tuples = call.CallsTorch ? target.Elements.Where(static part => IsTuple(part.Type)) : [];
+            bool readsTuples = call.CallsTorch || call.CallsLoop(nameof(DistributedLoop.Batches));
+            IEnumerable<Instance> tuples = readsTuples ? target.Elements.Where(static part => IsTuple(part.Type)) : [];
             call.Reads.AddRange(tuples.SelectMany(static tuple => tuple.Fields.Values));
 
             bool addsParts = target.IsContainer
@@ -191,6 +192,6 @@ internal static class LibraryCalls
     }
 
     private static bool IsView(string name) =>
-        name is "get_Item" or "index" or "view" or "view_as" or "reshape" or "flatten" or "narrow" or "select" or "slice" or "t" or "get_T"
-            or "transpose" or "permute" or "squeeze" or "unsqueeze" or "diagonal" or "split" or "chunk" or "unbind" or "get_grad";
+        name is Operation.TensorGetter or "index" or "view" or "view_as" or "reshape" or "flatten" or "narrow" or "select" or "slice" or "t"
+            or "get_T" or "transpose" or "permute" or "squeeze" or "unsqueeze" or "diagonal" or "split" or "chunk" or "unbind" or "get_grad";
 }

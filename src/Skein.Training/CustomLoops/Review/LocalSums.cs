@@ -38,9 +38,11 @@ internal sealed class LocalSums(ReviewedProgram program)
     }
 
     /// <summary>Like <see cref="Trace"/>, but follows only values, and no decisions.</summary>
-    public HashSet<Operation> TraceData(IEnumerable<Operation> batches)
+    /// <param name="batches">The values.</param>
+    /// <param name="endsAt">Selects further operations that are reached, but pass nothing on.</param>
+    public HashSet<Operation> TraceData(IEnumerable<Operation> batches, Func<Operation, bool>? endsAt = null)
     {
-        var influence = new Influence(program.Setup) { EndsAt = operation => operation.IsBranch || EndsLocality(operation) };
+        var influence = new Influence(program.Setup) { EndsAt = use => use.IsBranch || EndsLocality(use) || endsAt?.Invoke(use) == true };
         return [.. influence.Trace(batches).Where(static operation => !IsLoopCall(operation))];
     }
 
@@ -64,7 +66,7 @@ internal sealed class LocalSums(ReviewedProgram program)
             HashSet<Operation> terms = write.Slot.Type.IsAssignableTo(typeof(Tensor)) ? data : local;
             if (!loop.Contains(write.Operation) || !Array.Exists(write.Sources, terms.Contains)) continue;
             bool adds = write.Kind == WriteKind.Update || new Dependencies(loop, write.Sources, followsConditions: false).Reads(write.Slot);
-            if (!adds || IsOfModel(write)) continue;
+            if (!adds || IsOfModel(write) || !IsCarried(write.Slot, loop)) continue;
             yield return new LocalSum(write, ListLaterUses(write.Slot, loop), Array.Exists(write.Sources, ofSamples.Contains));
         }
     }
@@ -86,11 +88,15 @@ internal sealed class LocalSums(ReviewedProgram program)
     public static bool ReadsNumber(Operation operation) => operation.CallsTorch
         && operation.Called!.Name is "item" or "data" or "op_Explicit" or "ToDouble" or "ToSingle" or "ToInt32" or "ToInt64" or "ToBoolean";
 
-    private static Operation[] ListSizes(SourceLoop loop, HashSet<Operation> data)
-    {
-        bool namesDimension = loop.Call.FindArgument("dimension") is [{ Called: ConstructorInfo }];
-        return namesDimension ? [] : [.. data.Where(use => IsBatchSize(use) || CountsSamples(use, loop))];
-    }
+    /// <summary>Returns whether a call of <c>Batches</c> or <c>Batch</c> may split its batches along another dimension than 0.</summary>
+    public static bool NamesDimension(Operation call) => call.FindArgument("dimension") is [{ Called: ConstructorInfo }];
+
+    /// <summary>Returns whether an operation is <c>input.shape[0]</c> or <c>input.size(0)</c>.</summary>
+    public static bool IsBatchSize(Operation operation) => operation.Operands is [[var tensor], [{ Instruction.Constant: 0 }]]
+        && (operation.Calls(typeof(Tensor), "size") || (operation.Verb == "ldelem" && tensor.Calls(typeof(Tensor), "get_shape")));
+
+    private static Operation[] ListSizes(SourceLoop loop, HashSet<Operation> data) =>
+        NamesDimension(loop.Call) ? [] : [.. data.Where(use => IsBatchSize(use) || CountsSamples(use, loop))];
 
     // The compiler negates a comparison of floating-point numbers by its unordered opposite.
     private static bool ExceedsHugeLimit(Operation comparison) => comparison.Operands is [_, [{ Instruction.Real: >= MinHugeLoss }]]
@@ -99,10 +105,6 @@ internal sealed class LocalSums(ReviewedProgram program)
             : comparison.Verb is "bgt" or "bge" or "cgt");
 
     private static bool ReadsSum(Operation number) => number.Operands[0] is [{ Called.Name: "sum" }];
-
-    // As in input.shape[0] or input.size(0).
-    private static bool IsBatchSize(Operation operation) => operation.Operands is [[var tensor], [{ Instruction.Constant: 0 }]]
-        && (operation.Calls(typeof(Tensor), "size") || (operation.Verb == "ldelem" && tensor.Calls(typeof(Tensor), "get_shape")));
 
     // As in batch.Count, for a list of samples. A list of tensors holds the batch's columns instead.
     private static bool CountsSamples(Operation operation, SourceLoop loop)
@@ -115,6 +117,11 @@ internal sealed class LocalSums(ReviewedProgram program)
     // The results of these calls are the same on all ranks.
     private static bool IsLoopCall(Operation operation) =>
         operation.Called?.DeclaringType == typeof(DistributedLoop) && !operation.CallsLoop(nameof(DistributedLoop.Batch));
+
+    // Unlike a sum, input = input.to(device) reads a value of the same iteration.
+    private static bool IsCarried(Slot slot, SourceLoop loop) => Operation
+        .Walk(loop.Starts, next => next == loop.Head || next.Writes.Exists(write => write.Slot == slot && write.Kind == WriteKind.Replace))
+        .Any(use => use.Reads.Contains(slot));
 
     private static List<Operation> ListLaterUses(Slot slot, SourceLoop loop)
     {

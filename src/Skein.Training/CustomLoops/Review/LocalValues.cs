@@ -1,5 +1,3 @@
-using static TorchSharp.torch;
-
 namespace Skein.Training.CustomLoops.Review;
 
 /// <summary>The use of a sum over a pass, once the program has combined the ranks' sums.</summary>
@@ -22,7 +20,7 @@ internal enum SumUse
 /// <remarks>A program that reads <c>Rank</c> may work for each rank on purpose, and is left alone.</remarks>
 internal sealed class LocalValues(ReviewedProgram program, IReadOnlyDictionary<LoopCall, WholeEvaluation> wholeEvaluations)
 {
-    private const string OfThisRank = "covers only this rank's part of each batch";
+    public const string OfThisRank = "covers only this rank's part of each batch";
 
     private readonly LocalSums sums = new(program);
     private readonly List<string> mistakes = [];
@@ -35,13 +33,19 @@ internal sealed class LocalValues(ReviewedProgram program, IReadOnlyDictionary<L
     /// <summary>The value of <see cref="ProgramFindings.LastBatchMeans"/>. <see cref="Find"/> fills it.</summary>
     public HashSet<LoopCall> LastBatchMeans { get; } = [];
 
+    /// <summary>The value of <see cref="ProgramFindings.WrittenRows"/>. <see cref="Find"/> sets it.</summary>
+    public Dictionary<LoopCall, WrittenRows> WrittenRows { get; private set; } = [];
+
     /// <summary>Returns a message for each mistake, and one for each printed sum.</summary>
     public (List<string> Mistakes, List<string> Notes) Find()
     {
         if (program.ReadsRank) return ([], []);
         // Without any reduction in the program, every rank gets the whole batches of an evaluation.
         bool splitsEvaluations = program.Reductions.Count > 0;
-        List<Operation> numbers = sums.ListNumbers(program.ListCalls(nameof(DistributedLoop.Batch)));
+        List<Operation> draws = program.ListCalls(nameof(DistributedLoop.Batch));
+        List<Operation> numbers = sums.ListNumbers(draws);
+        var outputs = new BatchOutputs(program, sums);
+        outputs.JudgeDraws(draws);
         foreach (SourceLoop loop in program.Loops.Where(static loop => loop.Kind == LoopKind.Batches))
         {
             bool mayTrain = program.MayTrain(loop);
@@ -51,12 +55,13 @@ internal sealed class LocalValues(ReviewedProgram program, IReadOnlyDictionary<L
             if (isAlwaysSplit) numbers.AddRange(sums.ListNumbers(program.ListItems(loop)));
             foreach (LocalSum sum in sums.List(loop)) JudgeSum(sum, loop, mayTrain, isAlwaysSplit);
             JudgeLastBatch(loop);
-            if (isAlwaysSplit) JudgeBatchOutputs(loop);
+            if (isAlwaysSplit) outputs.JudgePass(loop);
         }
 
         // A sum's name says more than the place of one of its terms.
         if (mistakes.Count == 0) JudgeNumbers(numbers);
-        return (mistakes, notes);
+        WrittenRows = outputs.WrittenRows;
+        return ([.. mistakes, .. outputs.Mistakes], [.. notes, .. outputs.Notes]);
     }
 
     private static bool IsDecision(Operation operation) =>
@@ -64,11 +69,7 @@ internal sealed class LocalValues(ReviewedProgram program, IReadOnlyDictionary<L
 
     private static string Advise(string? name, Type type, bool addsSamples)
     {
-        if (name is null || !type.IsPrimitive)
-        {
-            return "on every rank, first pass a mean to loop.Mean, a sum or a count of samples to loop.Sum, and rows to loop.Gather";
-        }
-
+        if (name is null || !type.IsPrimitive) return BatchOutputs.Advice;
         if (type == typeof(int) || type == typeof(long))
         {
             return $"after that loop, write {name} = ({(type == typeof(int) ? "int" : "long")})loop.Sum({name});";
@@ -122,27 +123,6 @@ internal sealed class LocalValues(ReviewedProgram program, IReadOnlyDictionary<L
         Operation[] ListMeans(IEnumerable<Operation> uses) =>
             [.. sums.Trace(uses).Where(static use => use.CallsLoop(nameof(DistributedLoop.Mean)))];
     }
-
-    /// <summary>Finds a number of this rank's part that the program prints or writes, during the pass or for its last batch.</summary>
-    /// <remarks>Only a loss is sure to be wrong. Other numbers may describe the batch's first samples, which the main rank has.</remarks>
-    private void JudgeBatchOutputs(SourceLoop loop)
-    {
-        HashSet<Operation> ofLastBatch = sums.TraceData(sums.ListUsesOfLastBatch(loop));
-        foreach (Operation number in sums.ListNumbersAndSizes(loop).Where(IsOfOneBatch))
-        {
-            Operation[] outputs = [.. sums.TraceData([number]).Where(use => use.IsOutput && IsOfOneBatch(use))];
-            if (outputs is []) continue;
-            Operation? file = Array.Find(outputs, static output => output.IsFileOutput);
-            string message = $"the value that is read at {program.Source.Locate(number)} {OfThisRank}, and so does its output at "
-                + $"{program.Source.Locate(file ?? outputs[0])}: {Advise(name: null, typeof(double), addsSamples: false)}";
-            (file is not null && IsOfLoss(number) ? mistakes : notes).Add(message);
-        }
-
-        bool IsOfOneBatch(Operation operation) => loop.Contains(operation) || ofLastBatch.Contains(operation);
-    }
-
-    private bool IsOfLoss(Operation number) => LocalSums.ReadsNumber(number) && program.Graph.Operations.Exists(operation =>
-        operation.Calls(typeof(Tensor), "backward") && operation.ListObjects(0).Intersect(number.ListObjects(0)).Any());
 
     private bool IsLasting(Operation reduction) =>
         FindLastingUse(new Influence(program.Setup).Trace([reduction]), static use => IsDecision(use) || use.IsFileOutput) is not null;

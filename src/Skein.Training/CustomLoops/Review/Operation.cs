@@ -1,4 +1,5 @@
 using System.Reflection;
+using TorchSharp.Modules;
 using static TorchSharp.torch;
 using LRScheduler = TorchSharp.torch.optim.lr_scheduler.LRScheduler;
 
@@ -8,6 +9,9 @@ namespace Skein.Training.CustomLoops.Review;
 internal sealed class Operation(Frame frame, int index)
 {
     public const int EntryIndex = -1;
+
+    /// <summary>The methods of a tensor's indexer, which TorchSharp does not name <c>Item</c>.</summary>
+    public const string TensorGetter = "get_TensorItems", TensorSetter = "set_TensorItems";
 
     public Frame Frame => frame;
 
@@ -72,13 +76,21 @@ internal sealed class Operation(Frame frame, int index)
     public bool SavesModel => CallsLoop(nameof(DistributedLoop.Save)) || (Called?.Name is "save" or "save_py" or "save_safetensors"
         && Operands.Length > 1 && ListObjects(0).Exists(static saved => saved.Is<nn.Module>()));
 
-    /// <summary>Whether it prints, logs, or writes text to a file.</summary>
-    public bool IsOutput => CallsLoop(nameof(DistributedLoop.Log)) || (Called?.DeclaringType is { } type
-        && (type == typeof(Console) || type == typeof(File) || type.IsAssignableTo(typeof(TextWriter))));
+    /// <summary>Whether it prints, logs, or writes values to a file.</summary>
+    public bool IsOutput => IsFileOutput || CallsLoop(nameof(DistributedLoop.Log))
+        || (Called?.DeclaringType is { } type && (type == typeof(Console) || type.IsAssignableTo(typeof(TextWriter))));
 
-    /// <summary>Whether it writes text to a file.</summary>
-    public bool IsFileOutput => IsOutput && Operands.Length > 1
-        && (Called!.DeclaringType == typeof(File) || ListObjects(0).Exists(static writer => writer.Is<StreamWriter>()));
+    /// <summary>Whether it writes text, a tensor, an image or a TensorBoard event to a file.</summary>
+    public bool IsFileOutput => Operands.Length > 1 && Called is { DeclaringType: { } type, Name: var name } && type switch
+    {
+        _ when type == typeof(File) => name.StartsWith("Write", StringComparison.Ordinal)
+            || name.StartsWith("Append", StringComparison.Ordinal),
+        _ when type.IsAssignableTo(typeof(TextWriter)) => ListObjects(0).Exists(static writer => writer.Is<StreamWriter>()),
+        _ when type == typeof(SummaryWriter) => name.StartsWith("add_", StringComparison.Ordinal),
+        { Namespace: nameof(TorchSharp) } => name is "save_image" or "write_image" or "write_png" or "write_jpeg"
+            || (name is "save" or "Save" && (type == typeof(Tensor) || Called.GetParameters()[0].ParameterType == typeof(Tensor))),
+        _ => false,
+    };
 
     public bool CallsTorch => Called?.Module.Assembly == typeof(Tensor).Assembly;
 

@@ -1,6 +1,7 @@
 using System.ComponentModel;
 using System.Reflection;
 using Skein.Training.CustomLoops;
+using TorchSharp;
 using TorchSharp.Modules;
 using static Skein.Training.Tests.LoopKit;
 using static TorchSharp.torch;
@@ -62,24 +63,57 @@ public sealed class ProgramReviewTests : IDisposable
     }
 
     [Fact]
-    public void The_rows_of_a_last_batch_in_a_file_get_a_note()
+    public void The_first_rows_of_a_batch_in_a_file_are_counted()
     {
         ProgramFindings found = ProgramReview.Read([((Action)Train).Method], [], isRestorable: false, isDistributed: true);
 
         Assert.Empty(found.Mistakes);
-        Assert.Contains("rows to loop.Gather", Assert.Single(found.Notes));
+        Assert.Equal([2, 3, 4, 5, 6, 7], found.WrittenRows.Values.Select(static rows => rows.Count).Order());
 
         static void Train()
         {
             var (model, _, loop) = ProgramParts.SetUp();
-            Tensor output = null!;
-            foreach (IList<Tensor> batch in loop.Batches(ProgramParts.Loader))
+            Tensor[] batches = randn(32, 4).split(8);
+            foreach (Tensor batch in loop.Batches(batches)) Step(batch)[..2].Save(Stream.Null);
+            foreach (Tensor batch in loop.Batches(batches)) Step(batch)[0..3].Save(Stream.Null);
+            foreach (Tensor batch in loop.Batches(batches)) Step(batch)[TensorIndex.Slice(stop: 4)].Save(Stream.Null);
+            foreach (Tensor batch in loop.Batches(batches)) Step(batch).narrow(0, 0, 5).Save(Stream.Null);
+            foreach (Tensor batch in loop.Batches(batches)) Step(batch).slice(0, 0, Math.Min(batch.size(0), 6), 1).Save(Stream.Null);
+            foreach (Tensor batch in loop.Batches(batches)) Step(batch).index(TensorIndex.Slice(0, 7)).Save(Stream.Null);
+            foreach (Tensor batch in loop.Batches(batches)) Step(batch)[.., ..8].Save(Stream.Null);
+            foreach (Tensor batch in loop.Batches(batches)) Step(batch).narrow(1, 0, 9).Save(Stream.Null);
+
+            Tensor Step(Tensor batch)
             {
-                output = model.call(batch[0]);
-                loop.Step(output.mean());
+                loop.Step(model.call(batch).mean());
+                return batch;
+            }
+        }
+    }
+
+    [Fact]
+    [Trait("Tier", "Full")]
+    public async Task The_first_rows_of_a_batch_in_a_file_are_refused_only_if_the_main_rank_lacks_some()
+    {
+        string[] messages = await kit.RunAsync(3, static options => Assert.Throws<NotSupportedException>(() => Train(options)).Message);
+        float[][] rows = await kit.RunAsync(2, Train);
+
+        Assert.All(messages, static message => Assert.Contains("first 4 rows of a batch, but the main rank has only 3 of its 8", message));
+        Assert.Equal([0, 1, 2, 3], rows[0]);
+
+        static float[] Train(DistributedLoopOptions options)
+        {
+            using Linear model = nn.Linear(1, 1);
+            using var loop = new DistributedLoop(model, optim.SGD(model.parameters(), 0.05), null, options);
+            using var file = new MemoryStream();
+            foreach (Tensor batch in loop.Batches([arange(8f).reshape(8, 1)]))
+            {
+                loop.Step(model.call(batch).mean());
+                batch[..4].Save(file);
             }
 
-            if (loop.IsMain) File.WriteAllText("rows.txt", string.Join(' ', output.data<float>()));
+            using var saved = new MemoryStream(file.ToArray());
+            return [.. Tensor.Load(saved).data<float>()];
         }
     }
 

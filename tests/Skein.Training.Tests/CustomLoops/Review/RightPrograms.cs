@@ -29,15 +29,38 @@ internal static class RightPrograms
         }
     }
 
-    public static void Log_of_a_combined_loss_and_of_the_first_sample()
+    public static void Files_of_gathered_rows_and_of_samples_with_the_layout_of_a_batch()
     {
-        var (model, optimizer, loop) = SetUp();
+        var (model, _, loop) = SetUp();
         foreach (IList<Tensor> batch in loop.Batches(Loader))
         {
-            Tensor loss = Loss(model, batch);
-            optimizer.zero_grad();
+            Tensor input = batch[0];
+            loop.Step(Loss(model, batch));
+            Tensor all = loop.Gather(input);
+            if (!loop.IsMain) continue;
+            all.save("batch.dat");
+            model.call(randn([64, input.shape[1], input.size(2)], input.dtype, input.device)).save("samples.dat");
+            input.unbind(0)[0].save("first.dat");
+            File.WriteAllText("first.txt", $"{input.data<float>()[0]} {input.data<float>().ToArray()[1]}");
+        }
+    }
+
+    public static void Batch_of_files_that_it_reads()
+    {
+        var (model, _, loop) = SetUp();
+        foreach (string[] files in loop.Batches(Directory.GetFiles("data").Chunk(8)))
+        {
+            loop.Step(model.call(tensor([.. files.Select(static file => File.Open(file, FileMode.Open).ReadByte())])).mean());
+        }
+    }
+
+    public static void Log_of_a_combined_loss_and_of_the_first_sample()
+    {
+        var (model, _, loop) = SetUp();
+        foreach (IList<Tensor> batch in loop.Batches(Loader))
+        {
+            Tensor loss = model.call(batch[0]).abs().mean();
             loss.backward();
-            optimizer.step();
             double value = loss.ToDouble();
             value = loop.Mean(value);
             if (loop.IsMain) File.AppendAllText("loss.csv", $"{value} {batch[1][0].ToDouble()}\n");

@@ -9,6 +9,35 @@ namespace Skein.Training.Tests;
 /// <summary>Ports with one mistake each. The description is the part of the refusal that identifies it.</summary>
 internal static class WrongPrograms
 {
+    [Description("loop.ExtraState.Register(\"weights\", weights);")]
+    public static void Tensor_that_its_indexer_updates()
+    {
+        var (model, _, loop) = SetUp();
+        Tensor weights = ones(2);
+        foreach (int step in loop.Steps(10))
+        {
+            loop.Step(Loss(model) * weights[0]);
+            weights[0] *= 0.9;
+        }
+    }
+
+    [Description("give each epoch's shuffled inputs and labels new variables")]
+    public static void Data_that_each_epoch_shuffles_further()
+    {
+        var (model, _, loop) = SetUp();
+        Tensor rows = randn(32, 4);
+        foreach (int epoch in loop.Epochs(10))
+        {
+            rows = rows[randperm(32)];
+            foreach (var (input, weights) in loop.Batches(Cut(rows))) loop.Step((model.call(input) * weights).mean());
+        }
+
+        static IEnumerable<(Tensor Input, Tensor Weights)> Cut(Tensor rows)
+        {
+            for (int start = 0; start < 32; start += 8) yield return (rows.narrow(0, start, 8), ones(8, 1));
+        }
+    }
+
     private static int globalStep;
 
     [Description("loop.ExtraState.Register(() => hasConverged);")]

@@ -61,6 +61,47 @@ internal static class WrongRankPrograms
         }
     }
 
+    [Description("loop.Gather(rows)")]
+    public static void Rows_of_the_last_batch_in_a_file()
+    {
+        var (model, _, loop) = SetUp();
+        Tensor output = null!;
+        foreach (IList<Tensor> batch in loop.Batches(Loader))
+        {
+            Tensor input = batch[0];
+            if (input.dim() > 2) input = input.flatten(1);
+            output = model.call(input);
+            loop.Step(output.mean());
+        }
+
+        if (loop.IsMain) File.WriteAllLines("rows.txt", output.unbind(0).Select(static row => string.Join(' ', row.data<float>())));
+    }
+
+    [Description("loop.Gather(rows)")]
+    public static void Saved_tensor_of_the_size_of_a_drawn_batch()
+    {
+        var (model, _, loop) = SetUp();
+        foreach (int step in loop.Steps(10))
+        {
+            Tensor real = loop.Batch(() => randn(8, 1));
+            Tensor generated = model.call(randn(real.shape[0], 4));
+            loop.Step((generated - real).mean());
+            if (loop.IsMain) generated.save($"{step}.dat");
+        }
+    }
+
+    [Description("first pass a mean to loop.Mean")]
+    public static void Accuracy_of_each_batch_in_TensorBoard()
+    {
+        var (model, _, loop) = SetUp();
+        var writer = utils.tensorboard.SummaryWriter("runs");
+        foreach (IList<Tensor> batch in loop.Batches(Loader))
+        {
+            loop.Step(Loss(model, batch));
+            if (loop.IsMain) writer.add_scalar("accuracy", model.call(batch[0]).eq(batch[1]).mean().ToSingle(), 0);
+        }
+    }
+
     [Description("last = loop.Mean(loss.ToDouble());")]
     public static void Mean_of_the_last_batch_beside_that_of_the_pass()
     {
