@@ -333,6 +333,12 @@ internal enum NoticeCode
     [Warning] TimeLeakage,
 
     /// <summary>
+    /// Some sites of a federation have found groups or a drift in their rows, so the pooled metrics of their random splits are too good,
+    /// and the verdict claims no win. The coordinator learns only the number of such sites. Their own warnings name the option to pass.
+    /// </summary>
+    [Warning] SiteLeakage,
+
+    /// <summary>
     /// Held-out samples have copies or near-copies in the training data, so the metrics may be too good. Remove the copies, or pass
     /// <c>--group-column</c> with a column that names their source. If <c>--test-data</c> repeats only some training inputs, the result's
     /// <c>unseen_test_metrics</c> scores its other rows.

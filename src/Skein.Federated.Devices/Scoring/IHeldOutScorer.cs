@@ -19,4 +19,5 @@ internal interface IHeldOutScorer
 /// <summary>A request for sums over a device's held-out rows.</summary>
 /// <param name="Settings">The result of the calibration; null asks for the calibration itself.</param>
 /// <param name="WithTrainingRows">Whether the calibration includes the training rows.</param>
-internal sealed record HeldOutQuery(double[]? Settings, bool WithTrainingRows);
+/// <param name="Length">The number of integers in the answer.</param>
+internal sealed record HeldOutQuery(double[]? Settings, bool WithTrainingRows, int Length);

@@ -100,7 +100,7 @@ internal sealed class ScoringMember(
         if (task.Stage != ScoringStage.Comparison)
         {
             if (await DownloadAsync(task.Best, cancellationToken).ConfigureAwait(false) is not { } best) return null;
-            var query = new HeldOutQuery(task.Stage == ScoringStage.Score ? [.. task.Settings] : null, task.WithTrainingRows);
+            var query = new HeldOutQuery(task.Stage == ScoringStage.Score ? [.. task.Settings] : null, task.WithTrainingRows, task.Length);
             return await scorer.CountAsync(best, query, cancellationToken).ConfigureAwait(false);
         }
 

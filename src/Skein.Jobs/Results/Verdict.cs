@@ -89,14 +89,23 @@ internal static class Verdict
     /// <param name="findings">The notices about the split that gave the score.</param>
     public static TrainSummary AbstainOnLeak(TrainSummary run, IEnumerable<Notice> findings)
     {
-        if (run is not { Verdict: { Outcome: "better" or "unclear" } leaked, Validation.Kind: not "file" }) return run;
-        if (!findings.Any(IsLeak)) return run;
-        const string Text = "The split may leak, as a warning explains, so the score cannot show whether the model beats the baseline.";
-        return run with { Verdict = new() { Outcome = "unknown", Metric = leaked.Metric, Text = Text }, RandomSplitVerdict = leaked };
-
-        static bool IsLeak(Notice notice) =>
-            notice.Kind is NoticeCode.GroupLeakage or NoticeCode.TimeLeakage or NoticeCode.DuplicateLeakage;
+        bool mayLeak = run.Validation is { Kind: not "file" } && findings.Any(IsLeak);
+        return mayLeak ? AbstainOnLeak(run) : run;
     }
+
+    /// <summary>Abstains for a score whose split may leak, unless the model loses even so.</summary>
+    public static TrainSummary AbstainOnLeak(TrainSummary run) =>
+        FindAbstention(run.Verdict) is { } abstention ? run with { Verdict = abstention, RandomSplitVerdict = run.Verdict } : run;
+
+    /// <summary>Returns the verdict that replaces one from a split that may leak; null if that verdict still holds.</summary>
+    public static BaselineVerdict? FindAbstention(BaselineVerdict? leaked)
+    {
+        const string Text = "The split may leak, as a warning explains, so the score cannot show whether the model beats the baseline.";
+        return leaked is { Outcome: "better" or "unclear" } ? new() { Outcome = "unknown", Metric = leaked.Metric, Text = Text } : null;
+    }
+
+    public static bool IsLeak(Notice notice) =>
+        notice.Kind is NoticeCode.GroupLeakage or NoticeCode.TimeLeakage or NoticeCode.DuplicateLeakage;
 
     /// <summary>Returns the part of a language model's test split that decides.</summary>
     public static ComparedRows FindComparedText(TaskData data)

@@ -2,6 +2,7 @@ using System.Globalization;
 using System.Text.Json;
 using System.Text.Json.Nodes;
 using Skein.Cli.Tests.Faults;
+using Skein.Core.Notices;
 using Skein.Data.Schemas;
 using Skein.Jobs.Federated;
 using Skein.Jobs.Federated.Data;
@@ -108,12 +109,34 @@ public sealed class FoundLeakTests : IDisposable
         var job = new CoordinatorJob { Schema = schema, Model = model, Clients = 1, Refit = refits };
         if (model == "trees") job = job with { Trees = 60 };
 
-        (TrainSummary run, _) = await federation.RunAsync(job, _ => federation.Device("site", data));
+        (TrainSummary run, DeviceResult[] sites) = await federation.RunAsync(job, _ => federation.Device("site", data));
 
         // Trees stay at the last level that they have seen, after which the price rises by 16 or more. A random split gives about 1.
-        if (model == "trees" && refits) Assert.InRange(run.TestMetrics!["rmse"], 8, 25);
+        bool scoresLatestRows = model == "trees" && refits;
+        if (scoresLatestRows) Assert.InRange(run.TestMetrics!["rmse"], 8, 25);
+        Assert.Equal(!scoresLatestRows, run.Notices.Any(static notice => notice.Kind == NoticeCode.SiteLeakage));
+        Assert.All([run.Verdict, sites[0].Verdict], verdict => Assert.Equal(!scoresLatestRows, verdict!.Outcome == "unknown"));
         JsonElement latest = await NewTaskTests.JsonAsync("evaluate", run.RunDirectory, WritePrices("latest.csv", 360, 40));
         Assert.InRange(latest.GetProperty("metrics").GetProperty("rmse").GetDouble(), 0, 6);
+    }
+
+    [Fact]
+    [Trait("Duration", "Long")]
+    public async Task A_stored_score_without_the_number_of_leaking_sites_keeps_its_metrics()
+    {
+        using var federation = new JobFederation();
+        string data = WritePrices("past.csv", 0, 400);
+        DataSchema schema = SchemaFiles.Draft(new() { Target = "price" }, data, isShared: true);
+        var job = new CoordinatorJob { Schema = schema, Model = "linear", Clients = 1, Rounds = 2 };
+        (TrainSummary first, _) = await federation.RunAsync(job, _ => federation.Device("site", data));
+        string sum = Directory.GetFiles(federation.PathOf("state"), "held-out-*", SearchOption.AllDirectories).Max()!;
+        File.WriteAllBytes(sum, File.ReadAllBytes(sum)[..^sizeof(long)]);
+
+        (TrainSummary again, _) = await federation.RunAsync(job, _ => federation.Device("site", data));
+
+        Assert.Equal(first.TestMetrics, again.TestMetrics);
+        Assert.Contains(first.Notices, static notice => notice.Kind == NoticeCode.SiteLeakage);
+        Assert.DoesNotContain(again.Notices, static notice => notice.Kind == NoticeCode.SiteLeakage);
     }
 
     [Fact]

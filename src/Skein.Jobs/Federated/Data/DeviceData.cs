@@ -5,6 +5,7 @@ using Skein.Federated.Devices;
 using Skein.Federated.Devices.Statistics;
 using Skein.Jobs.Federated.Scoring;
 using Skein.Jobs.Federated.Sites;
+using Skein.Jobs.Results;
 using Skein.Training.Data;
 using Skein.Training.LibTorch;
 
@@ -34,6 +35,9 @@ internal sealed record DeviceData(
     /// <inheritdoc cref="SiteSplit.SeenTests"/>
     public bool[]? SeenTests { get; init; }
 
+    /// <summary>Whether the device has found a leak in its own split, which it could not remove.</summary>
+    public bool MayLeak { get; init; }
+
     /// <summary>The rows that set an anomaly detector's threshold; null for other models.</summary>
     public InMemoryDataset? Calibration { get; init; }
 
@@ -49,7 +53,8 @@ internal sealed record DeviceData(
     /// <summary>The groups that the training counts.</summary>
     public RowGroups Groups { get; init; } = RowGroups.None;
 
-    public SiteRows Rows => new(Train, Validation, Test) { TestBlocks = TestBlocks, SeenTests = SeenTests, Groups = Groups };
+    public SiteRows Rows =>
+        new(Train, Validation, Test) { TestBlocks = TestBlocks, SeenTests = SeenTests, Groups = Groups, MayLeak = MayLeak };
 
     /// <summary>Reads the device's own files for a workload's model, or else its partition of the workload's data.</summary>
     public static async Task<DeviceData> LoadAsync(
@@ -170,6 +175,7 @@ internal sealed record DeviceData(
             Calibration = task.Calibration is null ? null : validation,
             TestBlocks = split.TestBlocks,
             SeenTests = split.SeenTests,
+            MayLeak = files.Test is null && NoticeLog.All.Any(Verdict.IsLeak),
             Groups = job.Options.HasGroups || split.Train.Samples.Sizes is not null ? RowGroups.Of(split) : RowGroups.None,
             All = task.Refits ? split.All.Encode(description) : null,
         };

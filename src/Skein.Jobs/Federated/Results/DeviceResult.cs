@@ -99,7 +99,17 @@ public sealed record DeviceResult(
 
     /// <inheritdoc cref="TrainSummary.Verdict"/>
     [JsonInclude]
-    internal BaselineVerdict? Verdict => Score is null ? null : Skein.Jobs.Results.Verdict.Decide(Score, Score.Loss ?? double.NaN);
+    internal BaselineVerdict? Verdict
+    {
+        get
+        {
+            BaselineVerdict? ofScore = Score is null ? null : Jobs.Results.Verdict.Decide(Score, Score.Loss ?? double.NaN);
+            return (MayLeak ? Jobs.Results.Verdict.FindAbstention(ofScore) : null) ?? ofScore;
+        }
+    }
+
+    /// <summary>Whether the site's own split may leak, so that its score claims no win.</summary>
+    internal bool MayLeak { get; init; }
 
     /// <inheritdoc cref="TrainSummary.UnseenTestMetrics"/>
     [JsonInclude]

@@ -5,6 +5,7 @@ using Skein.Data.Prediction.Explaining;
 using Skein.Data.Preprocessing;
 using Skein.Jobs.Federated.Data;
 using Skein.Jobs.Federated.Sites;
+using Skein.Jobs.Results;
 using Skein.Training.Data;
 using Tensor = TorchSharp.torch.Tensor;
 
@@ -21,6 +22,9 @@ internal sealed record SiteRows(InMemoryDataset Train, InMemoryDataset? Validati
 
     /// <inheritdoc cref="SiteSplit.SeenTests"/>
     public bool[]? SeenTests { get; init; }
+
+    /// <inheritdoc cref="DeviceData.MayLeak"/>
+    public bool MayLeak { get; init; }
 
     /// <summary>The groups that the training counts.</summary>
     public RowGroups Groups { get; init; } = RowGroups.None;
@@ -61,7 +65,10 @@ internal sealed class PooledScoring : SiteScoring
     public override int CalibrationLength => task.Calibration?.Names.Count ?? sums.CalibrationLength;
 
     /// <summary>Zero if the model has no target, or more than <see cref="MaxClasses"/>.</summary>
-    public override int ScoreLength => task.Calibration is null && sums.Target.Width <= MaxClasses ? HeaderLength + sums.ScoreLength : 0;
+    public override int ScoreLength => task.Calibration is null && sums.Target.Width <= MaxClasses ? LeakingSites + 1 : 0;
+
+    // The index of the number of sites whose split may leak. It comes last, because the sums that earlier releases stored end before it.
+    private int LeakingSites => HeaderLength + sums.ScoreLength;
 
     private int HeaderLength => (FirstColumn + columns.Length) * RealSum.Length;
 
@@ -133,6 +140,7 @@ internal sealed class PooledScoring : SiteScoring
         });
         calibrated.AddCharts(counts.AsSpan(HeaderLength), scored, rows.Groups.Test);
         RealSum.Add(counts, Loss, loss * test.Count);
+        counts[LeakingSites] = rows.MayLeak ? 1 : 0;
         if (HeldOutImportance.Of(task.ContextOf(agreed, model, rows)) is not { } importance) return counts;
         RealSum.Add(counts, ImportanceRows, importance.Rows);
         RealSum.Add(counts, ImportanceWeight, test.Count);
@@ -168,7 +176,9 @@ internal sealed class PooledScoring : SiteScoring
                 (int)RealSum.Read(total, ImportanceRows), [.. gains.OrderByDescending(static column => column.Importance)]),
         };
         score.Comparison = score.Comparison?.WithJackknife(new(withoutEach, evaluation.Rows) { RowsOfRarestClass = rarest });
-        return summary.With(score) with { TestResiduals = (calibrated as NumberSums)?.Residuals(total.AsSpan(HeaderLength)) };
+        ResidualCharts? residuals = (calibrated as NumberSums)?.Residuals(total.AsSpan(HeaderLength..LeakingSites));
+        summary = summary.With(score) with { TestResiduals = residuals };
+        return total.ElementAtOrDefault(LeakingSites) is > 0 and var sites ? ReportLeak(summary, sites) : summary;
 
         PairedMetrics Without(long[] block)
         {
@@ -177,6 +187,8 @@ internal sealed class PooledScoring : SiteScoring
             return new(others.Metrics(), others.BaselineMetrics(), others.Rows);
         }
     }
+
+    public override long[] FitScore(long[] counts, int length) => length == LeakingSites ? counts[..length] : counts;
 
     public override TaskScore Score(nn.Module<Tensor, Tensor> model, SiteRows rows) => task.Score(agreed, model, rows);
 
@@ -194,5 +206,14 @@ internal sealed class PooledScoring : SiteScoring
         }
 
         return scorer.Loss!.Value;
+    }
+
+    private static TrainSummary ReportLeak(TrainSummary summary, long sites)
+    {
+        NoticeLog.Raise(NoticeCode.SiteLeakage,
+            $"at {Plural.Count(sites, "site")}, related or later rows are on both sides of the random split, so the metrics are too good "
+            + "for new data: begin a --new-run with --refit, and with the --group-column or --time-column that the site's own "
+            + "warning names");
+        return Verdict.AbstainOnLeak(summary);
     }
 }

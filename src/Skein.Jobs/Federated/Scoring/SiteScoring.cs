@@ -57,6 +57,9 @@ internal abstract class SiteScoring(int minimumGroups)
     /// <summary>Returns a site's part of the second sum.</summary>
     public abstract long[] CountScore(nn.Module<Tensor, Tensor> model, SiteRows rows, double[] settings);
 
+    /// <summary>Returns a site's part of the second sum for a query of some length, which an earlier release may have stored.</summary>
+    public virtual long[] FitScore(long[] counts, int length) => counts;
+
     /// <summary>Adds the score that follows from the second sum, unless that has no rows.</summary>
     public abstract TrainSummary AddTo(TrainSummary summary, double[] settings, long[] total);
 

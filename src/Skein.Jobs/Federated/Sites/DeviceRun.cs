@@ -90,7 +90,7 @@ internal sealed class DeviceRun(DeviceJob job, FederatedTask task, DeviceData da
         {
             data.Model.eval();
             return query.Settings is { } settings
-                ? scoring.CountScore(data.Model, data.Rows, settings)
+                ? scoring.FitScore(scoring.CountScore(data.Model, data.Rows, settings), query.Length)
                 : scoring.CountCalibration(data.Model, data.Rows, query.WithTrainingRows);
         }
     }
@@ -142,7 +142,7 @@ internal sealed class DeviceRun(DeviceJob job, FederatedTask task, DeviceData da
         bool isJudged = job.Compare || !shared.Description.HasUntrainedHead;
         if (outcome.Personal is { } personal) result = await personal.JudgeAsync(result, job, shared, cancellationToken);
         else if (isJudged) result = await task.JudgeAsync(result, job, shared, cancellationToken);
-        result = result with { Refitted = outcome.Refitted is not null, Notices = NoticeLog.All };
+        result = result with { Refitted = outcome.Refitted is not null, MayLeak = data.MayLeak, Notices = NoticeLog.All };
         RunResults.WriteSummary(directory.Writer, result);
         directory.Finish();
         return result;
