@@ -5,6 +5,7 @@ using System.Runtime.CompilerServices;
 using System.Text;
 using Skein.Training.Callbacks;
 using Skein.Training.Data;
+using Skein.Training.Loop;
 using static TorchSharp.torch;
 
 namespace Skein.Training.CustomLoops;
@@ -27,20 +28,20 @@ internal static class BatchParts
         if (isValid) return checked((int)lengths[0]);
         if (batch is IConvertible)
         {
-            throw new ArgumentException(
+            throw StopExit.Refuse(new ArgumentException(
                 "a batch's number or offset cannot be split among the ranks: pass the samples' indices instead, as in "
-                + "loop.Batches(Enumerable.Range(0, count).Chunk(64)), and load only those samples");
+                + "loop.Batches(Enumerable.Range(0, count).Chunk(64)), and load only those samples"));
         }
 
         IEnumerable<string> shapes = ListColumns(batch).Select(Describe).Distinct().DefaultIfEmpty("nothing");
         string ofPairs = batch is ITuple
             ? ". If it pairs the batches of two loaders, give both the same batch size, and drop_last: true"
             : "";
-        throw new ArgumentException(
+        throw StopExit.Refuse(new ArgumentException(
             $"the batch holds {string.Join(", ", shapes)}, but each of its parts "
             + $"needs one entry per sample in dimension {dimension}: name the right one, as in loop.Batches(source, dimension: 1), and "
             + "flatten targets only inside the loop. Stack the samples' tensors, or split the samples before you collate them, as in "
-            + $"loop.Batches(samples.Chunk(64)).Select(Collate){ofPairs}");
+            + $"loop.Batches(samples.Chunk(64)).Select(Collate){ofPairs}"));
 
         long CountEntries(object column) => column switch
         {

@@ -1,3 +1,4 @@
+using Skein.Training.Loop;
 using Skein.Training.Strategies;
 
 namespace Skein.Training.CustomLoops;
@@ -95,9 +96,9 @@ internal sealed class LoopIterations(LoopJob job, LoopNegotiator negotiator, Loo
         job.RecordHandledException();
         if (position.Current != level)
         {
-            job.Fail(new InvalidOperationException(
+            job.Fail(StopExit.Refuse(new InvalidOperationException(
                 "two of the loop's enumerations advance in turn, but they must be nested: combine the sources first, as in "
-                + "loop.Batches(first.Zip(second))"));
+                + "loop.Batches(first.Zip(second)), and give two loaders the same batch size, and drop_last: true")));
         }
 
         // Repeats after a failure or a pause, until the ranks have regrouped and this rank has crossed the boundary.

@@ -9,12 +9,34 @@ internal static class RepeatedSums
     public static IEnumerable<string> FindMistakes(ReviewedProgram program)
     {
         if (program.ReadsRank) yield break;
+        Dictionary<Operation, Operation> ofGathered = ListGatheredValues(program);
         foreach (Operation sum in program.Reductions.Where(static call => call.CallsLoop(nameof(DistributedLoop.Sum))))
         {
-            if (FindReduction(sum.Operands[^1], depth: 0) is not { } first) continue;
-            yield return $"loop.Sum ({program.Source.Locate(sum)}) gets the result of loop.{first.Called!.Name} "
+            Operation? gather = sum.Operands[^1] is [var value] ? ofGathered.GetValueOrDefault(value) : null;
+            if ((FindReduction(sum.Operands[^1], depth: 0) ?? gather) is not { } first) continue;
+            yield return $"loop.Sum ({program.Source.Locate(sum)}) gets a value from loop.{first.Called!.Name} "
                 + $"({program.Source.Locate(first)}), which already covers all ranks: use that value without a second loop.Sum";
         }
+    }
+
+    /// <summary>Returns the operations that depend on gathered rows, but on no rank's own, each with its call of <c>Gather</c>.</summary>
+    private static Dictionary<Operation, Operation> ListGatheredValues(ReviewedProgram program)
+    {
+        Dictionary<Operation, Operation> found = [];
+        List<Operation> gathers = program.ListCalls(nameof(DistributedLoop.Gather));
+        if (gathers.Count == 0) return found;
+        var sums = new LocalSums(program);
+        IEnumerable<Operation> batches = program.Loops.Where(static loop => loop.Kind == LoopKind.Batches).SelectMany(program.ListItems);
+        HashSet<Operation> local = [.. sums.Trace(batches.Concat(program.ListCalls(nameof(DistributedLoop.Batch))), mayMixValues: true)];
+        foreach (Operation gather in gathers)
+        {
+            var influence = new Influence(program.Setup) { EndsAt = use => use != gather && (use.IsReduction || IsNoValue(use)) };
+            foreach (Operation use in influence.Trace([gather]).Except(local)) found.TryAdd(use, gather);
+        }
+
+        return found;
+
+        bool IsNoValue(Operation use) => use.IsTraining || program.LeavesTrainingLoop(use);
     }
 
     // Follows a value back through copies and conversions, as long as it has only one possible source.

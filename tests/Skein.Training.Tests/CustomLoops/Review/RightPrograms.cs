@@ -45,6 +45,19 @@ internal static class RightPrograms
         }
     }
 
+    public static void Sum_over_this_ranks_rows_against_all_rows()
+    {
+        var (model, _, loop) = SetUp();
+        foreach (IList<Tensor> batch in loop.Batches(Loader))
+        {
+            Tensor local = model.call(batch[0]);
+            Tensor all = loop.Gather(local);
+            loop.Step(loop.Sum(local.matmul(all.t()).sum()));
+            if (all.mean().ToDouble() < 0) break;
+            Console.WriteLine(loop.Sum(1));
+        }
+    }
+
     public static void Batch_of_files_that_it_reads()
     {
         var (model, _, loop) = SetUp();

@@ -35,6 +35,24 @@ internal static class WrongRankPrograms
         }
     }
 
+    [Description("gets a value from loop.Gather")]
+    public static void Sum_of_a_count_of_gathered_pairs()
+    {
+        var (model, _, loop) = SetUp();
+        foreach (IList<Tensor> batch in loop.Batches(Loader))
+        {
+            loop.Step(Loss(model, batch));
+            float[] labels = [.. loop.Gather(batch[1]).data<float>()];
+            List<int> pairs = [];
+            for (int i = 1; i < labels.Length; i++)
+            {
+                if (labels[i] == labels[0]) pairs.Add(i);
+            }
+
+            Console.WriteLine(loop.Sum(pairs.Count));
+        }
+    }
+
     [Description("call it before that condition")]
     public static void Mean_on_the_main_rank()
     {
