@@ -80,6 +80,7 @@ internal sealed class ProgramReview(LoopJob job)
         found.Notes.AddRange(notes);
         found.Mistakes.AddRange(SharedFiles.FindMistakes(program));
         found.Mistakes.AddRange(MainOnlyReductions.FindMistakes(program));
+        found.Mistakes.AddRange(MainOnlyDraws.FindMistakes(program));
         found.Mistakes.AddRange(RepeatedSums.FindMistakes(program));
         found.UnsplitLoader = UnsplitLoaders.FindMistake(program);
     }

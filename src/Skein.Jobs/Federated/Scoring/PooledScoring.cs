@@ -210,10 +210,10 @@ internal sealed class PooledScoring : SiteScoring
 
     private static TrainSummary ReportLeak(TrainSummary summary, long sites)
     {
-        NoticeLog.Raise(NoticeCode.SiteLeakage,
+        var leak = new Notice(NoticeCode.SiteLeakage,
             $"at {Plural.Count(sites, "site")}, related or later rows are on both sides of the random split, so the metrics are too good "
             + "for new data: begin a --new-run with --refit, and with the --group-column or --time-column that the site's own "
             + "warning names");
-        return Verdict.AbstainOnLeak(summary);
+        return Verdict.AbstainOnLeak(summary.With([leak]));
     }
 }

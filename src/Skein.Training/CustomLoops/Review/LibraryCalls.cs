@@ -36,6 +36,7 @@ internal static class LibraryCalls
 
         WriteKind? change = FindChange(call);
         call.Inputs.AddRange(callbackResults);
+        if (call.CallsLoop(nameof(DistributedLoop.Batch))) call.Reads.AddRange(ListTupleItems(Instance.Dereference(callbackResults)));
         for (int i = 0; i < call.Operands.Length; i++) InterpretOperand(graph, call, i, i == 0 ? change : null);
         Type result = called is MethodInfo method ? method.ReturnType : called.DeclaringType!;
         if (!ProgramGraph.HoldsObjects(result)) return;
@@ -115,9 +116,7 @@ internal static class LibraryCalls
             if (kind is not null) call.Writes.Add(new Write(call, target.Contents, [call], kind.Value));
             if (isRead) call.Reads.AddRange(target.Elements.Append(target).Distinct().Select(static part => part.Contents));
             if (call.Called.Name.StartsWith("Serialize", StringComparison.Ordinal)) call.Reads.AddRange(ListReachableSlots(target));
-            bool readsTuples = call.CallsTorch || call.CallsLoop(nameof(DistributedLoop.Batches));
-            IEnumerable<Instance> tuples = readsTuples ? target.Elements.Where(static part => IsTuple(part.Type)) : [];
-            call.Reads.AddRange(tuples.SelectMany(static tuple => tuple.Fields.Values));
+            if (call.CallsTorch || call.CallsLoop(nameof(DistributedLoop.Batches))) call.Reads.AddRange(ListTupleItems(target.Elements));
 
             bool addsParts = target.IsContainer
                 ? change is not null
@@ -125,6 +124,9 @@ internal static class LibraryCalls
             if (addsParts) graph.Add(target.Contents.Values, call.Operands.Skip(1).SelectMany(Instance.Dereference));
         }
     }
+
+    private static IEnumerable<Slot> ListTupleItems(IEnumerable<Instance> values) =>
+        values.Where(static value => IsTuple(value.Type)).SelectMany(static tuple => tuple.Fields.Values);
 
     private static IEnumerable<Slot> ListReachableSlots(Instance root) =>
         Instance.ListReachable([root]).SelectMany(static part => part.Fields.Values.Append(part.Contents));

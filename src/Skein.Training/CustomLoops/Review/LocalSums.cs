@@ -144,10 +144,5 @@ internal sealed class LocalSums(ReviewedProgram program)
 
     private bool IsOfModel(Write write) => write.Slot.IsContents && program.Setup.IsTrained(write.Slot.Owner!);
 
-    private bool SkipsStep(Operation branch)
-    {
-        if (!branch.IsBranch || program.LeavesTrainingLoop(branch)) return false;
-        HashSet<int> region = branch.Frame.Flow.Regions.Find(branch.Index);
-        return steps.Exists(step => step.FindCallIn(branch.Frame) is { } call && region.Contains(call.Index));
-    }
+    private bool SkipsStep(Operation branch) => branch.IsBranch && !program.LeavesTrainingLoop(branch) && steps.Exists(branch.Controls);
 }

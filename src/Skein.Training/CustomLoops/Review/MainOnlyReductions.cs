@@ -9,7 +9,6 @@ internal static class MainOnlyReductions
         if (program.ReadsRank) yield break;
         foreach (Operation branch in program.Graph.Operations.Where(TestsIsMain))
         {
-            HashSet<int> region = branch.Frame.Flow.Regions.Find(branch.Index);
             Operation[][] sides = [.. branch.Next.Select(ListReductions).Where(static side => side is not [])];
             // A further condition may keep every rank from the call, and a rank that skips a step may skip its metrics too.
             HashSet<Operation> direct = Operation.Walk(branch.Next, static next => next.IsBranch || next.IsTraining);
@@ -19,12 +18,10 @@ internal static class MainOnlyReductions
                 + "if (loop.IsMain) Console.WriteLine(all);";
 
             Operation[] ListReductions(Operation start) =>
-                [.. Operation.Walk([start], next => !IsInRegion(next)).Where(next => next.IsReduction && IsInRegion(next))];
-
-            bool IsInRegion(Operation operation) => operation.FindCallIn(branch.Frame) is { } call && region.Contains(call.Index);
+                [.. Operation.Walk([start], next => !branch.Controls(next)).Where(next => next.IsReduction && branch.Controls(next))];
         }
     }
 
-    private static bool TestsIsMain(Operation branch) =>
+    public static bool TestsIsMain(Operation branch) =>
         branch is { Verb: "brtrue" or "brfalse", Operands: [[var tested]] } && tested.SkipCopy().CallsLoop("get_IsMain");
 }

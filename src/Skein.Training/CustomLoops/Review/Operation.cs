@@ -121,6 +121,10 @@ internal sealed class Operation(Frame frame, int index)
         return operation;
     }
 
+    /// <summary>Returns whether this branch decides whether an operation runs, in its own method or in one that it calls.</summary>
+    public bool Controls(Operation operation) =>
+        operation.FindCallIn(frame) is { } call && frame.Flow.Regions.Find(index).Contains(call.Index);
+
     /// <summary>
     /// Returns the operations that can run from <paramref name="starts"/> on, up to and including those that end a path. Every loop is
     /// taken to run at least once.

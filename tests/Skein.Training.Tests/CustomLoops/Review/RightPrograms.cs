@@ -58,6 +58,19 @@ internal static class RightPrograms
         }
     }
 
+    public static void Random_of_each_epoch_that_shuffles_and_then_samples_on_the_main_rank()
+    {
+        var (model, _, loop) = SetUp();
+        var generator = new Random(1);
+        foreach (int epoch in loop.Epochs(10))
+        {
+            generator = new Random(epoch);
+            int[] order = [.. Enumerable.Range(0, 32).OrderBy(_ => generator.Next())];
+            foreach (int[] rows in loop.Batches(order.Chunk(8))) loop.Step(model.call(tensor(rows)).mean());
+            if (loop.IsMain) Console.WriteLine(generator.Next());
+        }
+    }
+
     public static void Batch_of_files_that_it_reads()
     {
         var (model, _, loop) = SetUp();

@@ -9,6 +9,20 @@ namespace Skein.Training.Tests;
 /// <summary>Ports with one mistake each. The description is the part of the refusal that identifies it.</summary>
 internal static class WrongPrograms
 {
+    [Description("loop.ExtraState.Register(() => offset);")]
+    public static void Offset_of_a_drawn_tuple()
+    {
+        var (model, _, loop) = SetUp();
+        Tensor rows = randn(80, 4);
+        int offset = 0;
+        foreach (int step in loop.Steps(10))
+        {
+            var (input, weights) = loop.Batch(() => (rows.narrow(0, offset, 8), ones(8, 1)));
+            loop.Step((model.call(input) * weights).mean());
+            offset += 8;
+        }
+    }
+
     [Description("loop.ExtraState.Register(\"weights\", weights);")]
     public static void Tensor_that_its_indexer_updates()
     {

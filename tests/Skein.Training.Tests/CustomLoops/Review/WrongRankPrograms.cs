@@ -53,6 +53,20 @@ internal static class WrongRankPrograms
         }
     }
 
+    [Description("its own new Random(epoch)")]
+    public static void Random_that_shuffles_and_samples_on_the_main_rank()
+    {
+        var (model, _, loop) = SetUp();
+        var generator = new Random(1);
+        foreach (int epoch in loop.Epochs(10))
+        {
+            int[] order = [.. Enumerable.Range(0, 32)];
+            generator.Shuffle(order);
+            foreach (int[] rows in loop.Batches(order.Chunk(8))) loop.Step(model.call(tensor(rows)).mean());
+            if (loop.IsMain) Console.WriteLine(generator.Next());
+        }
+    }
+
     [Description("call it before that condition")]
     public static void Mean_on_the_main_rank()
     {
