@@ -195,5 +195,6 @@ internal static class LibraryCalls
 
     private static bool IsView(string name) =>
         name is Operation.TensorGetter or "index" or "view" or "view_as" or "reshape" or "flatten" or "narrow" or "select" or "slice" or "t"
-            or "get_T" or "transpose" or "permute" or "squeeze" or "unsqueeze" or "diagonal" or "split" or "chunk" or "unbind" or "get_grad";
+            or "get_T" or "transpose" or "permute" or "squeeze" or "unsqueeze" or "diagonal" or "split" or "chunk" or "unbind"
+            or "get_grad";
 }
