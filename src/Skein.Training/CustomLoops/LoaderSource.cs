@@ -24,11 +24,19 @@ internal sealed class LoaderSource<TSample, TBatch>(LoopBatches batches, DataLoa
     private LoaderOrder order;
     // Owns the current batch, which must stay valid until the next move.
     private IEnumerator<TBatch>? enumerator;
+    // Null if the program's loop may share state with the dataset.
+    private BatchPrefetcher<TBatch>? prefetcher;
     private bool hasBegunFirstBatch;
 
     // A hash of the pass's sample count, order and seed.
     private long fingerprint;
     private int batchIndex;
+
+    // The rows of a TensorDataset need no loading, and a check must be able to repeat its runs.
+    private bool MayPrefetch => Job.Review.Findings.IndependentLoaders.Contains(Call) && loader.dataset is not TensorDataset
+        && Job.Probe is null;
+
+    private Device? ModelDevice => Job.Models.All[0].Parameters.FirstOrDefault()?.device;
 
     public override bool MoveTo(LoopLevel level)
     {
@@ -50,6 +58,7 @@ internal sealed class LoaderSource<TSample, TBatch>(LoopBatches batches, DataLoa
 
     public override void Dispose()
     {
+        prefetcher?.Dispose();
         enumerator?.Dispose();
         base.Dispose();
     }
@@ -57,22 +66,18 @@ internal sealed class LoaderSource<TSample, TBatch>(LoopBatches batches, DataLoa
     protected override int BeginBatch(LoopLevel level)
     {
         if (!hasBegunFirstBatch && level.Index == 0) CompareLoaderWithOtherRanks();
+        if (!hasBegunFirstBatch && MayPrefetch) prefetcher = new BatchPrefetcher<TBatch>(Load, ModelDevice ?? CPU);
         hasBegunFirstBatch = true;
         return sampler!.GlobalBatchSize(batchIndex);
     }
 
     protected override TBatch Read(int start, BatchSizes sizes)
     {
-        // A rank without samples reads one as a dummy, so that it runs the same code as the other ranks.
-        long[] indices = sampler!.LocalIndices(batchIndex).Slice(start, Math.Max(1, sizes.Local)).ToArray();
-        // If the loader's sampler selects a subset, the indices so far are positions in that subset.
-        if (order.Indices is { } selected) indices = Array.ConvertAll(indices, position => selected[position]);
-        if (Job.Probe is { ReversesBatches: true }) Array.Reverse(indices);
-        enumerator = CreateLocalLoader(indices).GetEnumerator();
         // The first batch shows whether several threads draw random numbers, as for augmentation, which a resume could not repeat.
         bool checksGenerator = batchIndex == 0 && loader.num_workers > 1 && Job.Generation.IsRestorable;
         using Tensor? rngBefore = checksGenerator ? random.get_rng_state() : null;
-        enumerator.MoveNext();
+        long[] indices = ListIndices(batchIndex, start, sizes);
+        enumerator = prefetcher?.Load(indices) ?? Load(indices);
         using Tensor? rngAfter = rngBefore is null ? null : random.get_rng_state();
         if (rngAfter is not null && !rngAfter.bytes.SequenceEqual(rngBefore!.bytes))
         {
@@ -80,10 +85,35 @@ internal sealed class LoaderSource<TSample, TBatch>(LoopBatches batches, DataLoa
                 + "for that, use num_worker: 1");
         }
 
+        if (prefetcher is not null && batchIndex + 1 < sampler!.BatchesPerEpoch) PrefetchNext(isWhole: sizes.Local == sizes.Global);
         return enumerator.Current;
     }
 
     protected override double EstimateSamples(LoopLevel level, LoopPass seen) => sampler?.Length ?? 0;
+
+    private long[] ListIndices(int batch, int start, BatchSizes sizes)
+    {
+        // A rank without samples reads one as a dummy, so that it runs the same code as the other ranks.
+        long[] indices = sampler!.LocalIndices(batch).Slice(start, Math.Max(1, sizes.Local)).ToArray();
+        // If the loader's sampler selects a subset, the indices so far are positions in that subset.
+        if (order.Indices is { } selected) indices = Array.ConvertAll(indices, position => selected[position]);
+        if (Job.Probe is { ReversesBatches: true }) Array.Reverse(indices);
+        return indices;
+    }
+
+    private void PrefetchNext(bool isWhole)
+    {
+        int samples = sampler!.GlobalBatchSize(batchIndex + 1);
+        (int start, BatchSizes sizes) = isWhole ? (0, new BatchSizes(samples, samples)) : Batches.Split(samples);
+        prefetcher!.Prefetch(ListIndices(batchIndex + 1, start, sizes));
+    }
+
+    private IEnumerator<TBatch> Load(long[] indices)
+    {
+        IEnumerator<TBatch> owner = CreateLocalLoader(indices).GetEnumerator();
+        owner.MoveNext();
+        return owner;
+    }
 
     private IEnumerable<TBatch> CreateLocalLoader(long[] indices)
     {
@@ -103,7 +133,7 @@ internal sealed class LoaderSource<TSample, TBatch>(LoopBatches batches, DataLoa
     private Device ChooseDevice()
     {
         if (loader.Device is not { type: DeviceType.CUDA, index: <= 0 }) return loader.Device;
-        return Job.Models.All[0].Parameters is [{ device_type: DeviceType.CUDA } first, ..] ? first.device : loader.Device;
+        return ModelDevice is { type: DeviceType.CUDA } gpu ? gpu : loader.Device;
     }
 
     /// <summary>Creates the sampler of this pass's global batches; null if the pass has no batch.</summary>

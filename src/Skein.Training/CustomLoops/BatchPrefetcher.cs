@@ -1,0 +1,77 @@
+using System.Diagnostics;
+using Skein.Collectives.Primitives;
+using Skein.Training.LibTorch.Cuda;
+using TorchSharp;
+using static TorchSharp.torch;
+
+namespace Skein.Training.CustomLoops;
+
+/// <summary>
+/// Loads the batches of one pass, and the next one on another thread while the program trains on the current one. It never loads two at
+/// once, so the dataset need not be thread-safe.
+/// </summary>
+/// <remarks>
+/// The pass's first batch is loaded by the caller's thread. It shows whether prefetching pays, and whether the dataset draws from torch's
+/// generator, which it would then share with the program in a varying order.
+/// </remarks>
+/// <param name="load">Loads the samples with some indices, and returns the enumerator that owns their batch.</param>
+/// <param name="device">The device of the program's model.</param>
+internal sealed class BatchPrefetcher<TBatch>(Func<long[], IEnumerator<TBatch>> load, Device device) : IDisposable
+{
+    // Handing a faster batch to another thread could slow a tiny model down.
+    private static readonly TimeSpan MinLoadingTime = TimeSpan.FromMilliseconds(1);
+
+    private bool? prefetches;
+    private (long[] Indices, Task<IEnumerator<TBatch>> Loading)? pending;
+
+    /// <summary>Returns the enumerator that owns a batch.</summary>
+    public IEnumerator<TBatch> Load(long[] indices)
+    {
+        // After a change of the ranks or a restore, the samples are not those that were expected.
+        if (pending is var (expected, loading) && expected.SequenceEqual(indices))
+        {
+            pending = null;
+            return loading.Block();
+        }
+
+        DiscardPending();
+        return prefetches is null ? LoadFirst(indices) : load(indices);
+    }
+
+    /// <summary>Begins to load the batch that the next call of <see cref="Load"/> is expected to ask for, if that pays.</summary>
+    public void Prefetch(long[] indices)
+    {
+        if (prefetches != true) return;
+        int threads = get_num_threads();
+        pending = (indices, Task.Run(LoadInBackground));
+
+        IEnumerator<TBatch> LoadInBackground()
+        {
+            // With another number of threads, a transform would round differently.
+            using IntraOpThreads.Limit limit = IntraOpThreads.Use(threads);
+            if (device is { type: DeviceType.CUDA, index: >= 0 }) CudaRuntime.TrySetDevice(device.index);
+            return load(indices);
+        }
+    }
+
+    public void Dispose() => DiscardPending();
+
+    private IEnumerator<TBatch> LoadFirst(long[] indices)
+    {
+        using Tensor before = random.get_rng_state();
+        long began = Stopwatch.GetTimestamp();
+        IEnumerator<TBatch> batch = load(indices);
+        bool isSlow = Stopwatch.GetElapsedTime(began) >= MinLoadingTime;
+        using Tensor after = random.get_rng_state();
+        prefetches = isSlow && before.bytes.SequenceEqual(after.bytes);
+        return batch;
+    }
+
+    // The program never asks for this batch, so its error does not count.
+    private void DiscardPending()
+    {
+        pending?.Loading.ContinueWith(static done => done.IsCompletedSuccessfully ? done.Result : null, TaskScheduler.Default)
+            .Block()?.Dispose();
+        pending = null;
+    }
+}
