@@ -83,8 +83,8 @@ internal sealed class ResultChecks(LoopJob job, LoopNegotiator negotiator)
         if (ofMainRank >= Math.Min(samples, written.Count)) return;
         string message = $"the file at {written.Place} gets the first {written.Count} rows of a batch, but the main rank has only "
             + $"{ofMainRank} of its {samples}: on every rank, first write Tensor all = loop.Gather(rows); and select the rows of that";
-        // A job that has trained must not end for this, as when an elastic job has gained ranks.
-        if (job.Generation.Steps == 0 || job.Probe is not null) job.Fail(StopExit.Refuse(message));
+        // An elastic job must not end because it has gained ranks.
+        if (!job.IsElastic || job.Generation.Steps == 0) job.Fail(StopExit.Refuse(message));
         job.Warn(message);
     }
 

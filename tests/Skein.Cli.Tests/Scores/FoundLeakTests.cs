@@ -98,7 +98,7 @@ public sealed class FoundLeakTests : IDisposable
 
     [Theory]
     [InlineData("trees", true)]
-    [InlineData("trees", false, Traits = ["Duration", "Long"])]
+    [InlineData("trees", false)]
     [InlineData("linear", false, Traits = ["Duration", "Long"])]
     [InlineData("linear", true, Traits = ["Duration", "Long"])]
     public async Task A_site_with_a_drift_scores_its_latest_rows_only_if_the_model_learns_them(string model, bool refits)

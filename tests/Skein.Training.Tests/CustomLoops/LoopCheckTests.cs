@@ -85,7 +85,6 @@ public sealed class LoopCheckTests : IDisposable
     [InlineData("summed terms", "agree")]
     [InlineData("time", "agree")]
     [InlineData("one outlier", "agree")]
-    [Trait("Tier", "Full")]
     public async Task A_mean_of_each_ranks_ratio_is_refused(string metric, string verdict)
     {
         LoopCheckResult result = await CheckAsync(2, options =>

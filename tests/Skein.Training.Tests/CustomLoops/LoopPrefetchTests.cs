@@ -55,7 +55,6 @@ public sealed class LoopPrefetchTests : IDisposable
     }
 
     [Fact]
-    [Trait("Tier", "Full")]
     public async Task The_second_batch_is_loaded_during_the_first_step()
     {
         using var secondBatch = new ManualResetEventSlim();

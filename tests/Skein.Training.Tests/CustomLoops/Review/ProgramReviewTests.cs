@@ -92,7 +92,6 @@ public sealed class ProgramReviewTests : IDisposable
     }
 
     [Fact]
-    [Trait("Tier", "Full")]
     public async Task The_first_rows_of_a_batch_in_a_file_are_refused_only_if_the_main_rank_lacks_some()
     {
         string[] messages = await kit.RunAsync(3, static options => Assert.Throws<NotSupportedException>(() => Train(options)).Message);
