@@ -56,8 +56,9 @@ internal sealed class RecommenderFormat(ModelDescription description) : TaskForm
                from column in Enumerable.Range(0, width + 1)
                select column < width ? ranker.Factors.GramAt(row, column) : 0.0,
         ];
-        Value system = vectors.Transpose(1, 0).Op("MatMul", terms)
-            + graph.Constant(OnnxFormat.ToProto<double>(DataType.Double, gram, width, width + 1), "/gram");
+        Value constantPart = graph.Constant(OnnxFormat.ToProto<double>(DataType.Double, gram, width, width + 1), "/gram");
+        // ONNX Runtime 1.24 would fuse Transpose and MatMul into an operator that it lacks for float64, and refuse the file.
+        Value system = graph.Op("Gemm", [vectors, terms, constantPart], ("transA", true));
         Value user = Solve(system, width).Cast(DataType.Float);
 
         graph.Scope = "ranking";
@@ -142,7 +143,8 @@ internal sealed class RecommenderFormat(ModelDescription description) : TaskForm
             double[] unit = [.. Enumerable.Range(0, width).Select(row => row == pivot ? 1.0 : 0)];
             Value column = system.Slice(1, 0, 1), rest = system.Slice(1, 1, width + 1);
             Value row = rest.Slice(0, pivot, pivot + 1) / column.Slice(0, pivot, pivot + 1);
-            system = rest - ((column - system.Graph.Constant(OnnxFormat.ToProto<double>(DataType.Double, unit, width, 1))) * row);
+            Value multipliers = system.Graph.Constant(OnnxFormat.ToProto<double>(DataType.Double, unit, width, 1)) - column;
+            system = system.Graph.Op("Gemm", [multipliers, row, rest]);
         }
 
         return system;
@@ -174,10 +176,12 @@ internal sealed class RecommenderFormat(ModelDescription description) : TaskForm
 
     private sealed class ExportedRanker(IReadOnlyList<string> catalog, OnnxModel export) : Ranker(catalog)
     {
+        private readonly EdgeRecommender recommender = new(export);
+
         public override RankedItem[] Rank(ReadOnlySpan<Cell> history, int top)
         {
             (string Item, float Weight)[] named = Array.ConvertAll(history.ToArray(), cell => (Catalog[cell.Index], cell.Weight));
-            IReadOnlyList<Recommendation> best = new EdgeRecommender(export).Run(named, top);
+            IReadOnlyList<Recommendation> best = recommender.Run(named, top);
             int[] located = Locate(best.Select(static one => one.Item));
             return located.Contains(-1)
                 ? throw new InvalidDataException($"{export.Name} recommends an item that its metadata lacks: export it again")
