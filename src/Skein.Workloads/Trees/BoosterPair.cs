@@ -17,6 +17,10 @@ internal sealed class BoosterPair : IDisposable
     // Waking a thread on another core takes longer than most waits for it.
     private static readonly TimeSpan LongestSpin = TimeSpan.FromMilliseconds(0.5);
 
+    // On a busy machine, the other booster may need the very core that spins. So each spin in vain doubles the number of waits that
+    // begin without one, up to this many.
+    private const int MaxWaitsWithoutSpin = 256;
+
     private readonly bool takesTurns;
     private volatile bool hasFailed;
 
@@ -84,6 +88,7 @@ internal sealed class BoosterPair : IDisposable
         // The other side may still be reading the previous message, but not the one before that.
         private readonly byte[][] messages = [[], []];
         private long posted;
+        private int spinPause, waitsUntilSpin;
 
         public int Rank => rank;
 
@@ -154,8 +159,17 @@ internal sealed class BoosterPair : IDisposable
 
         private void Spin(long call)
         {
+            if (HasArrived(call)) return;
+            if (waitsUntilSpin > 0)
+            {
+                waitsUntilSpin--;
+                return;
+            }
+
             long start = Stopwatch.GetTimestamp();
             while (!HasArrived(call) && Stopwatch.GetElapsedTime(start) < LongestSpin) Thread.SpinWait(10);
+            spinPause = HasArrived(call) ? spinPause / 2 : Math.Min((2 * spinPause) + 1, MaxWaitsWithoutSpin);
+            waitsUntilSpin = spinPause;
         }
 
         private bool HasArrived(long call) => Volatile.Read(ref Other.posted) > call;
