@@ -1,6 +1,7 @@
 """The launcher, and the commands that read checkpoints and run directories, for features.py."""
 
 import hashlib
+import itertools
 import sys
 from collections.abc import Iterator
 from pathlib import Path
@@ -11,6 +12,8 @@ from safetensors.torch import save_file
 
 MEGABYTES, STEPS = (40, 400), (1000, 10_000)
 RANKS = 8
+# Of the files of two different models.
+PREFIXES = ("", "other-")
 
 
 def hash_files(megabytes: int) -> None:
@@ -23,7 +26,7 @@ def convert(megabytes: int) -> None:
 
 
 def compare(megabytes: int) -> None:
-    first, second = (torch.load(f"weights{megabytes}.pt", mmap=True) for _ in range(2))
+    first, second = (torch.load(f"{prefix}weights{megabytes}.pt", mmap=True) for prefix in PREFIXES)
     for name, tensor in first.items():
         (tensor - second[name]).abs().max()
 
@@ -34,16 +37,16 @@ def time_torchrun(jobs: int) -> float:
 
 
 def list_checkpoints(programs: Programs) -> Iterator[Feature]:
-    for megabytes in MEGABYTES:
-        weights = f"weights{megabytes}.pt"
+    for prefix, megabytes in itertools.product(PREFIXES, MEGABYTES):
+        weights = f"{prefix}weights{megabytes}.pt"
         if not Path(weights).exists():
             torch.save({f"layer{index}": torch.randn(1000, 1000) for index in range(megabytes // 4)}, weights)
-        programs.prepare(f"checkpoint{megabytes}", "checkpoint", "convert", "--from", weights, "--output")
+        programs.prepare(f"{prefix}checkpoint{megabytes}", "checkpoint", "convert", "--from", weights, "--output")
     own = programs.time("checkpoint", "verify", "checkpoint{}")
     yield Feature("`checkpoint verify`", "MB", MEGABYTES, own, "hashlib's SHA-256", time_calls(hash_files))
     own = programs.time("checkpoint", "convert", "checkpoint{}", "--to", "scratch/model.safetensors")
     yield Feature("`checkpoint convert`", "MB", MEGABYTES, own, "PyTorch, safetensors", time_calls(convert))
-    own = programs.time("checkpoint", "diff", "checkpoint{}", "checkpoint{}")
+    own = programs.time("checkpoint", "diff", "checkpoint{}", "other-checkpoint{}")
     yield Feature("`checkpoint diff`", "MB", MEGABYTES, own, "PyTorch", time_calls(compare))
     own = programs.time("checkpoint", "reshard", "checkpoint{}", "--ranks", 4, "--output", "scratch")
     yield Feature("`checkpoint reshard`", "MB", MEGABYTES, own)

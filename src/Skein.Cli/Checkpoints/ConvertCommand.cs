@@ -2,6 +2,7 @@ using System.CommandLine;
 using Skein.Cli.LibTorch;
 using Skein.Training.Checkpointing;
 using Skein.Training.Strategies.ParameterServers;
+using static TorchSharp.torch;
 
 namespace Skein.Cli.Checkpoints;
 
@@ -35,7 +36,7 @@ internal static class ConvertCommand
             var source = CheckpointPlace.Read(parsed, place, CheckpointPlace.OneStep);
             await LibTorchFetch.EnsureLoadedAsync();
             Checkpoint read = source.Open();
-            SafeTensors.Write(to, read.ReadModel());
+            SafeTensors.Write(to, DisposeAfterUse(read.ReadModel()));
             foreach (string table in ServerState.TablesIn(read.State))
             {
                 Messages.Report(
@@ -57,6 +58,15 @@ internal static class ConvertCommand
         await LibTorchFetch.EnsureLoadedAsync();
         var created = Checkpoint.Create(storage, IsPickled(from) ? PyTorchFile.Read(from) : SafeTensors.Read(from));
         return Print(parsed, created, from, $"from {from} to {created.Name}");
+    }
+
+    // So that only one tensor at a time is in memory.
+    private static IEnumerable<(string Name, Tensor Value)> DisposeAfterUse(IEnumerable<(string Name, Tensor Value)> tensors)
+    {
+        foreach ((string name, Tensor value) in tensors)
+        {
+            using (value) yield return (name, value);
+        }
     }
 
     private static int Print(ParseResult parsed, Checkpoint checkpoint, string file, string direction)

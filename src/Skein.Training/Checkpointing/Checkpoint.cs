@@ -226,15 +226,28 @@ public sealed partial class Checkpoint
         {
             // Per-rank state that another world size resets reads as null, and cannot be compared.
             if (Read(tensor.Name, copy) is not { } values || other.Read(tensor.Name, copy) is not { } otherValues) continue;
-            Tensor bothNaN = values.isnan().logical_and_(otherValues.isnan());
-            Tensor differs = values.ne(otherValues).logical_and_(bothNaN.logical_not_());
-            bool isSame = !differs.any().item<bool>();
-            if (isSame && values.dtype == otherValues.dtype) continue;
-            double difference = isSame ? 0 : (values[differs].to(float64) - otherValues[differs].to(float64)).abs().max().item<double>();
-            maxDifference = double.IsNaN(difference) ? difference : Math.Max(maxDifference ?? 0, difference);
+            if (FindMaxDifference(values, otherValues) is { } difference) maxDifference = Math.Max(maxDifference ?? 0, difference);
         }
 
         return maxDifference;
+    }
+
+    private static double? FindMaxDifference(Tensor values, Tensor others)
+    {
+        bool isSameType = values.dtype == others.dtype;
+        if (isSameType && values.Equals(others)) return null;
+        if (isSameType && values.dtype is ScalarType.Float32 or ScalarType.Float64)
+        {
+            // Only NaN and infinity need the slower passes below.
+            double largest = (values - others).abs_().max().ToDouble();
+            if (double.IsFinite(largest)) return largest;
+        }
+
+        Tensor bothNaN = values.isnan().logical_and_(others.isnan());
+        Tensor differs = values.ne(others).logical_and_(bothNaN.logical_not_());
+        if (!differs.any().item<bool>()) return isSameType ? null : 0;
+        Tensor distances = (values.to(float64) - others.to(float64)).abs_();
+        return distances.masked_fill_(differs.logical_not_(), 0).max().item<double>();
     }
 
     private Tensor? Read(SavedTensor tensor, TensorSlice slice, int? copy)

@@ -81,6 +81,23 @@ public sealed class CheckpointFileTests : IDisposable
         Assert.Empty(first.DifferencesFrom(first));
     }
 
+    [Theory]
+    [InlineData(ScalarType.Float32, ScalarType.Float32, 4, 6, 2.0)]
+    [InlineData(ScalarType.Float32, ScalarType.Float32, 4, 4, null)]
+    [InlineData(ScalarType.Float32, ScalarType.Float32, double.PositiveInfinity, double.PositiveInfinity, null)]
+    [InlineData(ScalarType.Float32, ScalarType.Float32, double.PositiveInfinity, 1, double.PositiveInfinity)]
+    [InlineData(ScalarType.Float64, ScalarType.Float64, -1, 0.25, 1.25)]
+    [InlineData(ScalarType.BFloat16, ScalarType.BFloat16, 512, 1, 511.0)]
+    [InlineData(ScalarType.Byte, ScalarType.Byte, 1, 200, 199.0)]
+    [InlineData(ScalarType.Float32, ScalarType.BFloat16, 4, 4, 0.0)]
+    public void The_largest_difference_suits_every_dtype(ScalarType type, ScalarType otherType, double value, double other, double? largest)
+    {
+        using DisposeScope scope = NewDisposeScope();
+        Checkpoint first = Create("first", ("weight", tensor((double[])[1, value]).to(type)));
+        Checkpoint second = Create("second", ("weight", tensor((double[])[1, other]).to(otherType)));
+        Assert.Equal(largest is null ? [] : [largest], first.DifferencesFrom(second).Select(static found => found.Largest));
+    }
+
     [Fact]
     public async Task A_training_begins_with_a_model_of_elsewhere()
     {
