@@ -206,6 +206,6 @@ internal sealed partial class CommandPages(RootCommand root)
         return string.Concat(parts.Select(static (part, index) => index % 2 == 1 ? $"`{part}`" : MarkdownPage.Escape(part)));
     }
 
-    [GeneratedRegex($@"((?<![\w-])--?[a-z][\w=-]*(?: (?!(?:{Continuations})\b)\w[\w=-]*)?|\b\w+://[\w:/]*|\b\w+_[\w=]+|\S*<\w+>)")]
+    [GeneratedRegex($@"((?<![\w)-])--?[a-z][\w=-]*(?: (?!(?:{Continuations})\b)\w[\w=-]*)?|\b\w+://[\w:/]*|\b\w+_[\w=]+|\S*<\w+>)")]
     private static partial Regex Code();
 }
