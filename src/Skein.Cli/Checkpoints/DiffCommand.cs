@@ -34,6 +34,8 @@ internal static class DiffCommand
             {
                 { There: null } => "only in the first",
                 { Here: null } => "only in the second",
+                { Largest: { } largest } when found.Here.Dtype != found.There.Dtype =>
+                    $"differs by up to {largest:g6}; {found.Here.Dtype} in the first, {found.There.Dtype} in the second",
                 { Largest: { } largest } => $"differs by up to {largest:g6}",
                 _ => $"{CheckpointCommand.Shape(found.Here.Shape)} in the first, "
                     + $"{CheckpointCommand.Shape(found.There.Shape)} in the second",

@@ -16,7 +16,8 @@ namespace Skein.Training.CustomLoops;
 /// </remarks>
 /// <param name="load">Loads the samples with some indices, and returns the enumerator that owns their batch.</param>
 /// <param name="device">The device of the program's model.</param>
-internal sealed class BatchPrefetcher<TBatch>(Func<long[], IEnumerator<TBatch>> load, Device device) : IDisposable
+/// <param name="code">The program's functions that <paramref name="load"/> calls, which may draw for a later batch only.</param>
+internal sealed class BatchPrefetcher<TBatch>(Func<long[], IEnumerator<TBatch>> load, Device device, params Delegate[] code) : IDisposable
 {
     // Handing a faster batch to another thread could slow a tiny model down.
     private static readonly TimeSpan MinLoadingTime = TimeSpan.FromMilliseconds(1);
@@ -41,7 +42,9 @@ internal sealed class BatchPrefetcher<TBatch>(Func<long[], IEnumerator<TBatch>> 
     /// <summary>Begins to load the batch that the next call of <see cref="Load"/> is expected to ask for, if that pays.</summary>
     public void Prefetch(long[] indices)
     {
-        if (prefetches != true) return;
+        // These modes belong to this thread.
+        if (prefetches != true || Autocast.IsOn || is_inference_mode_enabled()) return;
+        bool recordsGradients = is_grad_enabled();
         int threads = get_num_threads();
         pending = (indices, Task.Run(LoadInBackground));
 
@@ -50,6 +53,7 @@ internal sealed class BatchPrefetcher<TBatch>(Func<long[], IEnumerator<TBatch>> 
             // With another number of threads, a transform would round differently.
             using IntraOpThreads.Limit limit = IntraOpThreads.Use(threads);
             if (device is { type: DeviceType.CUDA, index: >= 0 }) CudaRuntime.TrySetDevice(device.index);
+            using IDisposable gradientMode = set_grad_enabled(recordsGradients);
             return load(indices);
         }
     }
@@ -63,7 +67,7 @@ internal sealed class BatchPrefetcher<TBatch>(Func<long[], IEnumerator<TBatch>> 
         IEnumerator<TBatch> batch = load(indices);
         bool isSlow = Stopwatch.GetElapsedTime(began) >= MinLoadingTime;
         using Tensor after = random.get_rng_state();
-        prefetches = isSlow && before.bytes.SequenceEqual(after.bytes);
+        prefetches = isSlow && before.bytes.SequenceEqual(after.bytes) && !LoadingCode.MayDraw(code);
         return batch;
     }
 

@@ -66,7 +66,7 @@ internal sealed class LoaderSource<TSample, TBatch>(LoopBatches batches, DataLoa
     protected override int BeginBatch(LoopLevel level)
     {
         if (!hasBegunFirstBatch && level.Index == 0) CompareLoaderWithOtherRanks();
-        if (!hasBegunFirstBatch && MayPrefetch) prefetcher = new BatchPrefetcher<TBatch>(Load, ModelDevice ?? CPU);
+        if (!hasBegunFirstBatch && MayPrefetch) prefetcher = new(Load, ModelDevice ?? CPU, loader.dataset.GetTensor, loader.collate_fn);
         hasBegunFirstBatch = true;
         return sampler!.GlobalBatchSize(batchIndex);
     }

@@ -11,10 +11,14 @@ namespace Skein.Training.Optimizers;
 /// </summary>
 internal sealed class ReachableCode
 {
+    /// <summary>The other elements of a longer collection are taken to be like its first ones.</summary>
+    public const int MaxElements = 64;
+
     private const BindingFlags Members = BindingFlags.Instance | BindingFlags.Public | BindingFlags.NonPublic;
 
-    // The other elements of a long collection are taken to be like its first.
-    private const int MaxElements = 64;
+    // A loop reads its dataset's code in every pass.
+    private static readonly ConditionalWeakTable<Assembly, string[]> AssemblyNames = [];
+    private static readonly ConditionalWeakTable<MethodBase, Instruction[]> KnownBodies = [];
 
     private readonly Dictionary<MethodBase, Instruction[]> bodies = [];
     private readonly HashSet<object> objects = new(ReferenceEqualityComparer.Instance);
@@ -44,15 +48,21 @@ internal sealed class ReachableCode
     }
 
     /// <summary>Returns whether a type or member belongs to the user's program.</summary>
-    public static bool IsCustom(MemberInfo member) => member.Module.Assembly.GetName().Name?.Split('.')
+    public static bool IsCustom(MemberInfo member) => AssemblyNames.GetValue(member.Module.Assembly, SplitName)
         is not (["System" or "TorchSharp", ..] or ["Microsoft", "Extensions", ..] or ["Skein", "Training" or "Collectives" or "Core"]);
+
+    /// <summary>Enumerates the methods, fields and types that the code names, each once.</summary>
+    public IEnumerable<MemberInfo> ListMembers() =>
+        bodies.Values.SelectMany(static body => body, static (_, one) => one.Member).OfType<MemberInfo>().Distinct();
+
+    private static string[] SplitName(Assembly assembly) => assembly.GetName().Name?.Split('.') ?? [];
 
     private void FollowObjects()
     {
-        MemberInfo[] used = [.. bodies.Values.SelectMany(static body => body, static (_, one) => one.Member).OfType<MemberInfo>()];
+        MemberInfo[] used = [.. ListMembers()];
         foreach (object target in objects.Where(static one => one is not nn.Module && IsCustom(one.GetType())).ToArray())
         {
-            foreach (MemberInfo member in used.Distinct().Where(member => member.DeclaringType?.IsInstanceOfType(target) == true))
+            foreach (MemberInfo member in used.Where(member => member.DeclaringType?.IsInstanceOfType(target) == true))
             {
                 if (member is FieldInfo { IsStatic: false } field && IsCustom(field)) AddObject(field.GetValue(target));
                 if (member is MethodInfo { IsVirtual: true }) AddImplementations(target.GetType(), member.Name);
@@ -69,7 +79,7 @@ internal sealed class ReachableCode
     private void AddMethod(MethodBase method)
     {
         if (method.DeclaringType is null || bodies.ContainsKey(method) || !IsCustom(method)) return;
-        Instruction[] body = ReadBody(method);
+        Instruction[] body = KnownBodies.GetValue(method, ReadBody);
         bodies.Add(method, body);
         if (method.GetCustomAttribute<StateMachineAttribute>() is { } iterator) AddImplementations(iterator.StateMachineType, "MoveNext");
         foreach (MethodBase called in body.Select(static one => one.Member).OfType<MethodBase>()) AddMethod(called);

@@ -27,8 +27,10 @@ public sealed class LoopPrefetchTests : IDisposable
     {
         using Sequential plain = CreateModel();
         using SGD ofPlain = optim.SGD(plain.parameters(), 0.05);
-        foreach (IList<Tensor> batch in CreateLoader().Take(2)) StepAlone(Loss(plain, batch), ofPlain);
-        foreach (IList<Tensor> batch in CreateLoader()) StepAlone(Loss(plain, batch), ofPlain);
+        for (int epoch = 0; epoch < 2; epoch++)
+        {
+            foreach (IList<Tensor> batch in CreateLoader()) StepAlone(Loss(plain, batch), ofPlain);
+        }
 
         float[][] values = await kit.RunAsync(ranks, Train);
 
@@ -42,12 +44,7 @@ public sealed class LoopPrefetchTests : IDisposable
             IterableDataLoader loader = utils.data.DataLoader(new SlowRows(Features), BatchSize, shuffle: false);
             foreach (int epoch in loop.Epochs(2))
             {
-                int steps = 0;
-                foreach (IList<Tensor> batch in loop.Batches(loader))
-                {
-                    StepAlone(Loss(model, batch), optimizer);
-                    if (++steps == 2 && epoch == 0) break;
-                }
+                foreach (IList<Tensor> batch in loop.Batches(loader)) StepAlone(Loss(model, batch), optimizer);
             }
 
             return ValuesOf(model);
@@ -100,6 +97,46 @@ public sealed class LoopPrefetchTests : IDisposable
         }
     }
 
+    [Fact]
+    public async Task A_dataset_that_augments_only_late_samples_is_loaded_by_the_loops_thread()
+    {
+        int[] foreignLoads = await kit.RunAsync(1, Train);
+
+        Assert.Equal([0], foreignLoads);
+
+        static int Train(DistributedLoopOptions options)
+        {
+            using Sequential model = CreateModel();
+            using var loop = new DistributedLoop(model, optim.SGD(model.parameters(), 0.05), null, options);
+            int foreignLoads = 0;
+            foreach (IList<Tensor> batch in loop.Batches(utils.data.DataLoader(new LateNoise(), BatchSize, shuffle: false)))
+            {
+                loop.Step(Loss(model, batch));
+                if (batch[2][0].item<int>() != Environment.CurrentManagedThreadId) foreignLoads++;
+            }
+
+            return foreignLoads;
+        }
+    }
+
+    [Fact]
+    public void A_prefetched_batch_is_loaded_without_gradients_under_no_grad()
+    {
+        using var prefetcher = new BatchPrefetcher<bool>(Load, CPU);
+        using IDisposable evaluation = no_grad();
+
+        prefetcher.Load([0]);
+        prefetcher.Prefetch([1]);
+
+        Assert.False(prefetcher.Load([1]).Current);
+
+        static IEnumerator<bool> Load(long[] indices)
+        {
+            SlowRows.Wait();
+            return HoldOne(is_grad_enabled());
+        }
+    }
+
     [Theory]
     [MemberData(nameof(DependentNames))]
     public void A_body_that_shares_state_with_its_dataset_is_not_overlapped(string name) =>
@@ -126,6 +163,13 @@ public sealed class LoopPrefetchTests : IDisposable
         }
     }
 
+    private static IEnumerator<T> HoldOne<T>(T batch)
+    {
+        IEnumerator<T> owner = Enumerable.Repeat(batch, 1).GetEnumerator();
+        owner.MoveNext();
+        return owner;
+    }
+
     private static HashSet<LoopCall> FindIndependent(MethodInfo program) =>
         ProgramReview.Read([program], [], isRestorable: false, isDistributed: false).IndependentLoaders;
 
@@ -146,6 +190,19 @@ public sealed class LoopPrefetchTests : IDisposable
             GC.KeepAlive(helper);
             if (index == BatchSize) (AppContext.GetData(nameof(SlowRows)) as ManualResetEventSlim)?.Set();
             return [(rows[index] * Scale) + Noise, Labels[index]];
+        }
+    }
+
+    /// <summary>Adds noise to the last sample only. The third column is the thread that has loaded a sample.</summary>
+    private sealed class LateNoise : utils.data.IterableDataset
+    {
+        public override long Count => Samples;
+
+        public override IList<Tensor> GetTensor(long index)
+        {
+            SlowRows.Wait();
+            Tensor row = Features[index];
+            return [index == Samples - 1 ? row + randn_like(row) : row, Labels[index], tensor(Environment.CurrentManagedThreadId)];
         }
     }
 
@@ -185,6 +242,41 @@ public sealed class LoopPrefetchTests : IDisposable
         }
 
         public static void Has_a_dataset_with_a_generator() => Train(new SlowRows(Features, new Random(1)), static () => { });
+
+        public static void Writes_a_file() => Train(new SlowRows(Features), static () => File.WriteAllText("level.txt", "2"));
+
+        public static void Sets_an_environment_variable() =>
+            Train(new SlowRows(Features), static () => Environment.SetEnvironmentVariable("LEVEL", "2"));
+
+        public static void Leaves_the_pass_early()
+        {
+            var (model, _, loop) = ProgramParts.SetUp();
+            int steps = 0;
+            foreach (IList<Tensor> batch in loop.Batches(utils.data.DataLoader(new SlowRows(Features), BatchSize)))
+            {
+                loop.Step(Loss(model, batch));
+                if (++steps == 2) break;
+                Console.WriteLine(steps);
+            }
+        }
+
+        public static void Leaves_the_pass_in_its_last_statement()
+        {
+            var (model, _, loop) = ProgramParts.SetUp();
+            int steps = 0;
+            foreach (IList<Tensor> batch in loop.Batches(utils.data.DataLoader(new SlowRows(Features), BatchSize)))
+            {
+                loop.Step(Loss(model, batch));
+                if (++steps == 2) break;
+            }
+        }
+
+        public static void Takes_the_first_batches()
+        {
+            var (model, _, loop) = ProgramParts.SetUp();
+            IterableDataLoader loader = utils.data.DataLoader(new SlowRows(Features), BatchSize);
+            foreach (IList<Tensor> batch in loop.Batches(loader).Take(2)) loop.Step(Loss(model, batch));
+        }
 
         public static void Trains_the_model_that_labels_the_samples()
         {

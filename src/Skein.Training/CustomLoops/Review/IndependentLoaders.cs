@@ -1,3 +1,4 @@
+using TorchSharp.Modules;
 using static TorchSharp.torch;
 
 namespace Skein.Training.CustomLoops.Review;
@@ -35,6 +36,11 @@ internal sealed class IndependentLoaders(ReviewedProgram program)
     private static bool ReadsSize(Operation use) =>
         use.Called?.Name is "get_Count" or "get_batch_size" || (use.Called?.Name == "get_dataset" && use.Users.TrueForAll(ReadsSize));
 
+    // The dataset may read that file or variable, but hardly TensorBoard's events.
+    private static bool ChangesSurroundings(Operation call) => call.Called?.DeclaringType == typeof(File)
+        || call.Calls(typeof(Environment), nameof(Environment.SetEnvironmentVariable))
+        || (call.IsFileOutput && call.Called!.DeclaringType != typeof(SummaryWriter));
+
     private static HashSet<Instance> ListState(IEnumerable<Instance> roots)
     {
         HashSet<Instance> found = [];
@@ -56,6 +62,8 @@ internal sealed class IndependentLoaders(ReviewedProgram program)
         List<Instance> loaders = call.ListObjects(1);
         bool areKnown = loaders.Count > 0 && loaders.TrueForAll(static one => IsLoader(one) && one.Origin!.ListObjects(0) is not []);
         if (!areKnown || program.Loops.FindAll(loop => loop.Call == call) is not [var pass]) return false;
+        // Loading a batch that the program never asks for would advance a dataset that counts its reads.
+        if (MayEndEarly(pass)) return false;
         HashSet<Instance> state = ListState([.. loaders, .. statics.SelectMany(static slot => slot.Values)]);
         // A checkpoint would save a generator that has already drawn for the next batch.
         bool isAdvanced = state.Any(part => part.Is<Random>() || part.Is<Generator>() || program.Setup.IsRestored(part.Contents));
@@ -63,9 +71,14 @@ internal sealed class IndependentLoaders(ReviewedProgram program)
         return !program.Graph.Operations.Exists(operation => pass.Contains(operation) && MayInterfere(operation, pass, state));
     }
 
+    private bool MayEndEarly(SourceLoop pass) => pass.HasExit || program.Graph.Operations.Exists(use =>
+        use.Called?.Name is nameof(Enumerable.Take) or nameof(Enumerable.TakeWhile) or nameof(Enumerable.Zip)
+        && use.Operands.SelectMany(Instance.Dereference).Any(source => source.LoopCall == pass.Call));
+
     private bool MayInterfere(Operation operation, SourceLoop pass, HashSet<Instance> state)
     {
         if (operation.Writes.Exists(static write => IsStatic(write.Slot)) || ChangesOuterTensor(operation, pass)) return true;
+        if (ChangesSurroundings(operation)) return true;
         if (ReadsSize(operation)) return false;
         // Another loader may have the same dataset.
         IEnumerable<Instance> used = operation.Operands.SelectMany(Instance.Dereference);
