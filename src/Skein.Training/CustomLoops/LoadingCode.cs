@@ -9,6 +9,7 @@ namespace Skein.Training.CustomLoops;
 /// Reads the code that loads a batch, TorchVision's transforms included, for draws from torch's generator. A trial would not do, because a
 /// dataset may augment only a few of its samples. Wherever the code leaves a doubt, it may draw.
 /// </summary>
+/// <remarks>A library that does not use TorchSharp, such as an image decoder, cannot draw, and is not read.</remarks>
 internal static partial class LoadingCode
 {
     private const BindingFlags Members = BindingFlags.Instance | BindingFlags.Public | BindingFlags.NonPublic;
@@ -16,12 +17,25 @@ internal static partial class LoadingCode
     /// <summary>Returns whether some functions, or the code that they call, may draw.</summary>
     public static bool MayDraw(params Delegate[] functions)
     {
+        try
+        {
+            return FindDraw(functions);
+        }
+        catch (Exception error) when (error is not OutOfMemoryException)
+        {
+            // Reading a static field or a collection runs the program's code, which the training itself may never need.
+            return true;
+        }
+    }
+
+    private static bool FindDraw(Delegate[] functions)
+    {
         List<object> roots = [.. functions];
         HashSet<FieldInfo> statics = [];
         HashSet<MethodBase> overrides = [];
         while (roots.Count <= ReachableCode.MaxElements)
         {
-            var code = ReachableCode.Find(roots, overrides);
+            var code = ReachableCode.Find(roots, overrides, ProgramCode.IsProgram);
             HashSet<MemberInfo> used = [.. code.ListMembers()];
             if (used.Any(IsRandom) || code.Objects.Any(IsRandomObject)) return true;
 
@@ -30,7 +44,6 @@ internal static partial class LoadingCode
             overrides.UnionWith(used.OfType<ConstructorInfo>().SelectMany(ListOverrides));
             foreach (FieldInfo field in used.OfType<FieldInfo>().Where(HoldsStaticObject).Where(statics.Add))
             {
-                if (field.DeclaringType!.ContainsGenericParameters) return true;
                 if (field.GetValue(null) is { } value) roots.Add(value);
             }
 
@@ -51,13 +64,13 @@ internal static partial class LoadingCode
     private static bool IsUnresolved(MemberInfo member, ReachableCode code)
     {
         if (member is not MethodInfo { IsAbstract: true, DeclaringType: { } type }) return false;
-        if (!ReachableCode.IsCustom(member) && member.Name is not ("call" or "forward")) return false;
+        if (!ProgramCode.IsProgram(member) && member.Name is not ("call" or "forward")) return false;
         if (code.Bodies.Keys.Any(method => !method.IsAbstract && method.Name.Split('.')[^1] == member.Name)) return false;
-        return !code.ListMembers().OfType<FieldInfo>().Any(field => field.FieldType.IsAssignableTo(type) && ReachableCode.IsCustom(field));
+        return !code.ListMembers().OfType<FieldInfo>().Any(field => field.FieldType.IsAssignableTo(type) && ProgramCode.IsProgram(field));
     }
 
     private static bool HoldsStaticObject(FieldInfo field) =>
-        field is { IsStatic: true, FieldType.IsValueType: false } && ReachableCode.IsCustom(field);
+        field is { IsStatic: true, FieldType.IsValueType: false } && ProgramCode.IsProgram(field);
 
     private static IEnumerable<MethodBase> ListOverrides(ConstructorInfo constructor) =>
         constructor.DeclaringType!.GetMethods(Members).Where(static method => method.IsVirtual);

@@ -22,8 +22,9 @@ internal sealed class ReachableCode
 
     private readonly Dictionary<MethodBase, Instruction[]> bodies = [];
     private readonly HashSet<object> objects = new(ReferenceEqualityComparer.Instance);
+    private readonly Func<MemberInfo, bool> isFollowed;
 
-    private ReachableCode() { }
+    private ReachableCode(Func<MemberInfo, bool> isFollowed) => this.isFollowed = isFollowed;
 
     /// <summary>The instructions of each method.</summary>
     public IReadOnlyDictionary<MethodBase, Instruction[]> Bodies => bodies;
@@ -32,9 +33,12 @@ internal sealed class ReachableCode
     public IEnumerable<object> Objects => objects;
 
     /// <summary>Follows <paramref name="methods"/> of <paramref name="target"/>, or the target itself if it is a delegate.</summary>
-    public static ReachableCode Find(object target, params IEnumerable<MethodBase> methods)
+    public static ReachableCode Find(object target, params IEnumerable<MethodBase> methods) => Find(target, methods, IsCustom);
+
+    /// <summary>Follows only the types and members that <paramref name="isFollowed"/> selects.</summary>
+    public static ReachableCode Find(object target, IEnumerable<MethodBase> methods, Func<MemberInfo, bool> isFollowed)
     {
-        var code = new ReachableCode();
+        var code = new ReachableCode(isFollowed);
         code.AddObject(target);
         foreach (MethodBase method in methods) code.AddMethod(method);
         int known;
@@ -60,11 +64,11 @@ internal sealed class ReachableCode
     private void FollowObjects()
     {
         MemberInfo[] used = [.. ListMembers()];
-        foreach (object target in objects.Where(static one => one is not nn.Module && IsCustom(one.GetType())).ToArray())
+        foreach (object target in objects.Where(one => one is not nn.Module && isFollowed(one.GetType())).ToArray())
         {
             foreach (MemberInfo member in used.Where(member => member.DeclaringType?.IsInstanceOfType(target) == true))
             {
-                if (member is FieldInfo { IsStatic: false } field && IsCustom(field)) AddObject(field.GetValue(target));
+                if (member is FieldInfo { IsStatic: false } field && isFollowed(field)) AddObject(field.GetValue(target));
                 if (member is MethodInfo { IsVirtual: true }) AddImplementations(target.GetType(), member.Name);
             }
         }
@@ -78,7 +82,7 @@ internal sealed class ReachableCode
 
     private void AddMethod(MethodBase method)
     {
-        if (method.DeclaringType is null || bodies.ContainsKey(method) || !IsCustom(method)) return;
+        if (method.DeclaringType is null || bodies.ContainsKey(method) || !isFollowed(method)) return;
         Instruction[] body = KnownBodies.GetValue(method, ReadBody);
         bodies.Add(method, body);
         if (method.GetCustomAttribute<StateMachineAttribute>() is { } iterator) AddImplementations(iterator.StateMachineType, "MoveNext");

@@ -23,6 +23,7 @@ public sealed class LoadingCodeTests
     [InlineData("module", true)]
     [InlineData("distribution", true)]
     [InlineData("in place", true)]
+    [InlineData("unreadable field", true)]
     [InlineData("fixed stage", false)]
     [InlineData("no stage", false)]
     [InlineData("arithmetic", false)]
@@ -41,6 +42,7 @@ public sealed class LoadingCodeTests
             "module" => sample => dropout.call(sample),
             "distribution" => static sample => distributions.Beta(sample, sample).sample(),
             "in place" => static sample => sample.normal_(),
+            "unreadable field" => static sample => Uninstalled.Stage.Apply(sample),
             "fixed stage" => Chain(new Scale()),
             "no stage" => ApplyIfGiven(null),
             _ => static sample => nn.functional.normalize(sample).exp(),
@@ -55,6 +57,13 @@ public sealed class LoadingCodeTests
         sample => stages.Aggregate(sample, static (current, stage) => stage.Apply(current));
 
     private static Func<Tensor, Tensor> ApplyIfGiven(IStage? stage) => sample => stage?.Apply(sample) ?? sample;
+
+    private static class Uninstalled
+    {
+        public static readonly IStage Stage = Load();
+
+        private static IStage Load() => throw new DllNotFoundException();
+    }
 
     private sealed class Noise : IStage
     {
