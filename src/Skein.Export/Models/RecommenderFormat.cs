@@ -1,3 +1,4 @@
+using System.Diagnostics.CodeAnalysis;
 using System.Text.Json;
 using Skein.Core.Numerics;
 using Skein.Data.Prediction;
@@ -174,6 +175,7 @@ internal sealed class RecommenderFormat(ModelDescription description) : TaskForm
         ];
     }
 
+    [SuppressMessage("Design", "CA1001", Justification = "The recommender holds only the model, which the caller owns.")]
     private sealed class ExportedRanker(IReadOnlyList<string> catalog, OnnxModel export) : Ranker(catalog)
     {
         private readonly EdgeRecommender recommender = new(export);

@@ -6,7 +6,7 @@ namespace Skein.Training.Tests;
 /// <summary>A dataset's code shows whether it can draw from torch's generator.</summary>
 public sealed class LoadingCodeTests
 {
-    private static readonly IStage StaticNoise = new Noise();
+    private static readonly IStage[] StaticStages = [new Noise()];
 
     private interface IStage
     {
@@ -36,7 +36,7 @@ public sealed class LoadingCodeTests
             "helper" => static sample => sample.dim() > 5 ? AddNoise(sample) : sample,
             "field" => Chain(new Noise()),
             "list" => Chain(new Scale(), new Noise()),
-            "static field" => static sample => StaticNoise.Apply(sample),
+            "static field" => static sample => StaticStages[0].Apply(sample),
             "new object" => static sample => Chain(new Noise())(sample),
             "lazy" => sample => lazy.Value.Apply(sample),
             "module" => sample => dropout.call(sample),
