@@ -50,8 +50,9 @@ public sealed class StrangerTests : IDisposable
     {
         const int Warming = 5_000, Flood = 15_000;
         var end = Path.Combine(directory, "end");
+        // .NET sizes its youngest generation by the processor's cache. With a large one, uncollected garbage would count as a leak.
         await using var job = SkeinProcess.Start(
-            [("SKEIN_TRANSPORT", "shm")],
+            [("SKEIN_TRANSPORT", "shm"), ("DOTNET_GCgen0size", "400000")],
             "launch", "-n", "2", "--", "dotnet", Path.Combine(AppContext.BaseDirectory, "Skein.TestWorker.dll"), "all-reduce-until", end);
         await job.WaitForLinesAsync(2, line => line.EndsWith("running", StringComparison.Ordinal));
         int rank = job.Worker(1);
