@@ -151,6 +151,9 @@ public sealed class ElasticNodesTests(RedisServer redis) : IClassFixture<RedisSe
     {
         network = NetworkOfHosts.Create(nodeCount);
         Assert.SkipWhen(network is null, "needs root, ip and nft (Debian: iproute2, nftables), and a kernel that lets them");
+        // Alone, node 0 could otherwise finish before the others are back.
+        steps = 1_000_000;
+        trainOptions = ["--straggler", "0:50"];
         SkeinProcess[] nodes = await StartAsync();
         network.CutOff(2);
         await SizesAsync(3, 2);
@@ -159,8 +162,8 @@ public sealed class ElasticNodesTests(RedisServer redis) : IClassFixture<RedisSe
         network.CutOff(0);
         await SizesAsync(3, 2, 3, 1);
         network.Heal(0);
-        // Alone, node 0 may be done before the others are back.
-        await EndAsync(nodes, RunOf(0));
+        await SizesAsync(3, 2, 3, 1, 3);
+        await StopAndFinishAsync(nodes);
         // Whoever leads ranks writes what they do.
         Assert.All([1, 2], node => Assert.Empty(Directory.EnumerateFiles(RunOf(node), "*.jsonl")));
     }
@@ -185,8 +188,8 @@ public sealed class ElasticNodesTests(RedisServer redis) : IClassFixture<RedisSe
 
     private SkeinProcess Node(int node, bool onRedis = false, params string[] options)
     {
-        // No test disturbs a resumed job, so it needs no new processes.
-        string[] skein = options.Contains("--resume") ? SkeinProcess.WarmCommandLine : SkeinProcess.Command;
+        // No test disturbs a resumed job, so it needs new processes only to enter a network.
+        string[] skein = options.Contains("--resume") && network is null ? SkeinProcess.WarmCommandLine : SkeinProcess.Command;
         string[] command =
         [
             .. skein, "launch", "-n", "1", "--nodes", $"{nodeCount}", "--node-rank", $"{node}",
@@ -234,9 +237,9 @@ public sealed class ElasticNodesTests(RedisServer redis) : IClassFixture<RedisSe
     {
         foreach (SkeinProcess node in nodes) node.Signal(SkeinProcess.Terminate);
         foreach (SkeinProcess node in nodes) Assert.Equal(75, await node.ExitAsync());
-        steps = (int)Checkpoint.Open(new FolderStorage(Path.Combine(Run, "checkpoints"))).Index.Step + 5;
-        Assert.True(steps > Members(Run)[^1].GetProperty("step").GetInt64());
-        await EndAsync([.. Enumerable.Range(0, nodeCount).Select(node => Node(node, options: ["--resume"]))], Run);
+        steps = (int)Checkpoint.Open(new FolderStorage(Path.Combine(RunOf(0), "checkpoints"))).Index.Step + 5;
+        Assert.True(steps > Members(RunOf(0))[^1].GetProperty("step").GetInt64());
+        await EndAsync([.. Enumerable.Range(0, nodeCount).Select(node => Node(node, options: ["--resume"]))], RunOf(0));
     }
 
     private async Task EndAsync(SkeinProcess[] nodes, string run)
