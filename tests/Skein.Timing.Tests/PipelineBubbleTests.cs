@@ -45,7 +45,8 @@ public sealed class PipelineBubbleTests
 
         public override Tensor forward(Tensor input)
         {
-            Thread.Sleep(8);
+            // Long beside a pause of the machine, which would make one stage look slower than the others.
+            Thread.Sleep(40);
             return linear.call(input);
         }
     }
