@@ -25,13 +25,6 @@ public sealed unsafe partial class ProcessGroup
         Start<T>(AllReduceCall<T>(null, buffer.Length, operation), default, buffer, file, line);
 
     /// <summary>
-    /// Starts to average 16-bit gradients. Their noise far exceeds the rounding of a ring, so they take the ring as float32 values do.
-    /// </summary>
-    internal CollectiveHandle AverageGradientsAsync<T>(Memory<T> buffer, [CallerFilePath] string file = "", [CallerLineNumber] int line = 0)
-        where T : unmanaged =>
-        Start<T>(AllReduceCall<T>(null, buffer.Length, ReduceOperation.Average, toleratesRounding: true), default, buffer, file, line);
-
-    /// <summary>
     /// Reduces the inputs of all ranks and gives each rank one part of the result. If the length does not divide evenly, the first ranks
     /// get one extra element.
     /// </summary>

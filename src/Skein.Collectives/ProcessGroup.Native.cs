@@ -8,8 +8,9 @@ namespace Skein.Collectives;
 public sealed unsafe partial class ProcessGroup
 {
     internal CollectiveHandle? AllReduceNative<T>(
-        NativeRange<T> buffer, ReduceOperation operation, bool inBackground, string file, int line) where T : unmanaged =>
-        Submit(AllReduceCall<T>(buffer.Address, buffer.Length, operation), default, buffer, inBackground, file, line);
+        NativeRange<T> buffer, ReduceOperation operation, bool toleratesRounding, bool inBackground, string file, int line)
+        where T : unmanaged =>
+        Submit(AllReduceCall<T>(buffer.Address, buffer.Length, operation, toleratesRounding), default, buffer, inBackground, file, line);
 
     internal CollectiveHandle? ReduceScatterNative<T>(
         NativeRange<T> input, NativeRange<T> output, ReduceOperation operation, bool inBackground, string file, int line)

@@ -68,7 +68,7 @@ internal sealed class HostBackend(ProcessGroup group) : TensorBackend(group)
         NativeRange<T> output = call.Kind == TensorCallKind.Send ? default : TensorMemory.Range<T>(call.Output);
         return call.Kind switch
         {
-            TensorCallKind.AllReduce => Group.AllReduceNative(output, call.Operation, inBackground, file, line),
+            TensorCallKind.AllReduce => Group.AllReduceNative(output, call.Operation, call.ToleratesRounding, inBackground, file, line),
             TensorCallKind.AllGather => Group.AllGatherNative(input, output, call.Counts, inBackground, file, line),
             TensorCallKind.ReduceScatter => Group.ReduceScatterNative(input, output, call.Operation, inBackground, file, line),
             TensorCallKind.AllToAll => Group.AllToAllNative(input, output, call.SentCounts, call.Counts, inBackground, file, line),

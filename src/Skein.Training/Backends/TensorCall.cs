@@ -21,6 +21,9 @@ internal readonly record struct TensorCall(TensorCallKind Kind, Tensor Input, Te
     /// <summary>Whether the call computes with the elements. Other calls only move bytes.</summary>
     public bool Reduces => Kind is TensorCallKind.AllReduce or TensorCallKind.ReduceScatter;
 
+    /// <summary>Whether an all-reduce of 16-bit values may take a ring, which rounds the sum at every host.</summary>
+    public bool ToleratesRounding { get; init; }
+
     /// <summary>The other rank of a message; null for a collective.</summary>
     public int? Peer { get; private init; }
 

@@ -61,7 +61,7 @@ public sealed class HostRingTests
     [Theory]
     [InlineData(false)]
     [InlineData(true)]
-    public void Only_gradients_take_the_ring_in_16_bits(bool isDistant) => Ranks.Run(
+    public unsafe void Only_gradients_take_the_ring_in_16_bits(bool isDistant) => Ranks.Run(
         8, TransportKind.Tcp,
         static group =>
         {
@@ -69,7 +69,12 @@ public sealed class HostRingTests
             BFloat16[] gradients = [.. Enumerable.Repeat((BFloat16)(group.Rank == 1 ? 256f : 1f), 300_000)];
             BFloat16[] others = [.. gradients];
 
-            group.AverageGradientsAsync(gradients.AsMemory()).Wait();
+            fixed (BFloat16* address = gradients)
+            {
+                var range = new NativeRange<BFloat16>(address, gradients.Length);
+                group.AllReduceNative(range, ReduceOperation.Average, toleratesRounding: true, inBackground: false, file: "", line: 0);
+            }
+
             group.AllReduce(others.AsSpan(), ReduceOperation.Average);
 
             Assert.Equal(256f / 8, (float)gradients[0]);

@@ -13,7 +13,6 @@ internal sealed class DeviceBucket : GradientBucket
     private readonly TensorBackend backend;
     private readonly Tensor gradients;
     private readonly float[] tail;
-    private Tensor? rounded;
     private ITransfer? pending;
     private CollectiveHandle? pendingTail;
 
@@ -37,21 +36,16 @@ internal sealed class DeviceBucket : GradientBucket
     // Always in the background: the device can fill the next bucket meanwhile.
     public override void AllReduce(bool inBackground)
     {
-        if (IsRounded)
-        {
-            rounded ??= empty(FlagsOffset, bfloat16, gradients.device).DetachFromDisposeScope();
-            rounded.copy_(gradients);
-        }
-
-        pending = backend.Start(TensorCall.AllReduce(IsRounded ? rounded! : gradients, ReduceOperation.Average));
+        if (Rounded is { } rounded) rounded.StartAverage();
+        else pending = backend.Start(TensorCall.AllReduce(gradients, ReduceOperation.Average));
         pendingTail = backend.Group.AllReduceAsync(tail.AsMemory(), ReduceOperation.Average);
     }
 
     public override void Wait()
     {
-        pending!.Wait();
+        pending?.Wait();
         pending = null;
-        if (IsRounded) gradients.copy_(rounded!);
+        Rounded?.Wait();
         pendingTail!.Wait();
     }
 
@@ -60,6 +54,7 @@ internal sealed class DeviceBucket : GradientBucket
         pending?.Abandon();
         base.Dispose();
         gradients.Dispose();
-        rounded?.Dispose();
     }
+
+    private protected override RoundedGradients CreateRounded() => new(backend, gradients, tailLength: 0);
 }

@@ -1,6 +1,5 @@
 using System.Numerics;
-using System.Runtime.InteropServices;
-using Skein.Core.Numerics;
+using Skein.Training.Backends;
 using Skein.Training.Compression;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
@@ -28,6 +27,7 @@ internal abstract class GradientBucket : IDisposable
 
     private readonly List<Slot> slots = [];
     private readonly long scalarsOffset;
+    private RoundedGradients? rounded;
 
     /// <param name="parameters">The bucket's parameters, all of one dtype and device.</param>
     /// <param name="padded">Whether every gradient starts on a cache line, instead of directly after the previous one.</param>
@@ -57,6 +57,9 @@ internal abstract class GradientBucket : IDisposable
 
     /// <summary>Whether large float32 buckets travel as bfloat16. All ranks must set it alike, before a step's all-reduces.</summary>
     public bool AllowsBFloat16 { get; set; }
+
+    /// <summary>The buffer of this step's all-reduce after <see cref="MoveGradientsIn"/>; null if the gradients are not rounded.</summary>
+    private protected RoundedGradients? Rounded => IsRounded ? rounded : null;
 
     /// <summary>Whether the gradients are rounded to bfloat16 for the all-reduce.</summary>
     private protected bool IsRounded =>
@@ -103,7 +106,13 @@ internal abstract class GradientBucket : IDisposable
     /// <summary>Moves the parameters' gradients into the bucket.</summary>
     public void MoveGradientsIn()
     {
-        for (int i = 0; i < slots.Count; i++) this[FlagsOffset + i] = slots[i].MoveGradientsIn() ? 1 : 0;
+        if (IsRounded && rounded is null)
+        {
+            rounded = CreateRounded();
+            foreach ((Slot slot, long offset) in slots.Zip(Offsets)) slot.PlaceRounded(rounded.Values, offset);
+        }
+
+        for (int i = 0; i < slots.Count; i++) this[FlagsOffset + i] = slots[i].MoveGradientsIn(IsRounded) ? 1 : 0;
     }
 
     /// <summary>Averages the bucket over the ranks: on the group's thread, or at once on this one.</summary>
@@ -131,7 +140,12 @@ internal abstract class GradientBucket : IDisposable
     {
         foreach (Slot slot in slots) slot.Dispose();
         slots.Clear();
+        rounded?.Dispose();
+        rounded = null;
     }
+
+    /// <summary>Allocates the bfloat16 buffer, when a step first needs it.</summary>
+    private protected virtual RoundedGradients CreateRounded() => throw new NotSupportedException($"a {GetType().Name} is never rounded");
 
     /// <summary>Reads or writes an element of the tail, by its index in the whole bucket.</summary>
     private protected abstract float this[long index] { get; set; }
@@ -151,42 +165,44 @@ internal abstract class GradientBucket : IDisposable
         private readonly Tensor view;
         private readonly nint address;
         private readonly Parameter parameter;
+        private Tensor? roundedView;
 
         public Slot(string name, Parameter parameter, Tensor flat, long offset)
         {
             Name = name;
             this.parameter = parameter;
-            using Tensor slice = flat.narrow(0, offset, parameter.numel());
-            using Tensor shaped = slice.view(parameter.shape);
-            // The zero_grad of LibTorch's own optimizers, such as LBFGS, aborts the process for a gradient that autograd knows as a view.
-            view = shaped.detach().DetachFromDisposeScope();
+            view = CreateView(flat, offset);
             address = BorrowedTensor.Address(view);
         }
 
         public string Name { get; }
 
+        public void PlaceRounded(Tensor flat, long offset) => roundedView = CreateView(flat, offset);
+
         /// <summary>
         /// Moves the parameter's gradient into the bucket and away from the parameter, so that a late gradient can be detected.
         /// </summary>
+        /// <param name="isRounded">Whether it goes straight to the bfloat16 buffer, which saves a pass over the float32 one.</param>
         /// <returns>Whether the parameter had a gradient; the slot is zero if not.</returns>
-        public bool MoveGradientsIn()
+        public bool MoveGradientsIn(bool isRounded)
         {
+            Tensor target = isRounded ? roundedView! : view;
             using Tensor? gradient = parameter.grad;
             if (gradient is null)
             {
-                view.zero_();
+                target.zero_();
                 return false;
             }
 
-            // If the loop zeroes gradients in place, the backward pass has added to the slot itself, and neither branch copies anything.
+            // If the loop zeroes gradients in place, the backward pass has added to the slot itself, which then needs no copy.
             if (gradient.is_sparse)
             {
                 using Tensor dense = gradient.to_dense();
-                view.copy_(dense);
+                target.copy_(dense);
             }
-            else if (BorrowedTensor.Address(gradient) != address)
+            else if (isRounded || BorrowedTensor.Address(gradient) != address)
             {
-                view.copy_(gradient);
+                target.copy_(gradient);
             }
 
             parameter.grad = null;
@@ -216,6 +232,15 @@ internal abstract class GradientBucket : IDisposable
             }
 
             view.Dispose();
+            roundedView?.Dispose();
+        }
+
+        private Tensor CreateView(Tensor flat, long offset)
+        {
+            using Tensor slice = flat.narrow(0, offset, parameter.numel());
+            using Tensor shaped = slice.view(parameter.shape);
+            // The zero_grad of LibTorch's own optimizers, such as LBFGS, aborts the process for a gradient that autograd knows as a view.
+            return shaped.detach().DetachFromDisposeScope();
         }
     }
 
@@ -226,7 +251,6 @@ internal abstract class GradientBucket : IDisposable
         private readonly Func<T, float> read;
         private readonly Func<float, T> write;
         private readonly StagedBuffer<T> buffer;
-        private BFloat16[]? rounded;
         private CollectiveHandle? pending;
 
         public HostBucket(
@@ -242,21 +266,21 @@ internal abstract class GradientBucket : IDisposable
 
         public override bool CarriesScalars => !IsRounded && (typeof(T) == typeof(float) || typeof(T) == typeof(double));
 
-        private Span<float> Floats => MemoryMarshal.Cast<T, float>(buffer.Span);
-
         private protected override float this[long index]
         {
-            get => read(buffer.Span[(int)index]);
-            set => buffer.Span[(int)index] = write(value);
+            get => Rounded is { } rounded ? (float)ViewValues(rounded)[(int)index] : read(buffer.Span[(int)index]);
+            set
+            {
+                if (Rounded is { } rounded) ViewValues(rounded)[(int)index] = (BFloat16)value;
+                else buffer.Span[(int)index] = write(value);
+            }
         }
 
         public override void Wait()
         {
             pending?.Wait();
             pending = null;
-            if (!IsRounded) return;
-            Floats.Clear();
-            ReducedPrecision.Add(rounded, Floats);
+            Rounded?.Wait();
         }
 
         public override void Dispose()
@@ -269,16 +293,14 @@ internal abstract class GradientBucket : IDisposable
 
         public override void AllReduce(bool inBackground)
         {
-            if (IsRounded) pending = StartRounded();
+            if (Rounded is { } rounded) rounded.StartAverage();
             else if (inBackground) pending = group.AllReduceAsync(buffer.Memory, ReduceOperation.Average);
             else group.AllReduce(buffer.Span, ReduceOperation.Average);
         }
 
-        private CollectiveHandle StartRounded()
-        {
-            rounded ??= new BFloat16[Floats.Length];
-            ReducedPrecision.Narrow(Floats, rounded);
-            return group.AverageGradientsAsync(rounded.AsMemory());
-        }
+        // The flags travel with the gradients. The scalars would lose their precision.
+        private protected override RoundedGradients CreateRounded() => new(new HostBackend(group), buffer.Tensor, tailLength: Parameters.Count);
+
+        private static Span<BFloat16> ViewValues(RoundedGradients rounded) => TensorMemory.Span<BFloat16>(rounded.Values);
     }
 }
