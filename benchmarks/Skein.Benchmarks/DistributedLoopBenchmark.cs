@@ -69,6 +69,7 @@ internal static class DistributedLoopBenchmark
         var trainer = new Trainer<IList<Tensor>>(ofTrainer, static all => optim.AdamW(all), batch => Loss(ofTrainer, batch))
         {
             Strategy = strategy,
+            StepsAhead = 2,
         };
         using var loop = new DistributedLoop(ofLoop, loopOptimizer);
         List<Round> rounds = [];

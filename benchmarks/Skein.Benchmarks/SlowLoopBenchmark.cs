@@ -54,7 +54,11 @@ internal static class SlowLoopBenchmark
         using AdamW loopOptimizer = optim.AdamW(ofLoop.parameters()), peerOptimizer = optim.AdamW(ofPeer.parameters());
         await using ProcessGroup group = await ProcessGroup.InitializeAsync(cancellationToken: cancellationToken);
         using Strategy strategy = CreateStrategy(group);
-        var trainer = new Trainer<IList<Tensor>>(ofPeer, _ => peerOptimizer, batch => Loss(ofPeer, batch)) { Strategy = strategy };
+        var trainer = new Trainer<IList<Tensor>>(ofPeer, _ => peerOptimizer, batch => Loss(ofPeer, batch))
+        {
+            Strategy = strategy,
+            StepsAhead = 2,
+        };
         if (work.IsLocal) strategy.Attach(ofPeer, peerOptimizer);
         using var loop = new DistributedLoop(ofLoop, loopOptimizer, options: new() { Strategy = CreateStrategy });
         List<Round> rounds = [];

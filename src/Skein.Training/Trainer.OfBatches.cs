@@ -167,9 +167,10 @@ public class Trainer<TBatch>
 
     /// <summary>
     /// The number of steps to prefetch on background threads, 0 or more. In-memory data is not prefetched. Default 2. Unless it is set, a
-    /// fit does not prefetch a dataset that draws from LibTorch's global generator, so that the fit is reproducible.
+    /// fit does not prefetch a dataset that draws from LibTorch's global generator, so that the fit is reproducible. Nor is a TorchSharp
+    /// loader prefetched then, whose collate function may reuse its buffers.
     /// </summary>
-    public int StepsAhead { get => GivenStepsAhead ?? 2; init => GivenStepsAhead = value; }
+    public int StepsAhead { get => GivenStepsAhead ?? ReadAhead.DefaultDepth; init => GivenStepsAhead = value; }
 
     /// <summary>The norm to clip the whole model's gradient to, like <c>clip_grad_norm_</c>. Null disables clipping.</summary>
     public double? MaxGradientNorm { get; init; }
@@ -351,7 +352,7 @@ public class Trainer<TBatch>
 
     internal Objective<TBatch> Objective { get; }
 
-    internal Evaluator<TBatch> Evaluator => new(Core, Objective, InferenceBatches, StepsAhead);
+    internal Evaluator<TBatch> Evaluator => new(Core, Objective, InferenceBatches, GivenStepsAhead);
 
     private InferenceBatches InferenceBatches => new(BatchSize, Math.Max(1, GradientAccumulation));
 
@@ -493,7 +494,7 @@ public class Trainer<TBatch>
         Dataset<TInput> data, Action begin, Func<TInput, Tensor?> predict, CancellationToken cancellationToken)
     {
         DatasetPredictor.Check(data);
-        var predictor = new DatasetPredictor(Core, InferenceBatches, StepsAhead, PredictionPadding);
+        var predictor = new DatasetPredictor(Core, InferenceBatches, GivenStepsAhead, PredictionPadding);
         return calls.Run("predict", token => predictor.Predict(data, begin, predict, token), cancellationToken);
     }
 

@@ -1,4 +1,3 @@
-using System.Diagnostics;
 using Skein.Collectives.Primitives;
 using Skein.Training.LibTorch.Cuda;
 using TorchSharp;
@@ -11,19 +10,21 @@ namespace Skein.Training.CustomLoops;
 /// once, so the dataset need not be thread-safe.
 /// </summary>
 /// <remarks>
-/// The pass's first batch is loaded by the caller's thread. It shows whether prefetching pays, and whether the dataset draws from torch's
-/// generator, which it would then share with the program in a varying order.
+/// The pass's first batch is loaded by the caller's thread. Only the program can ask for prefetching, because no analysis finds every way
+/// in which a dataset shares state with a loop: a reused buffer, an open file, an event or a hook.
 /// </remarks>
 /// <param name="load">Loads the samples with some indices, and returns the enumerator that owns their batch.</param>
 /// <param name="device">The device of the program's model.</param>
 /// <param name="code">The program's functions that <paramref name="load"/> calls, which may draw for a later batch only.</param>
 internal sealed class BatchPrefetcher<TBatch>(Func<long[], IEnumerator<TBatch>> load, Device device, params Delegate[] code) : IDisposable
 {
-    // Handing a faster batch to another thread could slow a tiny model down.
-    private static readonly TimeSpan MinLoadingTime = TimeSpan.FromMilliseconds(1);
-
-    private bool? prefetches;
     private (long[] Indices, Task<IEnumerator<TBatch>> Loading)? pending;
+
+    /// <summary>
+    /// Whether loading may draw from torch's generator, which it would share with the program in a varying order. Nothing is prefetched
+    /// then. Null before the first batch.
+    /// </summary>
+    public bool? MayDraw { get; private set; }
 
     /// <summary>Returns the enumerator that owns a batch.</summary>
     public IEnumerator<TBatch> Load(long[] indices)
@@ -36,14 +37,14 @@ internal sealed class BatchPrefetcher<TBatch>(Func<long[], IEnumerator<TBatch>> 
         }
 
         DiscardPending();
-        return prefetches is null ? LoadFirst(indices) : load(indices);
+        return MayDraw is null ? LoadFirst(indices) : load(indices);
     }
 
-    /// <summary>Begins to load the batch that the next call of <see cref="Load"/> is expected to ask for, if that pays.</summary>
+    /// <summary>Begins to load the batch that the next call of <see cref="Load"/> is expected to ask for.</summary>
     public void Prefetch(long[] indices)
     {
         // These modes belong to this thread.
-        if (prefetches != true || Autocast.IsOn || is_inference_mode_enabled()) return;
+        if (MayDraw != false || Autocast.IsOn || is_inference_mode_enabled()) return;
         bool recordsGradients = is_grad_enabled();
         int threads = get_num_threads();
         pending = (indices, Task.Run(LoadInBackground));
@@ -63,11 +64,9 @@ internal sealed class BatchPrefetcher<TBatch>(Func<long[], IEnumerator<TBatch>> 
     private IEnumerator<TBatch> LoadFirst(long[] indices)
     {
         using Tensor before = random.get_rng_state();
-        long began = Stopwatch.GetTimestamp();
         IEnumerator<TBatch> batch = load(indices);
-        bool isSlow = Stopwatch.GetElapsedTime(began) >= MinLoadingTime;
         using Tensor after = random.get_rng_state();
-        prefetches = isSlow && before.bytes.SequenceEqual(after.bytes) && !LoadingCode.MayDraw(code);
+        MayDraw = !before.bytes.SequenceEqual(after.bytes) || LoadingCode.MayDraw(code);
         return batch;
     }
 

@@ -25,6 +25,13 @@ public sealed record DistributedLoopOptions
     public MixedPrecision? MixedPrecision { get; init; }
 
     /// <summary>
+    /// Loads each <c>DataLoader</c>'s next batch on another thread during a step. Default false. Set it only if the collate function
+    /// returns new tensors, and if the dataset uses nothing that the loop's body changes or reads from, such as an open file. A loader
+    /// that can draw from torch's generator is never prefetched.
+    /// </summary>
+    public bool Prefetch { get; init; }
+
+    /// <summary>
     /// How to join the other ranks, and which backend to use. Null (the default) reads the launcher's environment variables, and uses NCCL
     /// on GPUs where it works.
     /// </summary>

@@ -24,7 +24,7 @@ internal sealed class LoaderSource<TSample, TBatch>(LoopBatches batches, DataLoa
     private LoaderOrder order;
     // Owns the current batch, which must stay valid until the next move.
     private IEnumerator<TBatch>? enumerator;
-    // Null if the program's loop may share state with the dataset.
+    // Null without prefetching.
     private BatchPrefetcher<TBatch>? prefetcher;
     private bool hasBegunFirstBatch;
 
@@ -33,8 +33,7 @@ internal sealed class LoaderSource<TSample, TBatch>(LoopBatches batches, DataLoa
     private int batchIndex;
 
     // The rows of a TensorDataset need no loading, and a check must be able to repeat its runs.
-    private bool MayPrefetch => Job.Review.Findings.IndependentLoaders.Contains(Call) && loader.dataset is not TensorDataset
-        && Job.Probe is null;
+    private bool MayPrefetch => Job.Prefetches && loader.dataset is not TensorDataset && Job.Probe is null;
 
     private Device? ModelDevice => Job.Models.All[0].Parameters.FirstOrDefault()?.device;
 
@@ -85,7 +84,14 @@ internal sealed class LoaderSource<TSample, TBatch>(LoopBatches batches, DataLoa
                 + "for that, use num_worker: 1");
         }
 
-        if (prefetcher is not null && batchIndex + 1 < sampler!.BatchesPerEpoch) PrefetchNext(isWhole: sizes.Local == sizes.Global);
+        if (prefetcher is { MayDraw: true })
+        {
+            Job.Warn("Prefetch has no effect on a loader that can draw from torch's generator, since a resume could not repeat its draws: "
+                + "augment the batch in the loop's body, or with a new Random(index) for each sample");
+        }
+
+        bool hasNext = batchIndex + 1 < sampler!.BatchesPerEpoch;
+        if (prefetcher is { MayDraw: false } && hasNext) PrefetchNext(isWhole: sizes.Local == sizes.Global);
         return enumerator.Current;
     }
 

@@ -1,4 +1,5 @@
 using System.Reflection;
+using System.Runtime.CompilerServices;
 using System.Text.RegularExpressions;
 using Skein.Training.Optimizers;
 using static TorchSharp.torch;
@@ -37,7 +38,7 @@ internal static partial class LoadingCode
         {
             var code = ReachableCode.Find(roots, overrides, ProgramCode.IsProgram);
             HashSet<MemberInfo> used = [.. code.ListMembers()];
-            if (used.Any(IsRandom) || code.Objects.Any(IsRandomObject)) return true;
+            if (used.Any(IsRandom) || used.Any(IsLateBound) || code.Objects.Any(IsRandomObject)) return true;
 
             // ReachableCode follows neither static fields nor the objects that the code itself creates.
             int known = statics.Count + overrides.Count;
@@ -56,6 +57,11 @@ internal static partial class LoadingCode
     // A new layer draws its weights.
     private static bool IsRandom(MemberInfo member) => member is MethodBase && member.Module.Assembly == typeof(Tensor).Assembly
         && (member.DeclaringType == typeof(nn) || member.DeclaringType == typeof(nn.init) || RandomName().IsMatch(member.Name));
+
+    // As with dynamic and reflection, whose targets the code does not name.
+    private static bool IsLateBound(MemberInfo member) =>
+        member.DeclaringType?.IsAssignableTo(typeof(CallSite)) == true
+        || (member.DeclaringType == typeof(MethodBase) && member.Name == nameof(MethodBase.Invoke));
 
     // A module may have dropout.
     private static bool IsRandomObject(object target) => target is nn.Module || (target is Delegate function && IsRandom(function.Method));

@@ -35,8 +35,6 @@ internal abstract class LoopBatchSource<TBatch>(LoopBatches batches, LoopCall ca
 
     protected LoopBatches Batches => batches;
 
-    protected LoopCall Call => call;
-
     protected LoopJob Job => batches.Job;
 
     // Whether the program has called Mean, Sum or Gather since the pass began.

@@ -87,6 +87,9 @@ internal sealed class LoopJob(DistributedLoopOptions options) : IDisposable
     /// <summary>Whether the program has passed its own options for the process group.</summary>
     public bool HasOwnGroup => options.Group is not null;
 
+    /// <inheritdoc cref="DistributedLoopOptions.Prefetch"/>
+    public bool Prefetches => options.Prefetch;
+
     /// <summary>Whether the program has passed its own checkpoint options.</summary>
     public bool HasOwnCheckpoints => options.Checkpoints is not null;
 

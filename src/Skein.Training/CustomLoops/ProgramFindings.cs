@@ -14,9 +14,6 @@ internal sealed class ProgramFindings
     /// <summary>The calls of <c>Batches</c> whose batches every rank must get whole, although the program has reductions.</summary>
     public Dictionary<LoopCall, WholeEvaluation> WholeEvaluations { get; set; } = [];
 
-    /// <summary>The calls of <c>Batches</c> whose next batch can be loaded while the loop's body runs.</summary>
-    public HashSet<LoopCall> IndependentLoaders { get; set; } = [];
-
     /// <summary>The layout of the program's epochs, which only a site reads.</summary>
     public EpochLayout Epoch { get; set; } = new();
 

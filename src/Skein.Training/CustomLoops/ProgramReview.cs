@@ -54,7 +54,6 @@ internal sealed class ProgramReview(LoopJob job)
             found.HasUnseededOrder = UnsplitLoaders.MayShuffle(program);
             if (isSite) found.Epoch = EpochLayout.Read(program);
             using ReviewedProgram? fromMain = isDistributed || isRestorable ? program.ReadFromMain() : null;
-            found.IndependentLoaders = new IndependentLoaders(fromMain ?? program).Find();
             if (isDistributed) ReviewRanks(fromMain ?? program, found);
             if (isRestorable) ReviewResume(program, fromMain ?? program, found);
             return found;

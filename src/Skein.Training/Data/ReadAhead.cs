@@ -7,6 +7,19 @@ namespace Skein.Training.Data;
 /// </summary>
 internal static class ReadAhead
 {
+    public const int DefaultDepth = 2;
+
+    /// <summary>Returns the number of steps to prefetch.</summary>
+    /// <param name="data">The dataset.</param>
+    /// <param name="stepsAhead">The trainer's setting; null if the program has not set it.</param>
+    public static int ChooseDepth<TBatch>(Dataset<TBatch> data, int? stepsAhead)
+    {
+        if (data.IsInMemory) return 0;
+        // TorchSharp makes one batch at a time, so a loader's collate function may reuse a buffer, or its dataset share an open file.
+        bool isOfLoader = data.LoaderBatchSize is not null;
+        return stepsAhead ?? (isOfLoader ? 0 : DefaultDepth);
+    }
+
     /// <summary>
     /// The same steps, of which so many as <paramref name="depth"/> are being read while one is used. Each is disposed when the next is
     /// asked for. If <paramref name="watch"/> finds that reading draws random numbers, each step is read just before it is used.

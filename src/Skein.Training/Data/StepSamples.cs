@@ -83,7 +83,13 @@ internal sealed class SharedSamples<TBatch>(
 
     public override TBatch Read(int index)
     {
-        if (index >= read.Length) return data.Gather(PlacesOf(index), device);
+        if (index >= read.Length)
+        {
+            // A transform computes in full precision, as it does on a prefetching thread.
+            using IDisposable? noAutocast = Autocast.Current?.Suspend();
+            return data.Gather(PlacesOf(index), device);
+        }
+
         if (copied is not null) CudaStream.Current(device.index).Wait(copied);
         return read[index];
     }

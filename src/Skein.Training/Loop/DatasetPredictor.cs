@@ -9,7 +9,7 @@ namespace Skein.Training.Loop;
 /// Runs a trainer's model over a dataset, and gives every rank all outputs in dataset order. Each rank predicts its part of the samples,
 /// and writes the rows into a tensor of zeros. An all-reduce then sums these tensors.
 /// </summary>
-internal sealed class DatasetPredictor(TrainerState state, InferenceBatches batches, int prefetch, double padding)
+internal sealed class DatasetPredictor(TrainerState state, InferenceBatches batches, int? stepsAhead, double padding)
 {
     private const int MaxDimensions = 8;
     private const int ChunkElements = 1 << 20;
@@ -53,7 +53,8 @@ internal sealed class DatasetPredictor(TrainerState state, InferenceBatches batc
         IEnumerable<SharedSamples<TInput>> steps =
             ranges.Select(range => new SharedSamples<TInput>(data, device, EpochOrders.Sequential, range, 1));
         var local = new List<(int, Tensor)>();
-        foreach ((SampleRange range, SharedSamples<TInput> step) in ranges.Zip(ReadAhead.Of(steps, data.IsInMemory ? 0 : prefetch)))
+        int prefetch = ReadAhead.ChooseDepth(data, stepsAhead);
+        foreach ((SampleRange range, SharedSamples<TInput> step) in ranges.Zip(ReadAhead.Of(steps, prefetch)))
         {
             // If the forward pass is collective, a cancelled rank must continue, or the other ranks would wait for it.
             if (cancellationToken.IsCancellationRequested && !Strategy.Layout.ForwardIsCollective) break;

@@ -12,7 +12,7 @@ namespace Skein.Training.Loop;
 /// all-reduce their totals. If the forward pass or the loss calls collectives, as with ZeRO stage 3 or <c>SyncBatchNorm</c>, all ranks must
 /// run equally many steps. A rank that has run out of samples then runs dummy batches, which do not count.
 /// </summary>
-internal sealed class Evaluator<TBatch>(TrainerState state, Objective<TBatch> objective, InferenceBatches batches, int prefetch)
+internal sealed class Evaluator<TBatch>(TrainerState state, Objective<TBatch> objective, InferenceBatches batches, int? stepsAhead)
 {
     private Strategy Strategy => state.Strategy;
 
@@ -50,7 +50,7 @@ internal sealed class Evaluator<TBatch>(TrainerState state, Objective<TBatch> ob
         bool mayNeedDummies = NeedsAllRanks();
 
         metric?.Begin();
-        foreach (SharedSamples<TBatch> step in ReadAhead.Of(ListSteps(), data.IsInMemory ? 0 : prefetch))
+        foreach (SharedSamples<TBatch> step in ReadAhead.Of(ListSteps(), ReadAhead.ChooseDepth(data, stepsAhead)))
         {
             // If the forward pass is collective, a cancelled rank must continue, or the other ranks would wait for it.
             if (cancellationToken.IsCancellationRequested && !NeedsAllRanks()) break;

@@ -24,6 +24,8 @@ public sealed class LoadingCodeTests
     [InlineData("distribution", true)]
     [InlineData("in place", true)]
     [InlineData("unreadable field", true)]
+    [InlineData("dynamic", true)]
+    [InlineData("reflection", true)]
     [InlineData("fixed stage", false)]
     [InlineData("no stage", false)]
     [InlineData("arithmetic", false)]
@@ -31,6 +33,7 @@ public sealed class LoadingCodeTests
     {
         using nn.Module<Tensor, Tensor> dropout = nn.Dropout();
         var lazy = new Lazy<IStage>(new Noise());
+        object unknown = new Noise();
         Func<Tensor, Tensor> load = place switch
         {
             "helper" => static sample => sample.dim() > 5 ? AddNoise(sample) : sample,
@@ -43,6 +46,8 @@ public sealed class LoadingCodeTests
             "distribution" => static sample => distributions.Beta(sample, sample).sample(),
             "in place" => static sample => sample.normal_(),
             "unreadable field" => static sample => Uninstalled.Stage.Apply(sample),
+            "dynamic" => sample => (Tensor)((dynamic)unknown).Apply(sample),
+            "reflection" => sample => (Tensor)unknown.GetType().GetMethod("Apply")!.Invoke(unknown, [sample])!,
             "fixed stage" => Chain(new Scale()),
             "no stage" => ApplyIfGiven(null),
             _ => static sample => nn.functional.normalize(sample).exp(),

@@ -21,9 +21,6 @@ internal sealed record SourceLoop(Operation Call, Operation Head, int First, int
     /// <summary>The operations with which an iteration starts.</summary>
     public IEnumerable<Operation> Starts => Frame.ListFirst(First);
 
-    /// <summary>Whether the body jumps out of the loop, as <c>break</c> and <c>return</c> do.</summary>
-    public bool HasExit => Frame.Flow.Code[First..Last].Any(instruction => instruction.Target > Frame.Flow.Code[Last].Offset);
-
     /// <summary>Returns whether an operation reads the current epoch, step or batch.</summary>
     public bool IsItem(Operation operation) => operation.Called?.Name == "get_Current" && Contains(operation)
         && operation.ListObjects(0).Exists(source => source.LoopCall == Call);

@@ -309,7 +309,7 @@ internal sealed class IndexedSource<TBatch>(Trainer<TBatch> trainer, Dataset<TBa
     {
         // With dynamic assignment, prefetching would take samples away from idle ranks.
         if (IsDynamic) return 0;
-        if (!data.IsInMemory) return trainer.StepsAhead;
+        if (!data.IsInMemory) return ReadAhead.ChooseDepth(data, trainer.GivenStepsAhead);
         bool needsNextBatch = strategy.UsesNextBatch || (device.type == TorchSharp.DeviceType.CUDA && !data.MayBeRandom);
         return needsNextBatch ? 1 : 0;
     }
