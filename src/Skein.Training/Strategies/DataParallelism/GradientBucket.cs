@@ -299,7 +299,8 @@ internal abstract class GradientBucket : IDisposable
         }
 
         // The flags travel with the gradients. The scalars would lose their precision.
-        private protected override RoundedGradients CreateRounded() => new(new HostBackend(group), buffer.Tensor, tailLength: Parameters.Count);
+        private protected override RoundedGradients CreateRounded() =>
+            new(new HostBackend(group), buffer.Tensor, tailLength: Parameters.Count);
 
         private static Span<BFloat16> ViewValues(RoundedGradients rounded) => TensorMemory.Span<BFloat16>(rounded.Values);
     }
