@@ -86,8 +86,8 @@ internal sealed class LoaderSource<TSample, TBatch>(LoopBatches batches, DataLoa
 
         if (prefetcher is { MayDraw: true })
         {
-            Job.Warn("Prefetch has no effect on a loader that can draw from torch's generator, since a resume could not repeat its draws: "
-                + "augment the batch in the loop's body, or with a new Random(index) for each sample");
+            Job.Warn($"Prefetch has no effect on the loader of {loader.dataset.GetType().Name}, whose code can draw from torch's "
+                + "generator, so that a resume could not repeat the draws: augment the batch in the loop's body instead");
         }
 
         bool hasNext = batchIndex + 1 < sampler!.BatchesPerEpoch;

@@ -123,7 +123,7 @@ public sealed class LoopPrefetchTests : IDisposable
         int[] foreignLoads = await kit.RunAsync(1, Train);
 
         Assert.Equal([0], foreignLoads);
-        Assert.Contains(kit.Warnings, static line => line.Contains("Prefetch has no effect", StringComparison.Ordinal));
+        Assert.Contains(kit.Warnings, static line => line.Contains("no effect on the loader of LateNoise", StringComparison.Ordinal));
 
         static int Train(DistributedLoopOptions options)
         {
