@@ -47,7 +47,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: coordinator
-          image: registry.example/skein:0.7.0
+          image: registry.example/skein:0.8.0
           command: [skein]
           args:
             - federated

@@ -55,7 +55,7 @@ spec:
                     seccompProfile: {type: RuntimeDefault}
                   containers:
                     - name: node
-                      image: registry.example/skein:0.7.0
+                      image: registry.example/skein:0.8.0
                       command: [skein, launch, "--run-dir=s3://runs/$(JOB_NAMESPACE)/$(JOB_NAME)", --resume, --wait-for-nodes=3600, "--"]
                       args: [skein, train, digits]
                       envFrom:

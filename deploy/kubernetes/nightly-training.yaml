@@ -57,7 +57,7 @@ spec:
             seccompProfile: {type: RuntimeDefault}
           containers:
             - name: skein
-              image: registry.example/skein:0.7.0
+              image: registry.example/skein:0.8.0
               command: [skein]
               args: [train, /data/sales, --target=price, --model=trees, --run-dir=/data/run, --resume, --checkpoint-interval=10m]
               resources:
