@@ -1,5 +1,6 @@
 using System.Diagnostics;
 using Skein.Core;
+using Skein.Training.Callbacks;
 using Skein.Training.Data;
 using Skein.Training.Loop;
 
@@ -11,7 +12,7 @@ namespace Skein.Jobs.Workers;
 /// <param name="recording">Has the plan of the fit.</param>
 /// <param name="choice">See <see cref="JoinedStrategy.Choice"/>.</param>
 internal sealed class TrainProgress(HostSettings host, string? directory, RunRecording recording, Func<string?> choice)
-    : ITrainerCallback, IAsyncDisposable
+    : IStepReporter, IAsyncDisposable
 {
     private const int MaxSharesListed = 16;
     private static readonly TimeSpan Interval = TimeSpan.FromSeconds(2);

@@ -72,7 +72,7 @@ internal sealed class FitRunner<TBatch>(Trainer<TBatch> trainer, BatchSource<TBa
         bool mayDisagree = !source.MixesSamples && source.EndsTogether && SyncBatchNormCallback.Suits(state.Strategy, state.Model);
         using SyncBatchNormCallback? syncBatchNorm = mayDisagree ? new(state, batch, clock) : null;
         fit.Callbacks = CreateCallbacks(fit, batch, modules, syncBatchNorm, validation);
-        return Train(fit, CreateStep(batch, products, syncBatchNorm), validation);
+        return Train(fit, CreateStep(fit, batch, products, syncBatchNorm), validation);
     }
 
     /// <summary>Returns the callbacks in calling order.</summary>
@@ -84,7 +84,8 @@ internal sealed class FitRunner<TBatch>(Trainer<TBatch> trainer, BatchSource<TBa
         [
             new LastBatchCallback(batch, trainer.BatchSize), trainer.RandomPerRank ? new RankSeedCallback(trainer.Seed) : null,
             state.Membership, new FaultCallback(batch, trainer.Slowdown), state.Replicas, state.Balancer, new TelemetryCallback(modules),
-            syncBatchNorm, validation, trainer.Logger is { } logger && state.Strategy.IsMain ? new LoggerCallback(logger) : null,
+            new InstrumentsCallback(), syncBatchNorm, validation,
+            trainer.Logger is { } logger && state.Strategy.IsMain ? new LoggerCallback(logger) : null,
             .. trainer.Callbacks,
             new DelegateCallback(trainer.StepCompleted, trainer.EvaluationCompleted, trainer.EpochCompleted),
             hasRecorder ? null : ProgramRecorder.For(fit) ?? (ITrainerCallback?)ShardedModelGather.For(fit),
@@ -203,7 +204,8 @@ internal sealed class FitRunner<TBatch>(Trainer<TBatch> trainer, BatchSource<TBa
         LossRead = state.LossRead,
     };
 
-    private OptimizerStep<TBatch> CreateStep(StepBatch<TBatch> batch, ProductWatch? products, SyncBatchNormCallback? syncBatchNorm)
+    private OptimizerStep<TBatch> CreateStep(
+        FitState fit, StepBatch<TBatch> batch, ProductWatch? products, SyncBatchNormCallback? syncBatchNorm)
     {
         BackwardFailure?[] failures = [.. BackwardFailure.Of(state.Model), batch.Anomalies?.Failure, syncBatchNorm?.Failure];
         return new(state.Strategy, state.Optimizer.Current!, state.Optimizer.Optimized, batch)
@@ -214,7 +216,8 @@ internal sealed class FitRunner<TBatch>(Trainer<TBatch> trainer, BatchSource<TBa
             OneDnn = state.Device.type == TorchSharp.DeviceType.CPU ? OneDnnMatmul.For(state.Model) : null,
             Products = products,
             Failures = [.. failures.OfType<BackwardFailure>()],
-            BeforeUpdate = state.Membership is { } membership ? membership.BeforeUpdate : null,
+            BeforeUpdate = state.Membership is { } membership ? membership.BeforeUpdate : fit.Settle,
+            RunsAheadOf = trainer.DetectAnomaly ? null : LateReport.FindGpu(state, trainer.Callbacks),
         };
     }
 }

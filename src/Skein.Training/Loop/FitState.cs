@@ -79,6 +79,9 @@ internal sealed class FitState(
     /// </summary>
     public Exception? DeferredError { get; set; }
 
+    /// <summary>The last step, while its numbers are still on a GPU; otherwise null.</summary>
+    public LateReport? Unsettled { get; set; }
+
     /// <summary>Whether the fit pauses so that the ranks can re-form their process group with new ranks.</summary>
     public bool IsResizing => hasNewcomers && End is null;
 
@@ -122,6 +125,15 @@ internal sealed class FitState(
         if (End is null) (End, IsSaveDue) = (FitEnd.Paused, true);
     }
 
+    /// <summary>Reports the last step now, if the host has run ahead of it.</summary>
+    /// <exception cref="DivergenceException">That step has diverged.</exception>
+    public void Settle()
+    {
+        LateReport? report = Unsettled;
+        Unsettled = null;
+        report?.Deliver(this);
+    }
+
     /// <summary>Sets the fit's length, which a custom loop knows only at its first step.</summary>
     public void Plan(int allEpochs, long? steps) => plan = (allEpochs, steps);
 
@@ -141,6 +153,7 @@ internal sealed class FitState(
     /// <summary>All-reduces and applies the ranks' requests, after a step whose stop flag was set. Collective.</summary>
     public void SynchronizeRequests()
     {
+        Settle();
         ControlRequests local = ReadLocalRequests();
         ControlRequests combined = trainer.Control.AllReduceRequests(Strategy.Others, local);
         // Whether the workers train asynchronously from a queue of samples, and may join or leave meanwhile.

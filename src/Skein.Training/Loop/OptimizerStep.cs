@@ -1,6 +1,9 @@
 using System.Diagnostics.CodeAnalysis;
 using Skein.Training.Data;
+using Skein.Training.LibTorch.Cuda;
 using Skein.Training.Models.Fused;
+using Skein.Training.Reports;
+using Skein.Training.Strategies;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
@@ -19,6 +22,7 @@ internal sealed class OptimizerStep<TBatch>
     private readonly IReadOnlyList<Parameter> optimized;
     private readonly GivenBatch<TBatch> given = new();
     private Action<StepOutcome>? checkBeforeUpdate;
+    private bool hasRun;
 
     /// <summary>Creates a step for a model in this process. The caller keeps ownership of both, and sets the training mode.</summary>
     /// <param name="model">The model; its trainable parameters must not change afterwards.</param>
@@ -70,6 +74,14 @@ internal sealed class OptimizerStep<TBatch>
     /// <summary>The last step's gradient norm before clipping, if it was measured.</summary>
     public double? GradientNorm { get; private set; }
 
+    /// <summary>The GPU on which the steps after the first leave their loss and gradient norm; null if each step reads them.</summary>
+    public Device? RunsAheadOf { get; init; }
+
+    /// <summary>
+    /// Waits for the numbers that the last step has left on the GPU, and must be called once. Null if its outcome has the loss.
+    /// </summary>
+    public Func<StepNumbers>? ReadNumbers { get; private set; }
+
     /// <summary>Trains on one batch. Tensors that the loss function creates are disposed; the batch is not.</summary>
     /// <returns>The mean loss before the update.</returns>
     public float Run(TBatch batch)
@@ -86,8 +98,13 @@ internal sealed class OptimizerStep<TBatch>
         Batch.Anomalies?.Begin(position.TotalSteps + 1);
         // Like zero_grad(set_to_none=True): the backward pass then assigns its gradients instead of adding them to zeros.
         foreach (Parameter parameter in Batch.Trained) parameter.grad = null;
+        // A loss that is wrong from the start is refused before it changes the model.
+        Device? gpu = hasRun ? RunsAheadOf : null;
+        hasRun = true;
+        Batch.LeavesLossesUnread = gpu is not null;
         var step = new TrainingStep(Batch, Optimizer, optimized)
         {
+            RunsAheadOf = gpu,
             Position = position,
             MaxNorm = MaxGradientNorm,
             MaxValue = MaxGradientValue,
@@ -102,7 +119,24 @@ internal sealed class OptimizerStep<TBatch>
         StepOutcome outcome = strategy.Run(step);
         foreach (BackwardFailure failure in Failures) failure.ThrowIfAny();
         GradientNorm = step.GradientNorm;
+        ReadNumbers = gpu is null ? null : DeferNumbers(step, outcome);
+        return Normalize(outcome);
+    }
 
+    private Func<StepNumbers> DeferNumbers(TrainingStep step, StepOutcome outcome)
+    {
+        StepLosses detached = Batch.DetachLosses();
+        return () =>
+        {
+            using StepLosses losses = detached;
+            using Download? norm = step.UnreadNorm;
+            StepOutcome complete = outcome with { Loss = (float)(outcome.Loss + losses.Read()) };
+            return new(Normalize(complete).Loss, norm?.Read()[0] ?? step.GradientNorm, losses.Mean, losses.AreFinite);
+        };
+    }
+
+    private StepOutcome Normalize(StepOutcome outcome)
+    {
         // A summed loss becomes a mean. For a mean loss, the weight only says whether the step had samples.
         if (Batch.IsSum) return outcome with { Loss = outcome.Weight > 0 ? outcome.Loss / outcome.Weight : 0 };
         return outcome with { Weight = outcome.Weight > 0 ? 1 : 0 };

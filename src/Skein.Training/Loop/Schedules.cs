@@ -38,6 +38,10 @@ internal sealed class Schedules
     /// <summary>Creates the scheduler that advances after every epoch, or after every metric for a plateau; or null.</summary>
     public Func<optim.Optimizer, LRScheduler>? PerEpoch { get; set; }
 
+    /// <summary>Whether the per-step scheduler overrides the method that gets the loss. Valid after <see cref="AdvanceTo"/>.</summary>
+    public bool ReadsStepLoss =>
+        stepScheduler is not null && new Action<double, int?>(stepScheduler.step).Method.DeclaringType != typeof(LRScheduler);
+
     private bool UsesPlateauScheduler => epochScheduler is optim.lr_scheduler.impl.ReduceLROnPlateau;
 
     /// <summary>

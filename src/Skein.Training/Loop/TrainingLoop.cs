@@ -1,5 +1,7 @@
 using System.Diagnostics;
 using System.Runtime.InteropServices;
+using Skein.Core;
+using Skein.Training.Callbacks;
 using Skein.Training.Data;
 using Skein.Training.Loop.Sources;
 using Skein.Training.Reports;
@@ -19,12 +21,33 @@ internal sealed class TrainingLoop<TBatch>(FitState fit, BatchSource<TBatch> sou
     public void Run()
     {
         fit.Clock.ReadAndReset();
-        while (fit.IsRunning && source.HasNextEpoch(fit))
+        try
         {
-            RunEpoch();
-            if (!source.IsEpochComplete) break;
-            EndEpoch();
-            ReachBoundary();
+            while (fit.IsRunning && source.HasNextEpoch(fit))
+            {
+                RunEpoch();
+                if (!source.IsEpochComplete) break;
+                EndEpoch();
+                ReachBoundary();
+            }
+        }
+        catch
+        {
+            SettleAfterFailure();
+            throw;
+        }
+    }
+
+    // The state may be saved after a failure, so a divergence in the last completed step must replace the later error.
+    private void SettleAfterFailure()
+    {
+        try
+        {
+            fit.Settle();
+        }
+        catch (Exception error) when (error is not DivergenceException)
+        {
+            // After a device error every CUDA call fails, and only the first error names the cause.
         }
     }
 
@@ -45,6 +68,7 @@ internal sealed class TrainingLoop<TBatch>(FitState fit, BatchSource<TBatch> sou
         }
 
         fit.Clock.Enter(StepPhase.Other);
+        fit.Settle();
     }
 
     private void RunStep(StepSamples<TBatch> samples)
@@ -59,18 +83,18 @@ internal sealed class TrainingLoop<TBatch>(FitState fit, BatchSource<TBatch> sou
         (StepOutcome outcome, int localSamples) = source.Train(fit, step);
 
         source.Advance(samples);
-        fit.Tally.Add(outcome, samples.GlobalCount);
         TimeSpan elapsed = Stopwatch.GetElapsedTime(start);
         StepInfo info = CreateStepInfo(outcome, localSamples, elapsed, state.Strategy.CommunicationTime - waitedBefore);
         // Callbacks compare the ranks' own losses, which means nothing if the ranks' samples differ by design, as ranges of sorted data do.
         if (!samples.IsComparable) info = info with { OwnLoss = null };
-        try
+        if (step.ReadNumbers is { } read)
         {
-            foreach (ITrainerCallback callback in fit.Callbacks) callback.OnStepEnd(fit, info with { Metrics = fit.Metrics });
+            ReportLate(new LateReport(info, outcome, samples.IsComparable ? read : () => read() with { OwnLoss = null }));
         }
-        catch (ExternalException error) when (state.Strategy.ShardsParameters && MissingWeights.MayHaveCaused(error))
+        else
         {
-            throw MissingWeights.ErrorOfCallback(error);
+            fit.Tally.Add(outcome, samples.GlobalCount);
+            foreach (ITrainerCallback callback in fit.Callbacks) EndStep(callback, info);
         }
 
         state.Metrics.Clear();
@@ -78,8 +102,33 @@ internal sealed class TrainingLoop<TBatch>(FitState fit, BatchSource<TBatch> sou
         if (outcome.Stop) fit.SynchronizeRequests();
     }
 
+    private void ReportLate(LateReport report)
+    {
+        fit.Unsettled = report;
+        foreach (ITrainerCallback callback in fit.Callbacks)
+        {
+            if (callback is not IStepReporter) EndStep(callback, report.Info);
+        }
+
+        report.Info = report.Info with { Metrics = fit.Metrics };
+        if (report.IsRead) fit.Settle();
+    }
+
+    private void EndStep(ITrainerCallback callback, StepInfo info)
+    {
+        try
+        {
+            callback.OnStepEnd(fit, info with { Metrics = fit.Metrics });
+        }
+        catch (ExternalException error) when (state.Strategy.ShardsParameters && MissingWeights.MayHaveCaused(error))
+        {
+            throw MissingWeights.ErrorOfCallback(error);
+        }
+    }
+
     private void SkipStep(StepSamples<TBatch> samples)
     {
+        fit.Settle();
         state.Schedules.BeginStep(step.Optimizer, source.JobPosition);
         bool hasRequests = source.Skip(fit, step);
         source.Advance(samples);
@@ -123,8 +172,8 @@ internal sealed class TrainingLoop<TBatch>(FitState fit, BatchSource<TBatch> sou
             Phases = phases,
             // The step's time as a multiple of the predicted time; null without a prediction.
             TimesPlanned = phases.Total / fit.PlannedStepTime,
-            OwnLossIsFinite = step.Batch.LocalLossIsFinite,
-            OwnLoss = step.Batch.LocalLoss,
+            OwnLossIsFinite = step.Batch.Losses.AreFinite,
+            OwnLoss = step.Batch.Losses.Mean,
             OwnSamples = localSamples,
             LocalGradient = source.HasComparableGradients ? gradient : null,
         });

@@ -27,16 +27,23 @@ internal readonly record struct LossTerm(Tensor Loss, double? Weight, Tensor? La
         get
         {
             double value = Loss.ReadNumber();
-            if (!double.IsNaN(value) || Labels is null || Labels.dtype != ScalarType.Int64 || Labels.numel() == 0) return value;
-            using Tensor counts = Labels.ge(0);
-            using Tensor any = counts.any();
-            return any.ToBoolean()
-                ? value
-                : throw new InvalidOperationException(
-                    $"the mean loss is NaN, because all {Labels.numel()} labels are ignored (below 0): use a loss that returns a "
-                    + $"{nameof(LossSum)}, such as {nameof(LossSum)}.{nameof(LossSum.CrossEntropy)}, which averages over the non-ignored "
-                    + "labels of all ranks and micro-batches");
+            CheckLabels(value);
+            return value;
         }
+    }
+
+    /// <summary>Explains a <paramref name="value"/> of the loss that is NaN only because no label counts.</summary>
+    /// <exception cref="InvalidOperationException">It is a mean over labels of which none counts.</exception>
+    public void CheckLabels(double value)
+    {
+        if (!double.IsNaN(value) || Labels is null || Labels.dtype != ScalarType.Int64 || Labels.numel() == 0) return;
+        using Tensor counts = Labels.ge(0);
+        using Tensor any = counts.any();
+        if (any.ToBoolean()) return;
+        throw new InvalidOperationException(
+            $"the mean loss is NaN, because all {Labels.numel()} labels are ignored (below 0): use a loss that returns a "
+            + $"{nameof(LossSum)}, such as {nameof(LossSum)}.{nameof(LossSum.CrossEntropy)}, which averages over the non-ignored "
+            + "labels of all ranks and micro-batches");
     }
 
     /// <summary>Returns the term without its graph, outside any dispose scope. The caller disposes its tensors.</summary>

@@ -3,6 +3,7 @@ using Microsoft.Extensions.Logging;
 using Skein.Collectives.Rendezvous;
 using Skein.Core.Platform;
 using Skein.Core.Runs;
+using Skein.Training.Callbacks;
 using static TorchSharp.torch;
 
 namespace Skein.Training.Recording;
@@ -14,7 +15,7 @@ namespace Skein.Training.Recording;
 /// <remarks>A metrics file, <c>config.json</c>, <c>summary.json</c> or model that the program writes itself is not replaced.</remarks>
 /// <param name="directory">The run directory.</param>
 /// <param name="place">The process's launch rank and world size.</param>
-internal sealed class ProgramRecorder(string directory, ProcessGroupOptions place) : ITrainerCallback, IDisposable
+internal sealed class ProgramRecorder(string directory, ProcessGroupOptions place) : IStepReporter, IDisposable
 {
     // By rank, because a process may run several ranks on threads.
     private static readonly ConcurrentDictionary<int, ProgramRecorder> OfRanks = [];

@@ -1,4 +1,5 @@
 using Skein.Core.Runs;
+using Skein.Training.Callbacks;
 using Skein.Training.Reports;
 using Skein.Training.Strategies;
 using Skein.Training.Telemetry;
@@ -6,7 +7,7 @@ using Skein.Training.Telemetry;
 namespace Skein.Training.Recording;
 
 /// <summary>A callback that records the run. Under <c>skein launch --run-dir</c>, a trainer without one gets one automatically.</summary>
-internal interface IRunRecorder : ITrainerCallback;
+internal interface IRunRecorder : IStepReporter;
 
 /// <summary>
 /// Records one rank's fits in a run directory: step metrics, and on the first rank TensorBoard events and membership. Short steps are

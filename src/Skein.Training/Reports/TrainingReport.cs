@@ -4,6 +4,10 @@ using Skein.Training.Reports;
 namespace Skein.Training;
 
 /// <summary>Describes one optimizer step. Passed to <see cref="Trainer{TBatch}.StepCompleted"/> on the training thread.</summary>
+/// <remarks>
+/// In a single process on a GPU, the step may still be running. Reading <see cref="Loss"/>, <see cref="GradientNorm"/>,
+/// <see cref="OwnLoss"/> or <see cref="OwnLossIsFinite"/> then waits for it, like <c>loss.item()</c>, so read them only to report them.
+/// </remarks>
 /// <param name="Step">The number of steps done in this fit, this one included.</param>
 /// <param name="Epoch">The epoch, from 0, counted over all fits of the trainer.</param>
 /// <param name="Loss">
@@ -15,12 +19,33 @@ namespace Skein.Training;
 /// The gradient norm before clipping. Without clipping it is computed every 100th step, if this rank updates the whole model; otherwise
 /// null.
 /// </param>
-/// <param name="ComputeTime">This rank's time without communication.</param>
+/// <param name="ComputeTime">This rank's time without communication; on a GPU, the host's time.</param>
 /// <param name="CommunicationTime">How long this rank waited for others.</param>
 public readonly record struct StepInfo(
     long Step, int Epoch, float Loss, int Samples, double LearningRate, double? GradientNorm, TimeSpan ComputeTime,
     TimeSpan CommunicationTime)
 {
+    private readonly StepNumbers known = new(Loss, GradientNorm, OwnLoss: null, OwnLossIsFinite: true);
+
+    /// <summary>The mean loss over the global batch, before the update; 0 if the batch had zero weight.</summary>
+    public float Loss { get => Numbers.Loss; init => Numbers = Numbers with { Loss = value }; }
+
+    /// <summary>The gradient norm before clipping; null if it was not computed.</summary>
+    public double? GradientNorm { get => Numbers.GradientNorm; init => Numbers = Numbers with { GradientNorm = value }; }
+
+    /// <summary>The numbers, if they may still be on a GPU; otherwise null.</summary>
+    internal Lazy<StepNumbers>? Unread { get; init; }
+
+    private StepNumbers Numbers
+    {
+        get => Unread?.Value ?? known;
+        init
+        {
+            known = value;
+            Unread = null;
+        }
+    }
+
     /// <summary>Whether the loss is unknown, and <see cref="Loss"/> is 0, because the program has run the backward pass itself.</summary>
     internal bool LacksLoss { get; init; }
 
@@ -31,10 +56,10 @@ public readonly record struct StepInfo(
     /// Whether this rank's local loss was finite. A non-finite local loss makes <see cref="Loss"/> non-finite on all ranks, so this
     /// identifies its source.
     /// </summary>
-    public bool OwnLossIsFinite { get; init; } = true;
+    public bool OwnLossIsFinite { get => Numbers.OwnLossIsFinite; init => Numbers = Numbers with { OwnLossIsFinite = value }; }
 
     /// <summary>The mean loss over this rank's local samples; null if the rank has no samples or another rank computes the loss.</summary>
-    public double? OwnLoss { get; init; }
+    public double? OwnLoss { get => Numbers.OwnLoss; init => Numbers = Numbers with { OwnLoss = value }; }
 
     /// <summary>The number of samples that this rank processed in the step.</summary>
     public int OwnSamples { get; init; }

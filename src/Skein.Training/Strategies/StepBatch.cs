@@ -17,10 +17,7 @@ namespace Skein.Training.Strategies;
 /// </remarks>
 internal abstract class StepBatch
 {
-    // The losses that are still on a GPU. Reading each at once would make the host wait for every micro-batch.
-    private readonly List<(LossTerm Term, double Factor, double Count)> unreadLosses = [];
-    private double localLossSum;
-    private double localWeight;
+    private StepLosses? losses;
 
     private protected StepBatch() { }
 
@@ -79,7 +76,7 @@ internal abstract class StepBatch
     /// </summary>
     /// <returns>
     /// The tensor to run backward from, and its value; both are 0 for a dummy micro-batch. The value of a loss on a GPU is 0 here, and is
-    /// returned later by <see cref="ReadLosses"/>.
+    /// returned later by <see cref="StepLosses.Read"/>.
     /// </returns>
     /// <exception cref="InvalidOperationException">The loss is a mean, and all labels are ignored.</exception>
     internal (Tensor Part, double Value) Part(Tensor output, Tensor labels, int index, double scale) =>
@@ -103,8 +100,9 @@ internal abstract class StepBatch
         double value = 0, scaledFactor = factor * LossFactor;
         // Anomaly detection needs the loss at once, while it still knows the micro-batch.
         bool readsLater = factor > 0 && term.Loss.device_type == DeviceType.CUDA && Anomalies is null;
-        if (readsLater) unreadLosses.Add((term.Keep(), factor, termWeight));
-        else if (factor > 0) value = Record(term, termWeight);
+        if (readsLater) Losses.AddUnread(term, factor, termWeight);
+        else if (factor > 0) value = Losses.Add(term, termWeight);
+        if (!double.IsFinite(value)) Anomalies?.ThrowForNonFiniteLoss();
         return (scaledFactor == 1 ? term.Loss : term.Loss * scaledFactor, factor * value);
     }
 
@@ -144,17 +142,17 @@ internal abstract class StepBatch
     /// <summary>The factor that the <see cref="Scaler"/> gives this step's gradients; 1 without one.</summary>
     internal double LossFactor => Scaler?.FindFactor(IsSum) ?? 1;
 
-    /// <summary>Called with each micro-batch's loss once the host has read it, before the update.</summary>
+    /// <summary>Called with each micro-batch's loss once the host has read it.</summary>
     internal Action<double>? LossRead { get; init; }
 
     /// <summary>The factor by which the passes are artificially slowed down, to simulate a straggler.</summary>
     internal double Slowdown { get; set; } = 1;
 
-    /// <summary>Whether this rank's losses in this step were all finite.</summary>
-    internal bool LocalLossIsFinite { get; private set; } = true;
+    /// <summary>This rank's losses in this step.</summary>
+    internal StepLosses Losses => losses ??= new(LossRead);
 
-    /// <summary>The mean loss of this rank's samples in this step, by their weights; null where it has computed none.</summary>
-    internal double? LocalLoss => localWeight > 0 ? localLossSum / localWeight : null;
+    /// <summary>Whether <see cref="RunBackward"/> leaves out the losses on a GPU in this step, and only starts their download.</summary>
+    internal bool LeavesLossesUnread { get; set; }
 
     /// <summary>The norm of the local gradient. The innermost strategy, which exchanges the gradients, measures it.</summary>
     internal LocalGradientNorm LocalNorm { get; } = new();
@@ -194,7 +192,8 @@ internal abstract class StepBatch
         }
 
         if (!KeepsSparseGradients) DenseGradients.Make(Trained);
-        total += ReadLosses();
+        if (LeavesLossesUnread) Losses.BeginDownload();
+        else total += Losses.Read();
         if (Slowdown > 1) Thread.Sleep(Stopwatch.GetElapsedTime(begin) * (Slowdown - 1));
         Clock?.Enter(StepPhase.Other);
         return (float)total;
@@ -229,39 +228,12 @@ internal abstract class StepBatch
     /// </summary>
     public double Share(int index) => index < MicroBatches ? (double)SizeOf(index) / GlobalSize : 0;
 
-    /// <summary>Returns the sum of the losses that are still on a GPU. The host waits once, after all passes are queued.</summary>
-    /// <exception cref="InvalidOperationException">A loss is a mean, and all its labels are ignored.</exception>
-    internal double ReadLosses()
+    /// <summary>Returns <see cref="Losses"/> for the caller to read and dispose, so that they can outlive the step.</summary>
+    internal StepLosses DetachLosses()
     {
-        if (unreadLosses.Count == 0) return 0;
-        using DisposeScope scope = NewDisposeScope();
-        Tensor losses = stack(unreadLosses.Select(static part => part.Term.Loss)).cpu();
-        double sum = unreadLosses.Select((part, at) => part.Factor * Record(part.Term with { Loss = losses[at] }, part.Count)).Sum();
-        DropLosses();
-        return sum;
-    }
-
-    private void DropLosses()
-    {
-        foreach ((LossTerm term, _, _) in unreadLosses)
-        {
-            term.Loss.Dispose();
-            term.Labels?.Dispose();
-        }
-
-        unreadLosses.Clear();
-    }
-
-    /// <summary>Reads a loss on the host, and adds it to this rank's totals.</summary>
-    private double Record(LossTerm term, double termWeight)
-    {
-        double value = term.Value;
-        LossRead?.Invoke(value);
-        if (!double.IsFinite(value)) Anomalies?.ThrowForNonFiniteLoss();
-        LocalLossIsFinite &= double.IsFinite(value);
-        localLossSum += term.Weight is null ? value * termWeight : value;
-        localWeight += termWeight;
-        return value;
+        StepLosses detached = Losses;
+        losses = null;
+        return detached;
     }
 
     /// <summary>Marks a pass over micro-batch <paramref name="index"/> until the result is disposed.</summary>
@@ -281,8 +253,9 @@ internal abstract class StepBatch
     /// <summary>Resets the losses and weights of the last step.</summary>
     internal void Restart()
     {
-        Weight = localLossSum = localWeight = 0;
-        LocalLossIsFinite = true;
-        DropLosses();
+        Weight = 0;
+        LeavesLossesUnread = false;
+        losses?.Dispose();
+        losses = null;
     }
 }

@@ -67,6 +67,13 @@ internal sealed class StepClock(Strategy strategy, ModuleSpans? modules = null)
         return previous;
     }
 
+    /// <summary>Counts some of the time of the current phase towards another.</summary>
+    public void Reassign(TimeSpan time, StepPhase phase)
+    {
+        spent[(int)Phase] -= time;
+        spent[(int)phase] += time;
+    }
+
     /// <summary>Returns the time of each phase since the last call.</summary>
     public StepPhases ReadAndReset()
     {

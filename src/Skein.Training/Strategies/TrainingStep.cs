@@ -1,4 +1,5 @@
 using Skein.Training.Adapters;
+using Skein.Training.LibTorch.Cuda;
 using Skein.Training.Optimizers;
 using Skein.Training.Strategies;
 using Skein.Training.Strategies.GlobalBatch;
@@ -17,7 +18,7 @@ public class TrainingStep
     // As in clip_grad_norm_, this is added to the norm before dividing by it.
     private const double NormEpsilon = 1e-6;
 
-    // The norm takes a pass over all gradients, and on a GPU a wait for it.
+    // The norm takes a pass over all gradients.
     private const int StepsBetweenNorms = 100;
 
     private readonly StepBatch? batch;
@@ -87,6 +88,12 @@ public class TrainingStep
 
     /// <summary>The gradient norm before clipping; null if it was neither clipped nor measured.</summary>
     internal double? GradientNorm { get; private set; }
+
+    /// <summary>The GPU of all gradients, if the host must not wait for their norm; otherwise null.</summary>
+    internal Device? RunsAheadOf { get; init; }
+
+    /// <summary>Replaces <see cref="GradientNorm"/> if the host has not waited for it. Its reader disposes it.</summary>
+    internal Download? UnreadNorm { get; private set; }
 
     /// <summary>Set by a strategy whose ranks apply one gradient, to distribute Muon's work among them.</summary>
     internal IOrthogonalizer? Orthogonalizer { get; set; }
@@ -272,7 +279,7 @@ public class TrainingStep
 
         if (MaxNorm is not null || MeasuresNorm)
         {
-            if (squaredNorm is null && TryStepMuonWithOneWait(scale)) return;
+            if (squaredNorm is null && TryClipOnGpu(scale)) return;
             squaredNorm ??= Owner.ShardsParameters ? Owner.Layout.SquaredGradientNorm(static _ => 1) : Gradients.SquaredNorm(updated);
             GradientNorm = scale * Math.Sqrt(squaredNorm.Value);
             if (MaxNorm is not null && Owner.UpdatesLocally)
@@ -285,6 +292,11 @@ public class TrainingStep
             if (MaxNorm is { } limit) scale *= Math.Min(1, limit / (GradientNorm.Value + NormEpsilon));
         }
 
+        UpdateScaled(scale);
+    }
+
+    private void UpdateScaled(double scale)
+    {
         if (Optimizer is Muon muon)
         {
             Gradients.Scale(updated, scale);
@@ -297,23 +309,36 @@ public class TrainingStep
     }
 
     /// <summary>
-    /// The host must wait for Muon's exchange through NCCL before the update. Clipping on the GPU lets it read the norm in the same wait.
+    /// Clips and updates without first reading the norm. The host then runs ahead, or reads the norm in its wait for Muon's exchange
+    /// through NCCL. Returns false, without a change, in all other cases.
     /// </summary>
-    private bool TryStepMuonWithOneWait(double scale)
+    private bool TryClipOnGpu(double scale)
     {
-        if (Optimizer is not Muon muon || Orthogonalizer?.NcclDevice is not { } gpu) return false;
-        using DisposeScope scope = NewDisposeScope();
-        Tensor? squaredNorm = Owner.Layout.EnqueueSquaredGradientNorm(static _ => 1, gpu);
-        if (squaredNorm is null) return false;
-        Tensor norm = squaredNorm.sqrt().mul_(scale);
-        if (MaxNorm is { } limit) Gradients.Scale(updated, norm.add(NormEpsilon).reciprocal_().mul_(limit).clamp_max_(1.0).mul_(scale));
+        using Tensor? norm = EnqueueSquaredNorm()?.sqrt_().mul_(scale);
+        if (norm is null) return false;
+        if (RunsAheadOf is not null) UnreadNorm = new Download(norm);
+        using Tensor? factor = MaxNorm is { } limit ? norm.add(NormEpsilon).reciprocal_().mul_(limit).clamp_max_(1.0).mul_(scale) : null;
+        if (factor is not null) Gradients.Scale(updated, factor);
         else Gradients.Scale(updated, scale);
-        StepMuon(muon, () =>
+        if (RunsAheadOf is not null)
+        {
+            UpdateScaled(1);
+            return true;
+        }
+
+        StepMuon((Muon)Optimizer, () =>
         {
             GradientNorm = norm.ReadNumber();
             BeginChanges();
         });
         return true;
+    }
+
+    private Tensor? EnqueueSquaredNorm()
+    {
+        if (RunsAheadOf is { } own) return Gradients.SquaredNormOnDevice(updated.Select(static parameter => (parameter.grad, 1.0)), own);
+        Device? gpu = Optimizer is Muon ? Orthogonalizer?.NcclDevice : null;
+        return gpu is null ? null : Owner.Layout.EnqueueSquaredGradientNorm(static _ => 1, gpu);
     }
 
     private void StepMuon(Muon muon, Action beforeUpdate)

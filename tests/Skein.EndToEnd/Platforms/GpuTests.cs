@@ -224,7 +224,7 @@ public sealed class GpuTests : IDisposable
     [InlineData("{texts} --model {llama3} --precision fp32", "Float")]
     [InlineData("{texts} --model {llama3} --lora 2 --gradient-accumulation 2", "BFloat16")]
     [InlineData("{texts} --model {llama3} --lora 2 --precision bf16 --packing", "BFloat16")]
-    public async Task Step_waits_twice_and_multiplies_in_the_chosen_precision(string job, string? products, int maxLaunches = 7)
+    public async Task Step_never_waits_and_multiplies_in_the_chosen_precision(string job, string? products, int maxLaunches = 7)
     {
         SkipUnlessSimulated();
         await using var process = SkeinProcess.Start(
@@ -233,7 +233,7 @@ public sealed class GpuTests : IDisposable
         await TrainingResult.OfAsync(process);
         string[] step = ThirdStep();
         (int waits, int launches) = CountsOf(step);
-        Assert.Equal(2, waits);
+        Assert.Equal(0, waits);
         Assert.InRange(launches, 7, maxLaunches);
         Assert.Equal(
             products is null ? [] : [products],

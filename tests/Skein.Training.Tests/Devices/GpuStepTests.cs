@@ -26,7 +26,8 @@ public sealed class GpuStepTests
     public async Task Waits_and_launches_depend_on_neither_parameters_nor_micro_batches(string optimizer, string precision)
     {
         (long waits, long launches) = await CountAsync(layers: 1, microBatches: 1);
-        Assert.Equal(2, waits);
+        // Loss scaling must know whether the gradients have overflowed.
+        Assert.Equal(precision == "fp16-mixed" ? 1 : 0, waits);
         Assert.InRange(launches, 1, 30);
         Assert.Equal((waits, launches), await CountAsync(layers: 20, microBatches: 3));
 

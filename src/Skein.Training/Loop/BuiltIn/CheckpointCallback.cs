@@ -267,6 +267,7 @@ internal sealed class CheckpointCallback(TrainerState state) : ITrainerCallback
     private void Save(FitState fit)
     {
         if (Current!.HasSaved(state.Position)) return;
+        fit.Settle();
         state.Replicas.Verify();
         using (Activity? activity = TrainingInstruments.Activities.StartActivity("checkpoint"))
         {

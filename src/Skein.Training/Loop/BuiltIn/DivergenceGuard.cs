@@ -1,5 +1,6 @@
 using Skein.Core;
 using Skein.Core.Notices;
+using Skein.Training.Callbacks;
 using static TorchSharp.torch;
 
 namespace Skein.Training.Loop.BuiltIn;
@@ -9,7 +10,7 @@ namespace Skein.Training.Loop.BuiltIn;
 /// <param name="rank">This one.</param>
 /// <param name="rateAdvice">The error's advice on the learning rate.</param>
 /// <param name="leavesOut">Whether such a step changes nothing, so that training goes on.</param>
-internal sealed class DivergenceGuard(ProcessGroup? group, int rank, string rateAdvice, bool leavesOut = false) : ITrainerCallback
+internal sealed class DivergenceGuard(ProcessGroup? group, int rank, string rateAdvice, bool leavesOut = false) : IStepReporter
 {
     private const string FirstStepRemedy =
         "no update has preceded it, so pass --detect-anomaly to find the samples and the layer, or --allow-non-finite to continue anyway";

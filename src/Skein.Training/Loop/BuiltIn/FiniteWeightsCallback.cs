@@ -1,8 +1,10 @@
+using Skein.Training.Callbacks;
+
 namespace Skein.Training.Loop.BuiltIn;
 
 /// <summary>Ends a fit with an error as soon as a step reveals that the weights are NaN or infinite.</summary>
 /// <remarks>
-/// The callback watches the loss and the gradient norm, which are on the host anyway. It inspects the weights only if one of those two is
+/// The callback watches the loss and the gradient norm, which the host reads anyway. It inspects the weights only if one of those two is
 /// not finite. The weights may still be finite: loss scaling and compression skip such an update, and an infinite loss can have finite
 /// gradients.
 /// <para>
@@ -12,7 +14,7 @@ namespace Skein.Training.Loop.BuiltIn;
 /// warning for each non-finite checkpoint, and an error from <c>Strategy.Complete</c>.
 /// </para>
 /// </remarks>
-internal sealed class FiniteWeightsCallback(string remedy) : ITrainerCallback
+internal sealed class FiniteWeightsCallback(string remedy) : IStepReporter
 {
     public void OnStepEnd(FitContext fit, StepInfo info)
     {

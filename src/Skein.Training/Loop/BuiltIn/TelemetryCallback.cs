@@ -3,7 +3,7 @@ using Skein.Training.Telemetry;
 
 namespace Skein.Training.Loop.BuiltIn;
 
-/// <summary>Reports steps to the OpenTelemetry instruments and the trace.</summary>
+/// <summary>Reports steps as OpenTelemetry activities, and to the trace.</summary>
 internal sealed class TelemetryCallback(ModuleSpans? modules) : ITrainerCallback
 {
     // An activity for every step would slow short steps down, and flood a collector.
@@ -18,7 +18,6 @@ internal sealed class TelemetryCallback(ModuleSpans? modules) : ITrainerCallback
     public void OnStepEnd(FitContext fit, StepInfo info)
     {
         modules?.EndStep();
-        TrainingInstruments.Record(info);
         activity?.SetTag("skein.training.step", fit.Position.TotalSteps).Dispose();
     }
 

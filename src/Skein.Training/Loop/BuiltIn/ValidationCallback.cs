@@ -105,6 +105,7 @@ internal sealed class ValidationCallback<TBatch> : ITrainerCallback
     private void Validate(int epoch)
     {
         FitState fit = state.Fit!;
+        fit.Settle();
         // SharedWork exists only in an asynchronous fit, whose workers must first finish all earlier steps.
         if (fit.End is null) state.SharedWork?.Barrier();
         fit.End ??= ConsensusModel.Run(() => Evaluate(fit, epoch));

@@ -69,7 +69,7 @@ internal sealed class StageRun(
         batch.Clock?.Enter(StepPhase.Other);
         Accumulation.Sums.CopyToGradients();
         exchange.Flush();
-        return loss + batch.ReadLosses();
+        return loss + batch.Losses.Read();
     }
 
     /// <summary>Runs one pass. Returns its loss if it is a forward pass through the last chunk, and otherwise 0.</summary>
