@@ -14,8 +14,6 @@ namespace Skein.Workloads.Images;
 /// </summary>
 internal abstract class ImageDataset(ImagePreprocessing preprocessing) : Dataset<(Tensor Features, Tensor Labels)>, IMovableRows
 {
-    private const int SidePerShift = 12;
-
     private readonly ImageShape shape = preprocessing.Shape;
     private long? epochSeed;
 
@@ -90,15 +88,12 @@ internal abstract class ImageDataset(ImagePreprocessing preprocessing) : Dataset
         else if (borrowed is null) Read(samples.ToArray(), batch, labels);
         else ReadWithBorrowed(samples.ToArray(), borrowed, batch, labels);
 
-        byte[] original = ArrayPool<byte>.Shared.Rent(shape.Length);
-        for (int i = 0; i < samples.Length && epochSeed is { } seed; i++)
-        {
-            Slice(batch, i).CopyTo(original);
-            Augment(original, new SplitMix64(seed, samples[i]), Slice(batch, i));
-        }
-
-        ArrayPool<byte>.Shared.Return(original);
-        return (Standardize(PinnedMemory.Upload(pixels, device), preprocessing), PinnedMemory.Upload(tensor(labels), device));
+        ImageMove[] moves = DrawMoves(samples);
+        bool movesOnHost = device.type == TorchSharp.DeviceType.CPU;
+        if (movesOnHost) MoveInPlace(moves, batch);
+        Tensor uploaded = PinnedMemory.Upload(pixels, device);
+        using Tensor? moved = movesOnHost || moves is [] ? null : ImageMove.Apply(moves, uploaded);
+        return (Standardize(moved ?? uploaded, preprocessing), PinnedMemory.Upload(tensor(labels), device));
     }
 
     protected internal override Dataset<(Tensor Features, Tensor Labels)> ForEpoch(long seed, int epoch)
@@ -138,22 +133,23 @@ internal abstract class ImageDataset(ImagePreprocessing preprocessing) : Dataset
         ArrayPool<byte>.Shared.Return(row);
     }
 
-    // Shifts by up to a twelfth of each side, repeating the border.
-    private void Augment(ReadOnlySpan<byte> source, SplitMix64 random, Span<byte> target)
+    // There are none outside a training epoch.
+    private ImageMove[] DrawMoves(ReadOnlySpan<long> samples)
     {
-        (int height, int width, int channels) = shape;
-        int down = Shift(ref random, height), right = Shift(ref random, width);
-        bool flips = Augmentation == ImageAugmentation.Flip && random.Next(2) == 1;
-        for (int y = 0, written = 0; y < height; y++)
-        {
-            ReadOnlySpan<byte> row = source.Slice(Math.Clamp(y - down, 0, height - 1) * width * channels, width * channels);
-            for (int x = 0; x < width; x++)
-            {
-                int from = Math.Clamp((flips ? width - 1 - x : x) - right, 0, width - 1) * channels;
-                for (int channel = 0; channel < channels; channel++) target[written++] = row[from + channel];
-            }
-        }
+        if (epochSeed is not { } seed) return [];
+        bool mayFlip = Augmentation == ImageAugmentation.Flip;
+        return Array.ConvertAll(samples.ToArray(), sample => ImageMove.Draw(new SplitMix64(seed, sample), shape, mayFlip));
     }
 
-    private static int Shift(ref SplitMix64 random, int side) => random.Next((2 * (side / SidePerShift)) + 1) - (side / SidePerShift);
+    private void MoveInPlace(ImageMove[] moves, Span<byte> batch)
+    {
+        byte[] original = ArrayPool<byte>.Shared.Rent(shape.Length);
+        for (int i = 0; i < moves.Length; i++)
+        {
+            Slice(batch, i).CopyTo(original);
+            moves[i].Apply(original, Slice(batch, i));
+        }
+
+        ArrayPool<byte>.Shared.Return(original);
+    }
 }

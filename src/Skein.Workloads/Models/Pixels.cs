@@ -21,7 +21,7 @@ internal static unsafe class Pixels
         if (pixels is not { dtype: ScalarType.Byte, device_type: DeviceType.CPU } || !pixels.is_contiguous()
             || pixels.numel() is 0 or > int.MaxValue / sizeof(float))
         {
-            return pixels.to(float32).sub_(offset).mul_(scale);
+            return offset == 0 && scale == 1 ? pixels.to(float32) : pixels.to(float32).sub_(offset).mul_(scale);
         }
 
         Tensor values = empty_like(pixels, float32);
