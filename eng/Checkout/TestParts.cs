@@ -123,7 +123,7 @@ internal static class TestParts
         Lazy<string[]> devices = new(TestGpus.Prepare);
         string trait = isSmoke ? "Smoke=Gpu" : OnGpu;
         List<TestSuite> suites = [new(EndToEnd, With, trait), new(TrainingTests, With, trait)];
-        if (!isSmoke) suites.Add(new(Cli, With, trait));
+        if (!isSmoke) suites.AddRange(new(Cli, With, trait), new(Workloads, With, trait));
         return [.. suites.Select(suite => suite with { Variables = devices })];
     }
 }

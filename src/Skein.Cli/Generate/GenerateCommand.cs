@@ -35,7 +35,7 @@ internal static class GenerateCommand
 
     public static Command Create() => NewCommand.Of(
         "generate", "Generate text with a trained or pretrained language model",
-        [Run, Prompt, Chat, SystemMessage, .. SamplingFlags.All, Texts, DeviceOption.Option, CheckpointPlace.Endpoint],
+        [Run, Prompt, Chat, SystemMessage, .. SamplingFlags.All, Texts, DeviceOption.Option, PrecisionOption.Option, CheckpointPlace.Endpoint],
         Read, GenerateAsync);
 
     private static Asked Read(ParseResult parsed)
@@ -67,8 +67,9 @@ internal static class GenerateCommand
                 $"decoding is greedy, since {GenerationConfig.Name} does not set do_sample; pass --temperature");
         }
 
+        WeightDtype? dtype = PrecisionOption.Read(asked.Parsed);
         Device device = await DeviceOption.LoadAsync(asked.Parsed);
-        using nn.Module<Tensor, Tensor> model = folder.Load(device);
+        using nn.Module<Tensor, Tensor> model = folder.Load(device, dtype);
         Print(asked, model, folder, prompt, options, asked.IsChat ? format.Reasoning : null);
         return ExitCodes.Done;
     }

@@ -21,7 +21,9 @@ namespace Skein.Cli.Predict;
 /// <param name="pretrained">The Hugging Face model; null for a built-in one.</param>
 /// <param name="folder">The model that answers; null without <c>--generate</c>.</param>
 /// <param name="device">The device of the network.</param>
-internal sealed class LanguageScoring(string path, PretrainedModel? pretrained, LanguageModelFolder? folder, Device device)
+/// <param name="dtype">Its dtype; null for the default.</param>
+internal sealed class LanguageScoring(
+    string path, PretrainedModel? pretrained, LanguageModelFolder? folder, Device device, WeightDtype? dtype)
 {
     public static Option<bool> Generate { get; } = NewOption.Flag(
         "--generate", "Also let a language model answer the prompts, and compare its answers with the data's: exact_match and chrf");
@@ -38,7 +40,8 @@ internal sealed class LanguageScoring(string path, PretrainedModel? pretrained, 
         // The loss does not depend on the settings of generation, so it must not fail on one that is not implemented.
         PretrainedModel? pretrained = folder is null ? OpenForLoss(path) : folder.Pretrained;
         if (pretrained is null) RefuseTokenFlags(parsed);
-        return new(path, pretrained, folder, await DeviceOption.LoadAsync(parsed));
+        WeightDtype? dtype = PrecisionOption.Read(parsed);
+        return new(path, pretrained, folder, await DeviceOption.LoadAsync(parsed), dtype);
     }
 
     /// <summary>Refuses the options that need a pretrained language model.</summary>
@@ -106,11 +109,11 @@ internal sealed class LanguageScoring(string path, PretrainedModel? pretrained, 
     private LanguageEvaluation? MeasureLoss(ParseResult parsed, string source, PredictionOptions options)
     {
         // A built-in model has no format for prompts, so its loss needs plain text.
-        if (pretrained is null) return folder is null ? LanguageEvaluation.OfBuiltIn(path, source, options, device) : null;
+        if (pretrained is null) return folder is null ? LanguageEvaluation.OfBuiltIn(path, source, options, device, dtype) : null;
         (LanguageData data, FineTuningOptions settings) = ExampleInspection.Read(parsed, source);
         try
         {
-            return LanguageEvaluation.OfPretrained(pretrained, data, settings, options, device);
+            return LanguageEvaluation.OfPretrained(pretrained, data, settings, options, device, dtype);
         }
         catch (InvalidDataException error) when (folder is { ContinuesAnyText: true })
         {
@@ -124,7 +127,7 @@ internal sealed class LanguageScoring(string path, PretrainedModel? pretrained, 
     {
         // As in skein predict, so that the answers are the same.
         torch.set_num_threads(1);
-        using var predictor = new LanguagePredictor(folder!, folder!.Load(device));
+        using var predictor = new LanguagePredictor(folder!, folder!.Load(device, dtype));
         return predictor.Score(source, options);
     }
 }

@@ -73,7 +73,7 @@ internal static class PredictCommands
         "predict", "Write a trained model's predictions for new data",
         [
             Model, Data, Output, Workers, LocalData, Copy, Explain, Interval, Top, Threshold, MaxBoxes, Fps, .. SamplingFlags.All,
-            JobFlags.Get("--chat-template"), DeviceOption.Option, .. TableFlags.All, CheckpointPlace.Endpoint,
+            JobFlags.Get("--chat-template"), DeviceOption.Option, PrecisionOption.Option, .. TableFlags.All, CheckpointPlace.Endpoint,
         ],
         static (parsed, _) => RunAsync(parsed, OpenAsync, (predictor, data, options) =>
         {
@@ -102,7 +102,7 @@ internal static class PredictCommands
         "evaluate", "Measure a trained model on labeled data",
         [
             Model, Data, Labels, History, Workers, LocalData, Threshold, MaxBoxes, LanguageScoring.Generate, .. SamplingFlags.All,
-            DeviceOption.Option, .. TableFlags.All, .. ExampleInspection.Flags, CheckpointPlace.Endpoint,
+            DeviceOption.Option, PrecisionOption.Option, .. TableFlags.All, .. ExampleInspection.Flags, CheckpointPlace.Endpoint,
         ],
         static (parsed, _) => EvaluateAsync(parsed));
 
@@ -128,6 +128,7 @@ internal static class PredictCommands
         }
 
         LanguageScoring.RefuseTokenFlags(parsed);
+        PrecisionOption.Refuse(parsed);
         return RunAsync(parsed, OpenForEvaluationAsync, Evaluate);
     }
 
@@ -160,14 +161,18 @@ internal static class PredictCommands
             throw new UsageException("--device cuda needs a run directory or a model folder, because exported files run on the CPU");
         }
 
+        bool isLanguageModel = !isOnnx && LanguageModelFolder.IsAt(model);
+        if (!isLanguageModel || workload is not null) PrecisionOption.Refuse(parsed);
+        WeightDtype? dtype = PrecisionOption.Read(parsed);
         if (isOnnx && (workload is null || !File.Exists(model))) return OnnxPredictor.Open(model);
 
         // A wrong path is reported before LibTorch is downloaded or loaded.
-        if (!isOnnx && !LanguageModelFolder.IsAt(model)) ModelFolder.Describe(model);
+        if (!isOnnx && !isLanguageModel) ModelFolder.Describe(model);
         Device device = await DeviceOption.LoadAsync(parsed);
 
         // The workers are the parallelism, and one thread each keeps the results independent of their number.
         torch.set_num_threads(1);
+        if (dtype is not null) return LanguagePredictor.Load(model, device, dtype);
         return isOnnx ? OnnxPredictor.Open(model, workload!) : TrainedModel.LoadPredictor(model, workload, device);
     }
 

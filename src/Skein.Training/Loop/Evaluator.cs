@@ -1,5 +1,6 @@
 using Skein.Core;
 using Skein.Training.Data;
+using Skein.Training.Models.Fused;
 using Skein.Training.Recording;
 using Skein.Training.Telemetry;
 using TorchSharp;
@@ -91,7 +92,12 @@ internal sealed class Evaluator<TBatch>(TrainerState state, Objective<TBatch> ob
             ScalarSweep.BeginPass();
             using DisposeScope scope = NewDisposeScope();
             using PassCollectives.Scope pass = collectives.Begin(isDummy: step.Count == 0);
-            objective.Measure(Strategy, step.Read(0), step.Count, sums);
+            TBatch batch = step.Read(0);
+            // A GPU evaluates as it trains, since float32 would leave its tensor cores unused.
+            bool isOnGpu = device.type == DeviceType.CUDA;
+            using Autocast? precision = isOnGpu && state.Precision is { } mixed ? new Autocast(mixed.Type, DeviceType.CUDA) : null;
+            using FusedOperator.Scope? fused = isOnGpu && state.FusesOperators ? FusedOperator.Enable() : null;
+            objective.Measure(Strategy, batch, step.Count, sums);
             // A collective in the pass would have set this to true.
             collectives.AreCalled ??= false;
         }

@@ -5,7 +5,8 @@ namespace Skein.Training;
 
 /// <summary>
 /// Automatic mixed precision (Micikevicius et al. 2018, "Mixed precision training"): parameters, gradients and optimizer state stay in
-/// float32, while the forward passes of training run under <see cref="Autocast"/>. Evaluation runs in float32.
+/// float32, while the forward passes of training run under <see cref="Autocast"/>. A trainer's evaluations on a GPU do so
+/// too. All other evaluations, and predictions, run in float32.
 /// </summary>
 public sealed record MixedPrecision
 {

@@ -1,4 +1,5 @@
 using System.Runtime.InteropServices;
+using Skein.Training.LibTorch;
 using Skein.Workloads.Transformers;
 
 namespace Skein.Workloads.Language;
@@ -8,8 +9,9 @@ namespace Skein.Workloads.Language;
 /// "Orca", iteration-level scheduling). Not thread-safe, but several batches can share a model.
 /// </summary>
 /// <remarks>
-/// A text's logits do not depend on the other texts: its prompt is read alone, it attends to its own cache, and on the CPU
-/// <c>RowProducts</c> gives each row the same bits in any batch. Padding the prompts to one length would also waste arithmetic.
+/// On the CPU, a text's logits do not depend on the other texts: its prompt is read alone, it attends to its own cache, and
+/// <c>RowProducts</c> gives each row the same bits in any batch. A GPU attends to all caches at once, in a <see cref="CacheStack"/>, and
+/// reads short prompts of one length together. Padding the prompts to one length would waste arithmetic.
 /// A prompt is read in chunks of a fixed size (Agrawal et al. 2023, "Sarathi"), which bounds the time and the memory of a pass.
 /// Chunks that another text has read come from the <see cref="PrefixCache"/>, so the weights must not change while a batch exists.
 /// </remarks>
@@ -27,6 +29,9 @@ internal sealed class GenerationBatch : IDisposable
     /// <summary>The chunk on a CPU, where this is still efficient. A conversation's next turn reads up to a chunk again.</summary>
     public const int CpuChunkTokens = ChunkTokens / 2;
 
+    // The padding that a stack of caches may have even if that more than doubles it.
+    private const int FreePaddingTokens = 8192;
+
     private readonly nn.Module<Tensor, Tensor> model;
     private readonly int context;
     private readonly List<Member> members = [];
@@ -43,13 +48,15 @@ internal sealed class GenerationBatch : IDisposable
         this.model = model;
         this.context = context;
         device = model.parameters().First().device;
-        chunkTokens = device.type == TorchSharp.DeviceType.CPU ? CpuChunkTokens : ChunkTokens;
+        chunkTokens = IsOnCpu ? CpuChunkTokens : ChunkTokens;
         prefixes = new(chunkTokens, (model as Gpt)?.ShortContext, retainedBytes);
     }
 
     public bool IsEmpty => members.Count == 0;
 
     public bool IsFull => members.Count == Capacity;
+
+    private bool IsOnCpu => device.type == TorchSharp.DeviceType.CPU;
 
     /// <summary>Generates texts to their ends. Each starts as soon as the batch has room.</summary>
     /// <param name="model">As for the constructor.</param>
@@ -118,7 +125,33 @@ internal sealed class GenerationBatch : IDisposable
         foreach (Member member in members.Where(static member => member.Cache.Unread == 0)) RestartIfNeeded(gpt, member);
         IEnumerable<Member[]> together = members.Where(static member => member.Cache.Unread == 0)
             .GroupBy(member => member.Cache.Length > gpt.ShortContext).Select(static group => group.ToArray());
-        return [.. together, .. ChoosePrompts(promptTokens).Chunk(1)];
+        List<Member> prompts = ChoosePrompts(promptTokens);
+        return IsOnCpu ? [.. together, .. prompts.Chunk(1)] : [.. together.SelectMany(LimitPadding), .. GroupShortPrompts(prompts)];
+    }
+
+    // A stack pads every cache to the longest, so a few long texts get passes of their own.
+    private static IEnumerable<Member[]> LimitPadding(Member[] texts)
+    {
+        List<Member> pass = [];
+        foreach (Member member in texts.OrderByDescending(static member => member.Cache.Length))
+        {
+            pass.Add(member);
+            long tokens = pass.Sum(static one => (long)one.Cache.Length);
+            long padding = ((long)pass.Count * pass[0].Cache.Length) - tokens;
+            if (padding <= Math.Max(tokens, FreePaddingTokens)) continue;
+            yield return [.. pass[..^1]];
+            pass = [member];
+        }
+
+        yield return [.. pass];
+    }
+
+    // A longer prompt is read alone, so that the others can copy its chunks.
+    private IEnumerable<Member[]> GroupShortPrompts(List<Member> prompts)
+    {
+        ILookup<bool, Member> byIsShort = prompts.ToLookup(member => member.Cache.PromptLength <= chunkTokens);
+        IEnumerable<Member[]> alike = byIsShort[true].GroupBy(static member => member.Cache.PromptLength, static (_, all) => all.ToArray());
+        return [.. alike, .. byIsShort[false].Chunk(1)];
     }
 
     // A text is read as a prompt whenever its cache cannot take one more token.
@@ -166,7 +199,7 @@ internal sealed class GenerationBatch : IDisposable
     {
         IEnumerable<int> ids = pass.SelectMany(member => member.Text.Tokens.TakeLast(fromEnd).Take(count));
         long[] tokens = [.. ids.Select(static token => (long)token)];
-        return tensor(tokens, [pass.Length, count], device: device);
+        return PinnedMemory.Upload(tensor(tokens, [pass.Length, count]), device);
     }
 
     private sealed record Member(GeneratedSequence Text, KeyValueCache Cache);

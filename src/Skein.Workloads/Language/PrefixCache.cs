@@ -37,6 +37,8 @@ internal sealed class PrefixCache(int chunkTokens, int? shortContext, long maxBy
     /// <summary>Takes over the cache of a text that has ended.</summary>
     public void Retain(KeyValueCache cache)
     {
+        // Otherwise it would keep the memory of the texts that were generated with it.
+        if (CountReusable(cache) > 0) cache.Unstack();
         bytes += cache.Bytes;
         finished.Add(cache);
         if (CountReusable(cache) == 0 || cache.Bytes > maxBytes)

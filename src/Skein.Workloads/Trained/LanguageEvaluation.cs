@@ -27,11 +27,12 @@ internal sealed record LanguageEvaluation(int Sequences, long Tokens, double Los
     /// <param name="settings">The context length. By default, a fine-tuned model has that of its training.</param>
     /// <param name="options">Null for the defaults. Only its notices, progress and cancellation apply.</param>
     /// <param name="device">The device of the network; null for the CPU.</param>
+    /// <param name="dtype">The dtype of the network; null for that of <see cref="InferenceDtype"/>.</param>
     /// <exception cref="ArgumentException">The model is an encoder, or the context length is out of range.</exception>
     /// <exception cref="InvalidDataException">The data or the model's weights are bad.</exception>
     public static LanguageEvaluation OfPretrained(
         PretrainedModel model, LanguageData data, FineTuningOptions? settings = null, PredictionOptions? options = null,
-        Device? device = null)
+        Device? device = null, WeightDtype? dtype = null)
     {
         (settings, options) = (settings ?? new(), options ?? new());
         if (settings.Context is null && File.Exists(Path.Combine(model.Folder, ModelFolder.DescriptionFile))
@@ -41,19 +42,20 @@ internal sealed record LanguageEvaluation(int Sequences, long Tokens, double Los
         }
 
         PreparedSequences prepared = Prepare(model, data, settings, options);
-        using nn.Module<Tensor, Tensor> module = model.LoadLanguageModel(WeightDtype.AsStored);
-        return Of(model.Tokenizer, module.MoveTo(device ?? CPU), prepared.Test, options);
+        device ??= CPU;
+        using nn.Module<Tensor, Tensor> module = model.LoadLanguageModel(dtype ?? InferenceDtype.Choose(model.Folder, model, device));
+        return Of(model.Tokenizer, module.MoveTo(device), prepared.Test, options);
     }
 
     /// <summary>Evaluates a built-in model on a text, which is cut into windows as in training.</summary>
-    internal static LanguageEvaluation OfBuiltIn(string path, string data, PredictionOptions options, Device device)
+    internal static LanguageEvaluation OfBuiltIn(string path, string data, PredictionOptions options, Device device, WeightDtype? dtype = null)
     {
         var model = LanguageModelFolder.Open(path);
         LanguageOptions language = LanguageModel.OptionsOf(ModelFolder.Describe(path)) with { TextFile = data };
         var job = new TaskOptions { Data = data, SkipBadRows = options.Table.SkipBadRows, Encoding = options.Table.Encoding };
         var text = new TextWindows(language, job, new());
         CorpusSplit windows = options.Group.Together(() => text.CutWhole(options.Notify));
-        using nn.Module<Tensor, Tensor> module = model.Load(device);
+        using nn.Module<Tensor, Tensor> module = model.Load(device, dtype);
         return Of(model.Tokenizer, module, windows, options);
     }
 

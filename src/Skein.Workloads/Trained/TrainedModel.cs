@@ -120,11 +120,7 @@ public sealed class TrainedModel : IDisposable
     public static Predictor LoadPredictor(string path, Workload? workload, Device device)
     {
         ArgumentNullException.ThrowIfNull(device);
-        if (workload is null && LanguageModelFolder.IsAt(path))
-        {
-            var language = LanguageModelFolder.Open(path);
-            return OverlapCheck.Attach(new LanguagePredictor(language, language.Load(device)), path);
-        }
+        if (workload is null && LanguageModelFolder.IsAt(path)) return LanguagePredictor.Load(path, device, dtype: null);
 
         ModelDescription description = ModelFolder.Describe(path);
         if (workload is not null)

@@ -5,28 +5,39 @@ namespace Skein.Workloads.Transformers;
 /// <param name="mixFromStart">Causal attention without a cache: queries, keys and values [n, t, heads, d] to [n, t, h * d].</param>
 internal sealed class CachedAttention(int? window, Func<Tensor, Tensor, Tensor, Tensor> mixFromStart)
 {
-    /// <summary>Each text attends to its own cache, so none is padded, and none depends on the lengths of the others.</summary>
+    /// <summary>Adds the new keys and values [n, t, heads, d] to the caches, and returns the attention's result [n, t, h * d].</summary>
     public Tensor Mix(Tensor queries, Tensor keys, Tensor values, CachedTexts texts, int layer)
     {
-        var mixed = new Tensor[texts.Caches.Count];
-        foreach ((int text, KeyValueCache cache) in texts.Caches.Index())
+        if (texts.Stack is { } stack)
         {
-            (Tensor allKeys, Tensor allValues) = cache.Add(layer, keys.narrow(0, text, 1), values.narrow(0, text, 1));
-            Tensor own = queries.narrow(0, text, 1);
-            if (cache.Length == 0) mixed[text] = mixFromStart(own, allKeys, allValues);
-            else mixed[text] = own.size(1) == 1 ? MixLast(own, allKeys, allValues) : MixChunk(own, allKeys, allValues);
+            (Tensor allKeys, Tensor allValues) = stack.Add(layer, texts.Places!, keys, values);
+            (long first, Tensor visible) = texts.FindVisible(window);
+            return MixLast(queries, allKeys.narrow(1, first, visible.size(3)), allValues.narrow(1, first, visible.size(3)), visible);
         }
 
-        return cat(mixed, 0);
+        (Tensor Keys, Tensor Values)[] cached =
+            [.. texts.Caches.Select((cache, text) => cache.Add(layer, keys.narrow(0, text, 1), values.narrow(0, text, 1)))];
+        if (texts.Longest == 0 && cached.Length > 1) return mixFromStart(queries, keys, values);
+        // Each text attends to its own cache, so none is padded, and none depends on the lengths of the others.
+        return cat([.. cached.Select((own, text) => MixOne(queries.narrow(0, text, 1), own.Keys, own.Values))], 0);
     }
 
-    // The last token's queries [1, 1, h, d], and the keys and values of all tokens, to [1, 1, h * d].
-    private Tensor MixLast(Tensor queries, Tensor keys, Tensor values)
+    // The last tokens' queries [n, 1, h, d], and keys and values [n, t, heads, d], to [n, 1, h * d].
+    private static Tensor MixLast(Tensor queries, Tensor keys, Tensor values, Tensor? visible)
     {
-        if (window is { } last && last < keys.shape[1]) (keys, values) = (keys.narrow(1, -last, last), values.narrow(1, -last, last));
         // The heads that share a key head pass as its sequence of queries, which saves repeating the cache for each of them.
-        Tensor grouped = queries.reshape(1, keys.shape[2], -1, keys.size(3));
-        return nn.functional.scaled_dot_product_attention(grouped, keys.transpose(1, 2), values.transpose(1, 2)).reshape(1, 1, -1);
+        Tensor grouped = queries.reshape(keys.size(0), keys.size(2), -1, keys.size(3));
+        Tensor mixed = nn.functional.scaled_dot_product_attention(grouped, keys.transpose(1, 2), values.transpose(1, 2), visible);
+        return mixed.reshape(keys.size(0), 1, -1);
+    }
+
+    // One text's new queries, and the keys and values of all its tokens.
+    private Tensor MixOne(Tensor queries, Tensor keys, Tensor values)
+    {
+        if (queries.size(1) == keys.size(1)) return mixFromStart(queries, keys, values);
+        if (queries.size(1) > 1) return MixChunk(queries, keys, values);
+        if (window is { } last && last < keys.size(1)) (keys, values) = (keys.narrow(1, -last, last), values.narrow(1, -last, last));
+        return MixLast(queries, keys, values, visible: null);
     }
 
     // The last tokens' queries [1, t, h, d], and the keys and values of all tokens, to [1, t, h * d].

@@ -11,6 +11,17 @@ internal sealed class KeyValueCache(int capacity) : IDisposable
 
     private readonly List<(Tensor Keys, Tensor Values)> layers = [];
 
+    // Whether the layers are rows of a stack's tensors, whose whole memory they keep alive.
+    private bool isView;
+
+    public int Capacity => capacity;
+
+    /// <summary>The number of layers that have written to it.</summary>
+    public int Layers => layers.Count;
+
+    /// <summary>The stack of which it is a row; or null.</summary>
+    public CacheStack? Stack { get; set; }
+
     /// <summary>The number of tokens that all layers have read.</summary>
     public int Length { get; private set; }
 
@@ -23,13 +34,16 @@ internal sealed class KeyValueCache(int capacity) : IDisposable
     /// <summary>The memory that it has allocated.</summary>
     public long Bytes => layers.Sum(static layer => (layer.Keys.numel() + layer.Values.numel()) * layer.Keys.element_size());
 
+    /// <summary>A layer's memory, [1, at least <see cref="Length"/>, heads, width].</summary>
+    public (Tensor Keys, Tensor Values) this[int layer] => layers[layer];
+
     /// <summary>Adds what a layer has made of the tokens that follow, and returns all that it has, both [1, t, heads, width].</summary>
     public (Tensor Keys, Tensor Values) Add(int layer, Tensor keys, Tensor values)
     {
         long count = keys.shape[1];
         long needed = Math.Max(PromptLength, Length + count);
         if (layer == layers.Count) layers.Add((Allocate(keys, needed), Allocate(values, needed)));
-        if (layers[layer].Keys.size(1) < needed) layers[layer] = (Grow(layers[layer].Keys, needed), Grow(layers[layer].Values, needed));
+        if (layers[layer].Keys.size(1) < needed) Reallocate(layer, needed);
         (Tensor allKeys, Tensor allValues) = layers[layer];
         allKeys.narrow(1, Length, count).copy_(keys);
         allValues.narrow(1, Length, count).copy_(values);
@@ -49,6 +63,21 @@ internal sealed class KeyValueCache(int capacity) : IDisposable
         Advance(count);
     }
 
+    /// <summary>Copies a layer's tokens into rows of a stack, which it then uses and disposes.</summary>
+    public void MoveLayer(int layer, Tensor keys, Tensor values)
+    {
+        Replace(layer, keys.DetachFromDisposeScope(), values.DetachFromDisposeScope());
+        isView = true;
+    }
+
+    /// <summary>Moves into memory of its own, so that it can outlive the other rows of a stack without keeping them.</summary>
+    public void Unstack()
+    {
+        if (!isView) return;
+        for (int layer = 0; layer < layers.Count; layer++) Reallocate(layer, Length);
+        isView = false;
+    }
+
     /// <summary>Records that all layers have read more tokens.</summary>
     public void Advance(int tokens) => Length += tokens;
 
@@ -61,6 +90,7 @@ internal sealed class KeyValueCache(int capacity) : IDisposable
 
     public void Dispose()
     {
+        Stack?.Dispose();
         foreach ((Tensor keys, Tensor values) in layers)
         {
             keys.Dispose();
@@ -74,11 +104,19 @@ internal sealed class KeyValueCache(int capacity) : IDisposable
         return like.new_empty([1, tokens, like.size(2), like.size(3)]).DetachFromDisposeScope();
     }
 
-    private Tensor Grow(Tensor full, long needed)
+    private void Reallocate(int layer, long needed)
     {
-        Tensor larger = Allocate(full, needed);
-        larger.narrow(1, 0, Length).copy_(full.narrow(1, 0, Length));
-        full.Dispose();
-        return larger;
+        Stack?.Dispose();
+        Replace(layer, Allocate(layers[layer].Keys, needed), Allocate(layers[layer].Values, needed));
+    }
+
+    private void Replace(int layer, Tensor keys, Tensor values)
+    {
+        using Tensor oldKeys = layers[layer].Keys, oldValues = layers[layer].Values;
+        layers[layer] = (keys, values);
+        // The views keep the old memory until their scope ends.
+        using var scope = NewDisposeScope();
+        keys.narrow(1, 0, Length).copy_(oldKeys.narrow(1, 0, Length));
+        values.narrow(1, 0, Length).copy_(oldValues.narrow(1, 0, Length));
     }
 }

@@ -1,4 +1,5 @@
 using Skein.Core.Files;
+using Skein.Training;
 using Skein.Training.Checkpointing;
 using Skein.Workloads.FineTuning;
 using Skein.Workloads.Language;
@@ -14,9 +15,9 @@ namespace Skein.Workloads.Trained.Language;
 /// </summary>
 internal sealed class LanguageModelFolder
 {
-    private readonly Func<nn.Module<Tensor, Tensor>> load;
+    private readonly Func<WeightDtype, nn.Module<Tensor, Tensor>> load;
 
-    private LanguageModelFolder(string path, TextTokenizer tokenizer, int context, Func<nn.Module<Tensor, Tensor>> load)
+    private LanguageModelFolder(string path, TextTokenizer tokenizer, int context, Func<WeightDtype, nn.Module<Tensor, Tensor>> load)
     {
         Path = path;
         Tokenizer = tokenizer;
@@ -84,9 +85,11 @@ internal sealed class LanguageModelFolder
     }
 
     /// <summary>Loads the network in evaluation mode. The caller disposes it.</summary>
-    public nn.Module<Tensor, Tensor> Load(Device device)
+    /// <param name="device">Its device.</param>
+    /// <param name="dtype">Its dtype; null for that of <see cref="InferenceDtype"/>.</param>
+    public nn.Module<Tensor, Tensor> Load(Device device, WeightDtype? dtype = null)
     {
-        nn.Module<Tensor, Tensor> module = load();
+        nn.Module<Tensor, Tensor> module = load(dtype ?? InferenceDtype.Choose(Path, Pretrained, device));
         try
         {
             module.eval();
@@ -140,7 +143,7 @@ internal sealed class LanguageModelFolder
                 $"these settings of {GenerationConfig.Name} are not used: {string.Join(", ", unused)}");
         }
 
-        return new(path, model.Tokenizer, model.Context, () => model.LoadLanguageModel(WeightDtype.AsStored))
+        return new(path, model.Tokenizer, model.Context, dtype => model.LoadLanguageModel(dtype))
         {
             Pretrained = model,
             Defaults = ChooseDefaults(model),
@@ -151,7 +154,14 @@ internal sealed class LanguageModelFolder
     private static LanguageModelFolder OpenBuiltIn(string path, ModelDescription description, Func<nn.Module<Tensor, Tensor>> load)
     {
         LanguageOptions language = LanguageModel.OptionsOf(description);
-        return new(path, TextTokenizer.Create(language.Tokenizer!), language.Context!.Value, load);
+        return new(path, TextTokenizer.Create(language.Tokenizer!), language.Context!.Value, LoadAs);
+
+        nn.Module<Tensor, Tensor> LoadAs(WeightDtype dtype)
+        {
+            nn.Module<Tensor, Tensor> module = load();
+            if (dtype == WeightDtype.BFloat16) DeferredWeights.Cast(module, bfloat16);
+            return module;
+        }
     }
 
     private static nn.Module<Tensor, Tensor> LoadEarly(string path, ModelDescription description)

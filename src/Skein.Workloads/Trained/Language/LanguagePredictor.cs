@@ -2,6 +2,7 @@ using Skein.Core.Numerics;
 using Skein.Data;
 using Skein.Workloads.FineTuning.Answers;
 using Skein.Workloads.Language;
+using Skein.Workloads.Pretrained;
 
 namespace Skein.Workloads.Trained.Language;
 
@@ -26,6 +27,13 @@ internal sealed class LanguagePredictor(LanguageModelFolder folder, nn.Module<Te
     public long GeneratedTokens => Interlocked.Read(ref generatedTokens);
 
     internal override bool DividesRows => true;
+
+    /// <summary>Loads a stored model onto a device, in a dtype or else in that of <see cref="InferenceDtype"/>.</summary>
+    public static Predictor Load(string path, Device device, WeightDtype? dtype)
+    {
+        var stored = LanguageModelFolder.Open(path);
+        return OverlapCheck.Attach(new LanguagePredictor(stored, stored.Load(device, dtype)), path);
+    }
 
     protected override PredictionTable Tabulate(string data, PredictionOptions options)
     {
