@@ -25,7 +25,7 @@ internal sealed class SourceScorer(nn.Module<Tensor, Tensor> module, SequenceDat
     {
         using var noGradient = no_grad();
         using var scope = NewDisposeScope();
-        Tensor logits = module.call(data.Gather([sequence], device).Features);
+        Tensor logits = module.call(data.Gather([sequence], device).Features).to(float32);
         foreach ((int source, int[] values) in SourceSequences.Separate(data.Split.Corpus, data.Split.RangesOf(sequence)[0]))
         {
             long[] labels = Array.ConvertAll(values[1..], static value => value < 0 ? SequenceDataset.Ignored : value);
