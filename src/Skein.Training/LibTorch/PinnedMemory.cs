@@ -8,11 +8,10 @@ namespace Skein.Training.LibTorch;
 /// <summary>Moves batches to a GPU through page-locked memory, so that the host does not wait for the GPU. Thread-safe.</summary>
 /// <remarks>
 /// <para>
-/// A trainer prefetches the next batch on a second CUDA stream. In a single process, the host runs a step ahead of the GPU, unless
-/// <c>fp16-mixed</c> makes it wait for the check for overflow. With several ranks, it waits for the GPU at most twice per step. Checkpoints
-/// and collectives through host memory add waits. So does every 100th step of <c>ddp</c> and <c>sharded</c>, for each bucket or unit, to
-/// record the rank's own gradient norm. <c>fp16-mixed</c> with Muon and NCCL adds one wait, because the check for overflow precedes Muon's
-/// exchange.
+/// A trainer prefetches the next batch on a second CUDA stream. In a single process, the host runs a step ahead of the GPU. It waits once
+/// per step under data parallelism with NCCL, and twice under the other strategies. <c>fp16-mixed</c> adds at most one wait, for the check
+/// for overflow. Checkpoints and collectives through host memory add waits. So does every 100th step of <c>ddp</c> and <c>sharded</c>, for
+/// each bucket or unit, to record the rank's own gradient norm.
 /// </para>
 /// <para>
 /// <c>--detect-anomaly</c> waits for each module, and <c>--offload-optimizer</c> for each unit. <c>--packing</c> waits for each layer in a

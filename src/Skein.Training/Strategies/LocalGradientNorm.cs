@@ -66,7 +66,8 @@ internal sealed class LocalGradientNorm
         squaredNorm += Gradients.SquaredNorm(dense.Select(static gradient => (gradient, 1.0)));
     }
 
-    private static bool IsDue(TrainingStep step)
+    /// <summary>Returns whether a step is measured. The same on all ranks.</summary>
+    public static bool IsDue(TrainingStep step)
     {
         if (step.Owner.WorldSize == 1 || step.Position is not { } position || step.Parameters.Count == 0) return false;
         long number = position.TotalSteps + 1;

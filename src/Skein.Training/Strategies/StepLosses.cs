@@ -50,6 +50,15 @@ internal sealed class StepLosses(Action<double>? lossRead) : IDisposable
         return sum;
     }
 
+    /// <summary>Returns the same sum as one float32 on their GPU, without reading them.</summary>
+    public Tensor SumOnDevice(Device gpu)
+    {
+        if (unread.Count == 0) return zeros(1, float32, gpu);
+        using DisposeScope scope = NewDisposeScope();
+        Tensor factors = PinnedMemory.Upload(tensor(unread.ConvertAll(static part => part.Factor), float64, CPU), gpu);
+        return factors.mul_(StackUnread().flatten()).sum([0], keepdim: true).to(float32).MoveToOuterDisposeScope();
+    }
+
     /// <summary>Frees the unread losses.</summary>
     public void Dispose()
     {

@@ -95,6 +95,9 @@ public class TrainingStep
     /// <summary>Replaces <see cref="GradientNorm"/> if the host has not waited for it. Its reader disposes it.</summary>
     internal Download? UnreadNorm { get; private set; }
 
+    /// <summary>Set by a strategy that reads the loss in its wait for NCCL, just before the parameters change.</summary>
+    internal Action? WaitForLoss { get; set; }
+
     /// <summary>Set by a strategy whose ranks apply one gradient, to distribute Muon's work among them.</summary>
     internal IOrthogonalizer? Orthogonalizer { get; set; }
 
@@ -292,64 +295,53 @@ public class TrainingStep
             if (MaxNorm is { } limit) scale *= Math.Min(1, limit / (GradientNorm.Value + NormEpsilon));
         }
 
-        UpdateScaled(scale);
+        UpdateScaled(scale, normToRead: null);
     }
 
-    private void UpdateScaled(double scale)
+    private void UpdateScaled(double scale, Tensor? normToRead)
     {
         if (Optimizer is Muon muon)
         {
             Gradients.Scale(updated, scale);
-            StepMuon(muon, BeginChanges);
+            StepMuon(muon, normToRead);
             return;
         }
 
-        BeginChanges();
+        BeginChanges(normToRead);
         FusedOptimizer.Step(Optimizer, updated, scale);
     }
 
     /// <summary>
-    /// Clips and updates without first reading the norm. The host then runs ahead, or reads the norm in its wait for Muon's exchange
-    /// through NCCL. Returns false, without a change, in all other cases.
+    /// Clips and updates without first reading the norm. The host then runs ahead, or reads the norm in a wait for NCCL that it needs for
+    /// the loss or for Muon's exchange. Returns false, without a change, in all other cases.
     /// </summary>
     private bool TryClipOnGpu(double scale)
     {
-        using Tensor? norm = EnqueueSquaredNorm()?.sqrt_().mul_(scale);
+        Device? gpu = RunsAheadOf ?? (Optimizer is Muon || WaitForLoss is not null ? Orthogonalizer?.NcclDevice : null);
+        using Tensor? norm = gpu is null ? null : EnqueueSquaredNorm(gpu)?.sqrt_().mul_(scale);
         if (norm is null) return false;
         if (RunsAheadOf is not null) UnreadNorm = new Download(norm);
         using Tensor? factor = MaxNorm is { } limit ? norm.add(NormEpsilon).reciprocal_().mul_(limit).clamp_max_(1.0).mul_(scale) : null;
         if (factor is not null) Gradients.Scale(updated, factor);
-        else Gradients.Scale(updated, scale);
-        if (RunsAheadOf is not null)
-        {
-            UpdateScaled(1);
-            return true;
-        }
-
-        StepMuon((Muon)Optimizer, () =>
-        {
-            GradientNorm = norm.ReadNumber();
-            BeginChanges();
-        });
+        UpdateScaled(factor is null ? scale : 1, normToRead: UnreadNorm is null ? norm : null);
         return true;
     }
 
-    private Tensor? EnqueueSquaredNorm()
-    {
-        if (RunsAheadOf is { } own) return Gradients.SquaredNormOnDevice(updated.Select(static parameter => (parameter.grad, 1.0)), own);
-        Device? gpu = Optimizer is Muon ? Orthogonalizer?.NcclDevice : null;
-        return gpu is null ? null : Owner.Layout.EnqueueSquaredGradientNorm(static _ => 1, gpu);
-    }
+    private Tensor? EnqueueSquaredNorm(Device gpu) => Owner.ShardsParameters
+        ? Owner.Layout.EnqueueSquaredGradientNorm(static _ => 1, gpu)
+        : Gradients.SquaredNormOnDevice(updated.Select(static parameter => (parameter.grad, 1.0)), gpu);
 
-    private void StepMuon(Muon muon, Action beforeUpdate)
+    private void StepMuon(Muon muon, Tensor? normToRead)
     {
         bool trainsInBFloat16 = batch?.Precision?.Type == bfloat16 || Owner.Trained.Any(static parameter => parameter.dtype == bfloat16);
-        muon.StepWith(Orthogonalizer, beforeUpdate, trainsInBFloat16);
+        muon.StepWith(Orthogonalizer, () => BeginChanges(normToRead), trainsInBFloat16);
     }
 
-    // Waits for NCCL before the first change. If the norm was read, the collectives have ended, and the host need not wait again.
-    private void BeginChanges()
+    // Waits for NCCL before the first change. The loss and the norm follow the collectives, so the host waits only once for all of them.
+    private void BeginChanges(Tensor? normToRead)
     {
+        WaitForLoss?.Invoke();
+        if (normToRead is not null) GradientNorm = normToRead.ReadNumber();
         Owner.ConfirmCollectives();
         HasChanged = true;
     }

@@ -39,11 +39,12 @@ public sealed class NcclTests : IDisposable
         Assert.All(nccl.Concat(await TrainAsync(name)), rank => Assert.Equal(nccl[0].State, rank.State));
         Models.AssertClose(host[0].State, nccl[0].State, 1e-5, 1e-6);
         Models.AssertClose([.. host[0].Losses, host[0].Evaluation], [.. nccl[0].Losses, nccl[0].Evaluation], 1e-5, 1e-6);
+        int maxWaits = name.StartsWith("ddp", StringComparison.Ordinal) ? 1 : 2;
         foreach (var gpu in steps.GroupBy(static step => step.Device, static (_, own) => own.ToArray()))
         {
             Assert.True(gpu[2].Calls > gpu[1].Calls);
             // An offloaded optimizer runs on the host.
-            if (name != "zero 2, offloaded") Assert.InRange(gpu[2].Waits - gpu[1].Waits, 1, 2);
+            if (name != "zero 2, offloaded") Assert.InRange(gpu[2].Waits - gpu[1].Waits, 1, maxWaits);
         }
     }
 

@@ -11,7 +11,7 @@ namespace Skein.Training.Backends.Nccl;
 /// <para>
 /// NCCL is not a <c>Transport</c>: transports carry bytes between host buffers, whereas NCCL replaces the copy to the host, the collective
 /// and the copy back. <c>HostBackend</c> is the reference and the fallback. This class calls NCCL's C API from C#, with no native code of
-/// Skein's own. The process group broadcasts NCCL's unique ID, and carries losses, flags and agreement checks. Three waits order a step:
+/// Skein's own. The process group broadcasts NCCL's unique ID, and carries flags and agreement checks. Three waits order a step:
 /// </para>
 /// <list type="number">
 /// <item>NCCL's stream waits for an event on the compute stream, so that a call's inputs are ready.</item>

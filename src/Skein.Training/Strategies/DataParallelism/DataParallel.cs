@@ -147,9 +147,24 @@ public sealed partial class DataParallel : GroupStrategy, IDeclaresTraits
         orthogonalizer ??= new ReplicaOrthogonalizer(Group, AddCommunicationTime) { Compresses = compression is not null };
         step.Orthogonalizer = orthogonalizer;
 
+        // Loss scaling waits for the gradients anyway, and the local gradient's record needs the local loss at once.
+        bool mayDeferLoss = step.Batch is { Scaler: null } && WorldSize > 1 && !IsInnerStrategy && !LocalGradientNorm.IsDue(step);
+        Device? gpu = mayDeferLoss ? orthogonalizer.NcclDevice : null;
+        if (gpu is not null) step.Batch!.LeavesLossesUnread = true;
+
         StepOutcome local = RunPasses(step);
         StepOutcome mean = AllReduceGradients(step, local);
-        return step.Update(mean);
+        return gpu is null ? step.Update(mean) : UpdateInOneWait(step, mean, gpu);
+    }
+
+    /// <summary>Updates the parameters, and adds the losses that the passes have left on the GPU to the outcome.</summary>
+    private StepOutcome UpdateInOneWait(TrainingStep step, StepOutcome mean, Device gpu)
+    {
+        using var loss = new DeviceLossAverage(step.Batch!, AddCommunicationTime);
+        loss.Start(Group, gpu);
+        step.WaitForLoss = loss.Wait;
+        step.Update(mean);
+        return mean with { Loss = mean.Loss + loss.Value };
     }
 
     /// <summary>Lets the buckets cross a network as bfloat16 if the gradients were computed in that type.</summary>
