@@ -69,7 +69,7 @@ enum Wait { None, OfOtherStreams, OfDefaultStream, OfHost };
 
 std::atomic<int> ignored = None;
 std::atomic<long> liveEvents;
-std::atomic<bool> blocksQuery;
+std::atomic<bool> blocksQuery, hasAsserted;
 thread_local int current = 0;
 thread_local long operators = 0;
 CUstream_st* defaults[MostDevices];
@@ -96,6 +96,9 @@ extern "C" {
 void simulatedIgnoreWaits(int kind) { simulatedKeepFreed((ignored = kind) != None); }
 bool simulatedFollowsOperators(cudaStream_t stream) { return stream == nullptr || stream->awaitedOperators == operators; }
 long simulatedLiveEvents() { return liveEvents; }
+
+// Makes every new event fail, as after a kernel's assertion.
+void simulatedAssert(bool fails) { hasAsserted = fails; }
 
 // Blocks the next query of an incomplete event until that is complete, as a busy driver can. Returns once a query is blocked.
 void simulatedBlockQuery() {
@@ -146,6 +149,7 @@ cudaError_t cudaStreamWaitEvent(cudaStream_t stream, cudaEvent_t event, unsigned
 }
 
 cudaError_t cudaEventCreateWithFlags(cudaEvent_t* event, unsigned) {
+  if (hasAsserted) return cudaErrorAssert;
   liveEvents++;
   return Return(event, new CUevent_st{defaults[current]});
 }

@@ -5,16 +5,21 @@
 // - reading device memory through a pointer crashes;
 // - each device has its own random generator, whose unseeded numbers differ from run to run;
 // - the backward pass runs on a separate thread for each device;
+// - a recurrent layer has the habits of cuDNN's, which RunRecurrentLayer lists;
+// - freed memory stays reserved until the allocator's cache is emptied;
 // - CUDA_VISIBLE_DEVICES sets the number of devices, and SIMULATED_GPU_BYTES the memory of each.
 // It counts memory, operator launches and the host's waits; see the C functions at the end. If SIMULATED_GPU_LOG names a file, each
 // launch and wait is also appended to it. If SIMULATED_GPU_PEAKS names one, each new peak of a device's memory is.
 // It says nothing about CUDA kernels, streams or speed.
 #include <ATen/CPUGeneratorImpl.h>
+#include <ATen/Context.h>
 #include <ATen/EmptyTensor.h>
 #include <ATen/core/dispatch/Dispatcher.h>
 #include <ATen/detail/CUDAHooksInterface.h>
 #include <ATen/native/CPUFallback.h>
+#include <ATen/ops/cat.h>
 #include <ATen/ops/from_blob.h>
+#include <c10/core/CachingDeviceAllocator.h>
 #include <c10/core/DeviceGuard.h>
 #include <c10/core/impl/alloc_cpu.h>
 #include <torch/library.h>
@@ -28,6 +33,7 @@
 #include <pthread.h>
 #include <set>
 #include <string_view>
+#include <utility>
 
 namespace {
 using namespace at;
@@ -52,7 +58,7 @@ constexpr uintptr_t DeviceBit = uintptr_t{1} << 62;
 
 void* HostAddress(const void* address) { return reinterpret_cast<void*>(reinterpret_cast<uintptr_t>(address) & ~DeviceBit); }
 
-enum Counter { Waits, Launches, BytesInUse, Allocations, PinnedUploads, PeakBytes, Counters };
+enum Counter { Waits, Launches, BytesInUse, Allocations, PinnedUploads, PeakBytes, ReservedBytes, TotalBytes, RnnWarnings, Counters };
 constexpr int MostDevices = 16;
 std::atomic<long> counts[MostDevices][Counters];
 std::atomic<long> fullAt[MostDevices];  // the number of the first allocation that fails; 0 for none
@@ -111,20 +117,40 @@ void CountPeak(long bytes) {
   std::fflush(log);
 }
 
-struct DeviceMemory final : c10::Allocator {
+struct DeviceMemory final : c10::DeviceAllocator {
   DataPtr allocate(size_t bytes) override {
     long number = ++counts[currentDevice][Allocations], full = fullAt[currentDevice];
     static const char* capacity = std::getenv("SIMULATED_GPU_BYTES");
     bool fits = (full == 0 || number < full) && (capacity == nullptr || counts[currentDevice][BytesInUse] + bytes <= std::stoul(capacity));
     TORCH_CHECK_WITH(OutOfMemoryError, bytes == 0 || fits, "CUDA out of memory. Tried to allocate ", bytes, " bytes.",
                      capacity == nullptr ? "" : c10::str(" The GPU has a total capacity of ", capacity, " bytes."));
-    CountPeak(counts[currentDevice][BytesInUse] += bytes);
+    long inUse = counts[currentDevice][BytesInUse] += bytes;
+    CountPeak(inUse);
+    if (inUse > counts[currentDevice][ReservedBytes]) counts[currentDevice][ReservedBytes] = inUse;
+    counts[currentDevice][TotalBytes] += bytes;
     void* host = c10::alloc_cpu(bytes);
     void* address = host == nullptr ? nullptr : reinterpret_cast<void*>(reinterpret_cast<uintptr_t>(host) | DeviceBit);
     return {address, new Block{host, bytes, currentDevice}, &Block::Free, Device(kCUDA, currentDevice)};
   }
 
   void copy_data(void* to, const void* from, size_t bytes) const override { std::memcpy(HostAddress(to), HostAddress(from), bytes); }
+  bool initialized() override { return true; }
+  void recordStream(const DataPtr&, Stream) override {}
+  void resetAccumulatedStats(DeviceIndex device) override { counts[device][TotalBytes] = 0; }
+  void resetPeakStats(DeviceIndex device) override { counts[device][PeakBytes] = counts[device][BytesInUse].load(); }
+
+  void emptyCache(c10::MempoolId_t pool) override {
+    TORCH_CHECK(pool.first == 0 && pool.second == 0, "there is no private pool");
+    for (auto& device : counts) device[ReservedBytes] = device[BytesInUse].load();
+  }
+
+  c10::CachingDeviceAllocator::DeviceStats getDeviceStats(DeviceIndex device) override {
+    TORCH_CHECK(device >= 0 && device < CountDevices(), "Invalid device argument ", device);
+    c10::CachingDeviceAllocator::DeviceStats stats;
+    stats.allocated_bytes[0] = {counts[device][BytesInUse], counts[device][PeakBytes], counts[device][TotalBytes]};
+    stats.reserved_bytes[0].current = counts[device][ReservedBytes];
+    return stats;
+  }
 } memory;
 REGISTER_ALLOCATOR(kCUDA, &memory)
 
@@ -217,7 +243,7 @@ Tensor CopyFrom(const Tensor& from, const Tensor& to, bool nonBlocking) {
 }
 
 Tensor& Copy(Tensor& to, const Tensor& from, bool nonBlocking) {
-  CopyFrom(from, to, nonBlocking);
+  if (!to.is_same(from)) CopyFrom(from, to, nonBlocking);
   return to;
 }
 
@@ -272,7 +298,7 @@ void RunWithDeviceGenerator(const c10::OperatorHandle& op, torch::jit::Stack* st
 void CountOperator(const c10::OperatorHandle& op, const torch::jit::Stack& stack) {
   const std::string& name = op.schema().name();
   auto arguments = torch::jit::last(stack, op.schema().arguments().size());
-  bool waits = op.hasTag(Tag::data_dependent_output) || op.hasTag(Tag::dynamic_output_shape);
+  bool waits = op.hasTag(Tag::data_dependent_output) || op.hasTag(Tag::dynamic_output_shape) || name == "aten::_coalesce";
   if (name == "aten::index" || name == "aten::_index_put_impl_") {
     waits = false;
     for (const c10::IValue& index : arguments[1].toListRef()) waits |= index.isTensor() && index.toTensor().dtype() == kBool;
@@ -313,12 +339,197 @@ void RunSoftmaxBackward(const c10::OperatorHandle& op, torch::jit::Stack* stack)
   stack->back() = stack->back().toTensor().to(inputType);
 }
 
+// CUDA knows without a kernel that a tensor equals itself, which LibTorch's attention layer asks in every call.
+void RunEqual(const c10::OperatorHandle& op, torch::jit::Stack* stack) {
+  if (!torch::jit::peek(*stack, 0, 2).toTensor().is_set_to(stack->back().toTensor())) return RunOnCpu(op, stack);
+  torch::jit::drop(*stack, 2);
+  stack->emplace_back(true);
+}
+
+// Converts each tensor of an argument or a result.
+template <class Convert>
+c10::IValue MapTensors(const c10::IValue& value, Convert convert) {
+  if (value.isTensor()) return value.toTensor().defined() ? convert(value.toTensor()) : value.toTensor();
+  if (!value.isTensorList()) return value;
+  c10::List<Tensor> converted;
+  for (const Tensor& tensor : value.toTensorVector()) converted.push_back(convert(tensor));
+  return converted;
+}
+
+// A sparse tensor's indices and values are dense tensors on its device, which the operators that only assemble or inspect it never read.
+void RunSparse(const c10::OperatorHandle& op, torch::jit::Stack* stack) {
+  static const std::set<std::string> structural = {
+      "empty", "empty_like", "clone", "copy_", "copy_sparse_to_sparse_", "zero_", "resize_as_sparse_", "sparse_resize_",
+      "sparse_resize_and_clear_", "_sparse_coo_tensor_with_dims", "_sparse_coo_tensor_with_dims_and_tensors", "sparse_dim", "dense_dim",
+      "_dimI", "_dimV", "_nnz", "is_coalesced", "_coalesced_", "_indices", "_values", "indices", "values"};
+  const c10::FunctionSchema& schema = op.schema();
+  if (structural.count(schema.name().substr(std::strlen("aten::"))) > 0) return op.callBoxedForDispatchKey(DispatchKey::SparseCPU, *stack);
+  c10::OptionalDeviceGuard guard(CommonDevice(op, *stack));
+  CountOperator(op, *stack);
+  Access access(currentDevice);
+  std::vector<c10::IValue> arguments = torch::jit::pop(*stack, schema.arguments().size()), copies;
+  for (const c10::IValue& argument : arguments) copies.push_back(MapTensors(argument, [](const Tensor& tensor) { return tensor.cpu(); }));
+  torch::jit::Stack results = copies;
+  op.redispatchBoxed(DispatchKeySet(DispatchKey::SparseCPU), &results);
+  for (size_t i = 0; i < arguments.size(); i++) {
+    const c10::AliasInfo* alias = schema.arguments()[i].alias_info();
+    if (alias == nullptr || !alias->isWrite()) continue;
+    const Tensor &changed = arguments[i].toTensor(), &copy = copies[i].toTensor();
+    (changed.is_sparse() ? changed.zero_() : changed.resize_(copy.sizes())).copy_(copy);
+    return stack->push_back(changed);
+  }
+
+  for (const c10::IValue& result : results) stack->push_back(MapTensors(result, [](const Tensor& tensor) { return tensor.to(kCUDA); }));
+}
+
+TORCH_LIBRARY_IMPL(aten, SparseCUDA, library) {
+  for (const c10::OperatorName& name : c10::Dispatcher::singleton().getAllOpNamesForDispatchKey(DispatchKey::SparseCPU)) {
+    if (name.getNamespace() == "aten") library.impl(c10::toString(name).c_str(), torch::CppFunction::makeFromBoxedFunction<&RunSparse>());
+  }
+}
+
+// One launch of a kernel that only CUDA has, and that the simulation composes of other operators.
+struct Launch {
+  c10::DeviceGuard guard;
+  std::optional<Access> access;
+
+  Launch(const char* name, const Tensor& first) : guard(first.device()) {
+    Count(Launches, currentDevice, c10::str(name, " ", first.scalar_type()));
+    access.emplace(currentDevice);
+  }
+};
+
+using OptionalTensor = std::optional<Tensor>;
+using Tensors3 = std::tuple<Tensor, Tensor, Tensor>;
+
+bool IsGiven(const OptionalTensor& tensor) { return tensor && tensor->defined(); }
+Tensor AddIfGiven(const Tensor& sum, const OptionalTensor& term) { return IsGiven(term) ? sum.add(*term) : sum; }
+Tensor SigmoidSlope(const Tensor& output) { return output.sub(output.square()); }
+Tensor TanhSlope(const Tensor& output) { return output.square().neg().add(1); }
+
+// Returns the hidden state, the cell state, and the activated gates for the backward pass.
+Tensors3 LstmCell(const Tensor& ofInput, const Tensor& ofHidden, const Tensor& cell, const OptionalTensor& inputBias,
+                  const OptionalTensor& hiddenBias) {
+  Launch launch("aten::_thnn_fused_lstm_cell", ofInput);
+  std::vector<Tensor> sums = AddIfGiven(ofInput, inputBias).add(AddIfGiven(ofHidden, hiddenBias)).chunk(4, 1);
+  Tensor in = sums[0].sigmoid(), forget = sums[1].sigmoid(), candidate = sums[2].tanh(), out = sums[3].sigmoid();
+  Tensor next = forget.mul(cell).add(in.mul(candidate));
+  return {out.mul(next.tanh()), next, cat({in, forget, candidate, out}, 1)};
+}
+
+// Returns the gradients of the gates' sums, of the previous cell state, and of a bias.
+Tensors3 LstmCellBackward(const OptionalTensor& hiddenGradient, const OptionalTensor& nextGradient, const Tensor& cell, const Tensor& next,
+                          const Tensor& workspace, bool hasBias) {
+  Launch launch("aten::_thnn_fused_lstm_cell_backward_impl", cell);
+  std::vector<Tensor> gates = workspace.chunk(4, 1);
+  const Tensor &in = gates[0], &forget = gates[1], &candidate = gates[2], &out = gates[3];
+  Tensor squashed = next.tanh(), ofHidden = AddIfGiven(next.new_zeros(next.sizes()), hiddenGradient);
+  Tensor ofNext = AddIfGiven(ofHidden.mul(out).mul(TanhSlope(squashed)), nextGradient);
+  Tensor ofSums = cat({ofNext.mul(candidate).mul(SigmoidSlope(in)), ofNext.mul(cell).mul(SigmoidSlope(forget)),
+                       ofNext.mul(in).mul(TanhSlope(candidate)), ofHidden.mul(squashed).mul(SigmoidSlope(out))}, 1);
+  return {ofSums, ofNext.mul(forget), hasBias ? ofSums.sum(0) : Tensor()};
+}
+
+// Returns the hidden state, and what the backward pass needs.
+std::tuple<Tensor, Tensor> GruCell(const Tensor& ofInput, const Tensor& ofHidden, const Tensor& hidden, const OptionalTensor& inputBias,
+                                   const OptionalTensor& hiddenBias) {
+  Launch launch("aten::_thnn_fused_gru_cell", ofInput);
+  std::vector<Tensor> x = AddIfGiven(ofInput, inputBias).chunk(3, 1), h = AddIfGiven(ofHidden, hiddenBias).chunk(3, 1);
+  Tensor reset = x[0].add(h[0]).sigmoid(), update = x[1].add(h[1]).sigmoid(), candidate = x[2].add(reset.mul(h[2])).tanh();
+  return {candidate.add(update.mul(hidden.sub(candidate))), cat({reset, update, candidate, hidden, h[2]}, 1)};
+}
+
+// Returns the gradients of GruCell's arguments.
+std::tuple<Tensor, Tensor, Tensor, Tensor, Tensor> GruCellBackward(const Tensor& gradient, const Tensor& workspace, bool hasBias) {
+  Launch launch("aten::_thnn_fused_gru_cell_backward", gradient);
+  std::vector<Tensor> saved = workspace.chunk(5, 1);
+  const Tensor &reset = saved[0], &update = saved[1], &candidate = saved[2], &hidden = saved[3], &recurrent = saved[4];
+  Tensor ofCandidate = gradient.sub(gradient.mul(update)).mul(TanhSlope(candidate));
+  Tensor ofReset = ofCandidate.mul(recurrent).mul(SigmoidSlope(reset));
+  Tensor ofUpdate = gradient.mul(hidden.sub(candidate)).mul(SigmoidSlope(update));
+  Tensor ofInput = cat({ofReset, ofUpdate, ofCandidate}, 1), ofHidden = cat({ofReset, ofUpdate, ofCandidate.mul(reset)}, 1);
+  return {ofInput, ofHidden, gradient.mul(update), hasBias ? ofInput.sum(0) : Tensor(), hasBias ? ofHidden.sum(0) : Tensor()};
+}
+
+// Moves a recurrent layer's weights into one buffer. Its layout, the last weight first, stands for the one that only cuDNN knows.
+Tensor FlattenWeights(TensorList weights, int64_t, int64_t, int64_t, int64_t, int64_t, int64_t, bool, bool) {
+  Launch launch("aten::_cudnn_rnn_flatten_weight", weights[0]);
+  int64_t end = 0;
+  for (const Tensor& weight : weights) end += weight.numel();
+  Tensor buffer = weights[0].new_empty({end});
+  for (const Tensor& weight : weights) weight.set_(buffer.narrow(0, end -= weight.numel(), weight.numel()).view_as(weight).copy_(weight));
+  return buffer;
+}
+
+// Module::to does not flatten without a real cuDNN, so parameters that each have their own memory pass as flat.
+bool AreFlat(const std::vector<Tensor>& weights) {
+  bool areOwn = true, areInOrder = true;
+  int64_t end = weights[0].storage().nbytes() / weights[0].element_size();
+  for (const Tensor& weight : weights) {
+    areOwn &= weight.is_leaf() && weight.storage().nbytes() == weight.nbytes();
+    areInOrder &= weight.is_alias_of(weights[0]) && weight.storage_offset() == (end -= weight.numel());
+  }
+
+  return areOwn || (areInOrder && end == 0);
+}
+
+// As with cuDNN in LibTorch 2.10 to 2.12:
+// - any autocast computes in float16;
+// - dropout makes the host wait for a new state whenever the generator has been seeded;
+// - weights that are not flat get a warning in every call;
+// - there is no backward pass in eval mode.
+// The forward pass counts as one launch, but the backward pass as the cells of all time steps.
+void RunRecurrentLayer(const c10::OperatorHandle& op, torch::jit::Stack* stack) {
+  const c10::FunctionSchema& schema = op.schema();
+  size_t first = stack->size() - schema.arguments().size();
+  auto argument = [&](const char* name) { return (*stack)[first + *schema.argumentIndexWithName(name)]; };
+  Tensor input = (*stack)[first].toTensor();
+  auto runCells = [&] { op.callBoxedForDispatchKey(DispatchKey::CompositeImplicitAutograd, *stack); };
+  if (!globalContext().userEnabledCuDNN() || input.scalar_type() == kBFloat16) return runCells();
+
+  int device = input.get_device();
+  bool trains = argument("train").toBool();
+  static uint64_t seeds[MostDevices];
+  uint64_t seed = GeneratorOf(device).current_seed();
+  if (trains && argument("dropout").toDouble() > 0 && std::exchange(seeds[device], seed) != seed) Count(Waits, device, "dropout state");
+
+  bool casts = !c10::impl::tls_is_dispatch_key_excluded(DispatchKey::AutocastCUDA);
+  c10::impl::ExcludeDispatchKeyGuard noAutocast(DispatchKey::AutocastCUDA);
+  if (!casts && !AreFlat(argument("params").toTensorVector())) counts[device][RnnWarnings]++;
+  auto cast = [&](const Tensor& tensor) { return casts && tensor.scalar_type() == kFloat ? tensor.to(kHalf) : tensor; };
+  for (size_t i = first; i < stack->size(); i++) (*stack)[i] = MapTensors((*stack)[i], cast);
+
+  Launch launch(schema.name().c_str(), (*stack)[first].toTensor());
+  runCells();
+  for (const c10::IValue& result : torch::jit::last(*stack, schema.returns().size())) {
+    if (trains || !result.toTensor().requires_grad()) continue;
+    result.toTensor().register_hook([](const Tensor&) { TORCH_CHECK(false, "cudnn RNN backward can only be called in training mode"); });
+  }
+}
+
+void RegisterRecurrentLayers(torch::Library& library) {
+  for (std::string cell : {"lstm", "gru", "rnn_tanh", "rnn_relu"}) {
+    for (const char* overload : {".input", ".data"}) {
+      library.impl((cell + overload).c_str(), torch::CppFunction::makeFromBoxedFunction<&RunRecurrentLayer>());
+    }
+  }
+}
+
+TORCH_LIBRARY_IMPL(aten, AutogradCUDA, library) { RegisterRecurrentLayers(library); }
+
 TORCH_LIBRARY_IMPL(aten, CUDA, library) {
+  RegisterRecurrentLayers(library);
+  library.impl("_thnn_fused_lstm_cell", LstmCell);
+  library.impl("_thnn_fused_lstm_cell_backward_impl", LstmCellBackward);
+  library.impl("_thnn_fused_gru_cell", GruCell);
+  library.impl("_thnn_fused_gru_cell_backward", GruCellBackward);
+  library.impl("_cudnn_rnn_flatten_weight", FlattenWeights);
   for (const char* name : {"_softmax", "_log_softmax"}) library.impl(name, torch::CppFunction::makeFromBoxedFunction<&RunSoftmax>());
   for (const char* name : {"_softmax_backward_data", "_log_softmax_backward_data"}) {
     library.impl(name, torch::CppFunction::makeFromBoxedFunction<&RunSoftmaxBackward>());
   }
 
+  library.impl("equal", torch::CppFunction::makeFromBoxedFunction<&RunEqual>());
   library.impl("empty.memory_format", Empty);
   library.impl("empty_strided", EmptyStrided);
   library.impl("copy_", Copy);
@@ -342,6 +553,7 @@ struct CUDAHooks final : CUDAHooksInterface {
   void init() const override {}
   bool isBuilt() const override { return true; }
   bool hasCUDA() const override { return CountDevices() > 0; }
+  bool hasCuDNN() const override { return true; }
   bool isAvailable() const override { return hasCUDA(); }
   bool hasPrimaryContext(DeviceIndex) const override { return true; }
   int getNumGPUs() const override { return CountDevices(); }

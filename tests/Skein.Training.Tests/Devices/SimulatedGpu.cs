@@ -21,6 +21,9 @@ internal sealed class SimulatedGpu(int index)
 
     public long PeakBytes => Count(index, 5);
 
+    /// <summary>The calls of recurrent layers in which cuDNN would have warned of weights outside its buffer.</summary>
+    public long RnnWarnings => Count(index, 8);
+
     public static void SkipUnlessLoaded() =>
         Assert.SkipWhen(NativeLibTorch.FindExport(new("simulatedCount")) == 0, "./test gpu runs this class on simulated GPUs");
 
