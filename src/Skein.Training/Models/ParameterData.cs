@@ -17,6 +17,10 @@ internal static class ParameterData
             for i in range(len(parameters)):
                 parameters[i].set_data(data[i])
 
+        def mark_written(parameters: List[Tensor]) -> None:
+            for parameter in parameters:
+                parameter.copy_(parameter)
+
         def count_writes(parameters: List[Tensor]) -> int:
             return sum([torch._version(parameter) for parameter in parameters])
 
@@ -30,6 +34,18 @@ internal static class ParameterData
     {
         using var noGradient = no_grad();
         Script.Value.invoke("exchange", parameters, data);
+    }
+
+    /// <summary>
+    /// Counts an in-place operation for each parameter with a gradient, after a fused step. Its kernels leave the version counters alone,
+    /// by which autograd and a <c>DistributedLoop</c> notice an update. This runs no kernel, since LibTorch skips a copy onto itself.
+    /// </summary>
+    public static void MarkUpdated(optim.Optimizer optimizer)
+    {
+        using DisposeScope scope = NewDisposeScope();
+        using var noGradient = no_grad();
+        Tensor[] parameters = [.. optimizer.parameters().Where(static parameter => parameter.grad is not null)];
+        if (parameters.Length > 0) Script.Value.invoke("mark_written", [(object)parameters]);
     }
 
     /// <summary>Returns the number of in-place operations that autograd has seen on the parameters and their views.</summary>

@@ -36,7 +36,8 @@ public sealed class DistributedAdam : AdamW
     {
         Tensor? loss;
         using (enable_grad()) loss = closure?.Invoke();
-        if (!FusedOptimizer.TryStep(this)) base.step();
+        if (FusedOptimizer.TryStep(this)) ParameterData.MarkUpdated(this);
+        else base.step();
         return loss!;
     }
 }

@@ -105,6 +105,7 @@ public sealed class Muon : OptimizerHelper, optim.IBetas
         Tensor? loss;
         using (enable_grad()) loss = closure?.Invoke();
         StepWith(orthogonalizer: null, beforeUpdate: null);
+        ParameterData.MarkUpdated(this);
         return loss!;
     }
 
