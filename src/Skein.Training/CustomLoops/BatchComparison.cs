@@ -43,9 +43,9 @@ internal sealed class BatchComparison(LoopJob job, LoopNegotiator negotiator)
     {
         if (!TryBegin()) return;
         Outcome outcome = Compare([batchCount ?? 0], BatchParts.ComputeChecksum(batch), BatchParts.ComputeFieldChecksum(batch));
-        const string remedy = "call manual_seed before creating the data and the model, give any System.Random a seed, do not shuffle by "
-            + "Guid, pass a DataLoader to Batches, and draw inside Batch's function. A Random that also draws for each rank's samples has "
-            + "advanced differently on each rank: create it anew in each epoch, as new Random(epoch)";
+        const string remedy = $"call {DeviceGenerator.SeedCalls} before creating the data and the model, give any System.Random a seed, "
+            + "do not shuffle by Guid, pass a DataLoader to Batches, and draw inside Batch's function. A Random that also draws for each "
+            + "rank's samples has advanced differently on each rank: create it anew in each epoch, as new Random(epoch)";
         bool isRounding = outcome == Outcome.OtherBatches && AreEqualUpToRounding(BatchParts.Summarize(batch));
         // After a step, a sample may hold values that only the rank which trained on it has set.
         bool areOtherSamples = outcome == Outcome.OtherSample && job.Generation.Steps == 0;
@@ -83,7 +83,8 @@ internal sealed class BatchComparison(LoopJob job, LoopNegotiator negotiator)
         {
             job.Fail(StopExit.Refuse(new InvalidDataException(
                 "the ranks read different values for a loader's first sample, so each would train or evaluate on other data: call "
-                + "torch.manual_seed(1) before creating or splitting the data, give any System.Random a seed, and sort a list of files")));
+                + $"{DeviceGenerator.SeedCalls} before creating or splitting the data, give any System.Random a seed, and sort a list of "
+                + "files")));
         }
 
         job.Warn("a loader's samples are random, and the ranks draw different numbers for them, so no run or resume can be repeated "

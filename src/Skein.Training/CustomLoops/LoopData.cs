@@ -18,8 +18,8 @@ internal sealed class LoopData(LoopJob job)
     // The ordinal of a pass that is the outermost loop itself.
     private const int Outermost = -1;
 
-    private const string Remedy = "resume with the same data, call manual_seed before creating or splitting it, and shuffle with a "
-        + "DataLoader, or shuffle a copy of the samples with torch's own generator";
+    private const string Remedy = $"resume with the same data, call {DeviceGenerator.SeedCalls} before creating or splitting it, and "
+        + "shuffle with a DataLoader, or shuffle a copy of the samples with torch's own generator";
 
     // The passes of the latest outermost loop that has trained: the first one of its first iteration, and that of its latest iteration.
     private int loopOrdinal;

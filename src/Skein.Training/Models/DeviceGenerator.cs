@@ -9,6 +9,9 @@ namespace Skein.Training.Models;
 /// </summary>
 internal static class DeviceGenerator
 {
+    /// <summary>The calls that a message must advise, because the first seeds only the CPU.</summary>
+    public const string SeedCalls = "torch.manual_seed(1), and for numbers from a GPU also torch.cuda.manual_seed_all(1),";
+
     private static Lock Seeding => HostProcess.GeneratorLock;
 
     /// <summary>Seeds the CPU and all GPUs, like PyTorch's <c>torch.manual_seed</c>. TorchSharp's version seeds only the CPU.</summary>

@@ -35,7 +35,7 @@ internal sealed record CheckCause(string Cause, string Code)
 
     private static readonly CheckCause Seeds = new(
         "The ranks create different data, or different weights for a model outside the loop. Seed every generator at the start:",
-        "torch.random.manual_seed(1); var random = new Random(1);");
+        "torch.random.manual_seed(1); torch.cuda.manual_seed_all(1); var random = new Random(1);");
 
     private static readonly CheckCause AdvancedRandom = new(
         "A System.Random draws for each rank's samples, as in an evaluation, and later creates data. Create it anew in each epoch:",
