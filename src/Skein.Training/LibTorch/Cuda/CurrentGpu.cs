@@ -22,6 +22,13 @@ internal static class CurrentGpu
         if (device.type == DeviceType.CUDA && Index.Value != device.index) Index.Value = device.index;
     }
 
+    /// <summary>Waits for a GPU's earlier operators. Unlike <c>cuda.synchronize</c>, it throws their error.</summary>
+    public static void Wait(Device gpu)
+    {
+        using Tensor onDevice = empty(1, uint8, gpu);
+        using Tensor onHost = onDevice.cpu();
+    }
+
     /// <summary>Selects the GPU of the local rank that the launcher gave this process, unless that is GPU 0.</summary>
     public static void SelectForRank()
     {
