@@ -27,6 +27,12 @@ if (args is ["gan-on", string ganDevice, string zero])
     return 0;
 }
 
+if (args is ["checked-on-gpu", string gpuVariant])
+{
+    GpuProgram.Run(gpuVariant);
+    return 0;
+}
+
 if (args is ["trainer-on-gpu"])
 {
     await LoopProgram.RunTrainerOnGpuAsync();

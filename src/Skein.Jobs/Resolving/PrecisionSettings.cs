@@ -13,8 +13,8 @@ namespace Skein.Jobs.Resolving;
 /// </para>
 /// <para>
 /// Under LoRA, <c>fp32</c> also multiplies a bfloat16 base in float32, and the bfloat16 precisions also apply to the frozen base and its
-/// adapters. A program with its own trainer gets TensorFloat-32 from <c>torch.backends.cuda.matmul.allow_tf32</c>. As in PyTorch, cuDNN's
-/// convolutions may use it regardless.
+/// adapters. A program with its own trainer gets TensorFloat-32 from <c>torch.backends.cuda.matmul.allow_tf32</c>, which cuDNN's
+/// convolutions and recurrent layers follow.
 /// </para>
 /// </remarks>
 internal static class PrecisionSettings
@@ -93,17 +93,14 @@ internal static class PrecisionSettings
     };
 
     /// <summary>Applies <c>--tf32</c> to this process, until the result is disposed.</summary>
-    public static IDisposable? AllowTf32(ValidatedJob asked) => asked.Spec.Tf32 && asked.Device != "cpu" ? AllowTf32() : null;
-
-    /// <summary>Allows TensorFloat-32 in this process's matrix products, until the result is disposed.</summary>
-    public static IDisposable? AllowTf32()
+    public static IDisposable? AllowTf32(ValidatedJob asked)
     {
-        if (backends.cuda.matmul.allow_tf32) return null;
+        if (!asked.Spec.Tf32 || asked.Device == "cpu" || backends.cuda.matmul.allow_tf32) return null;
         backends.cuda.matmul.allow_tf32 = true;
         return new OnDispose(static () => backends.cuda.matmul.allow_tf32 = false);
     }
 
-    /// <summary>Reports a precision that does not suit the device. Call it after <see cref="AllowTf32(ValidatedJob)"/>.</summary>
+    /// <summary>Reports a precision that does not suit the device. Call it after <see cref="AllowTf32"/>.</summary>
     public static void RaiseNotices(PreparedJob asked)
     {
         if (asked.Device == "cpu")

@@ -30,7 +30,7 @@ internal sealed record DeviceUsage(double? FlopsPerSample, double? Peak, (long U
 
         // LibTorch keeps the blocks that it has reserved, so this is the peak of training. The matrices below could raise it.
         (long used, long total) = isOnGpu ? GpuCard.FindUsage(device.index).GetValueOrDefault() : default;
-        double localPeak = flopsPerSample is null ? 0 : MeasurePeak(job, device);
+        double localPeak = flopsPerSample is null ? 0 : PeakFlops.Measure(device, PrecisionSettings.FindProductType(job.Precision));
         var ranks = strategy.Gather([localPeak, used, total]);
         double? peak = flopsPerSample is null ? null : ranks.Sum(static rank => rank[0]);
         long fullest = (long)ranks.Max(static rank => rank[1]);
@@ -45,12 +45,4 @@ internal sealed record DeviceUsage(double? FlopsPerSample, double? Peak, (long U
         GpuMemoryBytes = Gpu?.Used,
         GpuCapacityBytes = Gpu?.Total,
     };
-
-    private static double MeasurePeak(PreparedJob job, Device device)
-    {
-        // cuDNN's convolutions use TensorFloat-32 even without --tf32.
-        bool convolvesInTf32 = device.type == DeviceType.CUDA && job.Workload.IsConvolutional && backends.cudnn.allow_tf32;
-        using IDisposable? tf32 = convolvesInTf32 ? PrecisionSettings.AllowTf32() : null;
-        return PeakFlops.Measure(device, PrecisionSettings.FindProductType(job.Precision));
-    }
 }

@@ -127,10 +127,10 @@ public sealed partial record JobSpec
         Choices = ["fp32", "bf16", "bf16-mixed", "fp16-mixed"], Neutral = "fp32")]
     public string? Precision { get; init; }
 
-    /// <summary>Allows TensorFloat-32 in a GPU's float32 matrix products. The switch covers each worker's whole process.</summary>
+    /// <summary>Allows TensorFloat-32 in a GPU's float32 products and convolutions. It covers each worker's whole process.</summary>
     [JobOption(
         HelpGroup.Training, Effect.Placement, "--tf32",
-        "Allow TensorFloat-32 in a GPU's float32 matrix products, which then use tensor cores", Locality = Locality.Host)]
+        "Allow TensorFloat-32 in a GPU's float32 matrix products and convolutions, which then use tensor cores", Locality = Locality.Host)]
     public bool Tf32 { get; init; }
 
     /// <summary>

@@ -5,6 +5,7 @@ using Skein.Hosting.Observability;
 using Skein.Jobs.Results;
 using Skein.Training.Data;
 using Skein.Training.LibTorch;
+using Skein.Training.LibTorch.Cuda;
 
 namespace Skein.Jobs.Workers;
 
@@ -31,6 +32,7 @@ internal static class TrainWorker
         using IDisposable generator = HostGenerator.Preserve();
         Device device = DeviceChoice.Find(options.Device);
         using IDisposable? tf32 = PrecisionSettings.AllowTf32(options);
+        using IDisposable? exact = Cudnn.UseFloat32(device);
         using IDisposable? determinism = options.Spec.Deterministic ? DeterministicKernels.Enable() : null;
 
         // Before the rendezvous, so that every rank reports missing data at once.

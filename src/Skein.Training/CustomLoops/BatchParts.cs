@@ -71,6 +71,14 @@ internal static class BatchParts
     /// <summary>Returns a batch of the same type with the samples in the opposite order.</summary>
     public static object? Reverse(object? batch, int dimension) => MapColumns(batch, tensor => tensor.flip(dimension), Enumerable.Reverse);
 
+    /// <summary>Returns a batch of the same type on a GPU, without making the host wait.</summary>
+    public static object? Upload(object? batch, Device gpu) =>
+        MapColumns(batch, tensor => PinnedMemory.Upload(tensor, gpu), static samples => samples);
+
+    /// <summary>Returns whether all tensors of a batch or sample are on the CPU.</summary>
+    public static bool IsOnHost(object? batch) =>
+        ListLeaves(batch).OfType<Tensor>().All(static tensor => tensor.device_type == TorchSharp.DeviceType.CPU);
+
     /// <summary>Returns a checksum of some elements of the tensors and numbers in a batch or sample. It ignores other types.</summary>
     public static uint ComputeChecksum(object? batch)
     {

@@ -9,6 +9,7 @@ namespace Skein.Training.CustomLoops;
 /// <summary>
 /// Consecutive layers of a <see cref="Sequential"/>, from a convolution to a pooling layer, that train in the channels-last layout. Hooks
 /// convert the images before the first layer, and back after the last. The gain comes from the pooling, and only the rounding differs.
+/// On a GPU it comes from the tensor cores, for which cuDNN would transpose the images around every convolution, so a run needs no pooling.
 /// </summary>
 /// <remarks>
 /// The program must never see that layout, on which its <c>view</c> would fail. So a run has only TorchSharp's own layers, without the
@@ -33,7 +34,7 @@ internal sealed class ChannelsLastRun(Sequential parent, Layer[] layers)
     public bool HasConverted { get; private set; }
 
     /// <summary>Returns the runs of a model.</summary>
-    public static List<ChannelsLastRun> Find(nn.Module model)
+    public static List<ChannelsLastRun> Find(nn.Module model, bool isOnGpu)
     {
         List<ChannelsLastRun> runs = [];
         foreach (Sequential parent in ModuleTree.All(model).OfType<Sequential>())
@@ -45,9 +46,10 @@ internal sealed class ChannelsLastRun(Sequential parent, Layer[] layers)
             {
                 if (children[first] is not Conv2d) continue;
                 Layer[] known = [.. children.Skip(first).TakeWhile(SuitsLayout).Cast<Layer>()];
-                int count = Array.FindLastIndex(known, static layer => layer is MaxPool2d or AvgPool2d) + 1;
+                // The hooks of a synchronized batch norm replace its output later, in the layout of its input.
+                int count = Array.FindLastIndex(known, layer => isOnGpu ? layer is not BatchNorm2d : layer is MaxPool2d or AvgPool2d) + 1;
                 // The hooks could not tell two uses of the first layer apart.
-                if (count == 0 || children.Count(child => child == known[0]) > 1) continue;
+                if (count < 2 || children.Count(child => child == known[0]) > 1) continue;
                 runs.Add(new ChannelsLastRun(parent, known[..count]));
                 first += count - 1;
             }
@@ -77,7 +79,9 @@ internal sealed class ChannelsLastRun(Sequential parent, Layer[] layers)
 
     private bool Gains(Tensor input)
     {
-        if (input is not { Dimensions: 4, device_type: DeviceType.CPU } || !input.is_contiguous()) return false;
+        if (input.Dimensions != 4 || !input.is_contiguous()) return false;
+        bool usesTensorCores = Autocast.IsOn || input.ElementSize == 2 || backends.cudnn.allow_tf32;
+        if (input.device_type != DeviceType.CPU && !usesTensorCores) return false;
         var first = (Conv2d)layers[0];
         long pixels = input.size(2) * input.size(3) / (first.stride[0] * first.stride[^1]);
         return pixels >= MinPixels && input.size(0) * first.out_channels * pixels >= MinElements;

@@ -382,6 +382,7 @@ public sealed class DistributedLoop : IDisposable
         {
             if (job.HasEnded || job.IsExceptionInFlight) return;
             job.Updates.Settle();
+            job.Gpu.CheckLabels();
             job.Site?.CheckModel();
             saves.Finish();
             results.Checks.Finish();

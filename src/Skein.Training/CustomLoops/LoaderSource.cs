@@ -131,8 +131,15 @@ internal sealed class LoaderSource<TSample, TBatch>(LoopBatches batches, DataLoa
         // A check must be able to repeat the random numbers of an augmentation.
         int threads = Job.Probe is null ? loader.num_workers : 1;
         return new DataLoader<TSample, TBatch>(
-            loader.dataset, indices.Length, loader.collate_fn, indices, ChooseDevice(), threads, drop_last: false,
+            loader.dataset, indices.Length, Collate, indices, ChooseDevice(), threads, drop_last: false,
             loader.DisposeBatch, disposeDataset: false);
+    }
+
+    // TorchSharp's own function copies from pageable memory, which makes the host wait for the GPU's earlier steps.
+    private TBatch Collate(IEnumerable<TSample> samples, Device device)
+    {
+        bool uploads = device.type == DeviceType.CUDA && loader is DataLoader or IterableDataLoader && BatchParts.IsOnHost(samples.First());
+        return uploads ? (TBatch)BatchParts.Upload(loader.collate_fn(samples, CPU), device)! : loader.collate_fn(samples, device);
     }
 
     // If the program's loader names "cuda" or "cuda:0", the batches belong on the GPU that the model has moved to.

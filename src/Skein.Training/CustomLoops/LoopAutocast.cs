@@ -109,7 +109,7 @@ internal sealed class LoopAutocast : IDisposable
     {
         // Scopes must end in the reverse order of their start.
         if (HasProgramScope || threadScope?.Type == type) return;
-        threadScope?.Dispose();
+        threadScope?.End();
         threadScope = type is { } half ? new Autocast(half) : null;
     }
 

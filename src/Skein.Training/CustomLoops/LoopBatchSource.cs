@@ -43,7 +43,6 @@ internal abstract class LoopBatchSource<TBatch>(LoopBatches batches, LoopCall ca
     /// <summary>Reads this rank's slice of the current batch. Returns false if this rank skips the iteration.</summary>
     public sealed override bool TryRead(LoopLevel level, out TBatch item)
     {
-        TensorGarbage.CollectIfAccumulated();
         bool isWhole = IsBatchWhole(level);
         (int start, BatchSizes sizes) = batches.Split(BeginBatch(level));
         batches.SetCurrentBatch(level, sizes, isWhole);

@@ -50,7 +50,7 @@ internal sealed class LoopBatches(
     {
         job.Updates.Settle();
         recovery.EnsureAttached();
-        TensorGarbage.CollectIfAccumulated();
+        TensorGarbage.CollectIfAccumulated(job.Models.Gpu);
         LoopLevel level = job.Position.Current;
         int drawNumber = ++level.Draws;
         // All ranks draw the global batch with the same random numbers, and then continue with different numbers.

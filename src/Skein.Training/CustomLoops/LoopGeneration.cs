@@ -124,6 +124,7 @@ internal sealed class LoopGeneration(
         if (difference is not null) throw StopExit.Refuse(difference);
         job.Precision.BeginGeneration();
         job.Kernels.Attach();
+        job.Gpu.Attach();
         LoopBackend.Choose(job);
         trainerState = CreateTrainerState();
         job.Models.Attach(trainerState, () => createStrategy(Group), job.HandleFailure);

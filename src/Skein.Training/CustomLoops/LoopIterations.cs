@@ -69,6 +69,7 @@ internal sealed class LoopIterations(LoopJob job, LoopNegotiator negotiator, Loo
                 {
                     using IDisposable? autocast = job.Precision.BeginBody(kind);
                     using LoopKernels.Body kernels = job.Kernels.BeginBody();
+                    using IDisposable? gpu = job.Gpu.BeginBody(kind);
                     yield return item;
                 }
 
@@ -79,6 +80,7 @@ internal sealed class LoopIterations(LoopJob job, LoopNegotiator negotiator, Loo
             }
 
             isComplete = true;
+            if (level.Depth == 1) job.Gpu.CheckLabels();
         }
         finally
         {
@@ -152,6 +154,7 @@ internal sealed class LoopIterations(LoopJob job, LoopNegotiator negotiator, Loo
         // The time of the program's code between two loops must not count towards the next step.
         if (level.Index == 0 || level.Kind == LoopKind.Epochs) clock?.ReadAndReset();
         clock?.Enter(StepPhase.Data);
+        TensorGarbage.CollectIfAccumulated(job.Models.Gpu);
         bool isRead = source.TryRead(level, out item);
         clock?.Enter(StepPhase.Forward);
         return isRead;

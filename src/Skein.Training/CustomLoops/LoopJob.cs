@@ -84,6 +84,8 @@ internal sealed class LoopJob(DistributedLoopOptions options) : IDisposable
 
     public LoopKernels Kernels => field ??= new(this);
 
+    public LoopGpu Gpu => field ??= new(this);
+
     /// <summary>Whether the program has passed its own options for the process group.</summary>
     public bool HasOwnGroup => options.Group is not null;
 
@@ -299,6 +301,7 @@ internal sealed class LoopJob(DistributedLoopOptions options) : IDisposable
         Backward.Dispose();
         Precision.Dispose();
         Kernels.Dispose();
+        Gpu.Dispose();
     }
 
     // The launcher cannot know that the program has no Trainer, and would report the unused servers only after the training.

@@ -6,7 +6,7 @@ using static TorchSharp.torch;
 namespace Skein.Training.CustomLoops;
 
 /// <summary>
-/// Speeds up the models of a <see cref="DistributedLoop"/> on the CPU: with <see cref="ChannelsLastRun"/>s and, in a launched process, with
+/// Speeds up the models of a <see cref="DistributedLoop"/>: with <see cref="ChannelsLastRun"/>s and, on a launched process's CPU, with
 /// a <see cref="ProductWatch"/> and the <see cref="CompositeKernels"/>, which affect the whole process.
 /// </summary>
 /// <remarks>
@@ -26,11 +26,11 @@ internal sealed class LoopKernels(LoopJob job) : IDisposable
     {
         if (isAttached || job.Probe is not null || job.Site is not null) return;
         isAttached = true;
-        nn.Module[] models = [.. from model in job.Models.All where model.Gpu is null select model.Module];
-        runs = [.. models.SelectMany(ChannelsLastRun.Find)];
+        runs = [.. job.Models.All.SelectMany(static model => ChannelsLastRun.Find(model.Module, isOnGpu: model.Gpu is not null))];
         // Such a gradient of a convolution's weights would keep the layout.
-        if (runs.Length > 0 && models.Any(CallsAutogradGrad)) runs = [];
+        if (runs.Length > 0 && job.Models.All.Any(static model => CallsAutogradGrad(model.Module))) runs = [];
         foreach (ChannelsLastRun run in runs) unhook += run.Hook();
+        nn.Module[] models = [.. from model in job.Models.All where model.Gpu is null select model.Module];
         if (!ProcessTuning.IsLaunched || models.Length == 0) return;
         watches = [.. models.Select(ProductWatch.For).OfType<ProductWatch>()];
         kernels = CompositeKernels.Register(OneDnnMatmul.OfProcess);
@@ -46,7 +46,7 @@ internal sealed class LoopKernels(LoopJob job) : IDisposable
     /// <summary>Returns the names of the speed-ups that have run, for the run's summary.</summary>
     public IEnumerable<string> ListUsed()
     {
-        if (Array.Exists(runs, static run => run.HasConverted)) yield return "channels-last";
+        if (job.Models.Gpu is null && Array.Exists(runs, static run => run.HasConverted)) yield return "channels-last";
         if (Array.Exists(watches, static watch => watch.HasChosenOneDnn)) yield return ProductWatch.Name;
         if (kernels is not null && DropoutKernel.HasRun) yield return "dropout";
         if (kernels is not null && AttentionKernel.HasRun) yield return "attention";

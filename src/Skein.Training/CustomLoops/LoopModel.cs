@@ -1,4 +1,5 @@
 using Skein.Training.LibTorch.Cuda;
+using Skein.Training.Strategies;
 using TorchSharp;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
@@ -65,15 +66,14 @@ internal sealed class LoopModel(nn.Module module)
         {
             using DisposeScope scope = NewDisposeScope();
             ParameterData.Exchange(tensors, Array.ConvertAll(tensors, tensor => tensor.detach().to(device)));
+            RecurrentLayers.Flatten(module);
         }
 
         int index = tensors[0].device_index;
         if (Array.Exists(tensors, tensor => tensor.device_index != index)) return;
         Gpu = tensors[0].device;
         CurrentGpu.Select(Gpu);
-        using DisposeScope moved = NewDisposeScope();
-        (optimizer as OptimizerHelper)?.to(Gpu);
-        moved.Detach(moved.DisposablesView);
+        OptimizerParameters.MoveState(optimizer, Gpu);
     }
 
     /// <summary>

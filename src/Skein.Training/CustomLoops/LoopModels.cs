@@ -38,6 +38,9 @@ internal sealed class LoopModels
 
     public nn.Module First => models[0].Module;
 
+    /// <summary>The GPU that holds the models, or the last one that is on a GPU; null if none is.</summary>
+    public Device? Gpu => models.FindLast(static model => model.Gpu is not null)?.Gpu;
+
     public LoopBatchNorm BatchNorm { get; set; } = null!;
 
     /// <summary>Whether no model is partway through an update.</summary>
@@ -71,7 +74,7 @@ internal sealed class LoopModels
     /// <summary>Makes the models' GPU the calling thread's current device.</summary>
     public void SelectGpu()
     {
-        if (models.FindLast(static model => model.Gpu is not null)?.Gpu is { } gpu) CurrentGpu.Select(gpu);
+        if (Gpu is { } gpu) CurrentGpu.Select(gpu);
     }
 
     public int IndexOf(optim.Optimizer optimizer)

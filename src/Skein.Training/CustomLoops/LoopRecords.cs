@@ -144,7 +144,8 @@ internal sealed class LoopRecords(FitState fit, LoopPosition position, LoggedMet
         fit.Plan(epochs, stepsInEveryIteration && position.Current.Depth > 0 ? iterations : null);
         fit.BatchSize = position.BatchSizes?.Global ?? 0;
         recorder = ProgramRecorder.For(fit) ?? (ITrainerCallback?)ShardedModelGather.For(fit);
-        ITrainerCallback?[] all = [new TelemetryCallback(null), new InstrumentsCallback(), recorder, new FiniteWeightsCallback(DivergenceRemedy)];
+        ITrainerCallback?[] all =
+            [new TelemetryCallback(null), new InstrumentsCallback(), recorder, new FiniteWeightsCallback(DivergenceRemedy)];
         ITrainerCallback[] started = [.. all.OfType<ITrainerCallback>()];
         foreach (ITrainerCallback callback in started) callback.OnFitStart(fit);
         return started;

@@ -29,7 +29,6 @@ internal sealed class CountedSource(int count) : LoopSource<int>
 
     public override bool TryRead(LoopLevel level, out int item)
     {
-        TensorGarbage.CollectIfAccumulated();
         item = (int)level.Index;
         return true;
     }

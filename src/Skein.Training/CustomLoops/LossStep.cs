@@ -1,3 +1,4 @@
+using Skein.Training.LibTorch.Cuda;
 using Skein.Training.Reports;
 using Skein.Training.Strategies;
 using TorchSharp.Modules;
@@ -57,9 +58,11 @@ internal sealed class LossStep(optim.Optimizer optimizer, IReadOnlyList<Paramete
         lossScale = (Owner.UpdatesLocally ? Owner.WorldSize : scale) * fraction;
         if (loss is not null)
         {
+            // The host then waits only for the forward pass, and the GPU has the backward pass to work on meanwhile.
+            using Download? download = fraction > 0 && loss.device_type == TorchSharp.DeviceType.CUDA ? new Download(loss.detach()) : null;
             using Tensor? scaled = lossScale * LossFactor == 1 ? null : loss * (lossScale * LossFactor);
             WrapBackward(() => backward(scaled ?? loss, true));
-            if (fraction > 0) LocalLoss = loss.ReadNumber();
+            if (fraction > 0) LocalLoss = download?.Read()[0] ?? loss.ReadNumber();
         }
 
         if (!Owner.KeepsSparseGradients) DenseGradients.Make(Owner.Trained);

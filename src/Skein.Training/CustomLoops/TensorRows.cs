@@ -18,21 +18,28 @@ internal static class TensorRows
     /// </summary>
     public static IEnumerable<IList<Tensor>> Read(TensorDataset dataset, long[] samples, Device device, bool disposesBatch)
     {
-        Tensor[] batch = Array.ConvertAll((Tensor[])Columns.GetValue(dataset)!, column => Select(column, samples, device));
+        List<IDisposable> pinned = [];
+        Tensor[] batch = Array.ConvertAll((Tensor[])Columns.GetValue(dataset)!, column => Select(column, samples, device, pinned));
         try
         {
             yield return [.. batch];
         }
         finally
         {
+            pinned.ForEach(static copy => copy.Dispose());
             if (disposesBatch) Array.ForEach(batch, static rows => rows.Dispose());
         }
     }
 
-    private static Tensor Select(Tensor column, long[] samples, Device device)
+    // While a pinned copy lives, the host can check the labels without asking the GPU.
+    private static Tensor Select(Tensor column, long[] samples, Device device, List<IDisposable> pinned)
     {
         using DisposeScope scope = NewDisposeScope();
-        Tensor rows = column.index_select(0, tensor(samples, device: column.device));
-        return rows.to(device).DetachFromDisposeScope();
+        Tensor rows = column.index_select(0, PinnedMemory.Upload(tensor(samples), column.device));
+        using DisposeScope ofUpload = NewDisposeScope();
+        Tensor uploaded = PinnedMemory.Upload(rows, device).DetachFromDisposeScope();
+        pinned.AddRange(ofUpload.DisposablesView);
+        ofUpload.Detach(ofUpload.DisposablesView);
+        return uploaded;
     }
 }

@@ -114,7 +114,7 @@ internal sealed class SharedSamples<TBatch>(
 
     public override void Dispose()
     {
-        copies?.FollowCompute();
+        copies?.FollowComputeUnlessFailed();
         copied?.Dispose();
         foreach (IDisposable tensor in made) tensor.Dispose();
         base.Dispose();

@@ -1,3 +1,4 @@
+using Skein.Training.LibTorch.Cuda;
 using Skein.Training.LibTorch.Platforms;
 using TorchSharp;
 using static TorchSharp.torch;
@@ -9,6 +10,7 @@ namespace Skein.Training;
 /// type. Run the forward pass and the loss inside it, and the backward pass outside. A <see cref="Trainer{TBatch}"/> does this itself; see
 /// <see cref="Trainer{TBatch}.MixedPrecision"/>.
 /// </summary>
+/// <remarks>Under BFloat16, an LSTM, GRU or RNN on a GPU computes in float32, whereas PyTorch would convert it to float16.</remarks>
 public sealed unsafe class Autocast : IDisposable
 {
     [ThreadStatic]
@@ -42,6 +44,7 @@ public sealed unsafe class Autocast : IDisposable
         Type = type;
         if (castsCpu) cpuBefore = Setting.Read(DeviceType.CPU);
         if (castsCuda) cudaBefore = Setting.Read(DeviceType.CUDA);
+        if (castsCuda) RecurrentKernel.Register();
         cachedBefore = Exports.Instance.Value.IsCaching() != 0;
         SetEnabled(true);
         current = this;
@@ -60,6 +63,13 @@ public sealed unsafe class Autocast : IDisposable
     /// <summary>Restores the thread's previous setting.</summary>
     /// <exception cref="InvalidOperationException">The scope began on another thread, as happens after an <c>await</c>.</exception>
     public void Dispose()
+    {
+        End();
+        RecurrentKernel.ThrowIfFailed();
+    }
+
+    /// <summary>Like <see cref="Dispose"/>, but leaves the error of a recurrent layer for the caller to throw later.</summary>
+    internal void End()
     {
         if (isDisposed) return;
         CheckSameThread();
@@ -106,7 +116,7 @@ public sealed unsafe class Autocast : IDisposable
     }
 
     /// <summary>LibTorch's autocast state for one kind of device, on this thread.</summary>
-    private readonly record struct Setting(bool IsEnabled, ScalarType Type)
+    internal readonly record struct Setting(bool IsEnabled, ScalarType Type)
     {
         public static Setting Read(DeviceType device)
         {

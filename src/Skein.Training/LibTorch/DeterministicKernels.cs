@@ -8,6 +8,8 @@ public static unsafe class DeterministicKernels
 {
     private static readonly HashSet<object> Scopes = [];
 
+    internal static bool IsOn => Scopes.Count > 0;
+
     /// <summary>
     /// Applies the restriction to the whole process, until every result of this method is disposed. Meanwhile, an operator without a
     /// deterministic kernel throws.

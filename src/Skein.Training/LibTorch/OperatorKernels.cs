@@ -41,6 +41,24 @@ internal sealed unsafe class OperatorKernels : IDisposable
     /// <summary>Moves a tensor from a stack into the current dispose scope.</summary>
     public static Tensor Own(ulong handle) => Tensor.UnsafeCreateTensor((nint)handle);
 
+    /// <summary>Moves a list's tensors from a stack into the current dispose scope, and frees the list.</summary>
+    public static Tensor[] OwnList(ulong list)
+    {
+        nuint length;
+        Check(((delegate* unmanaged<ulong, nuint*, int>)Find("torch_list_size"))(list, &length), "a list");
+        var getItem = (delegate* unmanaged<ulong, nuint, ulong*, int>)Find("torch_list_get_item");
+        var tensors = new Tensor[length];
+        for (nuint i = 0; i < length; i++)
+        {
+            ulong handle;
+            Check(getItem(list, i, &handle), "a list");
+            tensors[i] = Own(handle);
+        }
+
+        Check(((delegate* unmanaged<ulong, int>)Find("torch_delete_list"))(list), "a list");
+        return tensors;
+    }
+
     /// <summary>Returns another reference to a tensor, for a stack, whose receiver frees it.</summary>
     public static ulong CreateHandle(Tensor tensor) => Duplicate((ulong)tensor.Handle);
 
@@ -79,6 +97,12 @@ internal sealed unsafe class OperatorKernels : IDisposable
             }
         }
 
+        return CreateUndefined();
+    }
+
+    /// <summary>Returns an undefined tensor, for a stack.</summary>
+    public static ulong CreateUndefined()
+    {
         ulong undefined;
         _ = ((delegate* unmanaged<ulong*, int>)Find("aoti_torch_new_uninitialized_tensor"))(&undefined);
         return undefined;

@@ -14,6 +14,9 @@ public static class RankDevice
     /// <summary>Whether Slurm shows each task only its own GPUs, as under <c>srun --gpus-per-task</c>.</summary>
     internal static bool IsIsolated => HasOwnGpus(Environment.GetEnvironmentVariable);
 
+    /// <summary>Whether ranks beyond the last GPU start again at the first, as the few steps of a check may.</summary>
+    internal static bool MayShare { get; set; }
+
     /// <summary>The number of this process's GPU among the visible ones, of which there must be at least one.</summary>
     internal static int GpuIndex => ChooseIndex(CudaProblem.CountGpus(), Environment.GetEnvironmentVariable);
 
@@ -41,16 +44,16 @@ public static class RankDevice
     internal static int ChooseIndex(int visible, Func<string, string?> variable)
     {
         int localRank = ReadLocalRank(variable);
-        if (localRank < visible || visible == 1 || HasOwnGpus(variable)) return localRank % visible;
+        if (localRank < visible || visible == 1 || MayShare || HasOwnGpus(variable)) return localRank % visible;
         throw new InvalidOperationException(
             $"local rank {localRank} has no GPU, because this machine has only {visible}; use at most {visible} workers per machine");
     }
 
-    /// <summary>Counts the workers on a GPU by a launcher's environment variables. Only a single visible GPU is ever shared.</summary>
+    /// <summary>Counts the workers on the fullest GPU by a launcher's environment variables.</summary>
     internal static int CountWorkersOnGpu(int visible, Func<string, string?> variable)
     {
-        bool isShared = visible == 1 && !HasOwnGpus(variable) && LauncherEnvironment.HasRank(variable);
-        return isShared ? LauncherEnvironment.Read(variable).LocalWorldSize : 1;
+        bool isShared = (visible == 1 || (MayShare && visible > 1)) && !HasOwnGpus(variable) && LauncherEnvironment.HasRank(variable);
+        return isShared ? (LauncherEnvironment.Read(variable).LocalWorldSize + visible - 1) / visible : 1;
     }
 
     private static void WarnIfShared(Func<string, string?> variable)

@@ -43,6 +43,7 @@ internal static class TorchSharpInternals
         FindField(typeof(Sequential), "_modules");
         FindField(typeof(Convolution), "_weight");
         FindField(typeof(TensorDataset), "_tensors");
+        FindField(typeof(torch.optim.Optimizer), "_parameter_groups");
         FindField(typeof(TorchSharp.Utils.FisherYatesShuffler), "seed");
         string[] ofLayers = ["handle", "_weight", "module_pre_hooks", "pre_hooks", "post_hooks", "module_post_hooks"];
         foreach (string name in ofLayers) FindField(typeof(Linear), name);

@@ -2,6 +2,7 @@ using System.Runtime.InteropServices;
 using Skein.ParameterServer;
 using Skein.Training.Launched;
 using Skein.Training.LibTorch.Cuda;
+using Skein.Training.Losses;
 
 namespace Skein.Training.Loop;
 
@@ -55,12 +56,13 @@ internal sealed class TrainerCalls(TrainerState state)
         if (hasReportedFailure) state.Strategy.Others.ExplainLeaving(null);
         hasReportedFailure = false;
         CurrentGpu.Select(state.Device);
+        using IDisposable? exact = Cudnn.UseFloat32(state.Device);
         // The program may later shuffle or split its data, which needs the same random numbers on all ranks.
         using IDisposable? generator = state.RandomPerRank ? DeviceGenerator.Preserve() : null;
         using IDisposable? deadline = Preemption.StartDeadline(state, cancellationToken);
         try
         {
-            return body(cancellationToken);
+            return LabelGuard.Run(state.Device, () => body(cancellationToken));
         }
         catch (CollectiveMismatchException error)
             when (state.Strategy is { Traits.MismatchRemedy: { } remedy, Layout.ForwardIsCollective: true })

@@ -117,6 +117,21 @@ internal static class OptimizerParameters
         }
     }
 
+    /// <summary>Moves an optimizer's state to a device. TorchSharp's <c>to</c> leaves the replaced tensors to their finalizers.</summary>
+    public static void MoveState(optim.Optimizer optimizer, Device device)
+    {
+        if (optimizer is not OptimizerHelper helper) return;
+        Tensor[] before = ListState();
+        if (Array.TrueForAll(before, tensor => tensor.device_type == device.type && tensor.device_index == device.index)) return;
+        using TorchSharp.DisposeScope scope = NewDisposeScope();
+        helper.to(device);
+        Tensor[] after = ListState();
+        scope.Detach(after);
+        foreach (Tensor replaced in before.Except<Tensor>(after, ReferenceEqualityComparer.Instance)) replaced.Dispose();
+
+        Tensor[] ListState() => [.. helper.state_dict().State.SelectMany(ValuesOf).OfType<Tensor>()];
+    }
+
     private static NamedGroup NameParameters(ParamGroup group, ILookup<Tensor, string> names) => new(
         group,
         Names: [.. group.Parameters.SelectMany(parameter => names[parameter])],

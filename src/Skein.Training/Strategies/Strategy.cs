@@ -4,6 +4,8 @@ using Skein.Collectives.Primitives;
 using Skein.Collectives.Recording;
 using Skein.Training.Checkpointing;
 using Skein.Training.Data;
+using Skein.Training.LibTorch.Cuda;
+using Skein.Training.Losses;
 using Skein.Training.Optimizers;
 using Skein.Training.Strategies;
 using Skein.Training.Strategies.LoopChecks;
@@ -108,6 +110,7 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
         CheckAdapters(model);
         CheckDevices(model);
         ConnectNccl(model);
+        RecurrentLayers.Hook(model, movesWeights: ShardsParameters);
 
         // 2. Load the weights that are still in their file (deferred), unless the strategy reads its shards from there itself.
         if (ReadsDeferredWeights) DeferredWeights.CheckUnmodified(model);
@@ -285,7 +288,10 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
         BeginStep(step);
         try
         {
-            return Step(step);
+            using IDisposable? benchmark = MayBenchmark(step) ? Cudnn.BenchmarkFirstSteps() : null;
+            StepOutcome outcome = Step(step);
+            LabelGuard.Current?.ThrowIfFound();
+            return outcome;
         }
         catch (Exception error)
         {
@@ -301,6 +307,11 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
             DifferentiableCollectives.EndStep();
         }
     }
+
+    // A custom loop's passes have already run. Ranks that divide one replica repeat some layers, and must get the same bits from them.
+    private bool MayBenchmark(TrainingStep step) =>
+        step.Batch is not null && Trained is [{ device_type: TorchSharp.DeviceType.CUDA }, ..] && !IsInnerStrategy
+        && this is not ModelParallelStrategy;
 
     /// <summary>Does what every strategy needs before a step: seeds the GPU, checks the model, and prepares for a failure.</summary>
     private void BeginStep(TrainingStep step)

@@ -8,7 +8,7 @@ namespace Skein.Training.Telemetry;
 /// <remarks>
 /// <para>
 /// A job measures the peak after training, with square matrices of up to 8,192 rows in its precision. A float32 run on a GPU is measured in
-/// TensorFloat-32 if it has <c>--tf32</c> or convolutions. A CPU's peak is at least that of float32.
+/// TensorFloat-32 if it has <c>--tf32</c>. A CPU's peak is at least that of float32.
 /// </para>
 /// <para>
 /// The utilization counts only the matrix products and convolutions of the forward and backward passes. Attention counts in full despite

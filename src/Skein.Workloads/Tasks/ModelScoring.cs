@@ -1,6 +1,7 @@
 using System.Runtime.InteropServices;
 using Skein.Training;
 using Skein.Training.LibTorch;
+using Skein.Training.LibTorch.Cuda;
 
 namespace Skein.Workloads.Tasks;
 
@@ -12,8 +13,10 @@ internal static class ModelScoring
     {
         using var scope = NewDisposeScope();
         using var noGradient = no_grad();
+        Device device = DeviceOf(model);
+        using IDisposable? exact = Cudnn.UseFloat32(device);
         // MKL's rounding depends on the input's alignment. LibTorch aligns a copy, but a managed array's address varies between runs.
-        return Decode(model.call(features.to(DeviceOf(model), copy: true)), target);
+        return Decode(model.call(features.to(device, copy: true)), target);
     }
 
     /// <summary>Runs a network on its device, on at most so many rows at once, and on fewer if a GPU runs out of memory.</summary>
@@ -23,7 +26,9 @@ internal static class ModelScoring
         try
         {
             using var scope = NewDisposeScope();
-            return model.call(features.to(DeviceOf(model))).alias().MoveToOuterDisposeScope();
+            Device device = DeviceOf(model);
+            using IDisposable? exact = Cudnn.UseFloat32(device);
+            return model.call(features.to(device)).alias().MoveToOuterDisposeScope();
         }
         catch (ExternalException error) when (
             DeviceOutOfMemoryException.IsCauseOf(error) && features.shape[0] > 1 && DeviceOf(model).type != TorchSharp.DeviceType.CPU)

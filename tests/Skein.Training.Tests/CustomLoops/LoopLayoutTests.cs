@@ -128,9 +128,9 @@ public sealed class LoopLayoutTests : IDisposable
     {
         using var scope = NewDisposeScope();
 
-        Assert.Empty(ChannelsLastRun.Find(nn.Sequential(nn.Conv2d(3, 16, 3), nn.ReLU())));
-        Assert.Empty(ChannelsLastRun.Find(nn.Sequential(nn.Conv2d(3, 10, 3), nn.BatchNorm2d(10), nn.MaxPool2d(2))));
-        Assert.Empty(ChannelsLastRun.Find(nn.Sequential(nn.Conv2d(3, 16, 3), nn.Dropout(), nn.MaxPool2d(2))));
+        Assert.Empty(ChannelsLastRun.Find(nn.Sequential(nn.Conv2d(3, 16, 3), nn.ReLU()), isOnGpu: false));
+        Assert.Empty(ChannelsLastRun.Find(nn.Sequential(nn.Conv2d(3, 10, 3), nn.BatchNorm2d(10), nn.MaxPool2d(2)), isOnGpu: false));
+        Assert.Empty(ChannelsLastRun.Find(nn.Sequential(nn.Conv2d(3, 16, 3), nn.Dropout(), nn.MaxPool2d(2)), isOnGpu: false));
     }
 
     private static Tensor CreateImages(int rows) => (arange(rows * 3 * 16 * 16, dtype: float32) * 0.37).sin().view(rows, 3, 16, 16);
@@ -140,7 +140,7 @@ public sealed class LoopLayoutTests : IDisposable
 
     private static ChannelsLastRun Hook(Sequential model)
     {
-        ChannelsLastRun run = Assert.Single(ChannelsLastRun.Find(model));
+        ChannelsLastRun run = Assert.Single(ChannelsLastRun.Find(model, isOnGpu: false));
         run.Hook();
         return run;
     }

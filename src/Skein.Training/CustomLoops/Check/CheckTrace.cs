@@ -35,6 +35,9 @@ internal sealed class CheckTrace
     /// <summary>Whether a model has 16-bit weights, whose rounding hides small faults.</summary>
     public bool HasHalfWeights { get; set; }
 
+    /// <summary>The number of the machine's GPUs, if a model is on one; otherwise null.</summary>
+    public int? Gpus { get; set; }
+
     /// <summary>Whether the check has turned off a dropout layer.</summary>
     public bool HasDropout { get; set; }
 

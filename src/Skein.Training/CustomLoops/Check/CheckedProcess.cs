@@ -30,6 +30,7 @@ internal static class CheckedProcess
         if (random.initial_seed() is < 0 or > uint.MaxValue) DeviceGenerator.SeedAll(uint.MaxValue - Rank);
 
         CustomLoopCheck.BeforeAttach = RequireLoop;
+        RankDevice.MayShare = true;
     }
 
     public static void BeginLoop()

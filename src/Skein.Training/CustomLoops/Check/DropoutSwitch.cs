@@ -1,5 +1,4 @@
 using System.Reflection;
-using TorchSharp;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
@@ -67,8 +66,7 @@ internal sealed class DropoutSwitch(nn.Module parent) : nn.Module<Tensor, Tensor
     {
         MultiheadAttention or Transformer or TransformerEncoder or TransformerDecoder => true,
         TransformerEncoderLayer or TransformerDecoderLayer => true,
-        // cuDNN has no backward pass in eval mode.
-        RNN or GRU or LSTM => module.parameters().All(static weights => weights.device_type == DeviceType.CPU),
+        RNN or GRU or LSTM => true,
         _ => CallsDropoutIfTraining(module),
     };
 

@@ -112,6 +112,13 @@ internal sealed class LoopCheckRuns(int ranks, Func<CheckPlan, int, Task<RunFail
             ? Repeat("ranks") with { CheckpointFolder = createFolder("checkpoints"), SaveStep = ChooseSaveStep(alone.Updates) }
             : Repeat("ranks");
         (CheckTrace? together, failure) = await TraceAsync(saving, ranks).ConfigureAwait(false);
+        // The program may choose its GPU by the rank, or insist on NCCL.
+        if (together is null && !failure.IsRefusal && alone.Gpus is { } gpus && ranks > gpus)
+        {
+            return CannotJudge($"the run {OnRanks}, which share {Plural.Count(gpus, "GPU")}, has ended with {failure.Description}; check "
+                + "with one rank for each GPU, or on the CPU");
+        }
+
         if (together is null) return Report("ranks", OnRanks, failure with { IsOfProgram = failure.IsOfProgram && ranks > 1 });
 
         LoopCheckResult ofRanks = await CompareRanksAsync(alone, together, Repeat).ConfigureAwait(false);

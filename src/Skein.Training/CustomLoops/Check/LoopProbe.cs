@@ -206,6 +206,7 @@ internal sealed class LoopProbe(LoopJob job, CheckPlan plan)
     {
         foreach (LoopModel model in job.Models.All) Trace.HasDropout |= DropoutSwitch.TurnOff(model.Module);
         foreach (nn.Module registered in job.Extra.Modules) DropoutSwitch.TurnOff(registered);
+        if (job.Models.Gpu is not null) Trace.Gpus = CudaProblem.CountGpus();
     }
 
     private bool DecideCut(LoopLevel level)

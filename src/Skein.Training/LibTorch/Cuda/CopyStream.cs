@@ -28,6 +28,19 @@ internal sealed unsafe class CopyStream(CudaStream stream)
         stream.Wait(computed);
     }
 
+    /// <summary>Like <see cref="FollowCompute"/>, for a <c>Dispose</c>, which must not hide the error that has ended the step.</summary>
+    public void FollowComputeUnlessFailed()
+    {
+        try
+        {
+            FollowCompute();
+        }
+        catch (InvalidOperationException)
+        {
+            // Such an error is sticky: the GPU runs nothing more, and the next operator reports it again.
+        }
+    }
+
     /// <summary>Runs operators on this stream, and returns the event that a stream must wait for before it reads their results.</summary>
     public CudaEvent Run(Action operators)
     {
