@@ -587,6 +587,13 @@ int aoti_torch_get_current_cuda_stream(int, void** stream) { return *stream = cu
 // Keeps freed memory from being reused, so that a test of a missing wait cannot corrupt the heap.
 void simulatedKeepFreed(bool keeps) { keepsFreed = keeps; }
 
+// Runs the work of a kernel like an operator: in the order of the device's stream, and as one launch.
+void simulatedLaunch(int device, const char* description, void (*work)(void*), void* data) {
+  Count(Launches, device, description);
+  Access access(device);
+  work(data);
+}
+
 // For a simulated CUDA runtime: the host memory behind a device address, a hook that runs before every operator and copy, and a way to
 // count the runtime's own waits.
 void* simulatedHostAddress(const void* address) { return HostAddress(address); }

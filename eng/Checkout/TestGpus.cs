@@ -29,32 +29,38 @@ internal static class TestGpus
     {
         string headers = Repository.PathOf("artifacts/tools/include"), folder = Repository.PathOf("artifacts/simulated-gpu");
         string nccl = Repository.PathOf("artifacts/nccl/include"), cuda = Repository.PathOf("artifacts/nccl/targets/x86_64-linux/include");
-        if (!Directory.Exists(Path.Combine(headers, "ATen")) || !Directory.Exists(cuda))
+        string nvrtc = Repository.PathOf("artifacts/nvrtc/lib");
+        if (!Directory.Exists(Path.Combine(headers, "ATen")) || !Directory.Exists(cuda) || !Directory.Exists(nvrtc))
         {
             throw new ScriptException(
                 $"./test gpu needs a CUDA build of LibTorch in {Variable}, or for simulated GPUs on Linux, what .ci/install installs");
         }
 
         Directory.CreateDirectory(folder);
-        foreach (string file in Directory.GetFiles(FindCpuBuild()))
+        foreach (string file in Directory.GetFiles(FindCpuBuild()).Concat(Directory.GetFiles(nvrtc, "libnvrtc*")))
         {
             string link = Path.Combine(folder, Path.GetFileName(file));
             File.Delete(link);
             File.CreateSymbolicLink(link, file);
         }
 
-        Compile("tests/simulated-gpu.cpp", "libtorch_cuda.so", "-isystem", headers, "-ltorch_cpu", "-lc10");
+        Compile(
+            ["tests/simulated-gpu.cpp", "tests/simulated-operators.cpp"], "libtorch_cuda.so", "-isystem", headers, "-ltorch_cpu", "-lc10");
         string[] runtime = ["-O1", "-pthread", "-isystem", cuda, "-idirafter", nccl, "-Wl,-rpath,$ORIGIN", "-ltorch_cuda"];
-        Compile("tests/simulated-cuda.cpp", "libcudart.so.12", runtime);
-        Compile("tests/stand-in-nccl.cpp", "libnccl.so.2", [.. runtime, "-l:libcudart.so.12"]);
+        Compile(["tests/simulated-cuda.cpp"], "libcudart.so.12", runtime);
+        Compile(["tests/stand-in-nccl.cpp"], "libnccl.so.2", [.. runtime, "-l:libcudart.so.12"]);
+        string[] kernels = Directory.GetFiles(Repository.PathOf("src/Skein.Training/Kernels"), "*.cu*", SearchOption.AllDirectories);
+        Compile(["tests/simulated-driver.cpp", .. kernels], "libcuda.so.1", [.. runtime, "-std=c++20", "-O2", "-fno-strict-aliasing"]);
         return folder;
 
-        void Compile(string source, string name, params string[] options)
+        // The sources other than .cpp files are included by those.
+        void Compile(string[] sources, string name, params string[] options)
         {
             string library = Path.Combine(folder, name);
-            if (!Repository.HasChangedSince(library, source)) return;
-            new Command("g++", ["-std=c++17", "-shared", "-fPIC", source, "-o", library, "-L", folder, .. options])
-                .Require($"compile {source}");
+            if (!Repository.HasChangedSince(library, sources.Select(static source => new FileInfo(source)))) return;
+            IEnumerable<string> units = sources.Where(static source => source.EndsWith(".cpp", StringComparison.Ordinal));
+            new Command("g++", ["-std=c++17", "-shared", "-fPIC", .. units, "-o", library, "-L", folder, .. options])
+                .Require($"compile {sources[0]}");
         }
     }
 

@@ -10,7 +10,7 @@ public sealed class LayerTests
         typeof(Trainer).Assembly,
         "LibTorch Reports",
         "Losses",
-        "Models",
+        "Models+Kernels",
         "Adapters",
         "State Telemetry",
         "Optimizers Compression",

@@ -803,4 +803,11 @@ internal enum NoticeCode
     /// <see href="../scale/gpus.md">guide to GPUs</see>.
     /// </summary>
     [Note] UnusedNccl,
+
+    /// <summary>
+    /// One of Skein's fused GPU kernels could not be compiled, or did not match its reference on this GPU. LibTorch's own operators compute
+    /// the same result more slowly. If NVRTC is missing, install a CUDA build of LibTorch that has it; see the
+    /// <see href="../scale/gpus.md#fused-kernels">guide to GPUs</see>.
+    /// </summary>
+    [Note(IsOperational = true)] UnusedKernel,
 }

@@ -1,6 +1,7 @@
 using System.Reflection;
 using Skein.Core.Memory;
 using Skein.Training;
+using Skein.Training.Kernels;
 using Skein.Training.Models;
 using TorchSharp;
 
@@ -59,6 +60,7 @@ internal sealed class ModuleRunner : IDisposable
         Tensor[] copies = [.. inputs.Select(static input => input.clone())];
         Tensor[] declared = [.. copies, .. state.Select(static one => one.Tensor)];
         Tensor[] detached = [.. declared.Select(static tensor => tensor.detach())];
+        using IDisposable unfused = FusedOperator.ExcludeGpus();
         using var tracer = new JitTracer();
         foreach ((Tensor tensor, Tensor alias) in declared.Zip(detached)) tracer.Declare(tensor, alias);
 

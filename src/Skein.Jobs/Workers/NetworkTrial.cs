@@ -1,9 +1,9 @@
 using System.Diagnostics;
 using Skein.Training.Data;
+using Skein.Training.Kernels;
 using Skein.Training.LibTorch;
 using Skein.Training.Loop;
 using Skein.Training.Models;
-using Skein.Training.Models.Fused;
 using Skein.Training.Strategies.DataParallelism;
 using Skein.Workloads.Scheduling;
 using TorchSharp.Modules;

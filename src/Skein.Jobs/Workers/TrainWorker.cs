@@ -4,6 +4,7 @@ using Skein.Hosting.Launching;
 using Skein.Hosting.Observability;
 using Skein.Jobs.Results;
 using Skein.Training.Data;
+using Skein.Training.Kernels;
 using Skein.Training.LibTorch;
 using Skein.Training.LibTorch.Cuda;
 
@@ -34,6 +35,7 @@ internal static class TrainWorker
         using IDisposable? tf32 = PrecisionSettings.AllowTf32(options);
         using IDisposable? exact = Cudnn.UseFloat32(device);
         using IDisposable? determinism = options.Spec.Deterministic ? DeterministicKernels.Enable() : null;
+        using IDisposable? unfused = options.Spec.Unfused ? FusedOperator.ExcludeGpus() : null;
 
         // Before the rendezvous, so that every rank reports missing data at once.
         if (options is PreparedJob prepared) options = await LoadAsync(prepared, interruption.Token);

@@ -1,4 +1,5 @@
 using Skein.Core.Numerics;
+using Skein.Training.Kernels.Products;
 using TorchSharp;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
@@ -9,9 +10,13 @@ namespace Skein.Training.Adapters;
 /// The low-rank update of one linear layer: <see cref="Scale"/> · B A x is added to the layer's output. It is the layer's child module
 /// <c>lora</c>, so its parameters are named <c>LAYER.lora.A</c> and <c>LAYER.lora.B</c>.
 /// </summary>
-internal sealed class LoraAdapter : nn.Module<Tensor, Tensor>
+internal sealed class LoraAdapter : nn.Module<Tensor, Tensor>, ILowRankUpdate
 {
     internal const string Child = "lora";
+
+    // The adapter whose update this thread's current call of a layer has added already.
+    [ThreadStatic]
+    private static LoraAdapter? handedOver;
 
     private readonly Linear layer;
     private readonly Action unhook;
@@ -82,6 +87,15 @@ internal sealed class LoraAdapter : nn.Module<Tensor, Tensor>
         return nn.functional.linear(nn.functional.linear(input, down) * Scale, up).MoveToOuterDisposeScope();
     }
 
+    /// <inheritdoc/>
+    public bool TryHandOver()
+    {
+        // Dropout needs a tensor of its own, and the hooks of a sharded adapter must gather its weights.
+        if ((Dropout > 0 && training) || LayerHooks.CountOutputHooks(this) > 0) return false;
+        handedOver = this;
+        return true;
+    }
+
     /// <summary>Rounds a weight for a bfloat16 input on a GPU, as autocast would, so that their product uses tensor cores.</summary>
     internal static Tensor ForProduct(Tensor weight, Tensor input) =>
         input is { dtype: ScalarType.BFloat16, device_type: DeviceType.CUDA } ? weight.to(input.dtype) : weight;
@@ -108,6 +122,7 @@ internal sealed class LoraAdapter : nn.Module<Tensor, Tensor>
 
     private void BeforeLayer()
     {
+        handedOver = null;
         if (IsProbing) Weight.requires_grad = false;
     }
 
@@ -115,6 +130,12 @@ internal sealed class LoraAdapter : nn.Module<Tensor, Tensor>
     {
         WasCalled = true;
         if (IsProbing) Weight.requires_grad = true;
+        if (handedOver == this)
+        {
+            handedOver = null;
+            return output;
+        }
+
         using DisposeScope scope = NewDisposeScope();
         Tensor update = call(input);
         return (output + (update.dtype == output.dtype ? update : update.to(output.dtype))).MoveToOuterDisposeScope();

@@ -1,6 +1,8 @@
 using System.Reflection;
 using Skein.Training.CustomLoops.Review;
-using Skein.Training.Models.Fused;
+using Skein.Training.Kernels.Attention;
+using Skein.Training.Kernels.Noise;
+using Skein.Training.Kernels.Products;
 using static TorchSharp.torch;
 
 namespace Skein.Training.CustomLoops;

@@ -58,6 +58,9 @@ public sealed unsafe class Autocast : IDisposable
 
     internal static bool IsOn => current is not null;
 
+    /// <summary>The type to which this thread's operators on a GPU are cast now; null if none, as in a suspended scope.</summary>
+    internal static ScalarType? TypeOnGpu => IsOn && Setting.Read(DeviceType.CUDA) is { IsEnabled: true } setting ? setting.Type : null;
+
     internal ScalarType Type { get; }
 
     /// <summary>Restores the thread's previous setting.</summary>

@@ -36,19 +36,40 @@ internal static class ScriptedOperators
         def rms_norm(values: Tensor, weight: Tensor, epsilon: float) -> Tensor:
             return torch.rms_norm(values, weight.size(), weight, epsilon)
 
-        def sgd(values: List[Tensor], gradients: List[Tensor], buffers: List[Tensor], rate: float, decay: float, momentum: float,
-                nesterov: bool):
-            torch._fused_sgd_(values, gradients, buffers, lr=rate, weight_decay=decay, momentum=momentum, dampening=0.0,
-                              nesterov=nesterov, maximize=False, is_first_step=False)
+        def multiply_into(left: Tensor, right: Tensor, dtype: int) -> Tensor:
+            return torch.mm(left, right, out_dtype=dtype)
 
-        def adam(values: List[Tensor], gradients: List[Tensor], means: List[Tensor], squares: List[Tensor], steps: Tensor, rate: float,
-                 decay: float, beta1: float, beta2: float, eps: float, decoupled: bool):
+        def attend(queries: Tensor, keys: Tensor, values: Tensor, has_groups: bool) -> Tensor:
+            return torch.scaled_dot_product_attention(queries, keys, values, is_causal=True, enable_gqa=has_groups)
+
+        def attend_in_window(queries: Tensor, keys: Tensor, values: Tensor, length: int, earlier: int) -> Tensor:
+            return torch._flash_attention_forward(queries, keys, values, None, None, length, length, 0.0, True, False,
+                                                  window_size_left=earlier, window_size_right=0)[0]
+
+        def attend_packed(queries: Tensor, keys: Tensor, values: Tensor, bounds: Tensor, longest: int, earlier: int) -> Tensor:
+            return torch._flash_attention_forward(queries, keys, values, bounds, bounds, longest, longest, 0.0, True, False,
+                                                  window_size_left=earlier, window_size_right=0)[0]
+
+        def unpack_scale(scale: List[Tensor]) -> Tuple[Optional[Tensor], Optional[Tensor]]:
+            if len(scale) == 0:
+                return None, None
+            return scale[0], scale[1]
+
+        def sgd(values: List[Tensor], gradients: List[Tensor], buffers: List[Tensor], scale: List[Tensor], rate: float, decay: float,
+                momentum: float, nesterov: bool):
+            divisor, skips = unpack_scale(scale)
+            torch._fused_sgd_(values, gradients, buffers, lr=rate, weight_decay=decay, momentum=momentum, dampening=0.0,
+                              nesterov=nesterov, maximize=False, is_first_step=False, grad_scale=divisor, found_inf=skips)
+
+        def adam(values: List[Tensor], gradients: List[Tensor], means: List[Tensor], squares: List[Tensor], steps: Tensor,
+                 scale: List[Tensor], rate: float, decay: float, beta1: float, beta2: float, eps: float, decoupled: bool):
+            divisor, skips = unpack_scale(scale)
             if decoupled:
                 torch._fused_adamw_(values, gradients, means, squares, [], steps.unbind(), lr=rate, weight_decay=decay, beta1=beta1,
-                                    beta2=beta2, eps=eps, amsgrad=False, maximize=False)
+                                    beta2=beta2, eps=eps, amsgrad=False, maximize=False, grad_scale=divisor, found_inf=skips)
             else:
                 torch._fused_adam_(values, gradients, means, squares, [], steps.unbind(), lr=rate, weight_decay=decay, beta1=beta1,
-                                   beta2=beta2, eps=eps, amsgrad=False, maximize=False)
+                                   beta2=beta2, eps=eps, amsgrad=False, maximize=False, grad_scale=divisor, found_inf=skips)
 
         def pinned(like: Tensor) -> Tensor:
             return torch.empty(like.size(), dtype=like.dtype, pin_memory=True)

@@ -1,6 +1,5 @@
 using Skein.Core;
 using Skein.Training.Data;
-using Skein.Training.Models.Fused;
 using Skein.Training.Recording;
 using Skein.Training.Telemetry;
 using TorchSharp;
@@ -96,7 +95,6 @@ internal sealed class Evaluator<TBatch>(TrainerState state, Objective<TBatch> ob
             // A GPU evaluates as it trains, since float32 would leave its tensor cores unused.
             bool isOnGpu = device.type == DeviceType.CUDA;
             using Autocast? precision = isOnGpu && state.Precision is { } mixed ? new Autocast(mixed.Type, DeviceType.CUDA) : null;
-            using FusedOperator.Scope? fused = isOnGpu && state.FusesOperators ? FusedOperator.Enable() : null;
             objective.Measure(Strategy, batch, step.Count, sums);
             // A collective in the pass would have set this to true.
             collectives.AreCalled ??= false;

@@ -1,6 +1,8 @@
 using Skein.Core;
 using Skein.Core.Memory;
 using Skein.Training.Checkpointing;
+using Skein.Training.Kernels.Products;
+using Skein.Training.Kernels.Updates;
 using Skein.Training.Loop.BuiltIn;
 using Skein.Training.Loop.Sources;
 using Skein.Training.Recording;
@@ -72,7 +74,17 @@ internal sealed class FitRunner<TBatch>(Trainer<TBatch> trainer, BatchSource<TBa
         bool mayDisagree = !source.MixesSamples && source.EndsTogether && SyncBatchNormCallback.Suits(state.Strategy, state.Model);
         using SyncBatchNormCallback? syncBatchNorm = mayDisagree ? new(state, batch, clock) : null;
         fit.Callbacks = CreateCallbacks(fit, batch, modules, syncBatchNorm, validation);
-        return Train(fit, CreateStep(fit, batch, products, syncBatchNorm), validation);
+        using RoundedWeights? rounded = CreateRoundedWeights();
+        return Train(fit, CreateStep(fit, batch, products, syncBatchNorm, rounded), validation);
+    }
+
+    /// <summary>Returns the copies for a job whose weights are whole on each GPU, and change only in the update. Collective.</summary>
+    private RoundedWeights? CreateRoundedWeights()
+    {
+        bool isMixedOnGpu = state.Device.type == TorchSharp.DeviceType.CUDA && trainer.MixedPrecision?.Type == TorchSharp.torch.bfloat16;
+        if (!state.FusesOperators || !isMixedOnGpu || state.Strategy is not (SingleProcess or DataParallel)) return null;
+        bool lacksKernel = state.Strategy.Trained is not [var first, ..] || !CudaAdam.Suits(first);
+        return new RoundedWeights(fusesUpdate: state.AllReduceMax(lacksKernel ? 1 : 0) == 0);
     }
 
     /// <summary>Returns the callbacks in calling order.</summary>
@@ -205,7 +217,7 @@ internal sealed class FitRunner<TBatch>(Trainer<TBatch> trainer, BatchSource<TBa
     };
 
     private OptimizerStep<TBatch> CreateStep(
-        FitState fit, StepBatch<TBatch> batch, ProductWatch? products, SyncBatchNormCallback? syncBatchNorm)
+        FitState fit, StepBatch<TBatch> batch, ProductWatch? products, SyncBatchNormCallback? syncBatchNorm, RoundedWeights? rounded)
     {
         BackwardFailure?[] failures = [.. BackwardFailure.Of(state.Model), batch.Anomalies?.Failure, syncBatchNorm?.Failure];
         return new(state.Strategy, state.Optimizer.Current!, state.Optimizer.Optimized, batch)
@@ -215,6 +227,7 @@ internal sealed class FitRunner<TBatch>(Trainer<TBatch> trainer, BatchSource<TBa
             FusesOperators = state.FusesOperators,
             OneDnn = state.Device.type == TorchSharp.DeviceType.CPU ? OneDnnMatmul.For(state.Model) : null,
             Products = products,
+            RoundedWeights = rounded,
             Failures = [.. failures.OfType<BackwardFailure>()],
             BeforeUpdate = state.Membership is { } membership ? membership.BeforeUpdate : fit.Settle,
             RunsAheadOf = trainer.DetectAnomaly ? null : LateReport.FindGpu(state, trainer.Callbacks),

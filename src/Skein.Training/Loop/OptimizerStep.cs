@@ -1,7 +1,7 @@
 using System.Diagnostics.CodeAnalysis;
 using Skein.Training.Data;
+using Skein.Training.Kernels.Products;
 using Skein.Training.LibTorch.Cuda;
-using Skein.Training.Models.Fused;
 using Skein.Training.Reports;
 using Skein.Training.Strategies;
 using TorchSharp.Modules;
@@ -71,6 +71,9 @@ internal sealed class OptimizerStep<TBatch>
     /// <summary>Whether each step enables <see cref="FusedOperator"/>.</summary>
     public bool FusesOperators { get; init; }
 
+    /// <summary>The bfloat16 copies of the weights, which the caller owns; or null.</summary>
+    public RoundedWeights? RoundedWeights { get; init; }
+
     /// <summary>The last step's gradient norm before clipping, if it was measured.</summary>
     public double? GradientNorm { get; private set; }
 
@@ -115,6 +118,7 @@ internal sealed class OptimizerStep<TBatch>
         using OneDnnMatmul.Scope? products = OneDnn?.TurnOn();
         using ProductWatch.Scope? watched = Products?.Begin();
         using FusedOperator.Scope? fused = FusesOperators ? FusedOperator.Enable() : null;
+        using RoundedWeights.Step? rounded = RoundedWeights?.BeginStep();
         Batch.BeginStep(strategy);
         StepOutcome outcome = strategy.Run(step);
         foreach (BackwardFailure failure in Failures) failure.ThrowIfAny();

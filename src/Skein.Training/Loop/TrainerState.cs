@@ -5,7 +5,6 @@ using Skein.Training.Data;
 using Skein.Training.Loop.Balancing;
 using Skein.Training.Loop.BuiltIn;
 using Skein.Training.Loop.Sharing;
-using Skein.Training.Models.Fused;
 using Skein.Training.Strategies;
 using static TorchSharp.torch;
 

@@ -1,4 +1,5 @@
 using System.Runtime.InteropServices;
+using Skein.Training.Kernels.Attention;
 using TorchSharp;
 using static TorchSharp.torch;
 
@@ -32,6 +33,7 @@ internal sealed class RecomputedCall
     private readonly nn.Module layer;
     private readonly RecomputingPass pass;
     private readonly Autocast? precision = Autocast.Current;
+    private readonly PackedExamples? examples = PackedExamples.Current;
 
     // The generator's state as bytes, since a tensor would live until somebody collects it; null in evaluation mode.
     private readonly byte[]? generator;
@@ -125,6 +127,7 @@ internal sealed class RecomputedCall
         try
         {
             using Autocast? cast = precision?.Reopen();
+            using IDisposable packing = PackedExamples.Enter(examples);
             return recompute!(inputs);
         }
         catch (ExternalException error) when (error.Message.Contains("in-place", StringComparison.Ordinal))

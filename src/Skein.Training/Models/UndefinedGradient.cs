@@ -8,18 +8,20 @@ namespace Skein.Training.Models;
 /// </summary>
 internal static class UndefinedGradient
 {
-    /// <summary>Call it in the forward pass, with a tensor like the output.</summary>
-    public static void Prepare(autograd.AutogradContext context, Tensor output)
+    /// <summary>Call it in the forward pass, with a tensor like each output.</summary>
+    public static void Prepare(autograd.AutogradContext context, params ReadOnlySpan<Tensor> outputs)
     {
         context.set_materialize_grads(false);
-        context.save_data(nameof(Kind), new Kind(output.shape, output.dtype, output.device));
+        var kinds = new Kind[outputs.Length];
+        for (int i = 0; i < kinds.Length; i++) kinds[i] = new Kind(outputs[i].shape, outputs[i].dtype, outputs[i].device);
+        context.save_data(nameof(Kind), kinds);
     }
 
     /// <summary>Returns the gradient that the backward pass has received, or zeros if it is undefined.</summary>
-    public static Tensor Materialize(autograd.AutogradContext context, Tensor gradient)
+    public static Tensor Materialize(autograd.AutogradContext context, Tensor gradient, int output = 0)
     {
         if (!gradient.IsInvalid) return gradient;
-        var kind = (Kind)context.get_data(nameof(Kind));
+        Kind kind = ((Kind[])context.get_data(nameof(Kind)))[output];
         return zeros(kind.Shape, kind.Type, kind.Device);
     }
 

@@ -43,6 +43,17 @@ internal sealed class FusedOptimizer : IParallelBody
         if (!TryStep(optimizer)) optimizer.step();
     }
 
+    /// <summary>
+    /// Does the same with a float32 scalar on the gradients' GPU. If it is NaN or infinite, no weight and no moment changes, although a
+    /// fused step is still counted. The host waits for its value only if the step cannot be fused.
+    /// </summary>
+    public static void Step(optim.Optimizer optimizer, IReadOnlyList<Parameter> parameters, Tensor scale)
+    {
+        if (IsKnown(optimizer) && GpuOptimizer.TryStep((OptimizerHelper)optimizer, scale)) return;
+        double value = scale.ReadNumber();
+        if (double.IsFinite(value)) Step(optimizer, parameters, value);
+    }
+
     /// <summary>Steps the optimizer, or returns false without a change if its type, settings or tensors are not supported.</summary>
     public static bool TryStep(optim.Optimizer optimizer) => (ofThread ??= new()).TryRun(optimizer, [], 1);
 
@@ -92,11 +103,16 @@ internal sealed class FusedOptimizer : IParallelBody
         tensor is { IsInvalid: false, device_type: DeviceType.CPU, is_sparse: false }
         && tensor.dtype == type && tensor.numel() == length && tensor.is_contiguous();
 
+    // A derived class may have a step of its own.
+    private static bool IsKnown(optim.Optimizer optimizer)
+    {
+        Type type = optimizer.GetType();
+        return type == typeof(SGD) || type == typeof(Adam) || type == typeof(AdamW) || type == typeof(DistributedAdam);
+    }
+
     private bool TryRun(optim.Optimizer optimizer, IReadOnlyList<Parameter> scaled, double factor)
     {
-        // A derived class may have a step of its own.
-        Type type = optimizer.GetType();
-        if (type != typeof(SGD) && type != typeof(Adam) && type != typeof(AdamW) && type != typeof(DistributedAdam)) return false;
+        if (!IsKnown(optimizer)) return false;
         try
         {
             if (!TryCollect((OptimizerHelper)optimizer)) return factor == 1 && GpuOptimizer.TryStep((OptimizerHelper)optimizer);

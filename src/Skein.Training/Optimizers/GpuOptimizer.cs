@@ -1,3 +1,5 @@
+using Skein.Training.Kernels.Products;
+using Skein.Training.Kernels.Updates;
 using TorchSharp;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
@@ -7,12 +9,15 @@ namespace Skein.Training.Optimizers;
 
 /// <summary>
 /// The GPU's half of <see cref="FusedOptimizer"/>: one of LibTorch's fused operators updates all parameters that share their settings and
-/// type. The state is the same as on the CPU, so checkpoints move between devices.
+/// type, or <see cref="CudaAdam"/> does in a fit with <see cref="RoundedWeights"/>. The state is the same as on the CPU, so checkpoints
+/// move between devices.
 /// </summary>
 internal static class GpuOptimizer
 {
     /// <summary>Steps the optimizer, or returns false without a change if its settings or tensors are not supported.</summary>
-    public static bool TryStep(OptimizerHelper optimizer)
+    /// <param name="optimizer">The optimizer.</param>
+    /// <param name="scale">A float32 factor of the gradients on their GPU, or null. If it is NaN or infinite, no tensor changes.</param>
+    public static bool TryStep(OptimizerHelper optimizer, Tensor? scale = null)
     {
         using DisposeScope scope = NewDisposeScope();
         List<TorchState> states = optimizer.state_dict().State;
@@ -25,18 +30,49 @@ internal static class GpuOptimizer
                 TorchState state = states[index++];
                 if (parameter.grad is not { } gradient) continue;
                 if (!Supports(parameter, gradient, state)) return false;
+                if (scale is not null && scale.device_index != parameter.device_index) return false;
                 // A kernel would update a parameter that is listed twice from two blocks at once.
                 if (parameter.numel() > 0 && !addresses.Add(BorrowedTensor.Address(parameter))) return false;
                 updates.Add(new(settings, parameter, gradient, state));
             }
         }
 
-        foreach (var alike in updates.GroupBy(static update => (update.Settings, Foreach.KindOf(update.Values))))
+        if (RoundedWeights.ToUpdate is { } rounded && updates.TrueForAll(SuitsKernel)) RunKernel(updates, scale, rounded);
+        else RunOperators(updates, scale);
+        return true;
+    }
+
+    private static bool SuitsKernel(Update update) =>
+        update.Settings.Rule is FusedRule.Adam or FusedRule.AdamW && update.Values.dtype == float32 && update.Values.is_contiguous();
+
+    private static void RunKernel(List<Update> updates, Tensor? scale, RoundedWeights rounded)
+    {
+        List<(AdamSettings Step, AdamTensors Tensors)> steps = [];
+        foreach ((FusedSettings settings, Parameter values, Tensor gradient, TorchState state) in updates)
         {
-            Run(alike.Key.Settings, alike);
+            (Tensor? means, Tensor? squares, long number) = FusedOptimizer.Advance(values, state, settings);
+            if (values.numel() == 0) continue;
+            (FusedRule rule, double rate, double decay, double beta1, double beta2, double epsilon) = settings;
+            var step = new AdamSettings(number, rate, decay, rule == FusedRule.AdamW, beta1, beta2, epsilon);
+            steps.Add((step, new AdamTensors(values, gradient, means!, squares!, rounded.BeginUpdate(values))));
         }
 
-        return true;
+        foreach (var alike in steps.GroupBy(static one => one.Step, static one => one.Tensors))
+        {
+            CudaAdam.Apply(alike.Key, [.. alike], scale);
+        }
+
+        rounded.EndUpdate();
+    }
+
+    private static void RunOperators(List<Update> updates, Tensor? scale)
+    {
+        // LibTorch's operators divide by the first of these, and skip the update if the second is 1.
+        Tensor[] scaling = scale is null ? [] : [scale.reciprocal(), scale.mul(0).isnan().to(float32)];
+        foreach (var alike in updates.GroupBy(static update => (update.Settings, Foreach.KindOf(update.Values))))
+        {
+            Run(alike.Key.Settings, alike, scaling);
+        }
     }
 
     private static bool Supports(Parameter parameter, Tensor gradient, TorchState state)
@@ -55,7 +91,7 @@ internal static class GpuOptimizer
             && ((other.is_contiguous() && parameter.is_contiguous()) || other.stride().SequenceEqual(parameter.stride()));
     }
 
-    private static void Run(FusedSettings settings, IEnumerable<Update> updates)
+    private static void Run(FusedSettings settings, IEnumerable<Update> updates, Tensor[] scaling)
     {
         List<Tensor> values = [], gradients = [], firsts = [], seconds = [];
         List<float> steps = [];
@@ -75,13 +111,13 @@ internal static class GpuOptimizer
         if (rule is FusedRule.Sgd or FusedRule.NesterovSgd)
         {
             ScriptedOperators.Call(
-                "sgd", values.ToArray(), gradients.ToArray(), firsts.ToArray(), rate, decay, beta1, rule == FusedRule.NesterovSgd);
+                "sgd", values.ToArray(), gradients.ToArray(), firsts.ToArray(), scaling, rate, decay, beta1, rule == FusedRule.NesterovSgd);
             return;
         }
 
         ScriptedOperators.Call(
             "adam", values.ToArray(), gradients.ToArray(), firsts.ToArray(), seconds.ToArray(),
-            PinnedMemory.Upload(tensor(steps.ToArray(), float32, CPU), values[0].device), rate, decay, beta1, beta2, epsilon,
+            PinnedMemory.Upload(tensor(steps.ToArray(), float32, CPU), values[0].device), scaling, rate, decay, beta1, beta2, epsilon,
             rule == FusedRule.AdamW);
     }
 

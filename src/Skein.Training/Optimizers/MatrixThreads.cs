@@ -1,5 +1,4 @@
 using System.Runtime.ExceptionServices;
-using Skein.Training.Models.Fused;
 using TorchSharp;
 using static TorchSharp.torch;
 

@@ -1,6 +1,6 @@
 using System.Numerics;
 using System.Runtime.CompilerServices;
-using Skein.Training.Models.Fused;
+using Skein.Training.Kernels.Cpu;
 using static TorchSharp.torch;
 
 namespace Skein.Training.Optimizers;

@@ -1,4 +1,4 @@
-using Skein.Training.Models.Fused;
+using Skein.Training.Kernels.Cpu;
 using TorchSharp;
 using static TorchSharp.torch;
 

@@ -1,4 +1,3 @@
-using Skein.Training.Models.Fused;
 using TorchSharp;
 using static TorchSharp.torch;
 

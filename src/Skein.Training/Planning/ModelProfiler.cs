@@ -1,6 +1,5 @@
 using System.Diagnostics;
 using Skein.Training.Data;
-using Skein.Training.Models.Fused;
 using Skein.Training.Optimizers;
 using Skein.Training.Strategies.Pipeline;
 using TorchSharp;

@@ -1,4 +1,3 @@
-using Skein.Training.Models.Fused;
 using static TorchSharp.torch;
 
 namespace Skein.Training.Strategies;

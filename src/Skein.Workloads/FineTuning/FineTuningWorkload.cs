@@ -1,6 +1,6 @@
 using Skein.Data.Texts;
 using Skein.Training;
-using Skein.Training.Models;
+using Skein.Training.Kernels.CrossEntropy;
 using Skein.Workloads.Language;
 using Skein.Workloads.Language.Corpus;
 using Skein.Workloads.Pretrained;

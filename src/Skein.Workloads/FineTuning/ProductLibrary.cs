@@ -1,5 +1,5 @@
+using Skein.Training.Kernels.Attention;
 using Skein.Training.LibTorch;
-using Skein.Training.Models;
 using Skein.Workloads.Transformers;
 
 namespace Skein.Workloads.FineTuning;

@@ -37,6 +37,8 @@ internal sealed class SequenceDataset(CorpusSplit split, int? fixedLength, bool 
                     if (values[next] >= 0) labels[(row * length) + at] = values[next];
                 }
             }
+
+            if (isPacked) NumberPadding(inputs.AsSpan(((row * planes) + 1) * length, length), at);
         }
 
         long[] shape = [samples.Length, length];
@@ -45,6 +47,15 @@ internal sealed class SequenceDataset(CorpusSplit split, int? fixedLength, bool 
     }
 
     protected override EpochOrder ShuffleSmall(long seed, int epoch) => LengthGroups.Shuffle(Count, at => CountInputs(at), seed, epoch);
+
+    // At position 0, each token of the padding would be an example, and flash attention takes the memory of 128 tokens for each example.
+    // The positions stay below those of the real tokens, by which LongRoPE chooses its frequencies.
+    private static void NumberPadding(Span<long> positions, int used)
+    {
+        const int MaxLength = 64;
+        int length = (int)Math.Min(MaxLength, System.Numerics.Tensors.TensorPrimitives.Max<long>(positions) + 1);
+        for (int at = used; at < positions.Length; at++) positions[at] = (at - used) % length;
+    }
 
     private int CountInputs(long sample) => Split.RangesOf(sample).Sum(static sequence => sequence.Length - 1);
 }

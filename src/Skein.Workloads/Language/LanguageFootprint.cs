@@ -1,5 +1,5 @@
 using Skein.Training;
-using Skein.Training.Models;
+using Skein.Training.Kernels.Attention;
 using Skein.Workloads.Models;
 using Skein.Workloads.Transformers;
 

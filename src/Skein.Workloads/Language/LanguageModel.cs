@@ -1,7 +1,7 @@
 using System.Text.Json;
 using Skein.Training;
+using Skein.Training.Kernels.Attention;
 using Skein.Training.LibTorch;
-using Skein.Training.Models;
 using Skein.Workloads.Transformers;
 
 namespace Skein.Workloads.Language;

@@ -1,7 +1,7 @@
 using System.Runtime.CompilerServices;
 using System.Runtime.Intrinsics;
+using Skein.Training.Kernels.Cpu;
 using Skein.Training.LibTorch;
-using Skein.Training.Models.Fused;
 using TorchSharp;
 
 namespace Skein.Workloads.Models;

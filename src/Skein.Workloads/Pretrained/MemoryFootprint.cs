@@ -1,6 +1,7 @@
 using System.IO.Enumeration;
 using Skein.Training;
-using Skein.Training.Models;
+using Skein.Training.Kernels.Attention;
+using Skein.Training.Kernels.Products;
 using Skein.Training.Planning;
 using Skein.Training.Strategies.Pipeline;
 using Skein.Workloads.Transformers;

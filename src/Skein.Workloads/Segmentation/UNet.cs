@@ -1,4 +1,5 @@
 using Skein.Data.Segmentation;
+using Skein.Training.Kernels.Convolutions;
 using Skein.Workloads.Models;
 using TorchSharp.Modules;
 using Layer = TorchSharp.torch.nn.Module<TorchSharp.torch.Tensor, TorchSharp.torch.Tensor>;
@@ -101,7 +102,7 @@ internal sealed class UNet : Layer
     // With PyTorch's default initialization, the signal would fade in a network without normalization.
     private static Convolution CreateConvolution(int inputs, int outputs, int kernel, int stride = 1)
     {
-        Convolution layer = kernel == Conv3x3.Side
+        Convolution layer = kernel == Conv3x3Operator.Side
             ? new Conv3x3(inputs, outputs, stride, hasBias: true)
             : nn.Conv2d(inputs, outputs, kernel, stride, padding: (kernel - 1) / 2);
         nn.init.normal_(layer.weight!, std: 1 / Math.Sqrt(inputs * kernel * kernel));

@@ -1,6 +1,6 @@
-using Skein.Training.Models;
-using Skein.Training.Models.Fused;
-using TorchSharp.Modules;
+using Skein.Training.Kernels.Activations;
+using Skein.Training.Kernels.Attention;
+using Skein.Training.Kernels.Products;
 
 namespace Skein.Workloads.Transformers;
 
@@ -19,7 +19,7 @@ internal sealed class Block : nn.Module<Tensor, Tensor>
     private readonly bool isEncoder, isLast;
     private readonly int width;
 
-    internal Block(GptConfiguration shape, RotaryPositions? rotary, int? window, bool isLast = false)
+    internal Block(GptConfiguration shape, RotaryPositions? rotary, SlidingWindow? window, bool isLast = false)
         : base(nameof(Block))
     {
         norm1 = Gpt.Norm(shape);
@@ -36,7 +36,11 @@ internal sealed class Block : nn.Module<Tensor, Tensor>
     {
         // The graph keeps what the backward pass needs; all else is freed with the block.
         using var scope = NewDisposeScope();
-        if (input.shape[2] == width) return Rest(input, attention.call(norm1.call(input))).MoveToOuterDisposeScope();
+        if (input.shape[2] == width)
+        {
+            Tensor normalized = RmsNorm.AddAndCall(norm1, ref input, branch: null);
+            return Rest(input, attention.call(normalized)).MoveToOuterDisposeScope();
+        }
 
         (Tensor states, Tensor mask) = MaskedStates.Split(input);
         if (!isEncoder)
@@ -59,10 +63,11 @@ internal sealed class Block : nn.Module<Tensor, Tensor>
         return Rest(input, attention.Read(norm1.call(input), texts, layer)).MoveToOuterDisposeScope();
     }
 
-    private Tensor Rest(Tensor input, Tensor attended)
+    private Tensor Rest(Tensor states, Tensor attended)
     {
-        Tensor sum = input + (normAttended?.call(attended) ?? attended), fed = mlp.call(norm2.call(sum));
-        return sum + (normFed?.call(fed) ?? fed);
+        Tensor normalized = RmsNorm.AddAndCall(norm2, ref states, normAttended?.call(attended) ?? attended);
+        Tensor fed = mlp.call(normalized);
+        return states + (normFed?.call(fed) ?? fed);
     }
 }
 
@@ -96,23 +101,8 @@ internal sealed class FeedForward : nn.Module<Tensor, Tensor>
     private Tensor Inner(Tensor input)
     {
         using var scope = NewDisposeScope();
-        Tensor projected = HalfLinear.Call(gate ?? up, input);
-        if (gate is not null && activation == Activation.Silu && FusedSwiGlu.Suits(projected))
-        {
-            return FusedSwiGlu.Apply(projected, HalfLinear.Call(up, input)).MoveToOuterDisposeScope();
-        }
-
-        // LibTorch rounds the last elements of a tensor differently, which would make a generated text depend on its place in the batch.
-        bool isByRow = RowProducts.IsPreferred && projected.device_type == TorchSharp.DeviceType.CPU && projected.shape[0] > 1;
-        Tensor activated = isByRow ? cat(Array.ConvertAll(projected.split(1), Activate), 0) : Activate(projected);
-        return (gate is null ? activated : activated * HalfLinear.Call(up, input)).MoveToOuterDisposeScope();
+        if (gate is null) return ActivationOperator.Apply(activation, HalfLinear.Call(up, input)).MoveToOuterDisposeScope();
+        Tensor gates = HalfLinear.CallSharing(gate, ref input);
+        return ActivationOperator.ApplyGated(activation, gates, HalfLinear.Call(up, input)).MoveToOuterDisposeScope();
     }
-
-    private Tensor Activate(Tensor input) => activation switch
-    {
-        Activation.GeluTanh => nn.functional.gelu(input, GELU.Approximate.tanh),
-        Activation.Silu => nn.functional.silu(input),
-        Activation.Relu => nn.functional.relu(input),
-        _ => nn.functional.gelu(input),
-    };
 }

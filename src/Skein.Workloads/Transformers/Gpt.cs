@@ -1,4 +1,8 @@
 using Skein.Training;
+using Skein.Training.Kernels.Attention;
+using Skein.Training.Kernels.CrossEntropy;
+using Skein.Training.Kernels.Products;
+using Skein.Training.LibTorch;
 using Skein.Training.Models;
 using TorchSharp.Modules;
 
@@ -20,6 +24,7 @@ internal sealed class Gpt : nn.Module<Tensor, Tensor>, ILayeredModel
 
     private readonly ModuleList<nn.Module<Tensor, Tensor>> layers;
     private readonly RotaryPositions?[] rotaries;
+    private readonly Dictionary<int, SlidingWindow> windows;
     private readonly bool isDecoder;
 
     internal Gpt(GptConfiguration shape)
@@ -27,6 +32,7 @@ internal sealed class Gpt : nn.Module<Tensor, Tensor>, ILayeredModel
     {
         shape.Validate();
         rotaries = RotariesOf(shape);
+        windows = shape.Windows.OfType<int>().Distinct().ToDictionary(static size => size, static size => new SlidingWindow(size));
         ShortContext = shape.Rotary?.LongRope?.Context;
         isDecoder = shape.Encoder is null;
         Embedding tokens = Embedding(shape, shape.Vocabulary);
@@ -34,10 +40,12 @@ internal sealed class Gpt : nn.Module<Tensor, Tensor>, ILayeredModel
         [
             shape.Encoder is null ? new InputLayer(shape, tokens) : new EncoderInput(shape, tokens),
             .. rotaries.Select((rotary, layer) =>
-                new Block(shape, rotary, shape.Windows.ElementAtOrDefault(layer), isLast: layer == shape.Layers - 1)),
+                new Block(shape, rotary, FindWindow(layer), isLast: layer == shape.Layers - 1)),
             shape.Encoder is null ? new OutputLayer(shape, tokens) : new ClassifierLayer(shape),
         ]);
         RegisterComponents();
+
+        SlidingWindow? FindWindow(int layer) => shape.Windows.ElementAtOrDefault(layer) is { } size ? windows[size] : null;
     }
 
     /// <inheritdoc/>
@@ -49,8 +57,10 @@ internal sealed class Gpt : nn.Module<Tensor, Tensor>, ILayeredModel
     /// <inheritdoc/>
     public override Tensor forward(Tensor input)
     {
+        // In the caller's dispose scope, since recomputed layers need them again in the backward pass.
+        PackedExamples? examples = isDecoder && input.shape is [_, 2, _] ? FindExamples(input) : null;
         using var scope = NewDisposeScope();
-        using IDisposable? packed = isDecoder ? PackedExamples.Share(input) : null;
+        using IDisposable packing = PackedExamples.Enter(examples);
         Tensor states = input.alias();
         foreach (nn.Module<Tensor, Tensor> layer in layers)
         {
@@ -87,7 +97,12 @@ internal sealed class Gpt : nn.Module<Tensor, Tensor>, ILayeredModel
     /// <inheritdoc/>
     protected override void Dispose(bool disposing)
     {
-        foreach (RotaryPositions? rotary in disposing ? rotaries : []) rotary?.Dispose();
+        if (disposing)
+        {
+            foreach (RotaryPositions? rotary in rotaries) rotary?.Dispose();
+            foreach (SlidingWindow window in windows.Values) window.Dispose();
+        }
+
         base.Dispose(disposing);
     }
 
@@ -118,6 +133,9 @@ internal sealed class Gpt : nn.Module<Tensor, Tensor>, ILayeredModel
 
         return table;
     }
+
+    private static PackedExamples FindExamples(Tensor packed) =>
+        PackedExamples.Find(PinnedMemory.PreferHost(packed).select(1, 1).eq(0), packed.device);
 
     private static double ChooseEmbeddingDeviation(GptConfiguration shape)
     {
@@ -173,7 +191,7 @@ internal sealed class Gpt : nn.Module<Tensor, Tensor>, ILayeredModel
 
 /// <summary>
 /// The first layer: token ids [n, t] to vectors [n, t, w]. Packed rows, which stack the ids and each token's position in its example as
-/// [n, 2, t], become <see cref="MaskedStates"/>.
+/// [n, 2, t], become <see cref="MaskedStates"/> if the layers are called one by one, as in a pipeline.
 /// </summary>
 internal sealed class InputLayer : nn.Module<Tensor, Tensor>
 {
@@ -215,7 +233,8 @@ internal sealed class InputLayer : nn.Module<Tensor, Tensor>
         if (shape.EmbeddingScale != 1) vectors *= tensor(shape.EmbeddingScale, vectors.dtype, CPU);
         if (positions is not null) vectors += positions.call(packed ?? texts?.Positions ?? arange(0, end, int64, input.device));
         vectors = dropout.call(vectors);
-        return (packed is null ? vectors : MaskedStates.Join(vectors, starts.call(packed.eq(0)).unsqueeze(2))).MoveToOuterDisposeScope();
+        if (packed is null || PackedExamples.Current is not null) return vectors.MoveToOuterDisposeScope();
+        return MaskedStates.Join(vectors, starts.call(packed.eq(0)).unsqueeze(2)).MoveToOuterDisposeScope();
     }
 }
 

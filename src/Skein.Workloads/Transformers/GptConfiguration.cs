@@ -1,3 +1,5 @@
+using Skein.Training.Kernels.Activations;
+
 namespace Skein.Workloads.Transformers;
 
 /// <summary>The ways in which a transformer knows the order of its tokens.</summary>
@@ -21,22 +23,6 @@ internal enum Normalization
 
     /// <summary>The same with the factor 1 + weight, as in Gemma.</summary>
     RootMeanSquarePlusOne,
-}
-
-/// <summary>The activation functions of the feed-forward layers.</summary>
-internal enum Activation
-{
-    /// <summary>The exact GELU.</summary>
-    Gelu,
-
-    /// <summary>GELU approximated with tanh, as in OpenAI's GPT-2.</summary>
-    GeluTanh,
-
-    /// <summary>x · sigmoid(x).</summary>
-    Silu,
-
-    /// <summary>max(x, 0).</summary>
-    Relu,
 }
 
 /// <summary>The shape of a <see cref="Gpt"/>. Immutable.</summary>

@@ -1,5 +1,5 @@
+using Skein.Training.Kernels.Rotary;
 using Skein.Training.LibTorch;
-using Skein.Training.Models.Fused;
 
 namespace Skein.Workloads.Transformers;
 
@@ -18,39 +18,30 @@ internal sealed class RotaryPositions(int headWidth, RotaryScheme? scheme = null
     private readonly int width = scheme?.Width ?? headWidth;
     private readonly Lock growing = new();
 
-    // Complex numbers of magnitude 1, [positions, width / 2]; with a scheme, cosines and signed sines, [positions, 2, width].
+    // The tensor of a RotaryTable.
     // No buffer of a module: those would follow its element type.
     private Tensor? rotations;
 
     // The same with the frequencies that LongRoPE has for long sequences.
     private Tensor? longRotations;
 
-    /// <summary>Turns heads [n, t, h, headWidth] in float32, whatever their type.</summary>
-    /// <param name="heads">The queries or keys.</param>
+    /// <summary>Turns queries and keys [n, t, heads, headWidth].</summary>
+    /// <param name="queries">The queries.</param>
+    /// <param name="keys">The keys.</param>
     /// <param name="start">The position of the first token; the largest one if the rows differ.</param>
     /// <param name="packed">The position of each token, [n, t], if the rows are packed or start at different positions; else null.</param>
     /// <param name="promptLength">The length of a prompt that comes in chunks. LongRoPE chooses its frequencies by the whole.</param>
-    internal Tensor Apply(Tensor heads, int start, Tensor? packed = null, int promptLength = 0)
+    internal (Tensor Queries, Tensor Keys) Apply(Tensor queries, Tensor keys, int start, Tensor? packed = null, int promptLength = 0)
     {
         using var scope = NewDisposeScope();
-        long[] shape = heads.shape;
         long end = packed is not null && scheme?.LongRope is not null
             ? PinnedMemory.PreferHost(packed).max().item<long>() + 1
-            : start + shape[1];
-        Tensor single = (width < headWidth ? heads.narrow(3, 0, width) : heads).to(float32);
-        Tensor table;
+            : start + queries.size(1);
+        RotaryTable table;
         // Another thread may replace the table, whose memory then lives as long as this view.
-        lock (growing)
-        {
-            table = For(Math.Max(end, promptLength), heads);
-            table = packed is null ? table.narrow(0, start, shape[1]) : table.index_select(0, packed.flatten()).unflatten(0, packed.shape);
-        }
-
-        Tensor turned = scheme is null
-            ? (single.reshape(shape[0], shape[1], shape[2], width / 2, 2).view_as_complex() * table.unsqueeze(-2)).view_as_real().flatten(3)
-            : RotateHalves(single, table);
-        turned = turned.to(heads.dtype);
-        return (width < headWidth ? cat([turned, heads.narrow(3, width, headWidth - width)], 3) : turned).MoveToOuterDisposeScope();
+        lock (growing) table = new RotaryTable(For(Math.Max(end, promptLength), queries).alias());
+        (queries, keys) = table.Apply(queries, keys, start, packed);
+        return scope.MoveToOuter(queries, keys);
     }
 
     /// <inheritdoc/>
@@ -59,10 +50,6 @@ internal sealed class RotaryPositions(int headWidth, RotaryScheme? scheme = null
         rotations?.Dispose();
         longRotations?.Dispose();
     }
-
-    private Tensor RotateHalves(Tensor heads, Tensor table) => FusedRotary.Suits(heads)
-        ? new FusedRotary(table).Apply(heads)
-        : (heads * table.narrow(-2, 0, 1)).add_(heads.roll(width / 2, 3) * table.narrow(-2, 1, 1));
 
     private Tensor For(long positions, Tensor heads)
     {
@@ -83,15 +70,13 @@ internal sealed class RotaryPositions(int headWidth, RotaryScheme? scheme = null
     {
         double[] frequencies = [.. Enumerable.Range(0, headWidth / 2).Select(pair => Math.Pow(Base, -2.0 * pair / headWidth))];
         // In double: at far positions a float's angle would be off.
-        Tensor angles = arange(positions, float64).outer(tensor(frequencies));
-        return polar(ones_like(angles), angles).to(complex64);
+        return RotaryTable.ForNeighbours(arange(positions, float64).outer(tensor(frequencies))).Rotations;
     }
 
     private Tensor RealTable(long positions, RotaryScheme frequencies, bool isLong)
     {
         // In float32 like transformers, whose rounding at far positions is part of the model.
         Tensor angles = arange(positions, float32).outer(frequencies.Frequencies(width, isLong));
-        Tensor cosines = angles.cos(), sines = angles.sin();
-        return stack([cat([cosines, cosines], 1), cat([-sines, sines], 1)], 1) * (frequencies.LongRope?.Magnitude ?? 1);
+        return RotaryTable.ForHalves(angles, frequencies.LongRope?.Magnitude ?? 1).Rotations;
     }
 }

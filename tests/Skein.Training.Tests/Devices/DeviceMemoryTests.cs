@@ -1,6 +1,7 @@
 using System.Collections.Concurrent;
 using Skein.Training.Checkpointing;
 using Skein.Training.Data;
+using Skein.Training.Kernels.Products;
 using Skein.Training.Models;
 using Skein.Training.Strategies.DataParallelism;
 using static TorchSharp.torch;

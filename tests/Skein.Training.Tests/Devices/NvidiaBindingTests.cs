@@ -4,6 +4,7 @@ using System.Runtime.InteropServices;
 using System.Text.RegularExpressions;
 using Skein.TestKit;
 using Skein.Training.Backends.Nccl;
+using Skein.Training.Kernels.Cuda;
 using Skein.Training.LibTorch.Cuda;
 
 namespace Skein.Training.Tests.Devices;
@@ -17,6 +18,7 @@ public sealed partial class NvidiaBindingTests
 {
     // Reduces a C function's type to what the calling convention sees, in the words of C#.
     private const string Prelude = """
+        #include <cuda.h>
         #include <nccl.h>
         #include <cstddef>
         #include <type_traits>
@@ -42,7 +44,7 @@ public sealed partial class NvidiaBindingTests
     public NvidiaBindingTests()
     {
         Assert.SkipUnless(Directory.Exists(Prefix), ".ci/install installs NCCL");
-        string source = string.Concat(((string[])["Backends/Nccl", "LibTorch/Cuda"])
+        string source = string.Concat(((string[])["Backends/Nccl", "Kernels/Cuda", "LibTorch/Cuda"])
             .SelectMany(static folder => Directory.GetFiles(Repository.PathOf($"src/Skein.Training/{folder}"))).Select(File.ReadAllText));
         functions = [.. Binding().Matches(source).Select(static match => (match.Groups[2].Value, match.Groups[1].Value))];
         Assert.NotEmpty(functions);
@@ -60,6 +62,9 @@ public sealed partial class NvidiaBindingTests
                 $"offsetof(Config, {char.ToLowerInvariant(field.Name[0])}{field.Name[1..]}) == "
                 + $"{Marshal.OffsetOf<Nccl.Config>(field.Name)}"),
             $"offsetof(Config, splitShare) == {new Nccl.Config().Size}", $"NCCL_VERSION(2, 17, 0) == {new Nccl.Config().Version}",
+            $"CU_DEVICE_ATTRIBUTE_MULTIPROCESSOR_COUNT == {CudaDriver.MultiprocessorCount}",
+            $"CU_DEVICE_ATTRIBUTE_COMPUTE_CAPABILITY_MAJOR == {CudaRuntime.DevAttrComputeCapabilityMajor}",
+            $"CU_DEVICE_ATTRIBUTE_COMPUTE_CAPABILITY_MINOR == {CudaRuntime.DevAttrComputeCapabilityMinor}",
             $"sizeof(UniqueId) == {Marshal.SizeOf<Nccl.UniqueId>()}", "offsetof(cudaDeviceProp, name) == 0",
         ];
         await RunAsync(
@@ -74,7 +79,10 @@ public sealed partial class NvidiaBindingTests
     public async Task Real_libraries_export_every_function()
     {
         string symbols = await RunAsync("", "nm", "-D", "--defined-only", $"{Prefix}/lib/libnccl.so.2", $"{Prefix}/lib/libcudart.so.12");
-        Assert.Empty(functions.Select(static function => function.Name).Except(symbols.Split(' ', '@', '\n')));
+        // The driver comes only with a GPU.
+        IEnumerable<string> names =
+            functions.Select(static function => function.Name).Where(static name => name is not ['c', 'u', < 'a', ..]);
+        Assert.Empty(names.Except(symbols.Split(' ', '@', '\n')));
     }
 
     private static async Task<string> RunAsync(string input, string program, params string[] arguments)

@@ -1,3 +1,5 @@
+using Skein.Core;
+using Skein.Training.Kernels.Cuda;
 using Skein.Training.LibTorch;
 using TorchSharp;
 using static TorchSharp.torch;
@@ -24,8 +26,17 @@ internal sealed class SimulatedGpu(int index)
     /// <summary>The calls of recurrent layers in which cuDNN would have warned of weights outside its buffer.</summary>
     public long RnnWarnings => Count(index, 8);
 
-    public static void SkipUnlessLoaded() =>
-        Assert.SkipWhen(NativeLibTorch.FindExport(new("simulatedCount")) == 0, "./test gpu runs this class on simulated GPUs");
+    public static bool IsLoaded => NativeLibTorch.FindExport(new("simulatedCount")) != 0;
+
+    public static void SkipUnlessLoaded() => Assert.SkipUnless(IsLoaded, "./test gpu runs this class on simulated GPUs");
+
+    /// <summary>Makes each launch of Skein's own kernels leave out its first blocks, until the result is disposed.</summary>
+    public static unsafe IDisposable SkipBlocks(long blocks)
+    {
+        nint skip = CudaDriver.Library["simulatedSkipBlocks"];
+        ((delegate* unmanaged<uint, void>)skip)((uint)blocks);
+        return new OnDispose(() => ((delegate* unmanaged<uint, void>)skip)(0));
+    }
 
     /// <summary>Makes the device run out of memory after that many more allocations; -1 lifts the limit.</summary>
     public unsafe void FillAfter(long allocations) =>

@@ -1,5 +1,5 @@
+using Skein.Training.Kernels;
 using Skein.Training.LibTorch;
-using Skein.Training.Models.Fused;
 using Skein.Training.Optimizers;
 using Skein.Training.Strategies.Optimizers;
 using TorchSharp;

@@ -1,6 +1,6 @@
 using System.Text.Json;
 using Skein.TestKit;
-using Skein.Training.Models.Fused;
+using Skein.Training.Kernels;
 using Skein.Training.Optimizers;
 using TorchSharp;
 using TorchSharp.Modules;

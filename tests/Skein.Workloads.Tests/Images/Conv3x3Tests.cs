@@ -1,3 +1,4 @@
+using Skein.Training.Kernels.Convolutions;
 using Skein.Workloads.Models;
 using static TorchSharp.torch;
 

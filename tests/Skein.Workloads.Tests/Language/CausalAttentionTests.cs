@@ -1,4 +1,4 @@
-using Skein.Training.Models;
+using Skein.Training.Kernels.Attention;
 using TorchSharp;
 using static TorchSharp.torch;
 

@@ -1,5 +1,6 @@
 using System.Text;
-using Skein.Training.Models;
+using Skein.Training.Kernels.Activations;
+using Skein.Training.Kernels.Products;
 using Skein.Workloads.Language;
 using Skein.Workloads.Pretrained;
 using Skein.Workloads.Tests.Pretrained;

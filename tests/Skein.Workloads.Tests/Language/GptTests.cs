@@ -155,8 +155,8 @@ public sealed class GptTests
         using var rotary = new RotaryPositions(headWidth: 8);
         using Tensor query = randn(8), key = randn(8);
         // The same query and key at each of 40 positions.
-        using Tensor queries = rotary.Apply(query.expand(1, 40, 1, 8), 0).squeeze();
-        using Tensor keys = rotary.Apply(key.expand(1, 40, 1, 8), 0).squeeze();
+        (Tensor Queries, Tensor Keys) turned = rotary.Apply(query.expand(1, 40, 1, 8), key.expand(1, 40, 1, 8), 0);
+        using Tensor queries = turned.Queries.squeeze(), keys = turned.Keys.squeeze();
         using Tensor products = queries.matmul(keys.t());     // [40, 40]
         for (int distance = -20; distance <= 20; distance++)
         {

@@ -1,3 +1,5 @@
+using System.Collections.Concurrent;
+
 namespace Skein.Training.LibTorch.Cuda;
 
 /// <summary>The model of a GPU.</summary>
@@ -5,6 +7,10 @@ namespace Skein.Training.LibTorch.Cuda;
 /// <param name="Capability">The compute capability, such as 7.5.</param>
 internal sealed record GpuCard(string Name, Version Capability)
 {
+    // Kernels are selected in every pass, and CUDA takes milliseconds to read a device's properties.
+    private static readonly ConcurrentDictionary<int, GpuCard?> Cards = new();
+    private static readonly ConcurrentDictionary<int, long?> Memories = new();
+
     /// <summary>Whether it is of Volta's generation or later, which multiply float16 fast.</summary>
     public bool HasTensorCores => Capability.Major >= 7;
 
@@ -12,10 +18,11 @@ internal sealed record GpuCard(string Name, Version Capability)
     public bool HasBFloat16 => Capability.Major >= 8;
 
     /// <summary>Returns a device's card; null if the CUDA runtime cannot be asked, which training does not need.</summary>
-    public static GpuCard? Find(int device) => Ask(() => new GpuCard(CudaRuntime.ReadName(device), CudaRuntime.ReadCapability(device)));
+    public static GpuCard? Find(int device) =>
+        Cards.GetOrAdd(device, static index => Ask(() => new GpuCard(CudaRuntime.ReadName(index), CudaRuntime.ReadCapability(index))));
 
     /// <summary>Returns the bytes of memory of this rank's device; null if the CUDA runtime cannot be asked.</summary>
-    public static long? FindMemory(int device) => FindUsage(device)?.Total;
+    public static long? FindMemory(int device) => Memories.GetOrAdd(device, static index => FindUsage(index)?.Total);
 
     /// <summary>Also returns the bytes that all processes together have reserved on it.</summary>
     public static (long Used, long Total)? FindUsage(int device) => Ask<(long, long)?>(() => CudaRuntime.ReadMemory(device));

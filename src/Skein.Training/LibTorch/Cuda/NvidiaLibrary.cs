@@ -9,7 +9,8 @@ namespace Skein.Training.LibTorch.Cuda;
 internal sealed class NvidiaLibrary(string probe, params string[] files)
 {
     // Relative to LibTorch's lib folder. PyTorch's wheels keep NVIDIA's libraries in packages of their own.
-    private static readonly string[] Folders = [".", "../../nvidia/nccl/lib", "../../nvidia/cuda_runtime/lib", "../../nvidia/cu13/lib"];
+    private static readonly string[] Folders =
+        [".", "../../nvidia/nccl/lib", "../../nvidia/cuda_runtime/lib", "../../nvidia/cuda_nvrtc/lib", "../../nvidia/cu13/lib"];
 
     private readonly Lazy<Func<string, nint>?> exports = new(() => Candidates(files).FirstOrDefault(find => find(probe) != 0));
     private readonly ConcurrentDictionary<string, nint> bound = new();
@@ -24,6 +25,9 @@ internal sealed class NvidiaLibrary(string probe, params string[] files)
         ? address
         : throw new DllNotFoundException(Problem ?? $"{files[0]} lacks {function}: install the version that LibTorch was built with");
 
+    /// <summary>Returns the folders in which the loaded LibTorch may have brought NVIDIA's libraries along.</summary>
+    public static IEnumerable<string> ListFolders() => Folders.Select(static folder => $"{NativeLibTorch.Folder}/{folder}");
+
     /// <summary>Returns the address of a function, or 0 if it is missing.</summary>
     public nint Find(string function) => exports.Value is { } find ? bound.GetOrAdd(function, find) : 0;
 
@@ -32,7 +36,7 @@ internal sealed class NvidiaLibrary(string probe, params string[] files)
     {
         yield return ExportsOf(NativeLibrary.GetMainProgramHandle());
         yield return static function => NativeLibTorch.FindExport(new(function));
-        IEnumerable<string> beside = Folders.SelectMany(_ => files, static (folder, file) => $"{NativeLibTorch.Folder}/{folder}/{file}");
+        IEnumerable<string> beside = ListFolders().SelectMany(_ => files, static (folder, file) => $"{folder}/{file}");
         foreach (string path in files.Concat(beside))
         {
             if (NativeLibrary.TryLoad(path, out nint library)) yield return ExportsOf(library);

@@ -1,3 +1,4 @@
+using Skein.Training.Kernels.Activations;
 using Skein.Workloads.Transformers;
 
 namespace Skein.Workloads.Pretrained.Families;

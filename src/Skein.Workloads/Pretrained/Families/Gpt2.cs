@@ -1,3 +1,4 @@
+using Skein.Training.Kernels.Activations;
 using Skein.Workloads.Transformers;
 using static Skein.Workloads.Pretrained.Families.ConfigFields;
 

@@ -1,3 +1,4 @@
+using Skein.Training.Kernels.Activations;
 using Skein.Workloads.Pretrained;
 using Skein.Workloads.Pretrained.Families;
 using Skein.Workloads.Transformers;
