@@ -6,7 +6,7 @@ using Xunit.Sdk;
 
 namespace Skein.Cli.Tests.Compatibility;
 
-/// <summary>The runs of <see cref="ReleasedDataPrograms"/> resume on their old split, which their checkpoints do not record.</summary>
+/// <summary>The runs of <see cref="ReleasedDataPrograms"/> resume on their split, which the checkpoints of 0.6.0 do not record.</summary>
 [Trait("Tier", "Full")]
 public sealed class ReleasedDataProgramTests
 {
@@ -36,6 +36,15 @@ public sealed class ReleasedDataProgramTests
         var refusal = await Assert.ThrowsAnyAsync<Exception>(() => RunAsync(files, program));
 
         Assert.Contains($"{ResumedData.Variable}={ResumedData.Current}", refusal.Message, StringComparison.Ordinal);
+    }
+
+    [Theory]
+    [InlineData("table")]
+    [InlineData("table-loop")]
+    public async Task A_program_whose_checkpoint_records_its_split_just_continues(string program)
+    {
+        using var files = new ReleaseScenario("eee8a3ee/prepared-programs");
+        AssertReleased(files, program, await RunAsync(files, program));
     }
 
     [Fact]

@@ -19,6 +19,7 @@ public sealed class ReleasedExportTests
     [InlineData("d7e8ddf9/refit")]
     [InlineData("347dc2e8/awkward-cells")]
     [InlineData("583eea65/floor")]
+    [InlineData("eee8a3ee/decided-table")]
     public void A_regressor_predicts_the_released_numbers(string name)
     {
         using var files = new ReleaseScenario(name);
@@ -87,6 +88,7 @@ public sealed class ReleasedExportTests
     [InlineData("d7e8ddf9/forecast")]
     [InlineData("d7e8ddf9/counted-periods")]
     [InlineData("347dc2e8/forecast")]
+    [InlineData("eee8a3ee/decided-forecast")]
     public void A_forecaster_gives_the_released_forecasts_and_intervals(string name)
     {
         using var files = new ReleaseScenario(name);

@@ -37,13 +37,15 @@ public sealed class ReleasedMapTests
         }
     }
 
-    [Fact]
+    [Theory]
+    [InlineData("02aeea03")]
+    [InlineData("eee8a3ee")]
     [Trait("Tier", "Full")]
-    public async Task An_unfinished_map_with_kept_columns_repeats_only_its_corrected_and_missing_parts()
+    public async Task An_unfinished_map_with_kept_columns_repeats_only_its_corrected_and_missing_parts(string release)
     {
         const int AllRows = 600, FinishedRows = 399, FirstPartRows = 24;
         CancellationToken token = TestContext.Current.CancellationToken;
-        using var files = new ReleaseScenario("02aeea03/unfinished-vectors");
+        using var files = new ReleaseScenario($"{release}/unfinished-vectors");
         string input = files.PathOf("rows.csv");
         string output = files.PathOf("mapped");
         string released = await File.ReadAllTextAsync(input, token);

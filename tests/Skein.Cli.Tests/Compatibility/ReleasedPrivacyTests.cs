@@ -30,6 +30,14 @@ public sealed class ReleasedPrivacyTests
         await AssertContinuesAsync(files, job => job with { Rounds = 1, NewRun = true, Privacy = privacy, IsRehearsal = true });
     }
 
+    [Fact]
+    public async Task Sites_keep_their_stored_policies_and_the_epsilon_includes_that_of_the_initial_model()
+    {
+        using var files = new ReleaseScenario("eee8a3ee/private-policies");
+        var privacy = new PrivacySettings { Scope = PrivacyScope.Samples, DeviceSamples = 2000, NoiseMultiplier = 2 };
+        await AssertContinuesAsync(files, job => job with { Rounds = 4, InitFrom = files.PathOf("first"), Privacy = privacy });
+    }
+
     private static async Task AssertContinuesAsync(ReleaseScenario files, Func<CoordinatorJob, CoordinatorJob> change)
     {
         var federation = new ReleasedFederation(files);

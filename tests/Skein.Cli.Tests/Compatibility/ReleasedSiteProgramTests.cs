@@ -7,10 +7,12 @@ namespace Skein.Cli.Tests.Compatibility;
 [Trait("Tier", "Full")]
 public sealed class ReleasedSiteProgramTests
 {
-    [Fact]
-    public async Task Sites_with_their_own_loops_continue_with_their_optimizers_schedulers_and_registered_state()
+    [Theory]
+    [InlineData("583eea65")]
+    [InlineData("eee8a3ee")]
+    public async Task Sites_with_their_own_loops_continue_with_their_optimizers_schedulers_and_registered_state(string release)
     {
-        using var files = new ReleaseScenario("583eea65/site-programs");
+        using var files = new ReleaseScenario($"{release}/site-programs");
         Dictionary<string, float[]>[] sites = await ReleasedSitePrograms.RunLoopsAsync(files.Folder);
         files.For("program").Single().AssertMatches(JsonSerializer.Serialize(sites));
     }

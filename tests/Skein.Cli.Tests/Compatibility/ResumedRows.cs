@@ -33,6 +33,12 @@ internal static class ResumedRows
             "federated client --data site-0.csv --run-dir site-0 --state device-0",
             "federated client --data site-1.csv --run-dir site-1 --state device-1",
         ],
+        ["eee8a3ee/private-policies"] =
+        [
+            $"{Coordinator} --privacy samples --device-samples 2000 --noise-multiplier 2 --init-from first",
+            "federated client --data site-0.csv --run-dir site-0 --state device-0",
+            "federated client --data site-1.csv --run-dir site-1 --state device-1",
+        ],
     };
 
     /// <summary>The scenarios with a run or a federation to resume, except for federations of a built-in workload.</summary>

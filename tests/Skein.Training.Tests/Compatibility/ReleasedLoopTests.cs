@@ -12,10 +12,12 @@ public sealed class ReleasedLoopTests : IDisposable
 
     public void Dispose() => kit.Dispose();
 
-    [Fact]
-    public async Task A_gan_resumes_with_its_optimizers_schedulers_random_numbers_and_registered_state()
+    [Theory]
+    [InlineData("83a15663")]
+    [InlineData("eee8a3ee")]
+    public async Task A_gan_resumes_with_its_optimizers_schedulers_random_numbers_and_registered_state(string release)
     {
-        using var files = new ReleaseScenario("83a15663/loop-gan");
+        using var files = new ReleaseScenario($"{release}/loop-gan");
         kit.Checkpoints = Resume(files);
 
         Dictionary<string, float[]>[] results = await kit.RunAsync(1, ReleasedPrograms.TrainGan);
