@@ -52,7 +52,7 @@ internal static class TestParts
         return
         [
             .. InPart(All, SuitesOf(All, isSmoke)), .. InPart(Gpu, GpuSuites(isSmoke)),
-            .. InPart(Platforms, InstructionSets.Suites(isSmoke)),
+            .. InPart(Platforms, InstructionSets.Suites(isSmoke)), .. InPart(Platforms, NewestLibTorch.Suites(isSmoke)),
         ];
     }
 
@@ -67,7 +67,7 @@ internal static class TestParts
         Gpu => GpuSuites(isSmoke),
         All => [WholeEndToEndSuite(), .. Projects.SelectMany(WholeSuites), WineSuite(isSmoke)],
         Quick => [EndToEndSuite(Quick), .. Projects.Except([Timing]).Select(static project => Suite(project, Without, Slow))],
-        Platforms => [EndToEndSuite(Platforms), .. InstructionSets.Suites(isSmoke), WineSuite(isSmoke)],
+        Platforms => [EndToEndSuite(Platforms), .. InstructionSets.Suites(isSmoke), .. NewestLibTorch.Suites(isSmoke), WineSuite(isSmoke)],
         _ => [EndToEndSuite(part), .. Projects.Where(project => PartOf(project) == part).Select(static name => Suite(name, With, Slow))],
     };
 

@@ -62,7 +62,7 @@ public static class ModelExporter
 
         LakeTables.BeginJob();
         if (TaskFormat.Of(model.Description) is { } own) return own.Export(model, path, options);
-        if (model.Module is not (TreeModel or BlendModel)) JitTracer.EnsureAvailable();
+        if (model.Module is not (TreeModel or BlendModel)) CaptureProbes.Require();
         if (options.Threshold is { } threshold) model = model.DecidingAt(threshold);
         if (options is not { Prune: 0, Quantization: Quantization.None } && model.Module is TreeModel or BlendModel)
         {

@@ -8,7 +8,7 @@ namespace Skein.Export;
 /// <remarks>
 /// The module runs in evaluation mode up to several hundred times, on the example and on inputs of other sizes and values derived from it.
 /// Its mode, parameters, buffers and gradients are left as they were. No other thread may use it meanwhile.
-/// Needs Linux x64 and LibTorch 2.10.
+/// Needs x64 Linux or Windows.
 /// </remarks>
 public static class OnnxExporter
 {

@@ -80,10 +80,12 @@ internal static class DoctorCommand
             foreach (string line in TerminalText.Wrap(head, paragraph, ShowHelp.ScreenWidth)) output.WriteLine(line);
             head = new string(' ', head.Length);
         }
+
+        if (finding.Command is { } command) output.WriteLine(head + command);
     }
 
     private static object ToJson(Finding finding) =>
-        new { finding.Name, Status = finding.Status.ToString().ToLowerInvariant(), finding.Detail, finding.Remedy };
+        new { finding.Name, Status = finding.Status.ToString().ToLowerInvariant(), finding.Detail, finding.Remedy, finding.Command };
 
     private static Func<Finding?>[] ListChecks(bool startsGpuWorkers) =>
     [

@@ -20,6 +20,9 @@ internal enum FindingStatus
 /// <param name="Remedy">How to get it, when it does not work.</param>
 internal sealed record Finding(string Name, FindingStatus Status, string Detail, string? Remedy = null)
 {
+    /// <summary>The shell command that the remedy refers to, which is printed on one line; null for none.</summary>
+    public string? Command { get; init; }
+
     public static Finding Ok(string name, string detail) => new(name, FindingStatus.Ok, detail);
 
     public static Finding Absent(string name, string detail, string remedy) => new(name, FindingStatus.Absent, detail, remedy);

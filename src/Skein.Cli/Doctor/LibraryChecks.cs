@@ -46,6 +46,7 @@ internal static class LibraryChecks
 
     public static Finding Gpu(bool runsKernels)
     {
+        if (!NativeLibTorch.IsCudaBuild && InstalledPyTorch.Find() is { } installed) return AdvisePyTorch(installed);
         CudaProblem? problem = CudaProblem.Find();
         if (problem is null && runsKernels)
         {
@@ -55,6 +56,19 @@ internal static class LibraryChecks
         return problem is null
             ? Finding.Ok("gpu", $"{CudaProblem.CountGpus()} visible to LibTorch; --device cuda gives each worker its own")
             : Finding.Absent("gpu", problem.Cause, $"needed by --device cuda: {problem.Remedy}");
+    }
+
+    /// <summary>Tells a user whose LibTorch is a CPU build how to use PyTorch's instead, or why that is not possible.</summary>
+    internal static Finding AdvisePyTorch(InstalledPyTorch installed)
+    {
+        bool isUsable = LibTorchVersions.Accepts(installed.Version);
+        string advice = $"use the LibTorch of your PyTorch {installed.Version} with this line, and add it to your shell's profile:";
+        CudaProblem problem = CudaProblem.Find(isUsable ? advice : null)!;
+        Finding finding = Finding.Absent("gpu", problem.Cause, $"needed by --device cuda: {problem.Remedy}");
+        if (isUsable) return finding with { Command = ShellVariables.Assign(ShellVariables.UserShell, installed.ListVariables()) };
+
+        string found = installed.Version is null ? "an older PyTorch" : $"PyTorch {installed.Version}";
+        return finding with { Detail = $"{problem.Cause}; {installed.Folder} has {found}, but Skein needs {LibTorchVersions.Range}" };
     }
 
     public static Finding Mpi()

@@ -1,7 +1,11 @@
 using Skein.Export.Capture;
 using Skein.Training;
+using Skein.Training.CustomLoops;
+using Skein.Training.CustomLoops.Check;
+using Skein.Training.Kernels;
 using Skein.Training.LibTorch;
 using Skein.Training.LibTorch.Platforms;
+using Skein.Training.LibTorch.Probes;
 using Skein.Training.Models;
 using Skein.Training.Optimizers;
 using Skein.Workloads.Trees.Federated;
@@ -14,6 +18,8 @@ namespace Skein.Cli.Doctor;
 /// <param name="Probe">Throws if it does not work with the loaded libraries.</param>
 internal sealed record Patch(string Name, Action Probe)
 {
+    private Patch(PatchProbe probe) : this(probe.Name, () => PatchProbe.Expect(probe.Passes, probe.Failure!)) { }
+
     public static IReadOnlyList<Patch> All { get; } =
     [
         new("handle-lifetimes", HandleLifetimes.Probe)
@@ -37,12 +43,12 @@ internal sealed record Patch(string Name, Action Probe)
             Purpose = "makes tensors over shared buffers",
             Fallback = "distributed training cannot be used",
         },
-        new("locked-tensors", LockedTensor.Probe)
+        new(LockedTensor.Probe)
         {
             Purpose = "makes reading a sharded parameter an error",
-            Fallback = "sharded parameters read as NaN",
+            Fallback = "ZeRO stage 3 is refused",
         },
-        new("tensor-storage", TensorStorage.Probe)
+        new(TensorStorage.Probe)
         {
             Purpose = "frees gathered parameters on a GPU",
             Fallback = "ZeRO stage 3 is refused on GPUs",
@@ -53,15 +59,50 @@ internal sealed record Patch(string Name, Action Probe)
             Fallback = "module.to on a model under ZeRO stage 3 can abort the process",
             IsNeeded = static () => NativeCasts.IsNeeded,
         },
-        new("backward-thread", BackwardThread.Probe)
+        new(BackwardThread.Probe)
         {
             Purpose = "keeps a GPU's backward pass on the calling thread",
             Fallback = "training on GPUs is refused",
         },
-        new("autograd-hooks", AutogradHooks.Probe)
+        new(AutogradHooks.Probe)
         {
             Purpose = "reduces the gradients inside a program's own backward pass",
             Fallback = "DistributedLoop is refused",
+        },
+        new(OptimizerGateProbe.Probe)
+        {
+            Purpose = "keeps a program's optimizer from applying an incomplete gradient",
+            Fallback = "DistributedLoop is refused",
+        },
+        new(NoiseSwitchProbe.Probe)
+        {
+            Purpose = "turns a program's random numbers off during its check",
+            Fallback = "skein launch cannot check a program that draws random numbers",
+        },
+        new(OperatorKernels.Probe)
+        {
+            Purpose = "gives LibTorch's operators kernels in C#",
+            Fallback = "a launched loop keeps LibTorch's slower dropout and attention",
+        },
+        new(CompositeKernelProbes.Dropout)
+        {
+            Purpose = "speeds up dropout in a launched loop on the CPU",
+            Fallback = "such a loop keeps LibTorch's dropout and attention",
+        },
+        new(CompositeKernelProbes.Attention)
+        {
+            Purpose = "speeds up short attention in a launched loop on the CPU",
+            Fallback = "such a loop keeps LibTorch's dropout and attention",
+        },
+        new(CompositeKernelProbes.Errors)
+        {
+            Purpose = "reports the errors of those two kernels",
+            Fallback = "an error in their operators does not name its cause",
+        },
+        new(TorchScript.Probe)
+        {
+            Purpose = "calls the operators that TorchSharp does not wrap",
+            Fallback = "training on GPUs, sharding and DistributedLoop are refused",
         },
         new("autocast", Autocast.Probe)
         {
@@ -85,12 +126,12 @@ internal sealed record Patch(string Name, Action Probe)
             Fallback = "skein plan cannot profile a model",
             IsNeeded = static () => NativePlatform.Current is WindowsPlatform,
         },
-        new("tracer", JitTracer.Probe)
+        new(CaptureProbes.Tracer)
         {
             Purpose = "records a network's operators for export",
             Fallback = "only trees, forecasts and recommenders can be exported",
         },
-        new("matmul-guard", MatmulGuard.Probe)
+        new(CaptureProbes.Matmul)
         {
             Purpose = "makes a wrong shape an error during export",
             Fallback = "only trees, forecasts and recommenders can be exported",

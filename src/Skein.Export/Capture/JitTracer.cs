@@ -9,8 +9,8 @@ namespace Skein.Export.Capture;
 /// <summary>Records the ATen operators that the current thread runs, with LibTorch's own JIT tracer.</summary>
 /// <remarks>
 /// The tracer has no C interface, so this class calls C++ symbols (<see cref="CppAbi"/>) and reads two object layouts, which are those of
-/// LibTorch 2.10 on x64. A C++ exception cannot cross into .NET and aborts the process: each call below either cannot throw, or has its
-/// precondition checked first.
+/// LibTorch 2.10 to 2.12 on x64. A C++ exception cannot cross into .NET and aborts the process: each call below either cannot throw, or
+/// has its precondition checked first.
 /// </remarks>
 internal sealed unsafe class JitTracer : IDisposable
 {

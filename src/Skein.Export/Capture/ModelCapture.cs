@@ -44,7 +44,7 @@ internal sealed class ModelCapture(ModuleRunner runner, Tensor[] examples, OnnxE
         ArgumentNullException.ThrowIfNull(module);
         ArgumentNullException.ThrowIfNull(examples);
         ArgumentNullException.ThrowIfNull(options);
-        JitTracer.EnsureAvailable();
+        CaptureProbes.Require();
         if (examples.Count == 0
             || examples.Any(static one => one is not { IsInvalid: false, is_sparse: false, device_type: DeviceType.CPU }))
         {

@@ -116,7 +116,9 @@ internal sealed class LoopPosition
     public void SeedLocal(int rank, long key)
     {
         RankGenerator.Seed(FirstStream + rank, Mix(HashOf(Current), key));
-        if (IsNoiseOff) NoiseSwitch.TurnOff();
+        if (!IsNoiseOff) return;
+        NoiseSwitchProbe.Probe.Require("the check of a program with random numbers, which --no-check skips,");
+        NoiseSwitch.TurnOff();
     }
 
     /// <summary>Seeds LibTorch's generator for any iteration of the innermost loop, identically on all ranks.</summary>

@@ -30,7 +30,7 @@ internal sealed class OptimizerGate(LoopModels models)
     }
 
     // A step runs under no_grad, unlike zero_grad and the program's own uses of the parameters.
-    private static IEnumerable<Parameter> HideFromStep(IEnumerable<Parameter> parameters, Action onStep)
+    internal static IEnumerable<Parameter> HideFromStep(IEnumerable<Parameter> parameters, Action onStep)
     {
         if (!is_grad_enabled())
         {

@@ -47,6 +47,7 @@ internal sealed class ProgramUpdates(LoopJob job, LoopNegotiator negotiator, Loo
     /// <summary>Forgets the passes of the previous generation, whose state is rolled back.</summary>
     public void BeginGeneration()
     {
+        OptimizerGateProbe.Probe.Require(nameof(DistributedLoop));
         parameters = [.. job.Models.All.SelectMany(static model => model.Parameters)];
         if (AreUsed) job.Gradients.Clear(except: []);
         Forget();

@@ -14,11 +14,11 @@ internal static class CompositeKernels
     private static OperatorKernels? kernels;
     private static int users;
 
-    /// <summary>Registers the kernels until the result is disposed; null if this build of LibTorch lacks the interface.</summary>
+    /// <summary>Registers the kernels until the result is disposed; null if their probes fail, which leaves LibTorch's own.</summary>
     /// <param name="oneDnn">The process's switch; null to leave attention alone.</param>
     public static IDisposable? Register(OneDnnMatmul.Switch? oneDnn)
     {
-        if (!OperatorKernels.AreSupported) return null;
+        if (!CompositeKernelProbes.Dropout.Passes || !CompositeKernelProbes.Attention.Passes) return null;
         lock (Gate)
         {
             if (users++ > 0) return new OnDispose(Release);

@@ -1,6 +1,6 @@
 using System.Runtime.CompilerServices;
 using Skein.Training.LibTorch.Platforms;
-using TorchSharp;
+using Skein.Training.LibTorch.Probes;
 using static TorchSharp.torch;
 
 namespace Skein.Training.LibTorch;
@@ -23,34 +23,17 @@ internal sealed unsafe class AutogradHooks : IDisposable
     /// <param name="onPassEnd">Called for <see cref="QueuePassEnd"/>, after the last gradient and before <c>backward</c> returns.</param>
     public AutogradHooks(Action onPassEnd) => passEnd = CppCallback.CreateFunctionTarget(onPassEnd);
 
-    /// <summary>Whether this build of LibTorch has the functions.</summary>
-    public static bool AreAvailable => Functions.Value is { SetHook: not 0, GetEngine: not 0, QueueCallback: not 0 };
+    public static PatchProbe Probe { get; } = new("autograd-hooks", Test);
 
     /// <summary>Returns whether a parameter has a hook, which <see cref="Add"/> would replace.</summary>
     public static bool IsHooked(Tensor parameter) => Installed.TryGetValue(parameter, out _);
 
-    /// <exception cref="NotSupportedException">This build of LibTorch lacks the functions, or does not call the hooks.</exception>
-    public static void Probe()
-    {
-        using DisposeScope scope = NewDisposeScope();
-        using IDisposable gradients = enable_grad();
-        Tensor parameter = ones(1, float32, CPU, requires_grad: true);
-        bool hasEnded = false;
-        using var probe = new AutogradHooks(() => hasEnded = true);
-        probe.Add(parameter, probe.QueuePassEnd);
-        parameter.sum().backward();
-        if (!hasEnded) throw Unsupported();
-    }
-
     /// <summary>Calls an action whenever a backward pass has added to a parameter's <c>grad</c>. The parameter may be frozen now.</summary>
-    /// <exception cref="NotSupportedException">This build of LibTorch lacks the functions.</exception>
+    /// <exception cref="NotSupportedException">The <see cref="Probe"/> has failed.</exception>
     public void Add(Tensor parameter, Action onGradient)
     {
-        if (!AreAvailable) throw Unsupported();
-        var hook = CppCallback.CreateFunctor(onGradient);
-        hooks.Add((parameter, hook));
-        SetHook(parameter, hook.Address);
-        Installed.AddOrUpdate(parameter, hook);
+        Probe.Require("DistributedLoop");
+        Install(parameter, onGradient);
     }
 
     /// <summary>Makes the running backward pass report its end. Call it only from a parameter's action.</summary>
@@ -75,15 +58,43 @@ internal sealed unsafe class AutogradHooks : IDisposable
         passEnd.Dispose();
     }
 
+    // A forged object whose virtual table has another order is never called, or is called in place of its destructor.
+    private static void Test()
+    {
+        bool hasFunctions = Functions.Value is { SetHook: not 0, GetEngine: not 0, QueueCallback: not 0 };
+        PatchProbe.Expect(hasFunctions, "it exports no hooks for backward passes");
+        const float end = -1;
+        Tensor parameter = ones(1, float32, CPU, requires_grad: true);
+        List<float?> calls = [];
+        using (var probe = new AutogradHooks(() => calls.Add(end)))
+        {
+            probe.Install(parameter, () =>
+            {
+                calls.Add(parameter.grad?.item<float>());
+                probe.QueuePassEnd();
+            });
+            (parameter + parameter).sum().backward();
+            parameter.sum().backward();
+        }
+
+        parameter.sum().backward();
+        PatchProbe.Expect(calls is [2, end, 3, end], "its hooks do not run once after each gradient and each backward pass");
+    }
+
+    private void Install(Tensor parameter, Action onGradient)
+    {
+        var hook = CppCallback.CreateFunctor(onGradient);
+        hooks.Add((parameter, hook));
+        SetHook(parameter, hook.Address);
+        Installed.AddOrUpdate(parameter, hook);
+    }
+
     // Every ABI passes a std::unique_ptr by the address of a temporary.
     private static void SetHook(Tensor parameter, nint hook)
     {
         CppAbi.Call(Functions.Value.SetHook, (void*)parameter.Handle, &hook);
         GC.KeepAlive(parameter);
     }
-
-    private static NotSupportedException Unsupported() =>
-        new($"this build of LibTorch has no hooks for backward passes: use LibTorch {LibTorchPackage.Version} from pytorch.org");
 
     private sealed class Exports
     {

@@ -13,7 +13,8 @@ internal sealed record CudaProblem(string Cause, string Remedy)
     private const string InstallDriver = "install an NVIDIA driver for CUDA 12.8 or later";
 
     /// <summary>Returns the problem, or null if LibTorch sees a GPU. Loads LibTorch, but never throws.</summary>
-    public static CudaProblem? Find()
+    /// <param name="buildAdvice">How to get a CUDA build of LibTorch, if none is loaded; null to advise a download.</param>
+    public static CudaProblem? Find(string? buildAdvice = null)
     {
         if (NativeLibTorch.Status.Problem is null && CountGpus() > 0) return null;
         if (NativePlatform.Current.CudaDriver is not { } driver) return new("this system has no CUDA", "use Linux or Windows");
@@ -23,7 +24,7 @@ internal sealed record CudaProblem(string Cause, string Remedy)
             return new("LibTorch is a CUDA build, but cannot be loaded", hasDriver ? problem : $"{InstallDriver}; also, {problem}");
         }
 
-        return Describe(isCudaBuild, hasDriver, Environment.GetEnvironmentVariable("CUDA_VISIBLE_DEVICES"));
+        return Describe(isCudaBuild, hasDriver, Environment.GetEnvironmentVariable("CUDA_VISIBLE_DEVICES"), buildAdvice);
     }
 
     /// <summary>Returns the number of GPUs that the loaded LibTorch sees.</summary>
@@ -69,10 +70,12 @@ internal sealed record CudaProblem(string Cause, string Remedy)
     /// <param name="isCudaBuild">Whether a CUDA build is loaded.</param>
     /// <param name="hasDriver">Whether the NVIDIA driver is installed.</param>
     /// <param name="visible">The value of <c>CUDA_VISIBLE_DEVICES</c>.</param>
-    internal static CudaProblem Describe(bool isCudaBuild, bool hasDriver, string? visible) => (isCudaBuild, hasDriver) switch
+    /// <param name="build">How to get a CUDA build; null to advise a download.</param>
+    internal static CudaProblem Describe(bool isCudaBuild, bool hasDriver, string? visible, string? build) => (isCudaBuild, hasDriver) switch
     {
-        (false, false) => new("no NVIDIA driver and no CUDA build of LibTorch were found", $"{InstallDriver}; then {AdviseBuild()}"),
-        (false, true) => new("the NVIDIA driver is installed, but no CUDA build of LibTorch is loaded", AdviseBuild()),
+        (false, false) => new(
+            "no NVIDIA driver and no CUDA build of LibTorch were found", $"{InstallDriver}; then {build ?? AdviseBuild()}"),
+        (false, true) => new("the NVIDIA driver is installed, but no CUDA build of LibTorch is loaded", build ?? AdviseBuild()),
         (true, _) when visible is not null => new(
             $"LibTorch is a CUDA build, but finds no GPU with CUDA_VISIBLE_DEVICES='{visible}'",
             "set that variable to GPUs that nvidia-smi -L lists"),

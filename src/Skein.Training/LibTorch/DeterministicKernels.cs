@@ -3,7 +3,7 @@ using Skein.Core;
 namespace Skein.Training;
 
 /// <summary>Restricts LibTorch to deterministic kernels, like <c>torch.use_deterministic_algorithms(True)</c>. Thread-safe.</summary>
-/// <remarks>LibTorch 2.10 gives cuBLAS a workspace for each stream, so <c>CUBLAS_WORKSPACE_CONFIG</c> need not be set.</remarks>
+/// <remarks>LibTorch gives cuBLAS a workspace for each stream, so <c>CUBLAS_WORKSPACE_CONFIG</c> need not be set.</remarks>
 public static unsafe class DeterministicKernels
 {
     private static readonly HashSet<object> Scopes = [];

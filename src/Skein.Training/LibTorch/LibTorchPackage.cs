@@ -8,7 +8,7 @@ namespace Skein.Training.LibTorch;
 /// <summary>Locates the NuGet package that provides LibTorch for this platform, in the version that TorchSharp was built for.</summary>
 internal static class LibTorchPackage
 {
-    /// <summary>The LibTorch version that TorchSharp requires.</summary>
+    /// <summary>The LibTorch version that TorchSharp was built for.</summary>
     public const string Version = "2.10.0";
 
     private const string LocationFile = "libtorch-location";

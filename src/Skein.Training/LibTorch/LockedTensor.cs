@@ -1,6 +1,7 @@
 using System.Runtime.InteropServices;
 using System.Text;
 using Skein.Training.LibTorch.Platforms;
+using Skein.Training.LibTorch.Probes;
 using TorchSharp;
 using static TorchSharp.torch;
 
@@ -23,12 +24,19 @@ internal static unsafe class LockedTensor
     private static readonly Lazy<nint> Demangle = new(static () => NativeLibTorch.FindExport(
         new("_ZN3c108demangleB5cxx11EPKc", "?demangle@c10@@YA?AV?$basic_string@DU?$char_traits@D@std@@V?$allocator@D@2@@std@@PEBD@Z")));
 
-    /// <summary>Whether this build of LibTorch has the expected fields. Otherwise no tensor may be locked.</summary>
-    public static bool IsSupported { get; set; } = HasKnownLayout();
+    // Until then, the probe may not have run, and so the layout is unknown.
+    private static volatile bool hasLockedAny;
+
+    public static PatchProbe Probe { get; } = new("locked-tensors", static () => Test(Lock));
+
+    private static bool CanSetMessage => NativePlatform.Current.Abi is not null && Demangle.Value != 0;
 
     /// <summary>Returns a contiguous tensor that resembles another, outside all dispose scopes. It has the memory of one element.</summary>
+    /// <exception cref="NotSupportedException">The <see cref="Probe"/> has failed.</exception>
     public static Tensor Like(Tensor other, string message)
     {
+        Probe.Require("ZeRO stage 3");
+        hasLockedAny = true;
         using DisposeScope scope = NewDisposeScope();
         Tensor element = empty(1, other.dtype, other.device);
         var storage = (Storage*)TensorStorage.Find(element);
@@ -36,8 +44,7 @@ internal static unsafe class LockedTensor
         // LibTorch checks a view against the size of its storage.
         storage->Bytes = other.numel() * element.ElementSize;
         Tensor locked = element.as_strided([other.numel()], [1]).view(other.shape);
-        storage->Message = CreateMessage(message);
-        storage->ChecksWrites = storage->RefusesAccess = true;
+        Lock((nint)storage, message);
         return locked.DetachFromDisposeScope();
     }
 
@@ -54,29 +61,46 @@ internal static unsafe class LockedTensor
     /// <summary>Returns whether a tensor is one of these, or a view of one.</summary>
     public static bool Is(Tensor tensor)
     {
-        if (!IsSupported) return false;
+        if (!hasLockedAny) return false;
         var storage = (Storage*)TensorStorage.Find(tensor);
         return storage is not null && storage->RefusesAccess;
     }
 
-    /// <exception cref="NotSupportedException">Tensors cannot be locked.</exception>
-    public static void Probe()
+    /// <summary>Locks a tensor, and has LibTorch read and write it. A field that is zero does not show that it has moved.</summary>
+    /// <param name="lockStorage">Gets the address of a <see cref="Storage"/>, and the message.</param>
+    internal static void Test(Action<nint, string> lockStorage)
     {
-        if (!IsSupported) throw new NotSupportedException("this build of LibTorch has an unknown c10::StorageImpl");
+        const string message = "locked by a probe";
+        Tensor tensor = zeros(3, float32, CPU);
+        var storage = (Storage*)TensorStorage.Find(tensor);
+        bool looksKnown = storage is not null && storage->Bytes == 3 * sizeof(float) && storage->IsResizable
+            && !storage->ChecksWrites && !storage->RefusesAccess && storage->Message is null;
+        PatchProbe.Expect(looksKnown, "c10::StorageImpl has an unknown layout");
+
+        lockStorage((nint)storage, message);
+        string? readError = PatchProbe.FindError(() => tensor.neg());
+        string? writeError = PatchProbe.FindError(() => tensor.fill_(1));
+        string expected = CanSetMessage ? message : DefaultMessage;
+        bool isLocked = Array.TrueForAll([readError, writeError], error => error?.Contains(expected, StringComparison.Ordinal) == true);
+        if (isLocked) return;
+
+        // The storage's destructor must not take these values for those of other fields.
+        storage->ChecksWrites = storage->RefusesAccess = false;
+        storage->Message = null;
+        throw new NotSupportedException("a locked tensor can be used, or its error lacks the message");
     }
 
-    private static bool HasKnownLayout()
+    internal static void Lock(nint address, string message)
     {
-        using Tensor probe = empty(3, float32, CPU);
-        var storage = (Storage*)TensorStorage.Find(probe);
-        return storage is not null && storage->Bytes == 3 * sizeof(float) && storage->IsResizable
-            && !storage->ChecksWrites && !storage->RefusesAccess && storage->Message is null;
+        var storage = (Storage*)address;
+        storage->Message = CreateMessage(message);
+        storage->ChecksWrites = storage->RefusesAccess = true;
     }
 
     // A std::optional<std::string> on the C heap, which the storage frees.
     private static nint* CreateMessage(string message)
     {
-        if (NativePlatform.Current.Abi is null || Demangle.Value == 0) return null;
+        if (!CanSetMessage) return null;
         var optional = (nint*)NativeMemory.AllocZeroed(CppAbi.StringWords + 1, (nuint)sizeof(nint));
         fixed (byte* characters = Encoding.UTF8.GetBytes($"{message}\0")) CppAbi.Call(Demangle.Value, optional, characters);
         optional[CppAbi.StringWords] = 1;

@@ -72,13 +72,6 @@ public static class NativeLibTorch
     /// <summary>Returns a function of LibTorch or of its OpenMP library, or 0 if it is missing.</summary>
     internal static nint FindExport(NativeSymbol symbol) => Status.Problem is null ? FindLoaded(symbol) : 0;
 
-    /// <summary>Returns the major and minor version of the loaded libraries; null for versions too old to report it.</summary>
-    internal static unsafe string? LoadedVersion()
-    {
-        var function = (delegate* unmanaged<ulong>)FindLoaded(new("aoti_torch_abi_version"));
-        return function is null ? null : $"{function() >> 56}.{(function() >> 48) & 0xFF}";
-    }
-
     /// <summary>Prepares the process and loads LibTorch, once, when this assembly is loaded.</summary>
     internal static void Initialize()
     {
@@ -100,9 +93,11 @@ public static class NativeLibTorch
                     + "build or install the program again"),
                 Platform.FileName(NativePlatform.BindingLibrary));
             Preload(directory);
+            Version version = CheckVersion(directory);
             (Binding, string loaded) = Platform.LoadBinding(binding);
             status = status with { Binding = loaded, Rewritten = loaded != binding };
-            return status with { Version = InitializeTorchSharp() };
+            InitializeTorchSharp();
+            return status with { Version = $"{version}" };
         }
         catch (Exception e)
             when (e is DllNotFoundException or BadImageFormatException or TypeInitializationException or IOException
@@ -116,7 +111,7 @@ public static class NativeLibTorch
 
     private static string ExplainMissing() => GivenFolder is { } given
         ? $"{FolderVariable} is {given}, but {Platform.FileName(NativePlatform.CpuLibrary)} is neither there nor in its lib folder: "
-            + $"set it to the folder of LibTorch {LibTorchPackage.Version}, or unset it"
+            + $"set it to the folder of LibTorch {LibTorchVersions.Range}, or unset it"
         : $"LibTorch {LibTorchPackage.Version} is not part of this program: {LibTorchPackage.Remedy}";
 
     // TorchSharp looks the libraries up by name. The system's loader answers with a loaded library of that name, wherever it came from.
@@ -128,31 +123,42 @@ public static class NativeLibTorch
             throw new DllNotFoundException($"this program carries a CUDA build of LibTorch in {own}, so unset {FolderVariable}");
         }
 
+        if (OperatingSystem.IsLinux()) WheelLibraries.Load(directory);
         libraries =
         [
             .. Platform.Libraries.Append(NativePlatform.CudaLibrary).Where(library => Has(directory, library))
                 .Select(library => Platform.Load(Path.GetFullPath(Path.Combine(directory, Platform.FileName(library))))),
         ];
+    }
 
-        // With another version, the binding would end the process at the first function that differs.
-        string? version = LoadedVersion();
-        if (LibTorchPackage.Version.StartsWith($"{version}.", StringComparison.Ordinal)) return;
+    private static Version CheckVersion(string directory)
+    {
+        Version? version = ReadLoadedVersion();
+        if (LibTorchVersions.Accepts(version)) return version;
         string source = GivenFolder is null ? "this program has" : $"{FolderVariable} names";
         throw new DllNotFoundException(
-            $"{source} {(version is null ? "an older LibTorch" : $"LibTorch {version}")} in {directory}, but TorchSharp was "
-            + $"built for {LibTorchPackage.Version}: use that version");
+            $"{source} {(version is null ? "an older LibTorch" : $"LibTorch {version}")} in {directory}, but TorchSharp works only with "
+            + $"{LibTorchVersions.Range}: use such a version");
+    }
+
+    // Null for versions that are too old to report it.
+    private static unsafe Version? ReadLoadedVersion()
+    {
+        var function = (delegate* unmanaged<ulong>)FindLoaded(new("aoti_torch_abi_version"));
+        if (function is null) return null;
+        ulong packed = function();
+        return new((byte)(packed >> 56), (byte)(packed >> 48), (byte)(packed >> 40));
     }
 
     // Not inlined, because the first use of the class torch makes TorchSharp look for the libraries.
     [MethodImpl(MethodImplOptions.NoInlining)]
-    private static string InitializeTorchSharp()
+    private static void InitializeTorchSharp()
     {
         // TorchSharp would also load the program's own copy, and two copies abort the process when they register their operators.
         if (GivenFolder is not null) TorchSharpInternals.FindField(typeof(torch), "nativeBackendLoaded").SetValue(null, true);
 
         torch.InitializeDeviceType(DeviceType.CPU);
         ProcessTuning.LimitThreads();
-        return torch.NormalizeNuGetVersion(torch.__version__);
     }
 
     private static nint FindLoaded(NativeSymbol symbol)

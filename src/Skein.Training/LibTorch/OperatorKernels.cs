@@ -1,6 +1,7 @@
 using System.Runtime.InteropServices;
 using System.Runtime.InteropServices.Marshalling;
 using Skein.Training.LibTorch.Platforms;
+using Skein.Training.LibTorch.Probes;
 using static TorchSharp.torch;
 
 namespace Skein.Training.LibTorch;
@@ -32,8 +33,8 @@ internal sealed unsafe class OperatorKernels : IDisposable
         library = created;
     }
 
-    /// <summary>Whether this build of LibTorch has the interface.</summary>
-    public static bool AreSupported => CallDispatcher != 0;
+    /// <summary>Tests that the interface's handles are TorchSharp's, and that it calls an operator. Each kernel has a probe too.</summary>
+    public static PatchProbe Probe { get; } = new("operator-kernels", Test);
 
     /// <summary>Returns another reference to a tensor on a kernel's stack, which stays there.</summary>
     public static Tensor Share(ulong handle) => Own(Duplicate(handle));
@@ -120,6 +121,14 @@ internal sealed unsafe class OperatorKernels : IDisposable
     }
 
     public void Dispose() => ((delegate* unmanaged<nint, void>)Find("aoti_torch_delete_library_object"))(library);
+
+    private static void Test()
+    {
+        PatchProbe.Expect(CallDispatcher != 0 && NewHandle != 0, "it lacks the stable C interface");
+        Span<ulong> stack = [CreateHandle(ones(1, float32, CPU))];
+        Dispatch("aten::neg"u8, stack);
+        PatchProbe.Expect(Own(stack[0]).item<float>() == -1, "the stable C interface has unknown handles");
+    }
 
     private static ulong Duplicate(ulong handle)
     {

@@ -79,7 +79,7 @@ internal static class ScriptedOperators
 
         """;
 
-    private static readonly Lazy<jit.CompilationUnit> Unit = new(static () => jit.compile(Source.ReplaceLineEndings("\n")));
+    private static readonly Lazy<jit.CompilationUnit> Unit = new(static () => TorchScript.Compile(Source));
 
     /// <summary>Calls a function of the script without gradients. The arguments are tensors, arrays of them, numbers or flags.</summary>
     public static object Call(string function, params ReadOnlySpan<object> arguments)

@@ -1,3 +1,4 @@
+using Skein.Training.LibTorch.Probes;
 using static TorchSharp.torch;
 
 namespace Skein.Training.LibTorch;
@@ -11,14 +12,18 @@ internal static unsafe class TensorStorage
     // TensorImpl begins with its storage, and StorageImpl with its allocation, each after a virtual table and the reference counts.
     private const int FirstMember = 16;
 
-    // The address, its owner and its deleter.
+    // The address, and its owner and its deleter in the standard library's order.
     private const int AllocationWords = 3;
 
+    public static PatchProbe Probe { get; } = new("tensor-storage", static () => Test(FirstMember));
+
     /// <summary>Frees the memory. No view may be read until <see cref="Allocate"/>.</summary>
-    public static void Free(Tensor whole) => SwapWithNew(whole, length: 0);
+    /// <exception cref="NotSupportedException">The <see cref="Probe"/> has failed.</exception>
+    public static void Free(Tensor whole) => Reallocate(whole, length: 0);
 
     /// <summary>Gives uninitialized memory back to a tensor that spans its whole storage.</summary>
-    public static void Allocate(Tensor whole) => SwapWithNew(whole, whole.numel());
+    /// <inheritdoc cref="Free" path="/exception"/>
+    public static void Allocate(Tensor whole) => Reallocate(whole, whole.numel());
 
     /// <summary>Returns the address of a tensor's <c>c10::StorageImpl</c>; null if it has none.</summary>
     public static byte* Find(Tensor tensor)
@@ -27,26 +32,35 @@ internal static unsafe class TensorStorage
         return *(byte**)(implementation + FirstMember);
     }
 
-    /// <exception cref="NotSupportedException">This build of LibTorch keeps a tensor's allocation elsewhere.</exception>
-    public static void Probe()
+    /// <summary>Recognizes each word of an allocation at an offset of the storage, and only then exchanges two allocations.</summary>
+    internal static void Test(int offset)
     {
-        using Tensor probe = empty(3, float32, CPU);
-        Free(probe);
-        Allocate(probe);
+        Tensor zero = zeros(3, float32, CPU);
+        Tensor one = ones(3, float32, CPU);
+        Tensor view = zero.narrow(0, 1, 2);
+        PatchProbe.Expect(Find(zero) is not null && Find(view) == Find(zero), "c10::TensorImpl has an unknown layout");
+
+        // The CPU's allocator makes each block its own owner, and gives all blocks one deleter.
+        var first = (nint*)(Find(zero) + offset);
+        var second = (nint*)(Find(one) + offset);
+        nint address = BorrowedTensor.Address(zero);
+        bool hasOwner = first[1] == address || first[2] == address;
+        bool hasDeleter = (first[1] != 0 && first[1] == second[1]) || (first[2] != 0 && first[2] == second[2]);
+        PatchProbe.Expect(first[0] == address && hasOwner && hasDeleter, "c10::StorageImpl keeps its allocation elsewhere");
+
+        Swap(first, second);
+        PatchProbe.Expect(view.sum().item<float>() == 2, "a view does not follow its storage's allocation");
     }
 
-    private static void SwapWithNew(Tensor whole, long length)
+    private static void Reallocate(Tensor whole, long length)
     {
+        Probe.Require("ZeRO stage 3 on a GPU");
         using Tensor other = empty(length, whole.dtype, whole.device);
-        nint* own = FindAllocation(whole);
-        nint* fresh = FindAllocation(other);
-        for (int word = 0; word < AllocationWords; word++) (own[word], fresh[word]) = (fresh[word], own[word]);
+        Swap((nint*)(Find(whole) + FirstMember), (nint*)(Find(other) + FirstMember));
     }
 
-    private static nint* FindAllocation(Tensor tensor)
+    private static void Swap(nint* first, nint* second)
     {
-        var allocation = (nint*)(Find(tensor) + FirstMember);
-        if (*allocation == BorrowedTensor.StorageAddress(tensor)) return allocation;
-        throw new NotSupportedException("this LibTorch lays out its tensors in an unknown way: use version 2.10, or ZeRO stage 2");
+        for (int word = 0; word < AllocationWords; word++) (first[word], second[word]) = (second[word], first[word]);
     }
 }

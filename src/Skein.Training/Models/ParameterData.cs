@@ -11,7 +11,7 @@ namespace Skein.Training.Models;
 internal static class ParameterData
 {
     // TorchScript's parser needs the end of the last line.
-    private static readonly Lazy<jit.CompilationUnit> Script = new(static () => jit.compile(
+    private static readonly Lazy<jit.CompilationUnit> Script = new(static () => TorchScript.Compile(
         """
         def exchange(parameters: List[Tensor], data: List[Tensor]) -> None:
             for i in range(len(parameters)):

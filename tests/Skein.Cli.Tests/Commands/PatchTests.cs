@@ -10,6 +10,7 @@ namespace Skein.Cli.Tests;
 
 // Probes change settings of the whole process.
 [Collection(nameof(RunsAlone))]
+[Trait("Kind", "Native")]
 public sealed partial class PatchTests
 {
     public PatchTests() => NativeLibTorch.Load();

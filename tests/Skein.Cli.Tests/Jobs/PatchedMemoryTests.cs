@@ -11,6 +11,7 @@ namespace Skein.Cli.Tests;
 
 /// <summary>Patches stay within their objects, and leave no page writable.</summary>
 [Collection(nameof(RunsAlone))]
+[Trait("Kind", "Native")]
 public sealed unsafe class PatchedMemoryTests
 {
     public PatchedMemoryTests() => NativeLibTorch.Load();

@@ -48,7 +48,7 @@ internal static class EnvironmentPage
                 uses it to prefetch the rows of Parquet files.
                 """),
             new("SKEIN_LIBTORCH", """
-                The folder of a LibTorch 2.10 to load instead of the NuGet package, such as a [CUDA build](../start/install.md).
+                The folder of a LibTorch 2.10 to 2.12 to load instead of the NuGet package, such as a [CUDA build](../start/install.md).
                 """),
             new("SKEIN_ONEDNN", "`auto` (the default) lets Skein use oneDNN for matrix products, and `off` keeps all of them in MKL."),
             new("HOMEBREW_PREFIX", "The folder of Homebrew, in which Skein finds LightGBM on macOS. The default is `/opt/homebrew`."),

@@ -52,6 +52,6 @@ public sealed class GivenLibTorchTests : IDisposable
         File.CreateSymbolicLink(Path.Combine(folder, "libtorch_cpu.so"), Path.Combine(NativeLibTorch.Folder!, "libc10.so"));
         await using var process = SkeinProcess.Start([("SKEIN_LIBTORCH", folder)], "doctor");
         Assert.Equal(1, await process.ExitAsync());
-        Assert.Contains(process.Output, static line => line.Contains("an older LibTorch") && line.Contains(LibTorchPackage.Version));
+        Assert.Contains(process.Output, static line => line.Contains("an older LibTorch") && line.Contains(LibTorchVersions.Range));
     }
 }

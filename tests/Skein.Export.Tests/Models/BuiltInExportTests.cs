@@ -9,6 +9,7 @@ namespace Skein.Export.Tests.Models;
 
 [Trait("Tier", "Full")]
 [Trait("Platform", "x64")]
+[Trait("Kind", "Native")]
 public sealed class BuiltInExportTests : ExportTest
 {
     private string Run => Path.Combine(Folder, "run");

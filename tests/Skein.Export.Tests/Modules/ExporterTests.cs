@@ -8,6 +8,7 @@ using static TorchSharp.torch;
 namespace Skein.Export.Tests.Modules;
 
 [Trait("Platform", "x64")]
+[Trait("Kind", "Native")]
 public sealed class ExporterTests : ExportTest
 {
     [Theory]

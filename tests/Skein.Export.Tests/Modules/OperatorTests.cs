@@ -4,6 +4,7 @@ namespace Skein.Export.Tests.Modules;
 
 [Trait("Tier", "Full")]
 [Trait("Platform", "x64")]
+[Trait("Kind", "Native")]
 public sealed class OperatorTests : ExportTest
 {
     public static TheoryData<string> Cases => [.. OperatorCases.All.Keys];

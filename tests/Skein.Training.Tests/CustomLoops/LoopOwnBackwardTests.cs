@@ -8,6 +8,7 @@ using static TorchSharp.torch;
 namespace Skein.Training.Tests;
 
 /// <summary>A program that keeps its own <c>backward()</c> and <c>step()</c> trains on several ranks as it does without Skein.</summary>
+[Trait("Kind", "Native")]
 public sealed class LoopOwnBackwardTests : IDisposable
 {
     private const int Epochs = 2;

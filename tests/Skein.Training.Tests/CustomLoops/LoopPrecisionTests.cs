@@ -5,6 +5,7 @@ using static TorchSharp.torch;
 namespace Skein.Training.Tests;
 
 /// <summary>A <see cref="DistributedLoop"/> in mixed precision equals a plain loop with its own autocast scope.</summary>
+[Trait("Kind", "Native")]
 public sealed class LoopPrecisionTests : IDisposable
 {
     private const int Steps = 4;

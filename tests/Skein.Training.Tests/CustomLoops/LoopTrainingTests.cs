@@ -8,6 +8,7 @@ using static TorchSharp.torch;
 namespace Skein.Training.Tests;
 
 /// <summary>A <see cref="DistributedLoop"/> on several ranks learns what the same loop learns in one process without Skein.</summary>
+[Trait("Kind", "Native")]
 public sealed class LoopTrainingTests : IDisposable
 {
     private readonly LoopKit kit = new();

@@ -9,6 +9,7 @@ namespace Skein.Training.Tests;
 
 /// <summary>Dropout and attention in C#, against LibTorch's own operators.</summary>
 [Collection(nameof(RunsAlone))]
+[Trait("Kind", "Native")]
 public sealed class CompositeKernelTests
 {
     private readonly OneDnnMatmul.Switch oneDnn = ProductWatchTests.CreateSwitch();

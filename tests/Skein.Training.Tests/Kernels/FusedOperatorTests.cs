@@ -11,6 +11,7 @@ using static TorchSharp.torch;
 namespace Skein.Training.Tests;
 
 /// <summary>Compares each fused operator with LibTorch's own operators in float64.</summary>
+[Trait("Kind", "Native")]
 public class FusedOperatorTests
 {
     [Theory]

@@ -36,7 +36,7 @@ public sealed class NativePlatformTests
     [InlineData(true, true, false, false)]
     public void Remedy_for_a_missing_gpu_names_only_the_missing_parts(bool isCudaBuild, bool hasDriver, bool namesBuild, bool namesDriver)
     {
-        string remedy = CudaProblem.Describe(isCudaBuild, hasDriver, visible: null).Remedy;
+        string remedy = CudaProblem.Describe(isCudaBuild, hasDriver, visible: null, build: null).Remedy;
         Assert.Equal((namesBuild, namesDriver), (remedy.Contains("SKEIN_LIBTORCH"), remedy.Contains("install an NVIDIA driver")));
     }
 }

@@ -10,6 +10,7 @@ namespace Skein.Training.Tests;
 /// for processors that round half-precision products differently.
 /// </summary>
 [Trait("Kind", "Numeric")]
+[Trait("Kind", "Native")]
 public sealed class MixedPrecisionTests : IDisposable
 {
     private static readonly MixedPrecision Overflowing = MixedPrecision.Float16 with { InitialScale = 1 << 21, GrowthInterval = 3 };

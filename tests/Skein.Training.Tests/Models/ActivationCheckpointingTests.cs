@@ -7,6 +7,7 @@ using static TorchSharp.torch;
 
 namespace Skein.Training.Tests;
 
+[Trait("Kind", "Native")]
 public class ActivationCheckpointingTests
 {
     [Fact]

@@ -7,6 +7,7 @@ using static TorchSharp.torch;
 namespace Skein.Training.Tests;
 
 [Trait("Kind", "Numeric")]
+[Trait("Kind", "Native")]
 public sealed class FusedOptimizerTests
 {
     private static readonly Dictionary<string, Func<Parameter[], optim.Optimizer>> Optimizers = new()

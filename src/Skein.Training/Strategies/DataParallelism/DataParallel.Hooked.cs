@@ -91,7 +91,7 @@ public sealed partial class DataParallel
         nn.Module[] modules = [.. ModuleTree.All(model)];
         // Recomputed layers and pipelines run several backward passes, so a parameter's first gradient need not be its last.
         bool hasSeveralPasses = IsInnerStrategy || Array.Exists(modules, ActivationCheckpointing.Recomputes);
-        if (hasSeveralPasses || !Array.Exists(modules, BackwardObserver.IsOpaque) || !AutogradHooks.AreAvailable) return false;
+        if (hasSeveralPasses || !Array.Exists(modules, BackwardObserver.IsOpaque) || !AutogradHooks.Probe.Passes) return false;
 
         gradientHooks = new AutogradHooks(onPassEnd: static () => { });
         foreach (Parameter parameter in parametersOfBucket.SelectMany(static bucket => bucket))

@@ -229,7 +229,7 @@ internal sealed class ShardedUnit : IDisposable
     /// <summary>Chooses whether resharded parameters read as NaN, or throw when they are used.</summary>
     public void ReadAsNaN(bool isAllowed)
     {
-        if (placeholders is not { CanLock: true }) return;
+        if (placeholders is null) return;
         placeholders.ReadAsNaN = isAllowed;
         if (!IsUnsharded) placeholders.Install();
     }

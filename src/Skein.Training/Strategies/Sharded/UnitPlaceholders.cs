@@ -13,7 +13,6 @@ namespace Skein.Training.Strategies.Sharded;
 /// loss all ranks can find its cause together, or repeat the step with larger units. A write to these does not throw, so
 /// <see cref="CheckNothingWritten"/> looks for it afterwards.</item>
 /// </list>
-/// With a LibTorch whose tensors cannot be locked, they always read as NaN.
 /// </remarks>
 /// <param name="entries">The unit's parameters.</param>
 /// <param name="isOnDevice">Whether the parameters are on a GPU.</param>
@@ -21,9 +20,8 @@ internal sealed class UnitPlaceholders(IReadOnlyList<NamedParameter> entries, bo
 {
     private readonly Tensor[] parameters = [.. entries.Select(static entry => entry.Parameter)];
 
-    private readonly Tensor[]? locked = LockedTensor.IsSupported
-        ? [.. entries.Select(static entry => LockedTensor.Like(entry.Parameter, MissingWeights.DescribeSharded(entry.Name)))]
-        : null;
+    private readonly Tensor[] locked =
+        [.. entries.Select(static entry => LockedTensor.Like(entry.Parameter, MissingWeights.DescribeSharded(entry.Name)))];
 
     private readonly Tensor[] nanPlaceholders = [.. entries.Select(static entry => ParameterData.Withheld(entry.Parameter))];
 
@@ -35,23 +33,20 @@ internal sealed class UnitPlaceholders(IReadOnlyList<NamedParameter> entries, bo
     // Whether Fill has replaced some NaN, so that a changed value is no sign of a write.
     private bool hasFilledValues;
 
-    /// <summary>Whether this LibTorch supports the placeholders that throw.</summary>
-    public bool CanLock => locked is not null;
-
     /// <summary>Whether the next <see cref="Install"/> puts NaN in place of the values.</summary>
-    public bool ReadAsNaN { get; set; } = !LockedTensor.IsSupported;
+    public bool ReadAsNaN { get; set; }
 
     /// <summary>Replaces the parameters' data with the placeholders.</summary>
     public void Install()
     {
-        ParameterData.Exchange(parameters, ReadAsNaN ? nanPlaceholders : locked!);
+        ParameterData.Exchange(parameters, ReadAsNaN ? nanPlaceholders : locked);
         if (countsWrites && ReadAsNaN) checkedVersion = ParameterData.CountWrites(parameters);
     }
 
     /// <summary>Sets the error for any use of a parameter, given its name.</summary>
     public void Explain(Func<string, string> describe)
     {
-        foreach ((NamedParameter entry, Tensor placeholder) in entries.Zip(locked ?? []))
+        foreach ((NamedParameter entry, Tensor placeholder) in entries.Zip(locked))
         {
             LockedTensor.ChangeMessage(placeholder, describe(entry.Name));
         }
@@ -60,7 +55,7 @@ internal sealed class UnitPlaceholders(IReadOnlyList<NamedParameter> entries, bo
     /// <summary>Installs the placeholders for good, when the strategy is disposed.</summary>
     public void InstallPermanently()
     {
-        foreach ((Tensor parameter, Tensor placeholder) in parameters.Zip(locked ?? nanPlaceholders))
+        foreach ((Tensor parameter, Tensor placeholder) in parameters.Zip(locked))
         {
             if (!parameter.IsInvalid) ParameterData.Exchange([parameter], [placeholder]);
         }
@@ -98,6 +93,6 @@ internal sealed class UnitPlaceholders(IReadOnlyList<NamedParameter> entries, bo
 
     public void Dispose()
     {
-        foreach (Tensor placeholder in nanPlaceholders.Concat(locked ?? [])) placeholder.Dispose();
+        foreach (Tensor placeholder in nanPlaceholders.Concat(locked)) placeholder.Dispose();
     }
 }

@@ -11,6 +11,7 @@ namespace Skein.Training.Tests.Sharding;
 
 /// <summary>A sharded or pipelined model that is used outside its strategy throws, and names the remedy.</summary>
 [Trait("Platform", "x64")]
+[Trait("Kind", "Native")]
 public sealed class DividedUseTests : IDisposable
 {
     private readonly string folder = Directory.CreateTempSubdirectory("skein-divided-").FullName;
@@ -96,25 +97,6 @@ public sealed class DividedUseTests : IDisposable
             Assert.All(casts, cast => MessageAssert.Names($"'layer.…{remedy}", Assert.Throws<ExternalException>(cast).Message));
         }
     });
-
-    [Fact]
-    public async Task Stage_3_falls_back_to_NaN_where_tensors_cannot_be_locked()
-    {
-        Assert.True(LockedTensor.IsSupported);
-        LockedTensor.IsSupported = false;
-        using var restoring = new Core.OnDispose(static () => LockedTensor.IsSupported = true);
-        var training = new Strategies.Training { Model = static () => Models.Mlp(), Data = static () => Models.Data(count: 32) };
-        Strategies.AssertSame(await training.Run(new SingleProcess()), await training.RunRanks("zero3"));
-        await RankThreads.Run(2, static group =>
-        {
-            using DisposeScope scope = NewDisposeScope();
-            using nn.Module<Tensor, Tensor> model = Models.Mlp();
-            using (var strategy = new ShardedDataParallel(group)) strategy.Attach(model);
-            Assert.All(Models.Parameters(model), static value => Assert.True(float.IsNaN(value)));
-            MessageAssert.Names("'0.weight'…FullState", Assert.Throws<InvalidOperationException>(() => model.call(ones(1, 20))).Message);
-            return 0;
-        });
-    }
 
     [Fact]
     public Task A_pipeline_that_runs_no_hook_is_refused() => RankThreads.Run(2, static async group =>

@@ -5,6 +5,7 @@ using static TorchSharp.torch;
 
 namespace Skein.Training.Tests.Sharding;
 
+[Trait("Kind", "Native")]
 public class ShardedDataParallelTests
 {
     private sealed record Outcome(IReadOnlyList<float> Losses, float[] Parameters, EvaluationReport Evaluation, double? Norm);
