@@ -114,6 +114,30 @@ internal sealed record Patch(string Name, Action Probe)
             Purpose = "selects deterministic kernels",
             Fallback = "deterministic kernels are refused",
         },
+        new(GpuProbes.Allocator)
+        {
+            Purpose = "reads and empties the cache of a GPU's memory",
+            Fallback = "a GPU's memory has no statistics, and its cache stays",
+            IsNeeded = HasGpu,
+        },
+        new(GpuProbes.CudnnSwitches)
+        {
+            Purpose = "lets cuDNN choose its fastest algorithms",
+            Fallback = "cuDNN keeps its default settings",
+            IsNeeded = HasGpu,
+        },
+        new(GpuProbes.Recurrent)
+        {
+            Purpose = "keeps recurrent layers out of float16 under bf16-mixed",
+            Fallback = "LSTMs, GRUs and RNNs must not be trained on a GPU",
+            IsNeeded = HasGpu,
+        },
+        new(GpuProbes.Labels)
+        {
+            Purpose = "names a label that is out of range on a GPU",
+            Fallback = "models with a cross-entropy loss must not be trained on a GPU",
+            IsNeeded = HasGpu,
+        },
         new("onednn", OneDnnMatmul.Probe)
         {
             Purpose = "multiplies faster on AMD processors",
@@ -179,6 +203,8 @@ internal sealed record Patch(string Name, Action Probe)
             return Finding.Absent(Name, error.Message, $"without it, {Fallback}");
         }
     }
+
+    private static bool HasGpu() => CudaProblem.CountGpus() > 0;
 
     // The example is here because the reader skips the code of its own assembly.
     private static void ProbeOptimizerCode()

@@ -1,4 +1,5 @@
 using Skein.Core;
+using Skein.Training.LibTorch.Probes;
 using static TorchSharp.torch;
 
 namespace Skein.Training.LibTorch.Cuda;
@@ -41,6 +42,16 @@ internal static unsafe class Cudnn
 
     /// <summary>Makes LibTorch use its own, slower kernels.</summary>
     public static IDisposable Disable() => Enabled.Set(false);
+
+    /// <exception cref="NotSupportedException">A switch has no effect.</exception>
+    public static void TestSwitches()
+    {
+        foreach (Switch setting in (Switch[])[Benchmark, Enabled])
+        {
+            bool wasOn = setting.IsOn;
+            using (setting.Set(!wasOn)) PatchProbe.Expect(setting.IsOn != wasOn, "it does not export the settings of cuDNN");
+        }
+    }
 
     // TorchSharp does not wrap these settings of at::Context. One that LibTorch does not export keeps its default.
     private static Switch OfContext(string getter, string setter)

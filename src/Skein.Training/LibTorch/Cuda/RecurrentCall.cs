@@ -6,7 +6,7 @@ namespace Skein.Training.LibTorch.Cuda;
 /// <summary>The arguments of LibTorch's operator for an LSTM, a GRU or a plain RNN, and a way to run it that suits cuDNN.</summary>
 internal sealed record RecurrentCall
 {
-    private static readonly Lazy<jit.CompilationUnit> Script = new(static () => jit.compile(WriteScript().ReplaceLineEndings("\n")));
+    private static readonly Lazy<jit.CompilationUnit> Script = new(static () => TorchScript.Compile(WriteScript()));
 
     /// <summary>The names of the operators, in the order of cuDNN's modes.</summary>
     public static IReadOnlyList<string> Cells { get; } = ["rnn_relu", "rnn_tanh", "lstm", "gru"];

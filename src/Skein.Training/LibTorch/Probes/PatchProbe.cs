@@ -5,7 +5,7 @@ namespace Skein.Training.LibTorch.Probes;
 
 /// <summary>
 /// Tests a patch of a dependency by its effect. It runs once in a process, before a feature first relies on the patch, and in
-/// <c>skein doctor</c>. A test leaves the random generator as it was, and computes only on the CPU. Thread-safe.
+/// <c>skein doctor</c>. A test that a feature runs must leave the random generator as it was, and compute only on the CPU. Thread-safe.
 /// </summary>
 internal sealed class PatchProbe
 {
