@@ -112,7 +112,8 @@ def read_batches(features: Tensor, labels: Tensor, size: int, is_tuned: bool) ->
     loader = torch.utils.data.DataLoader(torch.utils.data.TensorDataset(features, labels), size, shuffle=True)
     while True:
         if is_tuned:
-            yield from ((features.index_select(0, rows), labels.index_select(0, rows)) for rows in torch.randperm(len(labels)).split(size))
+            order = torch.randperm(len(labels), device=labels.device)
+            yield from ((features.index_select(0, rows), labels.index_select(0, rows)) for rows in order.split(size))
         else:
             yield from loader
 

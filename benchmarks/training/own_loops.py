@@ -53,7 +53,7 @@ def stop(process: subprocess.Popen[str]) -> None:
 def take_turn(process: subprocess.Popen[str], steps: int) -> float:
     assert process.stdin and process.stdout
     print(steps, file=process.stdin, flush=True)
-    return float(process.stdout.readline())
+    return float(process.stdout.readline().split()[0])
 
 
 def measure(program: str, steps: int, rounds: int) -> list[dict[str, float]]:

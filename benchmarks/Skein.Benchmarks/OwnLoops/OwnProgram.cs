@@ -5,7 +5,7 @@ using Layer = TorchSharp.torch.nn.Module<TorchSharp.torch.Tensor, TorchSharp.tor
 
 namespace Skein.Benchmarks.OwnLoops;
 
-/// <summary>A classifier as a user would write it. <c>peers/own_loops_torch.py</c> has the same models.</summary>
+/// <summary>A model as a user would write it. <c>peers/own_loops_torch.py</c> has the same models as this file.</summary>
 /// <param name="Model">The model.</param>
 /// <param name="Sample">The shape of one input.</param>
 /// <param name="BatchSize">The samples of a step.</param>
@@ -13,6 +13,12 @@ namespace Skein.Benchmarks.OwnLoops;
 internal sealed record OwnProgram(Layer Model, long[] Sample, int BatchSize, bool ReadsTokens = false)
 {
     public const int Vocabulary = 2000, Classes = 10;
+
+    /// <summary>The vocabulary of a model that predicts a token at each position; null for a classifier.</summary>
+    public int? PredictedTokens { get; init; }
+
+    /// <summary>Whether it trains in bfloat16 mixed precision.</summary>
+    public bool IsMixed { get; init; }
 
     public static OwnProgram Create(string name) => name switch
     {
@@ -24,6 +30,11 @@ internal sealed record OwnProgram(Layer Model, long[] Sample, int BatchSize, boo
         "vgg" => new(CreateVgg(), [3, 32, 32], 16),
         "resnet" => new(CreateResNet(), [3, 32, 32], 16),
         "gpt" => new(new Decoder(), [96], 8, ReadsTokens: true),
+        "wide-mlp" => GpuPrograms.CreateMlp(),
+        "word-lstm" => GpuPrograms.CreateLstm(),
+        "resnet18" => GpuPrograms.CreateResNet(),
+        "gpt-10m" => GpuPrograms.CreateGpt(vocabulary: 65, depth: 6, width: 384, context: 256, batchSize: 64),
+        "gpt-124m" => GpuPrograms.CreateGpt(vocabulary: 50_304, depth: 12, width: 768, context: 1024, batchSize: 16),
         _ => throw new ArgumentException($"there is no program '{name}'", nameof(name)),
     };
 
