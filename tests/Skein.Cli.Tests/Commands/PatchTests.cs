@@ -27,6 +27,13 @@ public sealed partial class PatchTests
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
+    [Trait("Device", "Gpu")]
+    [Trait("Needs", "Gpu")]
+    public void The_probes_that_need_a_GPU_pass() => Assert.All(
+        [GpuProbes.Allocator, GpuProbes.CudnnSwitches, GpuProbes.Recurrent, GpuProbes.Labels], static probe => Assert.Null(probe.Failure));
+
+    [Fact]
     public void A_failed_probe_gives_its_cause_and_the_fallback()
     {
         Patch broken = Patch.All[0] with { Probe = static () => TorchSharpInternals.FindField(typeof(TorchSharp.Scalar), "renamed") };
