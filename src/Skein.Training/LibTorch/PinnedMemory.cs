@@ -15,7 +15,7 @@ namespace Skein.Training.LibTorch;
 /// </para>
 /// <para>
 /// <c>--detect-anomaly</c> waits for each module, and <c>--offload-optimizer</c> for each unit. <c>--packing</c> waits for each layer in a
-/// pipeline or with activation checkpointing. <c>LossSum.CrossEntropy</c> waits for each micro-batch, unless its labels and class weights
+/// pipeline. <c>LossSum.CrossEntropy</c> waits for each micro-batch, unless its labels and class weights
 /// come unchanged from <c>Upload</c>.
 /// </para>
 /// </remarks>
