@@ -15,8 +15,8 @@ namespace Skein.Training.LibTorch;
 /// </para>
 /// <para>
 /// <c>--detect-anomaly</c> waits for each module, and <c>--offload-optimizer</c> for each unit. <c>--packing</c> waits for each layer in a
-/// pipeline. <c>LossSum.CrossEntropy</c> waits for each micro-batch, unless its labels and class weights
-/// come unchanged from <c>Upload</c>.
+/// pipeline. <c>LossSum.CrossEntropy</c> waits for each micro-batch, unless its labels and class weights come unchanged from
+/// <c>Upload</c>.
 /// </para>
 /// </remarks>
 internal static class PinnedMemory

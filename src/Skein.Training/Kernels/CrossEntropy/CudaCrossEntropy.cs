@@ -30,10 +30,11 @@ internal static class CudaCrossEntropy
 
         public string Name => "the cross-entropy";
 
-        // Widely spread, so that a few probabilities are large among very many.
-        public Tensor[] CreateInputs(TrialValues values) => [values.Draw(Type, Rows, Classes) * 4, values.DrawIndices(Classes, Rows)];
+        // Widely spread, so that a few probabilities are large among very many. As float32, so that the losses must match closely.
+        public Tensor[] CreateInputs(TrialValues values) =>
+            [values.Draw(Type, Rows, Classes).to(float32) * 4, values.DrawIndices(Classes, Rows)];
 
-        public Tensor[] RunKernel(Tensor[] inputs) => List(Apply(inputs[0], inputs[1], needsGradient: true));
+        public Tensor[] RunKernel(Tensor[] inputs) => List(Apply(inputs[0].to(Type), inputs[1], needsGradient: true));
 
         public Tensor[] RunReference(Tensor[] inputs) =>
             List(CrossEntropyOperator.ApplyComposed(inputs[0], inputs[1], needsGradient: true));
