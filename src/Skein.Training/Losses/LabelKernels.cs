@@ -37,7 +37,7 @@ internal static unsafe class LabelKernels
     private static void Run(ReadOnlySpan<byte> forward, Span<ulong> stack)
     {
         using DisposeScope scope = NewDisposeScope();
-        Tensor scores = OperatorKernels.Share(stack[0]);
+        Tensor scores = OperatorKernels.Own(stack[0]);
         Tensor labels = OperatorKernels.Own(stack[1]);
         Tensor? weights = stack[2] == 0 ? null : OperatorKernels.Share(*(ulong*)stack[2]);
         long ignored = (long)stack[4];
@@ -45,6 +45,7 @@ internal static unsafe class LabelKernels
         {
             bool areClasses = labels is { device_type: DeviceType.CUDA, dtype: ScalarType.Int64 or ScalarType.Byte } && labels.numel() > 0;
             if (areClasses && LabelGuard.Current is { } guard) labels = guard.Inspect(labels, CountClasses(scores), ignored);
+            stack[0] = OperatorKernels.CreateHandle(scores);
             stack[1] = OperatorKernels.CreateHandle(labels);
             OperatorKernels.Dispatch(forward, stack);
             OperatorKernels.Own(stack[1]);

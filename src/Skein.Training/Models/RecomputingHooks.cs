@@ -59,6 +59,7 @@ internal sealed class RecomputingHooks(string name, nn.Module module, Recomputin
 
     private List<Tensor> Recompute(object?[] inputs, Tensor[] saved, int[] needed)
     {
+        using IDisposable? sameKernel = RecurrentLayers.BeginForward(module);
         Tensor[] results = [.. ModuleCalls.TensorsOf(ModuleCalls.Forward(module, Substitute(inputs, saved)))];
         return [.. needed.Select(index => results[index])];
     }

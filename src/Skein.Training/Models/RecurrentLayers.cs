@@ -1,4 +1,5 @@
 using System.Runtime.CompilerServices;
+using Skein.Core;
 using Skein.Training.LibTorch.Cuda;
 using TorchSharp;
 using TorchSharp.Modules;
@@ -22,6 +23,14 @@ internal static class RecurrentLayers
     public static void Hook(nn.Module model, bool movesWeights)
     {
         foreach (nn.Module layer in OnGpu(model)) Hooked.GetValue(layer, HookLayer).Value |= movesWeights;
+    }
+
+    /// <summary>Stands in for a layer's hooks around its <c>forward</c>, so that it draws the same masks. Null without hooks.</summary>
+    public static IDisposable? BeginForward(nn.Module layer)
+    {
+        if (!Hooked.TryGetValue(layer, out StrongBox<bool>? isMoved)) return null;
+        RecurrentKernel.BeginCall(isMoved.Value);
+        return new OnDispose(RecurrentKernel.EndCall);
     }
 
     /// <summary>Puts the weights of each layer into one buffer again, after they were copied one by one.</summary>

@@ -75,6 +75,21 @@ public sealed class GpuRecurrentTests
         }
     }
 
+    [Fact]
+    public void A_recomputed_layer_draws_the_same_masks()
+    {
+        using var scope = NewDisposeScope();
+        using var reader = new Reader("gru", dropout: 0.5).to(gpu.Device);
+        ActivationCheckpointing.Apply(reader, static (_, module) => module is GRU);
+        RecurrentLayers.Hook(reader, movesWeights: false);
+        Tensor output = reader.call(CreateInput(3).to(gpu.Device));
+
+        // It throws if the recomputed outputs differ.
+        output.sum().backward();
+
+        Assert.All(reader.parameters(), static weights => Assert.NotNull(weights.grad));
+    }
+
     [Theory]
     [InlineData("ddp")]
     [InlineData("zero 1")]
