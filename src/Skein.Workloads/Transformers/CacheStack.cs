@@ -28,15 +28,16 @@ internal sealed class CacheStack : IDisposable
         if (caches[0].Stack is { } present && present.tokens >= needed && present.rows.SequenceEqual(caches)) return present;
 
         foreach (KeyValueCache cache in caches) cache.Stack?.Dispose();
-        int reach = Math.Min(needed + (needed / 4), caches.Max(static cache => cache.Capacity));
-        var stack = new CacheStack([.. caches], RoundUp(reach));
+        int capacity = caches.Max(static cache => cache.Capacity);
+        var stack = new CacheStack([.. caches], Math.Min(RoundUp(needed + (needed / 4)), capacity));
         foreach (KeyValueCache cache in caches) cache.Stack = stack;
         // Layer by layer, so that only one of them exists twice.
         for (int layer = 0; layer < caches[0].Layers; layer++) stack.StackLayer(layer);
         return stack;
     }
 
-    public static int RoundUp(int length) => (length + Granularity - 1) / Granularity * Granularity;
+    /// <summary>Returns a range of the padded rows that includes the tokens from <paramref name="first"/> to the given last one.</summary>
+    public (int First, int End) Cover(int first, int last) => (first / Granularity * Granularity, Math.Min(RoundUp(last + 1), tokens));
 
     /// <summary>Returns the places of the texts' next tokens, for <see cref="Add"/>.</summary>
     public Tensor FindNextPlaces(Device device)
@@ -64,6 +65,8 @@ internal sealed class CacheStack : IDisposable
             values.Dispose();
         }
     }
+
+    private static int RoundUp(int length) => (length + Granularity - 1) / Granularity * Granularity;
 
     private void StackLayer(int layer)
     {

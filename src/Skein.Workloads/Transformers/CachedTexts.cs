@@ -48,8 +48,8 @@ internal sealed class CachedTexts
         int reach = window ?? int.MaxValue;
         if (visible.TryGetValue(reach, out (long, Tensor) known)) return known;
         int earliest = Math.Max(0, Caches.Min(static cache => cache.Length) + 1 - reach);
-        long first = earliest / CacheStack.Granularity * CacheStack.Granularity;
-        Tensor ages = Positions! - arange(first, CacheStack.RoundUp(Longest + 1), int64, Positions!.device);      // [n, t]
+        (int first, int end) = Stack!.Cover(earliest, Longest);
+        Tensor ages = Positions! - arange(first, end, int64, Positions!.device);      // [n, t]
         // Later layers need it too, so it lives as long as the positions.
         Tensor mask = ages.ge(0).logical_and_(ages.lt(reach)).view(Caches.Count, 1, 1, -1).MoveToOtherDisposeScope(Positions);
         return visible[reach] = (first, mask);
