@@ -1,4 +1,6 @@
 using System.Runtime.InteropServices;
+using Skein.Core.Files;
+using Skein.Core.Runs;
 using Skein.Data.Images;
 using Skein.Training.Data;
 using Skein.Training.LibTorch;
@@ -138,6 +140,19 @@ public sealed class GpuInferenceTests
         Tensor tokens = arange(3, 12).unsqueeze(0);
 
         Assert.Equal((float32, expected), (onCpu.call(tokens).dtype, onGpu.call(tokens.to(gpu)).dtype));
+    }
+
+    [Theory]
+    [InlineData("bf16-mixed", "qwen2", WeightDtype.BFloat16)]
+    [InlineData("fp32", "llama3", WeightDtype.AsStored)]
+    public void The_precision_of_a_run_comes_before_the_dtype_of_its_files(string precision, string name, WeightDtype expected)
+    {
+        using var run = new TemporaryDirectory("skein-precision-");
+        File.WriteAllText(run.PathOf(RunFiles.Metrics), "");
+        File.WriteAllText(run.PathOf(RunFiles.Configuration), $$"""{"precision": "{{precision}}"}""");
+
+        Assert.Equal(expected, InferenceDtype.Choose(run.FullPath, Fixtures.Open(name), gpu));
+        Assert.Equal(expected, InferenceDtype.Choose(run.PathOf(ModelFolder.Name), Fixtures.Open(name), gpu));
     }
 
     [Theory]

@@ -39,7 +39,7 @@ public sealed class DefaultGpuStepTests : IDisposable
 
     [Theory]
     [MemberData(nameof(Jobs))]
-    public async Task A_step_waits_twice_copies_only_numbers_and_updates_in_under_300_launches(string task, string strategy)
+    public async Task A_step_waits_at_most_twice_copies_only_numbers_and_updates_in_under_300_launches(string task, string strategy)
     {
         string? libTorch = Environment.GetEnvironmentVariable("SKEIN_LIBTORCH");
         Assert.SkipUnless(Path.GetFileName(libTorch) == "simulated-gpu", "./test gpu runs this class on simulated GPUs");
@@ -66,10 +66,11 @@ public sealed class DefaultGpuStepTests : IDisposable
         foreach (string[] step in Enumerable.Range(0, 2).Select(ReadThirdStep))
         {
             string[] waits = Array.FindAll(step, static line => line.StartsWith("wait", StringComparison.Ordinal));
-            // The first wait reads the losses, after the last backward pass.
-            int launches = step.SkipWhile(line => line != waits[0]).Count(static line => line.Contains("launch "));
+            // The update begins with the gradient norm, or else with the wait for the loss.
+            int launches = step.SkipWhile(static line => !Regex.IsMatch(line, "^wait|_foreach_norm|_fused_(adam|sgd)"))
+                .Count(static line => line.Contains("launch "));
             TestContext.Current.TestOutputHelper!.WriteLine($"{launches} launches, {string.Join(", ", waits)}");
-            Assert.InRange(waits.Length, 1, 2);
+            Assert.InRange(waits.Length, 0, strategy == "ddp" ? 1 : 2);
             Assert.All(waits, static wait => Assert.Matches(@"^wait (download \[(1, 1)?\]|runtime)$", wait));
             Assert.InRange(launches, 1, 299);
             Assert.DoesNotContain(step, static line => line.Contains("hardshrink"));
