@@ -1,4 +1,5 @@
 using Skein.Training.Adapters;
+using Skein.Training.Kernels.Products;
 using Skein.Training.LibTorch.Cuda;
 using Skein.Training.Optimizers;
 using Skein.Training.Strategies;
@@ -322,9 +323,26 @@ public class TrainingStep
         if (norm is null) return false;
         if (RunsAheadOf is not null) UnreadNorm = new Download(norm);
         using Tensor? factor = MaxNorm is { } limit ? norm.add(NormEpsilon).reciprocal_().mul_(limit).clamp_max_(1.0).mul_(scale) : null;
-        if (factor is not null) Gradients.Scale(updated, factor);
-        UpdateScaled(factor is null ? scale : 1, normToRead: UnreadNorm is null ? norm : null);
+        Tensor? normToRead = UnreadNorm is null ? norm : null;
+        if (factor is null) UpdateScaled(scale, normToRead);
+        else UpdateScaled(factor, normToRead);
         return true;
+    }
+
+    private void UpdateScaled(Tensor factor, Tensor? normToRead)
+    {
+        // Only Skein's own kernel multiplies as it updates. LibTorch's divide, which rounds differently than on the CPU.
+        if (Optimizer is Muon || RoundedWeights.ToUpdate is null)
+        {
+            Gradients.Scale(updated, factor);
+            UpdateScaled(1, normToRead);
+            return;
+        }
+
+        // A NaN factor would skip the update. The NaN gradients must reach the weights instead, as on the CPU, which ends the fit.
+        using Tensor narrow = factor.to(float32).nan_to_num_(nan: 1);
+        BeginChanges(normToRead);
+        FusedOptimizer.Step(Optimizer, updated, narrow);
     }
 
     private Tensor? EnqueueSquaredNorm(Device gpu) => Owner.ShardsParameters

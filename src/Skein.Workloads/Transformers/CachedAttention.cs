@@ -47,7 +47,9 @@ internal sealed class CachedAttention(int? window, Func<Tensor, Tensor, Tensor, 
         long reach = window is { } last ? Math.Min(keys.size(1), count + last - 1) : keys.size(1);
         // The key heads pass as the batch, so that their query heads share the cache without a copy.
         Tensor grouped = queries.reshape(count, keys.size(2), -1, keys.size(3)).permute(1, 2, 0, 3);      // [kv, h / kv, t, d]
-        Tensor visible = CausalMask.Create(count, reach, window, queries.device);
+        // The queries and the keys end at the same token.
+        Tensor visible = ones(count, reach, ScalarType.Bool, queries.device).tril(reach - count);
+        if (window is { } size) visible = visible.triu(reach - count - size + 1);
         Tensor mixed = nn.functional.scaled_dot_product_attention(grouped, Share(keys), Share(values), visible);
         return mixed.permute(2, 0, 1, 3).reshape(1, count, -1);
 
