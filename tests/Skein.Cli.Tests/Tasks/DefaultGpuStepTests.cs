@@ -67,7 +67,7 @@ public sealed class DefaultGpuStepTests : IDisposable
         {
             string[] waits = Array.FindAll(step, static line => line.StartsWith("wait", StringComparison.Ordinal));
             // The update begins with the gradient norm, or else with the wait for the loss.
-            int launches = step.SkipWhile(static line => !Regex.IsMatch(line, "^wait|_foreach_norm|_fused_(adam|sgd)"))
+            int launches = step.SkipWhile(static line => !Regex.IsMatch(line, "^wait|_foreach_norm|_fused_(adam|sgd)|launch adam_"))
                 .Count(static line => line.Contains("launch "));
             TestContext.Current.TestOutputHelper!.WriteLine($"{launches} launches, {string.Join(", ", waits)}");
             Assert.InRange(waits.Length, 0, strategy == "ddp" ? 1 : 2);
@@ -113,7 +113,7 @@ public sealed class DefaultGpuStepTests : IDisposable
     private string[] ReadThirdStep(int gpu)
     {
         string[] log = [.. File.ReadLines(directory.PathOf("log")).Where(line => line[0] == '0' + gpu).Select(static line => line[2..])];
-        int[] ends = [.. Enumerable.Range(1, log.Length).Where(end => Regex.IsMatch(log[end - 1], "_fused_(adam|sgd)"))];
+        int[] ends = [.. Enumerable.Range(1, log.Length).Where(end => Regex.IsMatch(log[end - 1], "_fused_(adam|sgd)|launch adam_"))];
         return log[ends[1]..ends[2]];
     }
 }

@@ -260,7 +260,8 @@ public sealed class GpuTests : IDisposable
         await using var process = SkeinProcess.Start(
             [("SIMULATED_GPU_LOG", PathOf("log"))], Expand($"train {Job} {options} --device cuda --run-dir {{run}} --json"));
         await TrainingResult.OfAsync(process);
-        IEnumerable<string> firstStep = File.ReadLines(PathOf("log")).TakeWhile(static line => !line.Contains("_fused_adam"));
+        IEnumerable<string> firstStep = File.ReadLines(PathOf("log"))
+            .TakeWhile(static line => !Regex.IsMatch(line, "_fused_adam|launch adam_"));
         Assert.EndsWith($"::{products}", firstStep.Last(static line => line.Contains("mm ")));
     }
 
@@ -317,7 +318,7 @@ public sealed class GpuTests : IDisposable
     private string[] ThirdStep()
     {
         string[] log = File.ReadAllLines(PathOf("log"));
-        int[] ends = [.. Enumerable.Range(1, log.Length).Where(end => Regex.IsMatch(log[end - 1], "_fused_(adam|sgd)"))];
+        int[] ends = [.. Enumerable.Range(1, log.Length).Where(end => Regex.IsMatch(log[end - 1], "_fused_(adam|sgd)|launch adam_"))];
         return log[ends[1]..ends[2]];
     }
 
