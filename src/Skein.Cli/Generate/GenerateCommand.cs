@@ -35,7 +35,10 @@ internal static class GenerateCommand
 
     public static Command Create() => NewCommand.Of(
         "generate", "Generate text with a trained or pretrained language model",
-        [Run, Prompt, Chat, SystemMessage, .. SamplingFlags.All, Texts, DeviceOption.Option, PrecisionOption.Option, CheckpointPlace.Endpoint],
+        [
+            Run, Prompt, Chat, SystemMessage, .. SamplingFlags.All, Texts, DeviceOption.Option, PrecisionOption.Option,
+            CheckpointPlace.Endpoint,
+        ],
         Read, GenerateAsync);
 
     private static Asked Read(ParseResult parsed)

@@ -17,8 +17,10 @@ internal static class InferenceDtype
     /// <param name="device">The device that runs it.</param>
     public static WeightDtype Choose(string path, PretrainedModel? pretrained, Device device)
     {
-        if (device.type != DeviceType.CUDA || GpuCard.Find(Math.Max(0, device.index)) is { HasBFloat16: false }) return WeightDtype.AsStored;
-        string? named = FindTrainingPrecision(path) ?? (pretrained?.ConfigJson["dtype"] ?? pretrained?.ConfigJson["torch_dtype"])?.ToString();
+        if (device.type != DeviceType.CUDA) return WeightDtype.AsStored;
+        if (GpuCard.Find(Math.Max(0, device.index)) is { HasBFloat16: false }) return WeightDtype.AsStored;
+        string? stored = (pretrained?.ConfigJson["dtype"] ?? pretrained?.ConfigJson["torch_dtype"])?.ToString();
+        string? named = FindTrainingPrecision(path) ?? stored;
         return named is "bf16" or "bf16-mixed" or "bfloat16" ? WeightDtype.BFloat16 : WeightDtype.AsStored;
     }
 
