@@ -71,7 +71,8 @@ internal sealed record CudaProblem(string Cause, string Remedy)
     /// <param name="hasDriver">Whether the NVIDIA driver is installed.</param>
     /// <param name="visible">The value of <c>CUDA_VISIBLE_DEVICES</c>.</param>
     /// <param name="build">How to get a CUDA build; null to advise a download.</param>
-    internal static CudaProblem Describe(bool isCudaBuild, bool hasDriver, string? visible, string? build) => (isCudaBuild, hasDriver) switch
+    internal static CudaProblem Describe(
+        bool isCudaBuild, bool hasDriver, string? visible, string? build) => (isCudaBuild, hasDriver) switch
     {
         (false, false) => new(
             "no NVIDIA driver and no CUDA build of LibTorch were found", $"{InstallDriver}; then {build ?? AdviseBuild()}"),
