@@ -20,6 +20,7 @@ public sealed unsafe class Autocast : IDisposable
     private readonly int thread = Environment.CurrentManagedThreadId;
     private readonly Setting? cpuBefore, cudaBefore;
     private readonly bool cachedBefore;
+    private bool isCasting;
     private bool isDisposed;
 
     /// <summary>Enables autocast on this thread until the scope is disposed, whether the model is on the CPU or on a GPU.</summary>
@@ -86,6 +87,14 @@ public sealed unsafe class Autocast : IDisposable
     /// <exception cref="NotSupportedException">This build of LibTorch does not export autocast.</exception>
     internal static void Probe() => _ = Exports.Instance.Value;
 
+    /// <summary>Returns whether a cast that this thread is making is one of autocast, which turns itself off for that time.</summary>
+    internal static bool IsCastingOperand(DeviceType device, ScalarType type)
+    {
+        if (current is not { isCasting: true } scope || scope.Type != type) return false;
+        bool coversDevice = (device == DeviceType.CUDA ? scope.cudaBefore : scope.cpuBefore) is not null;
+        return coversDevice && !Setting.Read(device).IsEnabled;
+    }
+
     /// <summary>Opens a new scope with this scope's type and devices.</summary>
     internal Autocast Reopen() => new(Type, castsCpu: cpuBefore is not null, castsCuda: cudaBefore is not null);
 
@@ -113,7 +122,8 @@ public sealed unsafe class Autocast : IDisposable
     {
         // A cached copy of a weight would outlive its ZeRO shard, and would have no graph if it was first made without gradients.
         Exports.Instance.Value.SetCaching(0);
-        var setting = new Setting(isEnabled && !IsForcedOff.Value, Type);
+        isCasting = isEnabled && !IsForcedOff.Value;
+        var setting = new Setting(isCasting, Type);
         if (cpuBefore is not null) setting.Write(DeviceType.CPU);
         if (cudaBefore is not null) setting.Write(DeviceType.CUDA);
     }

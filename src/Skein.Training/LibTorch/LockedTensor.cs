@@ -33,20 +33,10 @@ internal static unsafe class LockedTensor
 
     /// <summary>Returns a contiguous tensor that resembles another, outside all dispose scopes. It has the memory of one element.</summary>
     /// <exception cref="NotSupportedException">The <see cref="Probe"/> has failed.</exception>
-    public static Tensor Like(Tensor other, string message)
-    {
-        Probe.Require("ZeRO stage 3");
-        hasLockedAny = true;
-        using DisposeScope scope = NewDisposeScope();
-        Tensor element = empty(1, other.dtype, other.device);
-        var storage = (Storage*)TensorStorage.Find(element);
+    public static Tensor Like(Tensor other, string message) => Create(other, other.dtype, elements: 1, message);
 
-        // LibTorch checks a view against the size of its storage.
-        storage->Bytes = other.numel() * element.ElementSize;
-        Tensor locked = element.as_strided([other.numel()], [1]).view(other.shape);
-        Lock((nint)storage, message);
-        return locked.DetachFromDisposeScope();
-    }
+    /// <summary>Returns the same in another type. It has no memory, so its device may be full.</summary>
+    public static Tensor InType(Tensor other, ScalarType type, string message) => Create(other, type, elements: 0, message);
 
     /// <summary>Replaces the message of one of these and its views. It needs no memory on their device, which may be full.</summary>
     public static void ChangeMessage(Tensor locked, string message)
@@ -95,6 +85,21 @@ internal static unsafe class LockedTensor
         var storage = (Storage*)address;
         storage->Message = CreateMessage(message);
         storage->ChecksWrites = storage->RefusesAccess = true;
+    }
+
+    private static Tensor Create(Tensor other, ScalarType type, int elements, string message)
+    {
+        Probe.Require("ZeRO stage 3");
+        hasLockedAny = true;
+        using DisposeScope scope = NewDisposeScope();
+        Tensor element = empty(elements, type, other.device);
+        var storage = (Storage*)TensorStorage.Find(element);
+
+        // LibTorch checks a view against the size of its storage.
+        storage->Bytes = other.numel() * element.ElementSize;
+        Tensor locked = element.as_strided([other.numel()], [1]).view(other.shape);
+        Lock((nint)storage, message);
+        return locked.DetachFromDisposeScope();
     }
 
     // A std::optional<std::string> on the C heap, which the storage frees.

@@ -66,15 +66,16 @@ internal sealed unsafe class OperatorKernels : IDisposable
     /// <summary>Runs an operator, which frees the arguments on the stack and replaces them by its results.</summary>
     /// <param name="name">A literal, such as <c>aten::relu</c>.</param>
     /// <param name="stack">All arguments, including those with defaults.</param>
+    /// <param name="overload">A literal, or nothing for the operator without an overload's name.</param>
     /// <exception cref="NotSupportedException">The operator has failed.</exception>
-    public static void Dispatch(ReadOnlySpan<byte> name, Span<ulong> stack)
+    public static void Dispatch(ReadOnlySpan<byte> name, Span<ulong> stack, ReadOnlySpan<byte> overload = default)
     {
         byte noOverload = 0;
         var call = (delegate* unmanaged<byte*, byte*, ulong*, ulong, int>)CallDispatcher;
-        fixed (byte* text = name)
+        fixed (byte* text = name, overloadText = overload)
         fixed (ulong* arguments = stack)
         {
-            Check(call(text, &noOverload, arguments, StackVersion), "a call");
+            Check(call(text, overload.IsEmpty ? &noOverload : overloadText, arguments, StackVersion), "a call");
         }
     }
 

@@ -61,6 +61,7 @@ internal sealed class ShardedUnit : IDisposable
         using DisposeScope scope = NewDisposeScope();
         using var noGradient = no_grad();
         memory = new UnitMemory(Length, first.dtype, first.device);
+        Casts = new UnitCasts(memory.Flat);
         (localSlice, parameterViews) = MakeViews();
         placeholders = FreesParameters ? new UnitPlaceholders(Parameters, memory.IsOnDevice) : null;
         MoveParametersIntoBuffer();
@@ -91,6 +92,9 @@ internal sealed class ShardedUnit : IDisposable
 
     /// <summary>The shard that this rank's optimizer updates.</summary>
     public UnitShard Shard { get; }
+
+    /// <summary>Autocast's copies of the weights, which stage 3 frees with the buffer.</summary>
+    public UnitCasts Casts { get; }
 
     /// <summary>This rank's unsharded gradients, before their reduce-scatter.</summary>
     public UnitGradients Gradients { get; }
@@ -147,6 +151,7 @@ internal sealed class ShardedUnit : IDisposable
         if (pendingAllGather is not null) Unshard();
         if (!FreesParameters || !IsUnsharded || IsPinned) return;
         placeholders!.Install();
+        Casts.Free();
         memory.Free();
         IsUnsharded = false;
     }
@@ -212,10 +217,12 @@ internal sealed class ShardedUnit : IDisposable
     public long CountInShard(int parameter, int shard) => layout.CountInShard(parameter, shard);
 
     /// <summary>Returns a module's output, or a copy if the output is a view of the buffer that <see cref="Reshard"/> will free.</summary>
-    public Tensor CopyIfView(Tensor output) =>
-        FreesParameters && !output.is_sparse && BorrowedTensor.StorageAddress(output) == BorrowedTensor.StorageAddress(memory.Flat)
-            ? output.clone()
-            : output;
+    public Tensor CopyIfView(Tensor output)
+    {
+        if (!FreesParameters || output.is_sparse) return output;
+        nint storage = BorrowedTensor.StorageAddress(output);
+        return storage == BorrowedTensor.StorageAddress(memory.Flat) || Casts.IsAt(storage) ? output.clone() : output;
+    }
 
     /// <summary>
     /// Unshards an <see cref="IsAutoBlock"/> together with its outer unit from now on. The caller must recreate the hooks.
@@ -269,6 +276,7 @@ internal sealed class ShardedUnit : IDisposable
         localSlice.Dispose();
         foreach (Tensor view in parameterViews) view.Dispose();
         placeholders?.Dispose();
+        Casts.Dispose();
         memory.Dispose();
     }
 
@@ -281,7 +289,9 @@ internal sealed class ShardedUnit : IDisposable
     private void UseUnshardedViews()
     {
         CheckNothingWritten();
-        if (!IsUnsharded) ParameterData.Exchange(parameters, parameterViews);
+        if (IsUnsharded) return;
+        ParameterData.Exchange(parameters, parameterViews);
+        Casts.Watch();
         IsUnsharded = true;
     }
 

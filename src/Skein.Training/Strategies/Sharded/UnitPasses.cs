@@ -35,6 +35,7 @@ internal sealed partial class UnitPasses : IDisposable
     private readonly GradientReducer reducer;
     private readonly BackwardFailure failure = new();
     private Action? unhook;
+    private IDisposable? castKernel;
     private int noSyncDepth;
 
     // Stage 1 only: finds the units that can be reduced during the last backward pass.
@@ -159,6 +160,8 @@ internal sealed partial class UnitPasses : IDisposable
     public void Dispose()
     {
         unhook?.Invoke();
+        castKernel?.Dispose();
+        castKernel = null;
         observer?.Dispose();
         Clearing.Dispose();
         reducer.Dispose();
@@ -179,7 +182,7 @@ internal sealed partial class UnitPasses : IDisposable
             PreservesInputs = state.Unit.IsAutoBlock,
             ForwardBegins = () => RunInForward(() => PreForward(use)),
             ForwardEnds = (hasGraph, hooksBackward) => RunInForward(() => PostForward(state, hasGraph, hooksBackward, isFirstInBackward)),
-            BackwardBegins = () => failure.Run(() => PreBackward(use, unshardsInBackward)),
+            BackwardBegins = () => BeginBackward(use, unshardsInBackward),
             BackwardEnds = () => failure.Run(() => PostBackward(state, module, completesGradients)),
         }.Register(module);
     }
@@ -192,6 +195,12 @@ internal sealed partial class UnitPasses : IDisposable
         Clearing.ApplyModelZeroGrad(state.Unit);
         UnshardAndPrefetch(use, Forward);
         state.ForwardDepth++;
+        WatchCasts(state.Unit);
+    }
+
+    private void WatchCasts(ShardedUnit unit)
+    {
+        if (unit.FreesParameters && Autocast.IsOn) castKernel ??= CastKernel.Register();
     }
 
     private void PostForward(UnitPassState state, bool hasGraph, bool hooksBackward, bool isFirstInBackward)
@@ -202,9 +211,18 @@ internal sealed partial class UnitPasses : IDisposable
         // Without a backward hook, nothing would unshard the unit again.
         if (!hooksBackward || mayBeRead) state.StaysUnsharded = state.HasBegunBackward = true;
 
+        // A custom loop may turn autocast on in a hook that runs after PreForward.
+        WatchCasts(state.Unit);
         state.ForwardDepth--;
         bool isStillNeeded = state.ForwardDepth != 0 || state.StaysUnsharded || (hasGraph && isFirstInBackward);
         if (!isStillNeeded) state.Unit.Reshard();
+    }
+
+    private void BeginBackward(int use, bool unshards)
+    {
+        if (failure.Run(() => PreBackward(use, unshards))) return;
+        // The pass continues after a failure, such as a lost rank, and a GPU does not recover from reading freed memory.
+        new BackwardFailure().Run(uses[use].State.Unit.Casts.Allocate);
     }
 
     private void PreBackward(int use, bool unshards)
@@ -223,6 +241,7 @@ internal sealed partial class UnitPasses : IDisposable
         state.StaysUnsharded |= state.Unit.FreesParameters && is_grad_enabled();
 
         if (unshards) UnshardAndPrefetch(use, Backward);
+        if (state.Unit.IsUnsharded) state.Unit.Casts.Refill();
         state.IsReduced = state.IsReadyToReduce = false;
         state.Unit.Gradients.MoveMarkersToDevice();
     }
