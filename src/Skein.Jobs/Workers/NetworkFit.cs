@@ -57,7 +57,11 @@ internal sealed class NetworkFit : WorkerFit
             ? null
             : new DivergenceGuard(
                 options.Strategy.Traits.AllReducesLoss ? worker.Group : null, rank, rateAdvice, options.Strategy.Traits.SkipsNonFiniteSteps)
-            { Diverging = Recording.AddUnfinished, AdviseOnLossyMethods = () => TrainingOutcome.AdviseOnLossyOptions(options) };
+            {
+                Diverging = Recording.AddUnfinished,
+                AdviseOnLossyMethods = () => TrainingOutcome.AdviseOnLossyOptions(options),
+                UsesFloat16 = options.Precision == PrecisionSettings.MixedFloat16,
+            };
         quantization = spec.QuantizationAware ? new() : null;
         pruning = spec.Sparsity is { } sparsity ? new(sparsity) : null;
         PlannedPause? pause = spec.PauseAt is { } fraction ? new(fraction) : null;
@@ -102,6 +106,7 @@ internal sealed class NetworkFit : WorkerFit
             Callbacks = [.. callbacks.OfType<ITrainerCallback>()],
         };
         Trainer.Core.Budget = budget;
+        Trainer.Core.OwnsModel = true;
         Trainer.Core.FusesOperators = !options.Spec.Unfused;
         Trainer.Core.Replicas.NothingToCompare = _ => NoticeLog.Raise(
             NoticeCode.UnusedOption, $"--verify-replicas has no effect: --strategy {options.Strategy.Name} keeps no identical replicas");

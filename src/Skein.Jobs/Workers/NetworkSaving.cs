@@ -86,6 +86,7 @@ internal sealed class NetworkSaving(Worker worker, Trainer trainer, string? fold
             Strategy = strategy,
             BatchSize = rowsPerRank * strategy.WorldSize,
         };
+        evaluator.Core.OwnsModel = true;
         TrainingData splits = worker.Splits;
         double[] blocks = await TextBlocks.EvaluateAsync(splits, block => evaluator.EvaluateAsync(block));
         EvaluationReport all = await evaluator.EvaluateAsync(splits.Test);

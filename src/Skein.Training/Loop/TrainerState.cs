@@ -33,6 +33,7 @@ internal sealed class TrainerState
     private TrainingState? stateToLoad;
     private bool hasOptimizer;
     private long inferenceCount;
+    private bool isAttachedForInference;
 
     public TrainerState(nn.Module model, OptimizerBinding optimizer)
     {
@@ -59,6 +60,9 @@ internal sealed class TrainerState
 
     /// <summary>Whether the steps enable <see cref="FusedOperator"/>.</summary>
     public bool FusesOperators { get; set; }
+
+    /// <summary>Whether nothing but this trainer changes the model, so that a series of evaluations compares and hashes it once.</summary>
+    public bool OwnsModel { get; set; }
 
     /// <inheritdoc cref="StepBatch.LossRead"/>
     public Action<double>? LossRead { get; set; }
@@ -192,6 +196,7 @@ internal sealed class TrainerState
     /// <summary>Attaches the model to the strategy, like wrapping it in DDP or FSDP. Collective.</summary>
     public void Attach()
     {
+        isAttachedForInference = false;
         Optimizer.PrepareToShard(Strategy, Model);
         Strategy.AttachForTrainer(Model);
     }
@@ -214,6 +219,7 @@ internal sealed class TrainerState
     /// <param name="shardsAgain">Whether the next strategy shards the parameters.</param>
     public void Detach(bool shardsAgain)
     {
+        isAttachedForInference = false;
         Optimizer.Unbind(Model, shardsAgain);
         Checkpoints.Detach();
         Balancer = new BatchBalancer(this) { Mode = Balancer.Mode };
@@ -279,7 +285,8 @@ internal sealed class TrainerState
     /// <summary>Attaches the model for evaluation or prediction, which need an optimizer only to apply a restore. Collective.</summary>
     public void PrepareForInference<TInput>(Dataset<TInput> data, int batchSize)
     {
-        Attach();
+        if (!isAttachedForInference) Attach();
+        isAttachedForInference = OwnsModel;
         TrainingSetupCheck.Check(Strategy, data, ("the batch size", batchSize));
         if (stateToLoad is not null) PrepareOptimizer();
         inferenceCount++;

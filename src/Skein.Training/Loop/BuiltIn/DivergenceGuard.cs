@@ -12,8 +12,11 @@ namespace Skein.Training.Loop.BuiltIn;
 /// <param name="leavesOut">Whether such a step changes nothing, so that training goes on.</param>
 internal sealed class DivergenceGuard(ProcessGroup? group, int rank, string rateAdvice, bool leavesOut = false) : IStepReporter
 {
-    private const string FirstStepRemedy =
-        "no update has preceded it, so pass --detect-anomaly to find the samples and the layer, or --allow-non-finite to continue anyway";
+    private const string Float16Remedy =
+        "the activations may have overflowed float16, so pass --precision bf16-mixed, or --precision fp32 on a GPU without bfloat16";
+
+    /// <summary>Whether the job computes in float16, which also rules out <c>--detect-anomaly</c>.</summary>
+    public bool UsesFloat16 { get; init; }
 
     /// <summary>Called with a step that a non-finite loss ends early.</summary>
     public Action<long>? Diverging { get; init; }
@@ -66,7 +69,12 @@ internal sealed class DivergenceGuard(ProcessGroup? group, int rank, string rate
         throw new DivergenceException($"the loss on the held-out data is {evaluation.Loss} after step {steps}; {Remedy}");
     }
 
-    private string Remedy => RemedyFor(rateAdvice, allowsNonFinite: false)
+    // Continuing would learn nothing, because every step would see the same weights or NaN.
+    private string FirstStepRemedy => UsesFloat16
+        ? Float16Remedy
+        : "no update has preceded it, so pass --detect-anomaly to find the samples and the layer";
+
+    private string Remedy => (UsesFloat16 ? $"{Float16Remedy}; otherwise, {rateAdvice}" : RemedyFor(rateAdvice, allowsNonFinite: false))
         + (AdviseOnLossyMethods?.Invoke() is { } lossy ? $"; if that does not help, {lossy}" : "");
 
     private DivergenceException Error(double value, long step) =>
