@@ -128,8 +128,11 @@ cudaError_t cudaDeviceGetAttribute(int* value, cudaDeviceAttr attribute, int dev
 }
 
 cudaError_t cudaMemGetInfo(size_t* free, size_t* total) {
-  *total = size_t{16} << 30;
-  return Return(free, *total - simulatedCount(current, BytesInUse));
+  // Other programs seem to hold the rest of a card with a lower limit.
+  static const char* limit = std::getenv("SIMULATED_GPU_BYTES");
+  const size_t card = size_t{16} << 30, usable = limit == nullptr ? card : std::strtoull(limit, nullptr, 10);
+  *total = usable > card ? usable : card;
+  return Return(free, usable - simulatedCount(current, BytesInUse));
 }
 
 cudaError_t cudaStreamCreateWithPriority(cudaStream_t* stream, unsigned flags, int) {

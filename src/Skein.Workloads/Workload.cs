@@ -125,6 +125,9 @@ public sealed record Workload
     /// <summary>Estimates a pretrained model's peak in bytes, on one worker's CPU or GPU and for any parallel plan; or null.</summary>
     internal Func<MemoryUse, double>? EstimateMemory { get; init; }
 
+    /// <summary>The sizes behind <see cref="EstimateMemory"/>; null without it.</summary>
+    internal Pretrained.MemoryFootprint? Footprint { get; init; }
+
     /// <summary>Implements <see cref="TaskData.EstimateMemory"/>, or adds the data to <see cref="EstimateMemory"/>.</summary>
     internal Func<MemoryUse, MemoryNeed?>? EstimateHostMemory { get; init; }
 

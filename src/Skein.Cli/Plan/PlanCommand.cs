@@ -5,6 +5,7 @@ using Skein.Collectives.Rendezvous;
 using Skein.Core.Units;
 using Skein.Jobs.Planning;
 using Skein.Training.Planning;
+using Skein.Workloads.Language;
 
 namespace Skein.Cli.Plan;
 
@@ -30,7 +31,7 @@ internal static class PlanCommand
             return 0;
         }
 
-        JobPlans plans = await planner.RankAsync(runner, options.MemoryBytes, options.Link);
+        JobPlans plans = await planner.RankAsync(runner, options.MemoryBytes, options.Hosts, options.Link);
         (IReadOnlyList<PlanPrediction> ranked, IReadOnlyList<ImpossiblePlan> impossible) = plans;
         foreach (string note in PlanNotes.List(options, ranked)) Console.Error.WriteLine($"note: {note}");
 
@@ -45,6 +46,7 @@ internal static class PlanCommand
                 : null,
             check, machines);
         report = report with { TrainingPlan = await planner.CompleteTrainingPlanAsync(), Hosts = options.Hosts };
+        report = report with { ModelledGpu = planner.IsOnGpu ? GpuRoofline.Card : null };
         report = report with { Auto = plans.Auto, Steps = planner.Steps, Command = fits ? report.Plans[0].Command : null };
         Write(report, fits ? PlanReport.ApplyPlan(best, options) : null, options);
         if (fits) return 0;
@@ -53,7 +55,7 @@ internal static class PlanCommand
             + $"needs {Quantity.FormatBytes(best.MemoryBytes)} ({Quantity.FormatBytes(best.MemoryBytes - options.MemoryBytes)} too much)";
         if (options is not { HasGivenMemory: false, CheckSteps: null })
         {
-            throw new InvalidOperationException($"{shortage}; use more workers, a smaller model or a smaller --batch-size");
+            throw new InvalidOperationException($"{shortage}; {planner.AdviseSaving(ranked, options.MemoryBytes)}");
         }
 
         // This machine's memory was only a guess at that of the workers.

@@ -1,5 +1,6 @@
 using Skein.Jobs.Planning;
 using Skein.Training.Planning;
+using Skein.Workloads.Language;
 
 namespace Skein.Cli.Plan;
 
@@ -9,15 +10,26 @@ internal static class PlanNotes
     public static IEnumerable<string> List(PlanOptions options, IReadOnlyList<PlanPrediction> ranked)
     {
         JobPlanner planner = options.Planner;
-        if (PlanSyntax.FindUntimedOption(planner.Spec) is { } untimed)
+        if (planner.IsOnGpu)
         {
-            yield return $"the memory reflects {untimed}, but times and traffic are those of full training on this CPU";
+            string bus = planner.HasNvLink(options.MemoryBytes) ? "NVLink" : "PCIe";
+            string link = options.WorkersPerHost > 1 ? $" with {bus} within a host" : "";
+            yield return $"the times are modelled for {GpuRoofline.Card} GPUs{link}, not measured";
+        }
+        else if (planner.Spec.Precision is not null)
+        {
+            yield return "the memory reflects --precision, but times and traffic are those of float32 on this CPU";
         }
 
         if (options is { Hosts: > 1, Link: null })
         {
-            yield return $"{options.Hosts:N0} workers are too many for this machine, so each is planned as a host like it, linked at "
-                + "1 Gbit/s: pass your cluster's --bandwidth and --memory";
+            yield return $"the {planner.Spec.Workers:N0} workers are planned on {options.Hosts:N0} hosts, linked at 1 Gbit/s: pass your "
+                + "cluster's --nodes, --bandwidth and --memory";
+        }
+
+        if (options is { Hosts: 1, Link: not null } && !planner.PredictsMachines)
+        {
+            yield return "--bandwidth has no effect on the workers of one host";
         }
 
         if (options is { Hosts: > 1, CheckSteps: not null })

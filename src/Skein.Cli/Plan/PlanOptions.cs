@@ -19,6 +19,8 @@ internal sealed record PlanOptions(
     /// <summary>Whether the user has set the memory limit.</summary>
     public bool HasGivenMemory { get; init; }
 
-    /// <summary>The number of hosts that are planned for: this machine, or one for each worker.</summary>
+    /// <summary>The number of hosts that are planned for. Each has equally many workers.</summary>
     public int Hosts { get; init; } = 1;
+
+    public int WorkersPerHost => Planner.Spec.Workers!.Value / Hosts;
 }

@@ -1,5 +1,6 @@
 using Skein.Core.Units;
 using Skein.Jobs.Planning;
+using Skein.Jobs.Resolving;
 using Skein.Jobs.Resolving.Plan;
 using Skein.Jobs.Specification;
 using Skein.Jobs.Strategies;
@@ -10,7 +11,10 @@ namespace Skein.Cli.Plan;
 /// <summary>A plan as it is printed.</summary>
 internal sealed record PlanRow(
     string Mesh, int? Zero, string? Schedule, int? MicroBatches, long MemoryBytes, bool Fits, double BubbleFraction, long BytesPerStep,
-    double StepSeconds, double SamplesPerSecond, string Command, double? Seconds, int GradientAccumulation, string Optimizer);
+    double StepSeconds, double SamplesPerSecond, string Command, double? Seconds, int GradientAccumulation, string Optimizer)
+{
+    public bool ActivationCheckpointing { get; init; }
+}
 
 /// <summary>A plan that is not possible, and the reason.</summary>
 internal sealed record ImpossibleRow(string Mesh, int? Zero, string Reason);
@@ -36,6 +40,9 @@ internal sealed record PlanReport(
     /// <inheritdoc cref="PlanOptions.Hosts"/>
     public int? Hosts { get; init; }
 
+    /// <summary>The card for which the times are modelled; null if they come from measurements on this CPU.</summary>
+    public string? ModelledGpu { get; init; }
+
     public AutoForecast? Auto { get; init; }
 
     /// <inheritdoc cref="JobPlanner.Steps"/>
@@ -51,19 +58,23 @@ internal sealed record PlanReport(
         prediction.BubbleFraction, (long)prediction.BytesPerStep,
         prediction.StepSeconds, prediction.SamplesPerSecond, FormatCommand(ApplyPlan(prediction, options), options),
         options.Planner.PredictSeconds(prediction), prediction.Plan.MicroBatches,
-        options.Planner.Recipes.Find(prediction.Plan).Plan.Optimizer);
+        options.Planner.Recipes.Find(prediction.Plan).Plan.Optimizer)
+    {
+        ActivationCheckpointing = prediction.Plan.Recomputes,
+    };
 
     /// <summary>Writes the ranking, with the lines of the best plan's command.</summary>
     public void WriteForPeople(TextWriter writer, IEnumerable<string> best, bool all)
     {
         string memory = Quantity.FormatBytes(MemoryBytes);
-        string place = Hosts > 1 ? "separate hosts" : "this machine";
-        WriteWrapped($"{Workload} {Model}, {Workers} workers on {place} with {memory} each");
+        string place = Hosts > 1 ? $"{Hosts:N0} hosts" : ModelledGpu is null ? "this machine" : "one host";
+        WriteWrapped($"{Workload} {Model}, {Plural.Count(Workers, "worker")} on {place} with {memory} each");
         foreach (string line in PlanText.Describe(ApplyMicroBatches(TrainingPlan!, Plans[0]))) writer.WriteLine(line);
         writer.WriteLine();
         PlanRow[] shown = [.. all ? Plans : Plans.Take(ShownPlans)];
         foreach (string line in Printing.Columns([.. Headers, .. shown.Select(ListCells)])) writer.WriteLine(line);
-        writer.WriteLine($"memory and MB sent are per worker{(shown.All(static row => row.Fits) ? "" : "; * does not fit")}");
+        string recomputed = shown.Any(static row => row.ActivationCheckpointing) ? "; r with --activation-checkpointing" : "";
+        writer.WriteLine($"memory and MB sent are per worker{recomputed}{(shown.All(static row => row.Fits) ? "" : "; * does not fit")}");
         if (!all && Plans.Count > ShownPlans) writer.WriteLine($"and {Plans.Count - ShownPlans} more; use --verbose to see all");
         foreach (ImpossibleRow row in Impossible ?? [])
         {
@@ -72,7 +83,12 @@ internal sealed record PlanReport(
 
         writer.WriteLine();
         foreach (string line in best) writer.WriteLine(line);
-        if (Plans[0] is { Fits: true, Seconds: { } seconds }) writer.WriteLine($"time: about {FormatTime(seconds)} for {Steps:N0} steps");
+        if (Plans[0] is { Fits: true, Seconds: { } seconds })
+        {
+            string source = ModelledGpu is null ? "" : $", modelled for {ModelledGpu} GPUs";
+            writer.WriteLine($"time: about {FormatTime(seconds)} for {Steps:N0} steps{source}");
+        }
+
         if (Auto is not null) WriteWrapped($"ddp is bound by this network: {Auto}");
         if (Check is not { } check) return;
         double steps = check.PredictedStepSeconds / check.StepSeconds, bytes = (double)check.PredictedMemoryBytes / check.MemoryBytes;
@@ -97,7 +113,7 @@ internal sealed record PlanReport(
         row.Mesh,
         $"{row.Zero}",
         row.Schedule ?? "",
-        $"{row.GradientAccumulation}",
+        $"{row.GradientAccumulation}{(row.ActivationCheckpointing ? " r" : "")}",
         row.Optimizer,
         Quantity.FormatBytes(row.MemoryBytes) + (row.Fits ? "" : "*"),
         row.Schedule is null ? "" : $"{row.BubbleFraction:P0}",
@@ -120,28 +136,47 @@ internal sealed record PlanReport(
         return PlanSyntax.FindUntimedOption(spec) is null ? spec with { PlannedStep = Math.Round(prediction.StepSeconds, 6) } : spec;
     }
 
-    /// <summary>Returns the shell command that trains a job.</summary>
-    public static string FormatCommand(JobSpec spec, PlanOptions options) =>
-        string.Join(' ', ListWords(spec, options).Select(ShellWord.Quote));
+    /// <summary>Returns the shell command that trains a job. That of a job on CPUs starts all workers on one machine.</summary>
+    public static string FormatCommand(JobSpec spec, PlanOptions options)
+    {
+        bool isSubmitted = options.Planner.IsOnGpu && CountHosts(spec, options) > 1;
+        string[] words = isSubmitted ? ListSubmission(spec, options) : ListWords(spec, options);
+        return string.Join(' ', words.Select(ShellWord.Quote));
+    }
 
-    /// <summary>Returns the lines of that command for people.</summary>
+    /// <summary>Returns the lines of the command that trains a job on the planned hosts, for people.</summary>
     public static IEnumerable<string> DescribeBest(JobSpec spec, PlanOptions options)
     {
-        int hosts = Math.Min(options.Hosts, spec.Workers ?? 1);
-        if (hosts == 1) return TerminalText.WrapCommand(BestLabel, ListWords(spec, options));
+        if (CountHosts(spec, options) == 1) return TerminalText.WrapCommand(BestLabel, ListWords(spec, options));
+        string[] warning = spec.Backend == BackendSettings.Nccl ? ["NCCL does not encrypt its traffic between the hosts"] : [];
+        return
+        [
+            .. TerminalText.WrapCommand(BestLabel, ListSubmission(spec, options)),
+            "without Slurm, start the same job with skein submit ssh or skein submit kubernetes",
+            .. warning,
+        ];
+    }
 
-        // On its own, skein train would start all workers on one machine.
-        string[] gpus = spec.Device == "cuda" ? ["--gpus", "1"] : [];
-        string[] submit = ["skein", "submit", "slurm", "--nodes", $"{hosts}", .. gpus, "--"];
-        IEnumerable<string> command = TerminalText.WrapCommand(BestLabel, [.. submit, .. ListWords(spec with { Workers = null }, options)]);
-        return command.Append("without Slurm, start the same job with skein submit ssh or skein submit kubernetes");
+    // A plan may leave hosts out.
+    private static int CountHosts(JobSpec spec, PlanOptions options) => Math.Max(1, (spec.Workers ?? 1) / options.WorkersPerHost);
+
+    // On its own, skein train would start all workers on one machine.
+    private static string[] ListSubmission(JobSpec spec, PlanOptions options)
+    {
+        string[] workers = options.WorkersPerHost > 1 ? ["-n", $"{options.WorkersPerHost}"] : [];
+        string[] gpus = options.Planner.IsOnGpu ? ["--gpus", $"{options.WorkersPerHost}"] : [];
+        string[] job = ListWords(spec with { Workers = null }, options);
+        return ["skein", "submit", "slurm", "--nodes", $"{CountHosts(spec, options)}", .. workers, .. gpus, "--", .. job];
     }
 
     private static string[] ListWords(JobSpec spec, PlanOptions options)
     {
         // The job first, then the plan.
         string[] last =
-            ["--workers", "--strategy", "--mesh", "--zero", "--schedule", "--micro-batches", "--gradient-accumulation", "--planned-step"];
+        [
+            "--workers", "--backend", "--strategy", "--mesh", "--zero", "--schedule", "--micro-batches", "--gradient-accumulation",
+            "--activation-checkpointing", "--planned-step",
+        ];
         // A default model stays a default, because its name would rule out other choices.
         JobSpec given = spec with { Workload = null, Model = options.Given.Model };
         IEnumerable<string> flags = JobOption.Flags.OrderBy(option => Array.IndexOf(last, option.Name))

@@ -18,7 +18,7 @@ internal static class PlanSyntax
         "--memory", "SIZE", "Memory limit per worker, for example 24GiB [default: this machine's memory, divided among a host's workers]");
     private static readonly Option<string?> Bandwidth = NewOption.Text(
         "--bandwidth", "RATE",
-        "Plan for separate hosts with this bandwidth, for example 100Mbit [default: this machine; 1Gbit for more workers than it holds]");
+        "Plan for separate hosts with this bandwidth each, for example 100Mbit [default: one host; 1Gbit between several]");
     private static readonly Option<string?> Latency = NewOption.Text(
         "--latency", "TIME", "Network latency, for example 1ms; requires --bandwidth [default: 0]");
     private static readonly Option<int?> Check = new("--check")
@@ -28,7 +28,7 @@ internal static class PlanSyntax
         Arity = ArgumentArity.ZeroOrOne,
     };
 
-    // They change the memory of a pretrained model, but the model is timed without them.
+    // The model is measured without them, so their effects are derived from a transformer's configuration.
     private static readonly string[] OfMemory = ["--lora", "--precision", "--device", "--activation-checkpointing"];
 
     private static readonly HelpGroup[] OfModel =
@@ -46,19 +46,24 @@ internal static class PlanSyntax
 
     public static Command Create(Func<PlanOptions, Task<int>> run) => NewCommand.Of(
         "plan", "Rank the ways to parallelize a job, and predict the speed-up from further machines for a table",
-        [Workload, Memory, Bandwidth, Latency, Check, .. JobFlags.Named(Shared)], Read, (options, _) => run(options));
+        [Workload, Memory, PlanHosts.Nodes, PlanHosts.Gpus, Bandwidth, Latency, Check, .. JobFlags.Named(Shared)],
+        Read, (options, _) => run(options));
 
     internal static PlanOptions Read(ParseResult parsed)
     {
         JobSpec spec = JobFlags.Read(parsed, JobFlags.Inherited()) with { Workload = parsed.GetRequiredValue(Workload) };
+        spec = PlanHosts.Apply(parsed, spec);
         var planner = new JobPlanner(spec);
-        if (!planner.HasStrategies && (parsed.GetResult(Check) ?? parsed.GetResult(Memory)) is { } unused)
+        Option[] ofStrategies = [Check, Memory, PlanHosts.Nodes, PlanHosts.Gpus];
+        if (!planner.HasStrategies && Array.Find(ofStrategies, option => parsed.GetResult(option) is not null) is { } unused)
         {
-            throw new UsageException($"{unused.Option.Name} compares the strategies of a network, but the model is {planner.Spec.Model}");
+            throw new UsageException($"{unused.Name} compares the strategies of a network, but the model is {planner.Spec.Model}");
         }
 
-        if (FindUntimedOption(spec) is { } untimed && !planner.EstimatesMemory)
+        JobSpec unsupported = planner.MayRecompute ? spec with { ActivationCheckpointing = false } : spec;
+        if (FindUntimedOption(unsupported) is { } untimed && !planner.EstimatesMemory)
         {
+            if (untimed == "--device" && parsed.GetResult(PlanHosts.Gpus) is not null) untimed = PlanHosts.Gpus.Name;
             throw new UsageException($"skein plan takes {untimed} only with a pretrained --model: remove the option");
         }
 
@@ -74,7 +79,7 @@ internal static class PlanSyntax
         }
 
         NetworkEmulation? link = ReadLink(parsed);
-        int hosts = link is not null || planner.ExceedsMachine ? workers : 1;
+        int hosts = PlanHosts.Count(parsed, planner, hasLink: link is not null);
         long memoryBytes = parsed.GetValue(Memory) is { } memory
             ? SizeOption.Parse(Memory.Name, memory)
             : GC.GetGCMemoryInfo().TotalAvailableMemoryBytes / (workers / hosts);
@@ -87,7 +92,7 @@ internal static class PlanSyntax
         };
     }
 
-    /// <summary>Returns an option of the job that the predicted step times do not reflect, or null.</summary>
+    /// <summary>Returns an option of the job with which the model is not timed, or null.</summary>
     internal static string? FindUntimedOption(JobSpec spec) => Array.Find(OfMemory, spec.Has);
 
     private static int ReadSteps(int steps) =>

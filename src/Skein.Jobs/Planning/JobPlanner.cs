@@ -5,6 +5,7 @@ using Skein.Jobs.Workers;
 using Skein.Training.LibTorch;
 using Skein.Training.Planning;
 using Skein.Training.Strategies.Auto;
+using Skein.Workloads.Language;
 
 namespace Skein.Jobs.Planning;
 
@@ -30,16 +31,14 @@ internal sealed record PlanCheck(int Steps, double PredictedStepSeconds, double 
 /// <summary>Measures a job's model and this machine, and ranks the ways to parallelize the job, as <c>skein plan</c> does.</summary>
 /// <remarks>
 /// <para>
-/// Plans assume float32 on CPUs as fast as this one, without activation checkpointing, offloading, sequence parallelism or compression. For
-/// a pretrained or new transformer, only the memory reflects <c>--lora</c>, <c>--precision</c>, <c>--device</c> and
-/// <c>--activation-checkpointing</c>. The memory assumes the longest text in every batch, and the default pipeline split. One process times
-/// a narrow copy of two of the transformer's blocks, and scales the result. A model that is neither a <c>Sequential</c> nor an
-/// <c>ILayeredModel</c> gets no pipeline plans.
+/// Plans for CPUs assume float32 on processors as fast as this one. One process times a narrow copy of two of a transformer's blocks, and
+/// scales the result. Plans for GPUs have the times of <see cref="GpuRoofline"/>. No plan has offloading, sequence parallelism or
+/// compression. The memory assumes the longest text in every batch, and the default pipeline split. A model that is neither a
+/// <c>Sequential</c> nor an <c>ILayeredModel</c> gets no pipeline plans.
 /// </para>
 /// <para>
-/// Without <c>--bandwidth</c>, more than four workers that outnumber the cores are planned as hosts linked at 1 Gbit/s. Faster links within
-/// a host are not modelled. Data counts as a sample of a corpus if <c>--tokens</c> exceeds 100 epochs of it, and the steps are then those
-/// of a corpus of that size.
+/// Without <c>--bandwidth</c>, hosts are linked at 1 Gbit/s. Data counts as a sample of a corpus if <c>--tokens</c> exceeds 100 epochs of
+/// it, and the steps are then those of a corpus of that size.
 /// </para>
 /// <para>
 /// If no plan fits, <c>skein plan</c> warns, or exits with 1 if <c>--memory</c> was given. Its JSON has the command of every plan.
@@ -89,6 +88,15 @@ internal sealed class JobPlanner
 
     /// <summary>Whether this machine has too few cores for the workers, so that they are planned as separate hosts.</summary>
     internal bool ExceedsMachine => Spec.Workers > Math.Max(FewestLocalWorkers, Environment.ProcessorCount);
+
+    /// <summary>Whether the workers have GPUs, whose times are modelled.</summary>
+    internal bool IsOnGpu => options.Device != "cpu";
+
+    /// <inheritdoc cref="LayoutSearch.MayRecompute"/>
+    internal bool MayRecompute => LayoutSearch.MayRecompute(options);
+
+    /// <summary>The backend of several GPUs, or null. A command must name it, because NCCL is no default between hosts.</summary>
+    internal string? Backend => Recipes.DataParallel.GpuBackend?.Value;
 
     /// <summary>The recipes of a network's layouts.</summary>
     internal PlannedRecipes Recipes => field ??= new(options, Spec.Workers!.Value);
@@ -148,13 +156,11 @@ internal sealed class JobPlanner
     /// <summary>Measures the model and the workers' communication in other processes, and predicts the costs of every plan.</summary>
     /// <param name="runner">Starts the processes.</param>
     /// <param name="memoryBytes">The memory limit per worker.</param>
-    /// <param name="link">
-    /// The network between the workers, each of which has a host like this machine. Null plans for this machine alone or, for more
-    /// workers than it has cores and more than four, for hosts that are linked at 1 Gbit/s.
-    /// </param>
+    /// <param name="hosts">The number of hosts, which divides that of the workers. Their CPUs are like this machine's.</param>
+    /// <param name="link">The network between several hosts; null for 1 Gbit/s.</param>
     /// <exception cref="UsageException">The model is not a network.</exception>
     /// <exception cref="InvalidOperationException">A measurement failed, or no plan is possible.</exception>
-    public async Task<JobPlans> RankAsync(JobRunner runner, long memoryBytes, NetworkEmulation? link = null)
+    public async Task<JobPlans> RankAsync(JobRunner runner, long memoryBytes, int hosts, NetworkEmulation? link)
     {
         if (!HasStrategies)
         {
@@ -162,18 +168,34 @@ internal sealed class JobPlanner
         }
 
         JobHost.Enter(runner.Host);
-        int workers = Spec.Workers!.Value;
+        int perHost = Spec.Workers!.Value / hosts;
         await runner.InstallLibTorch();
-        if (ExceedsMachine) link ??= UsualLink;
-        ModelProfile profile = await Measurements.ProfileAsync(
-            runner, Planned with { Device = null }, link is null ? workers : 1, Measurements.EstimateProfiler(Recipes.DataParallel));
+        ModelProfile profile = await ProfileAsync(runner, perHost);
+        double gpuRate = HasNvLink(memoryBytes) ? GpuRoofline.NvLinkRate : GpuRoofline.PcieRate;
+        CollectiveCosts withinHost = IsOnGpu
+            ? CollectiveCosts.OfLink(gpuRate, GpuRoofline.LinkLatency)
+            : await Measurements.CollectivesAsync(runner, perHost, sizeof(float) * profile.ParameterCount);
+        if (hosts == 1) return Rank(profile, withinHost, memoryBytes);
+
+        link ??= UsualLink;
         // An Ethernet frame with 1,448 bytes of a TCP stream occupies the link for 1,538.
         const double PayloadShare = 1448.0 / 1538;
-        CollectiveCosts collectives = link is null
-            ? await Measurements.CollectivesAsync(runner, workers, sizeof(float) * profile.ParameterCount)
-            : CollectiveCosts.OfLink(PayloadShare * link.BytesPerSecond, link.Latency.TotalSeconds);
+        var collectives = CollectiveCosts.OfCluster(withinHost, perHost, PayloadShare * link.BytesPerSecond, link.Latency.TotalSeconds);
         JobPlans plans = Rank(profile, collectives, memoryBytes);
-        return plans with { Auto = link is null ? null : PredictAuto(profile, plans, link, memoryBytes) };
+        return plans with { Auto = PredictAuto(profile, plans, link, memoryBytes) };
+    }
+
+    /// <summary>Returns whether the plans assume NVLink between a host's GPUs of this size.</summary>
+    internal bool HasNvLink(long memoryBytes) => Backend == BackendSettings.Nccl && memoryBytes >= GpuRoofline.MinNvLinkBytes;
+
+    /// <summary>Names the changes that would let one of the plans fit. These are too large, and the smallest comes first.</summary>
+    public string AdviseSaving(IReadOnlyList<PlanPrediction> ranked, long memoryBytes)
+    {
+        ParallelPlan smallest = ranked[0].Plan;
+        bool hasOneSampleInPass = smallest.MicroBatches >= smallest.CountShare(Recipes.Find(smallest).Plan.BatchSize);
+        string advice = "use more workers" + (hasOneSampleInPass ? " or a smaller model" : ", a smaller model or a smaller --batch-size");
+        int? context = ranked.Max(one => LayoutSearch.FindContext(Recipes.Find(one.Plan), one.Plan, memoryBytes));
+        return context is null ? advice : $"pass --context {context}, which cuts longer samples, or {advice}";
     }
 
     /// <summary>Returns the job that trains with a plan.</summary>
@@ -181,7 +203,11 @@ internal sealed class JobPlanner
     {
         bool splitsOtherwise = Spec.GradientAccumulation is not null || Recipes.DataParallel.NetworkPlan?.GradientAccumulation > 1;
         bool namesAccumulation = plan.Schedule is null && (plan.MicroBatches > 1 || splitsOtherwise);
-        JobSpec job = Planned with { GradientAccumulation = namesAccumulation ? plan.MicroBatches : null };
+        JobSpec job = Planned with
+        {
+            GradientAccumulation = namesAccumulation ? plan.MicroBatches : null,
+            ActivationCheckpointing = plan.Recomputes,
+        };
         if (plan.Mesh.WorldSize == 1) return job with { Workers = null };
         string strategy = (plan.Data > 1, plan.Stages > 1, plan.Tensor > 1) switch
         {
@@ -195,6 +221,7 @@ internal sealed class JobPlanner
             Workers = plan.Mesh.WorldSize,
             Resolved = Recipes.FormatResolved(plan),
             Strategy = strategy,
+            Backend = Backend,
             Mesh = strategy == MeshTraining.Mesh ? plan.Mesh.ToString() : null,
             Zero = (int?)plan.Zero,
             Schedule = plan.Schedule?.ToString(),
@@ -261,12 +288,21 @@ internal sealed class JobPlanner
 
         // A faster step does not make up for a recipe that learns less from it.
         IEnumerable<PlanPrediction> ranked = Planner.Order([.. others.Ranked, .. tensor.Ranked], memoryBytes)
-            .OrderBy(one => one.MemoryBytes > memoryBytes || Recipes.CostsRecipe(one.Plan));
+            .OrderBy(one => one.MemoryBytes > memoryBytes || Recipes.CostsRecipe(one.Plan))
+            .ThenBy(one => one.MemoryBytes > LayoutSearch.CountSafeBytes(options, memoryBytes));
         var plans = new JobPlans([.. ranked], [.. others.Impossible, .. tensor.Impossible]);
         if (plans.Ranked.Count > 0) return plans;
         throw new InvalidOperationException(
             $"no parallelization plan is possible with {workers} workers: "
             + $"{string.Join("; ", plans.Impossible.Select(static entry => $"{entry.Plan.Mesh}: {entry.Reason}"))}");
+    }
+
+    private async Task<ModelProfile> ProfileAsync(JobRunner runner, int localWorkers)
+    {
+        if (IsOnGpu) return JobProfile.ModelGpu(options);
+        double processBytes = Measurements.EstimateProfiler(Recipes.DataParallel);
+        ModelProfile measured = await Measurements.ProfileAsync(runner, Planned, localWorkers, processBytes);
+        return JobProfile.Adapt(measured, options);
     }
 
     // Each epoch ends with a partial batch, so a sample takes more steps for a budget of tokens than its corpus would.

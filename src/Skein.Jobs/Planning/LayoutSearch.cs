@@ -6,7 +6,8 @@ namespace Skein.Jobs.Planning;
 /// <summary>Predicts the layouts of a job with one recipe, each with the micro-batches that fit. It measures nothing.</summary>
 /// <remarks>
 /// Without <c>--gradient-accumulation</c>, a plan's micro-batches double until it takes at most 80% of the memory, or more would not help.
-/// As in <c>skein train</c>, that happens only where the result stays the same up to rounding.
+/// As in <c>skein train</c>, that happens only where the result stays the same up to rounding. A transformer's layout that is
+/// still short of memory then recomputes its activations.
 /// </remarks>
 /// <param name="job">The job, with its training plan.</param>
 /// <param name="profile">Its model.</param>
@@ -20,9 +21,27 @@ internal sealed class LayoutSearch(PreparedJob job, ModelProfile profile, Collec
     // Smaller micro-batches are slower, which does not pay this close to the least memory.
     private const double NearlyLeast = 1.02;
 
-    private readonly MemoryUse asked = WorkerMemory.UseOf(job);
+    // The CUDA context, NCCL's buffers and the allocator's spare blocks take a part of a card.
+    private const double GpuShare = 0.9;
+
+    private readonly MemoryUse asked = WorkerMemory.UseOf(job with { GpuCapacity = memoryBytes });
 
     private int BatchSize => job.Plan.BatchSize;
+
+    /// <summary>Returns whether a job's model is known to allow <c>--activation-checkpointing</c>.</summary>
+    public static bool MayRecompute(PreparedJob job) =>
+        job.Network is { Footprint: not null } || job is { Network.Language: not null, HasCustomWorkload: false };
+
+    /// <summary>Returns the bytes that a plan may take of a worker's memory without the risk that <c>skein train</c> refuses it.</summary>
+    public static double CountSafeBytes(PreparedJob job, long memoryBytes) => job.Device == "cpu" ? memoryBytes : GpuShare * memoryBytes;
+
+    /// <summary>Returns the longest context with which a plan of a job that has a footprint fits; null if there is none.</summary>
+    public static int? FindContext(PreparedJob job, ParallelPlan plan, long memoryBytes)
+    {
+        MemoryUse use = Describe(WorkerMemory.UseOf(job with { GpuCapacity = memoryBytes }), plan, job.Plan.BatchSize);
+        return job.Workload.Footprint?.FindContext(
+            tokens => job.Workload.EstimateMemory!(use with { Context = tokens }) <= CountSafeBytes(job, memoryBytes));
+    }
 
     /// <summary>Ranks those layouts of so many workers that <paramref name="includes"/> selects.</summary>
     public JobPlans Rank(int workers, Func<ParallelPlan, bool> includes)
@@ -34,7 +53,7 @@ internal sealed class LayoutSearch(PreparedJob job, ModelProfile profile, Collec
         foreach (ParallelPlan plan in candidates.Concat(ListSmallerTeams(workers)).Where(includes))
         {
             if (FindObstacle(plan) is { } reason) impossible.Add(new(new(plan.Mesh, plan.Zero), reason));
-            else possible.Add(ChooseMicroBatches(plan));
+            else possible.Add(FitToMemory(plan with { Recomputes = asked.RecomputesActivations }));
         }
 
         IEnumerable<PlanPrediction> predictions =
@@ -43,8 +62,12 @@ internal sealed class LayoutSearch(PreparedJob job, ModelProfile profile, Collec
     }
 
     // Data parallelism has no work for more workers than a batch has samples.
-    private IEnumerable<ParallelPlan> ListSmallerTeams(int workers) =>
-        workers <= BatchSize ? [] : PlanCandidates.Of(profile, BatchSize, BatchSize).Possible.Where(plan => plan.Data == BatchSize);
+    private IEnumerable<ParallelPlan> ListSmallerTeams(int workers)
+    {
+        bool fillsHostsEqually = BatchSize <= collectives.RanksPerHost || BatchSize % collectives.RanksPerHost == 0;
+        if (workers <= BatchSize || !fillsHostsEqually) return [];
+        return PlanCandidates.Of(profile, BatchSize, BatchSize).Possible.Where(plan => plan.Data == BatchSize);
+    }
 
     private string? FindObstacle(ParallelPlan plan)
     {
@@ -57,6 +80,15 @@ internal sealed class LayoutSearch(PreparedJob job, ModelProfile profile, Collec
         return null;
     }
 
+    private ParallelPlan FitToMemory(ParallelPlan candidate)
+    {
+        ParallelPlan storing = ChooseMicroBatches(candidate);
+        double bytes = EstimateMemory(storing);
+        if (bytes <= CountSafeBytes(job, memoryBytes) || !MayRecompute(job)) return storing;
+        ParallelPlan recomputing = ChooseMicroBatches(candidate with { Recomputes = true });
+        return NearlyLeast * EstimateMemory(recomputing) < bytes ? recomputing : storing;
+    }
+
     private ParallelPlan ChooseMicroBatches(ParallelPlan plan)
     {
         int share = plan.CountShare(BatchSize);
@@ -65,7 +97,8 @@ internal sealed class LayoutSearch(PreparedJob job, ModelProfile profile, Collec
 
         double min = EstimateMemory(plan with { MicroBatches = share });
         double limit = Math.Max(UsableShare * memoryBytes, NearlyLeast * min);
-        if (min <= memoryBytes) limit = Math.Min(limit, memoryBytes);
+        double safe = CountSafeBytes(job, memoryBytes);
+        if (min <= memoryBytes) limit = Math.Min(limit, min <= safe ? safe : memoryBytes);
         while (EstimateMemory(plan) > limit) plan = plan with { MicroBatches = (int)Math.Min(share, 2L * plan.MicroBatches) };
         return plan;
     }
@@ -78,14 +111,17 @@ internal sealed class LayoutSearch(PreparedJob job, ModelProfile profile, Collec
             return Planner.PredictMemory(profile, collectives, plan, BatchSize) + (checkpoint / plan.Mesh.WorldSize);
         }
 
-        return estimate(asked with
-        {
-            Samples = plan.CountShare(BatchSize),
-            HasFullBatches = true,
-            MicroBatches = plan.MicroBatches,
-            Mesh = plan.Mesh,
-            Schedule = plan.Schedule,
-            Zero = (int?)plan.Zero ?? 0,
-        });
+        return estimate(Describe(asked, plan, BatchSize));
     }
+
+    private static MemoryUse Describe(MemoryUse asked, ParallelPlan plan, int batchSize) => asked with
+    {
+        Samples = plan.CountShare(batchSize),
+        HasFullBatches = true,
+        MicroBatches = plan.MicroBatches,
+        RecomputesActivations = plan.Recomputes,
+        Mesh = plan.Mesh,
+        Schedule = plan.Schedule,
+        Zero = (int?)plan.Zero ?? 0,
+    };
 }

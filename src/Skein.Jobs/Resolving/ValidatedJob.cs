@@ -28,6 +28,9 @@ internal record ValidatedJob
     /// <summary>The stored values of the run that the job resumes; null for a new run.</summary>
     public ResumedRun? Resumed { get; init; }
 
+    /// <summary>The bytes of a worker's GPU, once they are known.</summary>
+    public long? GpuCapacity { get; init; }
+
     /// <summary>The <see cref="Resumed"/> run, unless other rows may start a new one.</summary>
     public virtual ResumedRun? Continued => Resumed?.AppliesTo(null) == true ? Resumed : null;
 

@@ -93,7 +93,6 @@ internal static class TaskOptionsOfJob
         return options with
         {
             Pretrained = PretrainedChoice.PathOf(spec),
-            IsOnGpu = spec.Device is not (null or "cpu"),
             NeedsFixedShapes = spec.SequenceParallel || spec.Strategy == MeshTraining.Pipeline
                 || (spec.Mesh is { } mesh && MeshShape.Parse(mesh)[MeshShape.Pipeline] > 1),
             DefersWeights = spec.Strategy is MeshTraining.Sharded or MeshTraining.Pipeline or MeshTraining.Tensor or MeshTraining.Mesh,

@@ -103,7 +103,7 @@ public sealed partial record JobSpec
     [JobOption(
         HelpGroup.Training, Effect.Placement, "--gradient-accumulation", "G",
         "Number of micro-batches into which each worker splits its share of a batch. More of them need less memory, and the batch size "
-        + "stays the same [default: as few as fit into memory; 1 with batch norm or dropout]", AtLeast = 1, Locality = Locality.Host)]
+        + "stays the same [default: as few as fit into memory; 1 with batch norm]", AtLeast = 1, Locality = Locality.Host)]
     public int? GradientAccumulation { get; init; }
 
     /// <summary>Weight decay, 0 or more: decoupled for adamw and muon, and an L2 penalty for the others, as in PyTorch.</summary>

@@ -10,8 +10,8 @@ internal sealed class MemoryAdvice(ValidatedJob job, Func<MemoryUse, double> est
     // An option is suggested only if it leaves less than this share of the estimate.
     private const double WorthwhileShare = 0.97;
 
-    // Leaves room for the estimate's error, and for the CUDA context.
-    private const double UsableShare = 0.85;
+    /// <summary>The share of a GPU's memory that leaves room for the estimate's error, the allocator and the CUDA context.</summary>
+    public const double UsableShare = 0.85;
 
     private readonly MemoryUse asked = WorkerMemory.UseOf(job);
 
@@ -46,8 +46,12 @@ internal sealed class MemoryAdvice(ValidatedJob job, Func<MemoryUse, double> est
     /// <summary>Names the options that bring the job within so many bytes, or says that there are none.</summary>
     public string Advise(double memory)
     {
-        if (AdviseIfAny(memory) is { } options) return options;
+        string? options = AdviseIfAny(memory);
+        string? cutting = AdviseContext([], memory);
+        if (options is not null) return cutting is null ? options : $"{options}; or {cutting}";
         List<Saving> chosen = Choose(memory);
+        // With the other savings, the samples lose the least.
+        if (AdviseContext(chosen, memory) is { } both) return both;
         string min = Quantity.FormatBytes(Estimate(chosen));
         return (chosen.Count == 0 ? "" : $"even with {Join(chosen)} it needs about {min}, so ") + LastResort;
     }
@@ -60,7 +64,12 @@ internal sealed class MemoryAdvice(ValidatedJob job, Func<MemoryUse, double> est
         return bytes <= memory ? $"pass {Join(chosen)}, which needs about {Quantity.FormatBytes(bytes)}" : null;
     }
 
-    private bool HasContext => job.Workload.Language is not null || job.Task.Traits.Options.Contains("--context");
+    // The advice for a workload with a footprint has tried every context.
+    private bool HasContext =>
+        job.Workload.Footprint is null && (job.Workload.Language is not null || job.Task.Traits.Options.Contains("--context"));
+
+    // A resumed run keeps its rows and its trained parameters.
+    private bool IsNewRun => job.Continued is null;
 
     private string LastResort => $"use a smaller model{(HasContext ? " or --context" : "")}"
         + (asked.IsOnGpu ? ", or divide it among more GPUs (see skein plan)" : "");
@@ -69,6 +78,14 @@ internal sealed class MemoryAdvice(ValidatedJob job, Func<MemoryUse, double> est
         job.Spec.MicroBatches is null ? "--gradient-accumulation" : "--micro-batches";
 
     private static string Join(List<Saving> savings) => string.Join(' ', savings.Select(static one => one.Option));
+
+    private string? AdviseContext(List<Saving> savings, double memory)
+    {
+        if (!IsNewRun || job.Workload.Footprint?.FindContext(tokens => Estimate(Cut(tokens)) <= memory) is not { } context) return null;
+        return $"pass {Join(Cut(context))}, which cuts longer samples and needs about {Quantity.FormatBytes(Estimate(Cut(context)))}";
+
+        List<Saving> Cut(int tokens) => [.. savings, new($"--context {tokens}", use => use with { Context = tokens })];
+    }
 
     private string DescribeMin() => Choose(memory: 0) is [_, ..] all
         ? $"the least is about {Quantity.FormatBytes(Estimate(all))}, with {Join(all)}"
@@ -104,13 +121,13 @@ internal sealed class MemoryAdvice(ValidatedJob job, Func<MemoryUse, double> est
         if (mayShard && job.StrategyKind == DataParallelTraining.Kind) yield return new("--strategy sharded", Shard);
         if (mayShard && job.StrategyKind.Accepts("--zero")) yield return new("--zero 3", Shard);
         foreach (Saving saving in ListAccumulations()) yield return saving;
-        if (asked.Lora is null && job.Workload.Language is null && asked.Mesh[MeshShape.Tensor] == 1)
+        if (IsNewRun && asked.Lora is null && job.Workload.Language is null && asked.Mesh[MeshShape.Tensor] == 1)
         {
             LoraOptions lora = job.Workload.ConfigureLora!(new() { Rank = 16 });
             yield return new($"--lora {lora.Rank}", use => use with { Lora = lora });
         }
 
-        bool lacksBFloat16 = asked.IsOnGpu && DeviceChoice.FindCard(job.Device) is { HasBFloat16: false };
+        bool lacksBFloat16 = job is PreparedJob { GpuLimits.OldestCard.HasBFloat16: false };
         if (!lacksBFloat16) yield return new("--precision bf16", static use => use with { IsBFloat16 = true, AutocastType = null });
         foreach (Saving saving in ListAccumulations()) yield return saving;
         if (job.Spec.CheckpointEvery is null)

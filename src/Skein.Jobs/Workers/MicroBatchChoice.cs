@@ -1,17 +1,17 @@
 using System.Globalization;
 using Skein.Jobs.Resolving.Plan;
 using Skein.Training.LibTorch;
-using Skein.Training.LibTorch.Cuda;
 
 namespace Skein.Jobs.Workers;
 
 /// <summary>
 /// Chooses the <see cref="PlanLayout.LargestMicroBatch"/> from the memory estimate, for a model that learns the same from any split of its
-/// batch. It goes by the installed memory instead of the free one, so that a machine always makes the same choice.
+/// batch. On a CPU it goes by the installed memory, so that a machine always makes the same choice. A GPU cannot swap, so there it goes by
+/// the free memory.
 /// </summary>
 /// <remarks>
-/// Validation and scoring use the same size. Batch norm, dropout and <c>--quantization-aware</c> would change the result, so such jobs and
-/// registered workloads are split only on request.
+/// Validation and scoring use the same size. Batch norm and <c>--quantization-aware</c> would change the result, so such jobs and
+/// registered workloads are split only on request. Dropout only draws other masks, as it does on another number of workers.
 /// </remarks>
 internal static class MicroBatchChoice
 {
@@ -23,7 +23,7 @@ internal static class MicroBatchChoice
     // Of all memory. Up to this, a run keeps its split.
     private const double KeptShare = 0.8;
 
-    // To save less than this is not worth the slower steps.
+    // To save less host memory than this is not worth the slower steps.
     private const double FewestBytes = 64 << 20;
 
     // On a CPU, more tokens do not speed up the matrix products, and only take memory.
@@ -42,22 +42,18 @@ internal static class MicroBatchChoice
     }
 
     /// <summary>Returns the job with micro-batches that fit every rank, as sharded ranks must make the same passes. Collective.</summary>
-    public static PreparedJob Agree(Worker worker)
+    /// <param name="worker">This rank.</param>
+    /// <param name="gpu">Its GPU's memory; null on a CPU, or if that is unknown.</param>
+    /// <returns>The job, and the free bytes of the fullest GPU.</returns>
+    public static (PreparedJob Job, long? Free) Agree(Worker worker, GpuBudget? gpu)
     {
-        PreparedJob job = worker.Options;
-        if (!CanSplit(job)) return job;
-        bool isOnGpu = job.Device != "cpu";
-        int? largest = job.LargestMicroBatch;
-        if (isOnGpu && GpuCard.FindMemory(worker.Device.index) is { } memory) largest = Choose(job, memory / RankDevice.WorkersOnGpu);
-        bool mayDiffer = isOnGpu || job.Elastic is not null || worker.Place.LocalWorldSize < worker.Place.WorldSize;
-        if (mayDiffer && worker.Group is { WorldSize: > 1 } group)
-        {
-            int[] min = [largest ?? int.MaxValue];
-            group.AllReduce<int>(min, ReduceOperation.Min);
-            largest = min[0] == int.MaxValue ? null : min[0];
-        }
-
-        return Apply(job, largest);
+        PreparedJob job = worker.Options with { GpuCapacity = gpu?.Capacity };
+        if (!CanSplit(job)) return (job, gpu?.Free);
+        int? largest = gpu is null ? job.LargestMicroBatch : Choose(job, gpu.Free);
+        long[] min = [largest ?? long.MaxValue, gpu?.Free ?? long.MaxValue];
+        bool mayDiffer = job.Device != "cpu" || job.Elastic is not null || worker.Place.LocalWorldSize < worker.Place.WorldSize;
+        if (mayDiffer && worker.Group is { WorldSize: > 1 } group) group.AllReduce<long>(min, ReduceOperation.Min);
+        return (Apply(job, min[0] == long.MaxValue ? null : (int)min[0]), min[1] == long.MaxValue ? null : min[1]);
     }
 
     /// <summary>Returns the largest micro-batch for a worker with so many bytes; null if its batch is not to be split.</summary>
@@ -80,7 +76,8 @@ internal static class MicroBatchChoice
 
         // From the whole batch, so that the choice still holds when an elastic job shrinks.
         int largest = batch;
-        double allowed = min + Math.Max(FewestBytes, UsedShare * (memory - min));
+        bool isOfGpu = use.IsOnGpu && job.Workload.EstimateMemory is not null;
+        double allowed = min + Math.Max(isOfGpu ? 0 : FewestBytes, UsedShare * (memory - min));
         while (largest > 1 && EstimatePeak(largest) > allowed) largest = Halve(largest);
         int efficient = CountEfficientSamples(job, threads) ?? batch;
         double small = min + Math.Max(SmallActivationsPerThread * threads, SmallShare * min);
@@ -95,10 +92,9 @@ internal static class MicroBatchChoice
         }
     }
 
-    /// <summary>Returns whether micro-batches change a job's result only by rounding.</summary>
+    /// <summary>Returns whether micro-batches change a job's result only by rounding and by dropout's masks.</summary>
     public static bool CanSplit(PreparedJob job) =>
-        job is { NetworkPlan.Choice.Offered.SplitsExactly: true, Spec.QuantizationAware: false }
-        && job.Lora is not { Dropout: > 0 };
+        job is { NetworkPlan.Choice.Offered.SplitsExactly: true, Spec.QuantizationAware: false };
 
     private static int Halve(int samples) => ((samples - 1) / 2) + 1;
 

@@ -23,6 +23,8 @@ internal sealed class WorkerJob : IAsyncDisposable
     private readonly Supervisor supervisor;
     private readonly GenerationData data;
     private readonly CrossValidation folds;
+    private GpuBudget? gpuBudget;
+    private PreparedJob? splitJob;
     private IDisposable? saveSignal;
     private FitWatch watch = null!;
     private TrainSummary? summary;
@@ -149,7 +151,7 @@ internal sealed class WorkerJob : IAsyncDisposable
         catch (Exception error)
         {
             bool isLocal = error is not (SkeinException or OperationCanceledException);
-            Exception? explained = isLocal ? MemoryAdvice.ExplainFullGpu(error, data.Options, device) : null;
+            Exception? explained = isLocal ? MemoryAdvice.ExplainFullGpu(error, splitJob ?? data.Options, device) : null;
             if (isLocal) supervisor.Group?.ExplainLeaving(explained ?? error);
             watch.Fail(error);
             if (explained is not null) throw explained;
@@ -173,10 +175,22 @@ internal sealed class WorkerJob : IAsyncDisposable
         GenerationData.CompareRanks(worker);
         worker = LinkBatchChoice.Agree(worker);
         data.KeepBatch(worker.Options);
-        worker = worker with { Options = MicroBatchChoice.Agree(worker) };
+        splitJob = FitToMemory(worker);
+        worker = worker with { Options = splitJob };
         if (supervisor.Log is not null) worker = worker with { Restarts = group!.GatherObjects(worker.Place.Restarts).Sum() };
         worker.Options.Context.Phases.Enter(JobPhase.Fit);
         return worker;
+    }
+
+    /// <summary>Returns the job with the micro-batches that fit. Collective.</summary>
+    private PreparedJob FitToMemory(Worker worker)
+    {
+        // In later generations, this worker's own tensors fill the GPU.
+        gpuBudget ??= GpuBudget.Measure(device);
+        (PreparedJob job, long? free) = MicroBatchChoice.Agree(worker, gpuBudget);
+        // An elastic job that has trained must not end with a refusal, which would save nothing.
+        if (worker.Group is not { Generation: > 0 }) GpuBudget.Check(job, free, speaks: (worker.Group?.Rank ?? place.Rank) == 0);
+        return job;
     }
 
     /// <summary>Lets the first ranks fit a network alone, if the placement says so. A learner places its fits itself.</summary>

@@ -21,7 +21,7 @@ namespace Skein.Jobs.Workers;
 /// </remarks>
 internal static class WorkerMemory
 {
-    private const string LimitVariable = MemoryUse.LimitVariable;
+    private const string LimitVariable = "SKEIN_TRAIN_MEMORY";
 
     // Keeping freed blocks is faster, but the fragmented heap may grow to three times the estimate.
     private const double Fragmentation = 3;
@@ -65,17 +65,8 @@ internal static class WorkerMemory
     public static void Check(PreparedJob job, bool speaks)
     {
         MemoryUse use = UseOf(job);
-        if (use.IsOnGpu)
-        {
-            if (speaks && job.Network?.EstimateMemory is { } estimate)
-            {
-                Messages.Inform($"  {"memory",-11} about {Quantity.FormatBytes(estimate(use))} on each GPU");
-            }
-
-            return;
-        }
-
-        if (job.Data.EstimateMemory(use) is not { } own) return;
+        // A job on GPUs waits for GpuBudget, which needs the workers.
+        if (use.IsOnGpu || job.Data.EstimateMemory(use) is not { } own) return;
         int workers = LocalWorkers(job);
         string need = $"about {Quantity.FormatBytes(workers * own.Peak)}{(workers > 1 ? $" for {workers} workers" : "")}";
         // Serverless functions run elsewhere.
@@ -141,6 +132,7 @@ internal static class WorkerMemory
             AutocastType = PrecisionSettings.MixedOf(job.Precision)?.Type,
             RoundsBase = job is PreparedJob { RoundsBase: true },
             IsOnGpu = job.Device != "cpu",
+            GpuCapacity = job.GpuCapacity,
             OffloadsOptimizer = job.Spec.OffloadOptimizer,
             SavesCheckpoints = SavesCheckpoints(job),
             RecomputesActivations = job.Spec.ActivationCheckpointing,

@@ -8,20 +8,23 @@ namespace Skein.Training.Planning;
 /// <param name="Ranks">That divide the layer.</param>
 internal readonly record struct LayerShare(LayerProfile Layer, double Samples, int Ranks)
 {
+    /// <summary>Whether the layer keeps only its output, and runs again in the backward pass.</summary>
+    public bool IsRecomputed { get; init; }
+
     public double Forward => Layer.Forward.At(Samples) * TimePart;
 
-    public double Backward => Layer.Backward.At(Samples) * TimePart;
+    public double Backward => (Layer.Backward.At(Samples) * TimePart) + (IsRecomputed ? Forward : 0);
 
-    public double Saved => Layer.Saved.At(Samples) * BytesPart;
+    public double Saved => Activations - Discarded;
 
     public double ForwardPeak => Math.Max(Saved, Layer.ForwardPeak.At(Samples) * BytesPart);
 
     /// <summary>The bytes of fresh gradients.</summary>
     public double GradientBytes => Element * Layer.Parameters.Sum(Part);
 
-    public double BackwardPeak => ((Layer.BackwardPeak.At(Samples) - WholeGradientBytes) * BytesPart) + GradientBytes;
+    public double BackwardPeak => ((Layer.BackwardPeak.At(Samples) - WholeGradientBytes) * BytesPart) + GradientBytes + Discarded;
 
-    public double BackwardChange => ((Layer.BackwardChange.At(Samples) - WholeGradientBytes) * BytesPart) + GradientBytes;
+    public double BackwardChange => ((Layer.BackwardChange.At(Samples) - WholeGradientBytes) * BytesPart) + GradientBytes + Discarded;
 
     /// <summary>The collectives of the ranks that divide the layer.</summary>
     public IEnumerable<(CollectiveKind Kind, double Bytes, bool InBackward)> Collectives
@@ -30,12 +33,18 @@ internal readonly record struct LayerShare(LayerProfile Layer, double Samples, i
         {
             if (Ranks == 1) return [];
             double samples = Samples;
-            return Layer.Collectives.Select(collective => (collective.Kind, collective.BytesPerSample * samples, collective.InBackward));
+            IEnumerable<TensorCollective> repeated = IsRecomputed ? Layer.Collectives.Where(static one => !one.InBackward) : [];
+            return Layer.Collectives.Concat(repeated.Select(static one => one with { InBackward = true }))
+                .Select(collective => (collective.Kind, collective.BytesPerSample * samples, collective.InBackward));
         }
     }
 
     // Single precision.
     private const double Element = 4;
+
+    private double Activations => Layer.Saved.At(Samples) * BytesPart;
+
+    private double Discarded => IsRecomputed ? Math.Max(0, Activations - (Layer.OutputBytes * Samples)) : 0;
 
     private double TimePart => Part(Layer.DividedTime);
 

@@ -35,6 +35,9 @@ internal sealed record LayerProfile
     /// <summary>The layer's parameters.</summary>
     public IReadOnlyList<ParameterProfile> Parameters { get; init; } = [];
 
+    /// <summary>The bytes of LoRA's frozen weights, which are not among the <see cref="Parameters"/>. Only ZeRO 3 sends them.</summary>
+    public double FrozenBytes { get; init; }
+
     /// <summary>Seconds of the forward pass.</summary>
     public LinearCost Forward { get; init; }
 
@@ -91,6 +94,9 @@ internal sealed record ModelProfile
     /// it to false if evaluation needs the whole model on one worker. Default true.
     /// </summary>
     public bool MayBeDivided { get; init; } = true;
+
+    /// <summary>Whether each rank computes on a GPU of its own, so that neither other ranks nor the network take its time.</summary>
+    public bool IsOnGpu { get; init; }
 
     /// <summary>The lengths that tensor-parallel ranks have to share; null: there is no plan for them.</summary>
     [JsonInclude]

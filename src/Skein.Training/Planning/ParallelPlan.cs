@@ -7,6 +7,9 @@ namespace Skein.Training.Planning;
 /// <param name="MicroBatches">The number of micro-batches per step; without a pipeline, the gradient accumulation.</param>
 internal sealed record ParallelPlan(MeshShape Mesh, ZeroStage? Zero = null, PipelineSchedule? Schedule = null, int MicroBatches = 1)
 {
+    /// <summary>Whether the backward pass recomputes the layers' activations (activation checkpointing).</summary>
+    public bool Recomputes { get; init; }
+
     /// <summary>The data-parallel degree.</summary>
     public int Data => Mesh[MeshShape.Data];
 
@@ -24,7 +27,8 @@ internal sealed record ParallelPlan(MeshShape Mesh, ZeroStage? Zero = null, Pipe
 
     /// <summary>Returns a readable description of the plan.</summary>
     public override string ToString() =>
-        $"{Mesh}{(Zero is { } stage ? $" zero {(int)stage}" : "")}{(Schedule is null ? "" : $" {Schedule}, {MicroBatches} micro-batches")}";
+        $"{Mesh}{(Zero is { } stage ? $" zero {(int)stage}" : "")}{(Schedule is null ? "" : $" {Schedule}, {MicroBatches} micro-batches")}"
+        + (Recomputes ? " with --activation-checkpointing" : "");
 }
 
 /// <summary>The predicted memory use, traffic and speed of a parallelization plan.</summary>

@@ -61,6 +61,9 @@ internal static class Planner
             ?? throw new ArgumentException(
                 $"the model's {profile.Layers.Count} layers cannot be split into the pipeline stages of the plan {plan}", nameof(plan));
         return [.. cut.Select((layers, index) => (index == cut.Count - 1 ? layers.Append(profile.Loss) : layers)
-            .Select(layer => new LayerShare(layer, samples, plan.Tensor)).ToArray())];
+            .Select(Share).ToArray())];
+
+        LayerShare Share(LayerProfile layer) =>
+            new(layer, samples, plan.Tensor) { IsRecomputed = plan.Recomputes && !ReferenceEquals(layer, profile.Loss) };
     }
 }

@@ -33,7 +33,9 @@ internal readonly record struct StepEstimate(double Seconds, double BubbleFracti
         PipelineCosts[] costs = [.. chunks.Select((chunk, index) => Costs(chunk, collectives, plan, isLast: index == chunks.Count - 1))];
         (double passes, double busy) = TimePasses(plan, costs);
         // Ranks that share cores: all the work has to get done, however well the stages fit into each other.
-        double sharing = collectives.SpansHosts ? 1 : Math.Max(1, (double)plan.Mesh.WorldSize * profile.Threads / profile.Cores);
+        int local = collectives.SpansHosts ? Math.Min(collectives.RanksPerHost, plan.Mesh.WorldSize) : plan.Mesh.WorldSize;
+        bool hasOwnProcessor = profile.IsOnGpu || (collectives.SpansHosts && local == 1);
+        double sharing = hasOwnProcessor ? 1 : Math.Max(1, (double)local * profile.Threads / profile.Cores);
         double afterPasses = 0;
         double bytes = 0;
         for (int stage = 0; stage < plan.Stages; stage++)
@@ -41,7 +43,7 @@ internal readonly record struct StepEstimate(double Seconds, double BubbleFracti
             var update = new UpdateEstimate(profile, collectives, plan, Stage(chunks, plan, stage), overlaps);
             UpdateCost cost = update.Estimate();
             double sent = cost.BytesSent + PassBytes(collectives, plan, chunks, stage);
-            double sending = collectives.SpansHosts ? NetworkCopies * sent * profile.CopySeconds : 0;
+            double sending = collectives.SpansHosts && !profile.IsOnGpu ? NetworkCopies * sent * profile.CopySeconds : 0;
             afterPasses = Math.Max(afterPasses, (sharing * cost.Computing) + Math.Max(cost.Waiting, sending));
             bytes = Math.Max(bytes, sent);
         }
@@ -65,17 +67,16 @@ internal readonly record struct StepEstimate(double Seconds, double BubbleFracti
     private static LayerShare[] Stage(IReadOnlyList<LayerShare[]> chunks, ParallelPlan plan, int stage) =>
         [.. chunks.Where((_, chunk) => chunk % plan.Stages == stage).SelectMany(static chunk => chunk)];
 
-    private static double Elements(ParallelPlan plan, LayerShare[] layers) =>
-        ModelProfile.Elements(layers.Select(static share => share.Layer), plan.Tensor);
+    private static double CountWeightBytes(ParallelPlan plan, LayerShare[] layers) =>
+        (Element * ModelProfile.Elements(layers.Select(static share => share.Layer), plan.Tensor))
+        + layers.Sum(static share => share.Layer.FrozenBytes);
 
     private static PipelineCosts Costs(LayerShare[] chunk, CollectiveCosts collectives, ParallelPlan plan, bool isLast)
     {
         double forward = chunk.Sum(static layer => layer.Forward) + Exchanged(false);
         double backward = chunk.Sum(static layer => layer.Backward) + Exchanged(true);
-        double gathered = GathersInPasses(plan)
-            ? collectives.Seconds(CollectiveKind.AllGather, plan.Data, Element * Elements(plan, chunk))
-            : 0;
-        double message = isLast ? 0 : collectives.Seconds(CollectiveKind.SendReceive, plan.Stages, Output(chunk));
+        double gathered = GathersInPasses(plan) ? Time(CollectiveKind.AllGather, MeshShape.Data, CountWeightBytes(plan, chunk)) : 0;
+        double message = isLast ? 0 : Time(CollectiveKind.SendReceive, MeshShape.Pipeline, Output(chunk));
         bool splits = plan.Schedule is { SplitsBackward: true };
         double ofInputs = splits ? SplitBackwardShare * backward : backward;
         double ofWeights = splits ? SplitBackwardShare * backward : 0;
@@ -83,7 +84,10 @@ internal readonly record struct StepEstimate(double Seconds, double BubbleFracti
 
         double Exchanged(bool inBackward) => chunk.SelectMany(static layer => layer.Collectives)
             .Where(collective => collective.InBackward == inBackward)
-            .Sum(collective => collectives.Seconds(collective.Kind, plan.Tensor, collective.Bytes));
+            .Sum(collective => Time(collective.Kind, MeshShape.Tensor, collective.Bytes));
+
+        double Time(CollectiveKind kind, string axis, double bytes) =>
+            collectives.Along(plan.Mesh, axis).Seconds(kind, plan.Mesh[axis], bytes);
     }
 
     // A stage's passes are of different micro-batches, so that each needs its parameters anew.
@@ -100,15 +104,17 @@ internal readonly record struct StepEstimate(double Seconds, double BubbleFracti
         double sent = 0;
         for (int chunk = stage; chunk < chunks.Count; chunk += plan.Stages)
         {
-            sent += chunks[chunk].SelectMany(static layer => layer.Collectives).Sum(
-                collective => CollectiveVolume.BytesSent(collective.Kind, plan.Tensor, collective.Bytes, collectives.SharedMemory));
+            sent += chunks[chunk].SelectMany(static layer => layer.Collectives)
+                .Sum(collective => CountSent(collective.Kind, MeshShape.Tensor, collective.Bytes));
             if (chunk < chunks.Count - 1) sent += Output(chunks[chunk]);
             if (chunk > 0) sent += Output(chunks[chunk - 1]);
             if (!GathersInPasses(plan)) continue;
-            double parameters = Element * Elements(plan, chunks[chunk]);
-            sent += 2 * CollectiveVolume.BytesSent(CollectiveKind.AllGather, plan.Data, parameters, collectives.SharedMemory);
+            sent += 2 * CountSent(CollectiveKind.AllGather, MeshShape.Data, CountWeightBytes(plan, chunks[chunk]));
         }
 
         return sent * plan.MicroBatches;
+
+        double CountSent(CollectiveKind kind, string axis, double bytes) =>
+            CollectiveVolume.BytesSent(kind, plan.Mesh[axis], bytes, collectives.Along(plan.Mesh, axis).SharedMemory);
     }
 }

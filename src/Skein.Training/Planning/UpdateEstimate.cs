@@ -39,18 +39,19 @@ internal sealed class UpdateEstimate(
     {
         UpdateCost accumulation = (plan.MicroBatches - 1) * Copy;
         UpdateCost optimizer = new(Computing: elements / (plan.Zero is null ? 1 : plan.Data) * profile.OptimizerSeconds);
-        UpdateCost pipeline = Call(CollectiveKind.AllReduce, plan.Stages, ScalarBytes);
+        UpdateCost pipeline = Call(CollectiveKind.AllReduce, MeshShape.Pipeline, ScalarBytes);
         return accumulation + optimizer + pipeline + EstimateDataAxis() + EstimateTensorAxis() + EstimateOrthogonalization();
     }
 
     private UpdateCost EstimateDataAxis()
     {
         if (plan.Data == 1) return default;
-        if (plan.Zero is not { } zero) return Copy + HideInBackward(Call(CollectiveKind.AllReduce, plan.Data, Bytes));
+        if (plan.Zero is not { } zero) return Copy + HideInBackward(Call(CollectiveKind.AllReduce, MeshShape.Data, Bytes));
 
         UpdateCost reduction = Copy + CallForEachLayer(CollectiveKind.ReduceScatter, Bytes);
-        UpdateCost gathering = Copy + CallForEachLayer(CollectiveKind.AllGather, Bytes);
-        UpdateCost loss = Call(CollectiveKind.AllReduce, plan.Data, ScalarBytes);
+        double gathered = Bytes + (zero == ZeroStage.Parameters ? layers.Sum(static share => share.Layer.FrozenBytes) : 0);
+        UpdateCost gathering = Copy + CallForEachLayer(CollectiveKind.AllGather, gathered);
+        UpdateCost loss = Call(CollectiveKind.AllReduce, MeshShape.Data, ScalarBytes);
         int reductions = plan.ReducesInEveryPass ? plan.MicroBatches : 1;
         if (zero != ZeroStage.Parameters) return loss + (reductions * HideInBackward(reduction)) + gathering;
         // The simulation of a pipeline has the gathering in its passes.
@@ -58,7 +59,7 @@ internal sealed class UpdateEstimate(
 
         // Parameters are gathered for the forward pass and, but for the last layer's, again for the backward pass.
         LayerShare last = layers.Last(static layer => layer.Layer.Parameters.Count > 0);
-        UpdateCost again = CallForEachLayer(CollectiveKind.AllGather, Bytes - last.GradientBytes);
+        UpdateCost again = CallForEachLayer(CollectiveKind.AllGather, gathered - last.GradientBytes - last.Layer.FrozenBytes);
         UpdateCost forward = Hide(gathering, static layer => layer.Forward);
         return plan.ReducesInEveryPass
             ? loss + (plan.MicroBatches * (forward + HideInBackward(again + reduction)))
@@ -68,8 +69,8 @@ internal sealed class UpdateEstimate(
     private UpdateCost EstimateTensorAxis()
     {
         double whole = Parameters.Where(static parameter => !parameter.IsDivided).Sum(static parameter => parameter.Elements);
-        UpdateCost gradients = Call(CollectiveKind.AllReduce, plan.Tensor, sizeof(float) * whole);
-        return gradients + Call(CollectiveKind.AllReduce, plan.Tensor, ScalarBytes);
+        UpdateCost gradients = Call(CollectiveKind.AllReduce, MeshShape.Tensor, sizeof(float) * whole);
+        return gradients + Call(CollectiveKind.AllReduce, MeshShape.Tensor, ScalarBytes);
     }
 
     private UpdateCost EstimateOrthogonalization()
@@ -93,10 +94,10 @@ internal sealed class UpdateEstimate(
         double maxWork = byOwner.Max(static owned => owned.Sum(static stack => (double)stack.Cost));
         UpdateCost work = new(Computing: maxWork * profile.OrthogonalizationSeconds);
         long[] bytes = [.. byOwner.Select(static owned => sizeof(float) * owned.Sum(static stack => stack.Length))];
-        if (plan.Zero is null) return work + Call(CollectiveKind.AllGather, plan.Data, bytes.Sum());
+        if (plan.Zero is null) return work + Call(CollectiveKind.AllGather, MeshShape.Data, bytes.Sum());
 
         // An owner receives the other ranks' pieces, and returns them.
-        return work + (2 * Call(CollectiveKind.SendReceive, plan.Data, bytes.Max() * (1 - (1.0 / plan.Data))));
+        return work + (2 * Call(CollectiveKind.SendReceive, MeshShape.Data, bytes.Max() * (1 - (1.0 / plan.Data))));
     }
 
     // The other axes of a mesh complete the gradients only after the pass.
@@ -124,9 +125,13 @@ internal sealed class UpdateEstimate(
     private UpdateCost CallForEachLayer(CollectiveKind kind, double bytes)
     {
         int calls = Math.Max(1, layers.Count(static share => share.Layer.Parameters.Count > 0));
-        return calls * Call(kind, plan.Data, bytes / calls);
+        return calls * Call(kind, MeshShape.Data, bytes / calls);
     }
 
-    private UpdateCost Call(CollectiveKind kind, int ranks, double bytes) =>
-        new(0, collectives.Seconds(kind, ranks, bytes), CollectiveVolume.BytesSent(kind, ranks, bytes, collectives.SharedMemory));
+    private UpdateCost Call(CollectiveKind kind, string axis, double bytes)
+    {
+        CollectiveCosts costs = collectives.Along(plan.Mesh, axis);
+        int ranks = plan.Mesh[axis];
+        return new(0, costs.Seconds(kind, ranks, bytes), CollectiveVolume.BytesSent(kind, ranks, bytes, costs.SharedMemory));
+    }
 }

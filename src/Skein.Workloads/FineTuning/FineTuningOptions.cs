@@ -41,8 +41,8 @@ public sealed record FineTuningOptions
     /// <inheritdoc cref="Tasks.TaskOptions.ChecksExamples"/>
     internal bool ChecksExamples { get; init; } = true;
 
-    /// <summary>Raises that default for a job's long examples; null keeps it.</summary>
-    internal ExampleContext? ExampleContext { get; init; }
+    /// <summary>Whether that default grows to a job's longest example, within the model's own context.</summary>
+    internal bool GrowsContext { get; init; }
 
     /// <inheritdoc cref="SplitRequest.Decisions"/>
     internal RunDecisions? Decisions { get; init; }

@@ -48,12 +48,8 @@ public static class FineTuningWorkload
         int fewestSteps = model.IsPretrainedBySkein ? FewestStepsOfOwnModel : 0;
         return ForSequences(model, data, options ?? new(), FitSequences);
 
-        Workload FitSequences(Workload workload, DataReport report, TrainingData splits)
-        {
-            bool splitsExactly = !model.Config.Shape.HasDropout;
-            int largestBatch = splitsExactly ? LargestBatch : LanguageBatch;
-            return WithRecipes(workload, splits, fewestSteps, largestBatch, splitsExactly).WithData(report, _ => splits);
-        }
+        Workload FitSequences(Workload workload, DataReport report, TrainingData splits) =>
+            WithRecipes(workload, splits, fewestSteps, LargestBatch).WithData(report, _ => splits);
     }
 
     /// <summary>Like <see cref="ForLanguageModel"/>, with the caller's function to fit the defaults to the data and attach it.</summary>
@@ -89,13 +85,14 @@ public static class FineTuningWorkload
             int? length = FixedLength(options, longest, context);
             SequenceDataset training = new(prepared.Training, length, data.IsPacked), test = new(prepared.Test, length, data.IsPacked);
             SequenceDataset? validation = prepared.Validation is { } heldOut ? new(heldOut, length, data.IsPacked) : null;
-            var footprint = new MemoryFootprint(model, length ?? longest);
+            var footprint = new MemoryFootprint(model, length ?? longest) { PromptTokens = prepared.MeanPrompt };
             bool trainsTokens = options.ForLora && options.Rules.TrainsUnusedTokens;
             int[] untrained = trainsTokens ? UntrainedTokens.In(prepared, model, options.Corpus.Group) : [];
             // The windows of a text need no index.
             CorpusSplit[] indexed = prepared.Format == SequenceTokenizer.PlainText ? [] : splits;
             Workload fitted = outline with
             {
+                Footprint = footprint,
                 EstimateMemory = use => footprint.Estimate(use with { KeepsBest = validation is not null }),
                 EstimateHostMemory = use => CorpusSplit.EstimateIndex(indexed, SequenceBytes, use),
                 CreateExcerpt = () => model.CreateExcerpt(model.Config.Shape),
@@ -177,11 +174,13 @@ public static class FineTuningWorkload
         CorpusSplit[] splits = texts.Splits;
         int longest = splits.Max(static split => split.Longest);
         int? length = FixedLength(options, longest, context);
+        var footprint = new MemoryFootprint(model, length ?? longest);
         Workload fitted = outline with
         {
             Models = [outline.Models[0] with { Create = _ => CreateClassifier(model, target, options) }],
             CreateDeferredModel = () => model.CreateClassifier(target.Width, deferWeights: true),
-            EstimateMemory = new MemoryFootprint(model, length ?? longest).Estimate,
+            Footprint = footprint,
+            EstimateMemory = footprint.Estimate,
             EstimateHostMemory = use => CorpusSplit.EstimateIndex(splits, LabeledRowBytes, use),
             CreateExcerpt = () => model.CreateExcerpt(model.ShapeFor(target.Width)),
             Miniature = model.CreateMiniature(model.ShapeFor(target.Width)),
@@ -206,9 +205,9 @@ public static class FineTuningWorkload
             data = data with { UnknownTest = new(target, () => test, table.ReadLabeled, new TextEncoder(model, context).EncodeRows) };
         }
 
-        // Dropout rules micro-batches out, so the batch of short texts grows only to the tokens that long ones have.
+        // The batch of short texts grows only to the tokens that long ones have.
         int largestBatch = Math.Min(LargestBatch, ClassifierBatch * FineTuningOptions.DefaultContext / Math.Max(1, longest));
-        return WithRecipes(fitted, data, FewestSteps, largestBatch, splitsExactly: false).WithData(report, _ => data);
+        return WithRecipes(fitted, data, FewestSteps, largestBatch).WithData(report, _ => data);
 
         TextDataset Open(CorpusSplit split, int? fixedLength) => new(split, target, fixedLength);
     }
@@ -295,14 +294,14 @@ public static class FineTuningWorkload
         };
     }
 
-    private static Workload WithRecipes(Workload workload, TrainingData data, int fewestSteps, int largestBatch, bool splitsExactly)
+    private static Workload WithRecipes(Workload workload, TrainingData data, int fewestSteps, int largestBatch)
     {
         JobSize size = workload.Size with { Samples = data.Train.Count };
         return workload with
         {
             Size = size,
             Defaults = Choose(size).Settings,
-            Recipes = (_, job) => new(Choose(job)) { SplitsExactly = splitsExactly, Growth = new(largestBatch, FewestGrownEpochSteps) },
+            Recipes = (_, job) => new(Choose(job)) { SplitsExactly = true, Growth = new(largestBatch, FewestGrownEpochSteps) },
         };
 
         Recipe Choose(JobSize job)

@@ -45,9 +45,14 @@ internal sealed class LanguageFineTuningTask : FineTuningTask
     public override Workload Check(TaskOptions options)
     {
         FineTuningOptions settings = SettingsOf(options);
-        settings = settings with { Context = settings.Context ?? (int?)options.Initial?.Description.Input?.Shape[0] };
-        ExampleContext? fitting = ExampleContext.For(options);
-        if (settings.Context is null) settings = settings with { ExampleContext = fitting };
+        bool grows = options.Resolved.Choose("fits-context", true);
+        if (settings.Context is null && options.Initial?.Description.Input?.Shape[0] is { } earlier)
+        {
+            settings = settings with { UsualContext = (int)earlier };
+            grows &= options.Resolved.Choose("grows-initial-context", true);
+        }
+
+        settings = settings with { GrowsContext = grows && settings.Context is null };
         return FineTuningWorkload.ForLanguageModel(Open(options), DescribeData(options), settings);
     }
 }

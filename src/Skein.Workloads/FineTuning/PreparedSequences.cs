@@ -16,6 +16,9 @@ namespace Skein.Workloads.FineTuning;
 internal sealed record PreparedSequences(
     string Format, CorpusSplit Training, CorpusSplit Test, DataReport Report, IReadOnlyCollection<int> EndTokens, string? TemplateSource)
 {
+    /// <summary>A context that Skein chooses or advises is a multiple of this, which suits sequence parallelism.</summary>
+    public const int ContextStep = 8;
+
     /// <summary>The samples that choose the step to keep; null if there are none.</summary>
     public CorpusSplit? Validation { get; private init; }
 
@@ -26,6 +29,9 @@ internal sealed record PreparedSequences(
 
     /// <summary>The most tokens that the model reads of a sample.</summary>
     public required int Context { get; init; }
+
+    /// <summary>The mean number of a training sample's tokens that are not learned.</summary>
+    public int MeanPrompt { get; private init; }
 
     /// <summary>How the test samples were chosen.</summary>
     public required HeldOutRows HeldOut { get; init; }
@@ -38,13 +44,24 @@ internal sealed record PreparedSequences(
     public static PreparedSequences Prepare(PretrainedModel model, LanguageData data, FineTuningOptions options)
     {
         int usual = FineTuningWorkload.ContextOf(model, options);
-        Preparation first = Begin(usual);
-        if (options.ExampleContext is not { } fitting || usual == model.Context) return first.Run();
+        if (!options.GrowsContext) return Begin(usual).Run();
 
-        // Only data with longer examples is tokenized twice.
-        Contents? contents = first.ReadUnlessTooLong();
-        int context = first.Longest > usual ? fitting.Choose(model, usual, first.Longest, options) : usual;
-        return contents is not null && context == usual ? first.Split(contents) : Begin(context).Run();
+        // Only data with longer examples is tokenized again. A file that is refused hides the lengths of the files after it.
+        int context = usual;
+        Preparation last;
+        Contents? contents;
+        while (true)
+        {
+            last = Begin(context);
+            contents = last.ReadUnlessTooLong();
+            int needed = Math.Min(model.Context, (last.Longest + ContextStep - 1) / ContextStep * ContextStep);
+            if (needed <= context) break;
+            context = needed;
+        }
+
+        // The context decides the rows, so a run keeps its own.
+        int chosen = context == usual ? usual : Math.Clamp(options.Resolved!.Choose("example-context", context), usual, model.Context);
+        return contents is not null && chosen == context ? last.Split(contents) : Begin(chosen).Run();
 
         Preparation Begin(int tokens) => new(model, data, tokens, options, options.Rules.ValidatesFineTunes);
     }
@@ -184,6 +201,7 @@ internal sealed record PreparedSequences(
                 Validation = validated,
                 Audit = audit,
                 Context = context,
+                MeanPrompt = (int)((training.Tokens - training.Learned) / training.Sequences),
                 Saved = saved,
                 HeldOut = sources.DescribeHeldOut(sources.Training.IsText, Request),
                 UnseenTest = unseenTest,

@@ -48,11 +48,7 @@ internal sealed class TransformerMiniature(
     /// <summary>Turns the stand-in's times and traffic into those of the model, on samples of so many tokens.</summary>
     public ModelProfile Enlarge(ModelProfile measured, int tokens)
     {
-        // The matrices of a pretrained model are placeholders until they are loaded.
-        using var outline = new Gpt(excerpt with { IsPretrained = true });
-        using var probe = new TensorProbe(outline, [], createTensorPlan());
-        ParameterProfile[][] parameters = LayerParameters.List(outline, outline.Layers, probe);
-
+        (ParameterProfile[][] parameters, IReadOnlyList<TensorLimit>? limits) = DescribeExcerpt();
         int timedTokens = Math.Min(tokens, MaxTokens);
         double length = (double)tokens / timedTokens;
         double states = length * shape.Width / Small.Width;
@@ -63,9 +59,25 @@ internal sealed class TransformerMiniature(
         {
             Layers = [.. measured.Layers.Select((layer, index) => Enlarge(layer, parameters[index], work[index], states))],
             Loss = Enlarge(measured.Loss, [], logits, states: 1),
-            TensorLimits = probe.Limits(),
+            TensorLimits = limits,
         };
         return enlarged.AddBlocks(shape.Layers - excerpt.Layers);
+    }
+
+    /// <summary>Returns the model's times and traffic on a GPU, on samples of so many tokens. It measures nothing.</summary>
+    public ModelProfile ModelOnGpu(double tokens, MemoryUse use)
+    {
+        (ParameterProfile[][] parameters, IReadOnlyList<TensorLimit>? limits) = DescribeExcerpt();
+        ModelProfile profile = new GpuRoofline(shape, tokens, use).CreateProfile(parameters) with { TensorLimits = limits };
+        return profile.AddBlocks(shape.Layers - excerpt.Layers);
+    }
+
+    private (ParameterProfile[][] Parameters, IReadOnlyList<TensorLimit>? Limits) DescribeExcerpt()
+    {
+        // The matrices of a pretrained model are placeholders until they are loaded.
+        using var outline = new Gpt(excerpt with { IsPretrained = true });
+        using var probe = new TensorProbe(outline, [], createTensorPlan());
+        return (LayerParameters.List(outline, outline.Layers, probe), probe.Limits());
     }
 
     private static LayerProfile Enlarge(LayerProfile layer, ParameterProfile[] parameters, double work, double states)

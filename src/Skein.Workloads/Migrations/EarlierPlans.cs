@@ -29,6 +29,7 @@ internal static class EarlierPlans
         ("model", "fits-context", "False"),
         ("model", "floor-at-zero", "False"),
         ("model", "group-norm", "True"),
+        ("model", "grows-initial-context", "False"),
         ("model", "object-pixels", "16"),
         ("model", "qsgd-feedback", "False"),
         ("model", "shared-pixel-range", "False"),

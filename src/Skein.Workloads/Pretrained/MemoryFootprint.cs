@@ -16,6 +16,9 @@ internal sealed class MemoryFootprint(PretrainedModel model, int tokens)
     // .NET with LibTorch, and the logits of one chunk of the loss in their three forms.
     private const double Runtime = 310e6, LossChunk = 400e6;
 
+    // In bfloat16 on a GPU, a chunk has up to so many bytes of logits, and up to this share of the card.
+    private const double GpuLossChunk = 1 << 30, GpuLossShare = 1.0 / 32;
+
     // The tokenizer's tables.
     private const double BytesPerToken = 800;
 
@@ -27,10 +30,36 @@ internal sealed class MemoryFootprint(PretrainedModel model, int tokens)
     private readonly MappedModule[][] layers =
         [.. model.Modules(model.Config.Shape).GroupBy(static module => module.Own.Split('.')[1], static (_, all) => all.ToArray())];
 
+    /// <summary>The length of the longest sequence.</summary>
+    public int Tokens => tokens;
+
+    /// <summary>The tokens of a usual prompt. A context that is no longer leaves nothing to learn.</summary>
+    public int PromptTokens { get; init; }
+
+    /// <summary>Returns the weights of the embeddings, of each block, and of the head.</summary>
+    public LayerWeights[] WeighLayers(MemoryUse use) => Array.ConvertAll(layers, modules => Weigh(modules, use));
+
+    /// <summary>Returns the longest shorter context that fits, and keeps some of a usual answer; null if there is none.</summary>
+    public int? FindContext(Func<int, bool> fits)
+    {
+        const int Step = FineTuning.PreparedSequences.ContextStep;
+        int min = (PromptTokens / Step) + 2;
+        int max = (tokens - 1) / Step;
+        if (min > max || !fits(min * Step)) return null;
+        while (min < max)
+        {
+            int middle = (min + max + 1) / 2;
+            if (fits(middle * Step)) min = middle;
+            else max = middle - 1;
+        }
+
+        return min * Step;
+    }
+
     /// <summary>Returns the largest worker's peak in bytes, the final save included.</summary>
     public double Estimate(MemoryUse use)
     {
-        LayerWeights[] weights = Array.ConvertAll(layers, modules => Weigh(modules, use));
+        LayerWeights[] weights = WeighLayers(use);
         int[] stages = CutIntoStages(weights, use);
         // A tied head is a copy only on a stage of its own.
         if (shape.TiesEmbeddings && stages.Length == 1)
@@ -52,6 +81,14 @@ internal sealed class MemoryFootprint(PretrainedModel model, int tokens)
         }
 
         return peak + (use.IsOnGpu ? 0 : Runtime + (BytesPerToken * shape.Vocabulary));
+    }
+
+    private static double EstimateLossChunk(double float32Logits, MemoryUse use)
+    {
+        double composed = Math.Min(3 * float32Logits, LossChunk);
+        if (use is not ({ IsOnGpu: true } and ({ IsBFloat16: true } or { AutocastType: ScalarType.BFloat16 }))) return composed;
+        double limit = Math.Min(GpuLossChunk, (GpuLossShare * use.GpuCapacity) ?? GpuLossChunk);
+        return Math.Max(composed, Math.Min(float32Logits / 2, limit));
     }
 
     private static double CountInFlight(MemoryUse use, int stages, int stage) => use.Schedule is { } schedule
@@ -112,8 +149,9 @@ internal sealed class MemoryFootprint(PretrainedModel model, int tokens)
     private double EstimateActivations(MemoryUse use, int blocks, double inFlight, bool hasHead)
     {
         int ranks = use.Mesh[MeshShape.Tensor];
-        double positions = (double)use.MicroBatch * tokens;
-        double scores = (shape.AttentionDropout > 0 ? 3.0 : CausalAttention.IsShort(tokens) ? 1 : 0) * shape.Heads * tokens;
+        int length = use.Context ?? tokens;
+        double positions = (double)use.MicroBatch * length;
+        double scores = (shape.AttentionDropout > 0 ? 3.0 : CausalAttention.IsShort(length) ? 1 : 0) * shape.Heads * length;
         double divided = (5.0 * shape.Heads * shape.HeadWidth) + ((shape.IsGated ? 4.0 : 2.0) * shape.InnerWidth) + scores;
         double block = (4.0 * shape.Width) + (divided / ranks);
         // On a CPU, bfloat16 saves little here, since norms, adapters and attention keep float32 copies.
@@ -125,7 +163,7 @@ internal sealed class MemoryFootprint(PretrainedModel model, int tokens)
         double logits = shape.Encoder is null && hasHead ? bytes * shape.Vocabulary / ranks : 0;
         // These replace the output projection, which then cannot compute the loss in chunks.
         bool holdsLogits = ranks > 1 || use is { Schedule.SplitsBackward: true, Lora: null };
-        if (!holdsLogits) return stored + Math.Max(working, Math.Min(3 * logits, LossChunk));
+        if (!holdsLogits) return stored + Math.Max(working, EstimateLossChunk(logits, use));
         return stored + ((inFlight - 1) * logits) + Math.Max(working, 3 * logits);
     }
 }

@@ -34,13 +34,23 @@ internal sealed class WeightMemory(LayerWeights[] layers, MemoryUse use)
     /// <summary>Returns the peak, given that of the activations.</summary>
     public double EstimatePeak(double activations)
     {
-        // Autocast's copies of the weights stay until the backward pass.
-        if (use is { IsMixed: true, RecomputesActivations: false }) activations += sizeof(ushort) * (trained + recast);
+        bool keepsCopies = use is { IsOnGpu: true, AutocastType: ScalarType.BFloat16, Zero: 0 };
+        double kept = keepsCopies ? sizeof(ushort) * trained : 0;
+        activations += sizeof(ushort) * CountCastWeights(keepsCopies);
         bool hasCopy = use is { SavesCheckpoints: true, IsOnGpu: false };
         int weightCopies = use.KeepsBest ? 2 : 1;
         double checkpoint = hasCopy ? ((sizeof(float) * updated * weightCopies) + OptimizerBytes) / replicas : 0;
         double best = use is { KeepsBest: true, IsOnGpu: false } ? sizeof(float) * updated / (use.Zero == 0 ? 1 : replicas) : 0;
-        return checkpoint + best + (use.Zero == 0 ? EstimateReplica(activations) : EstimateShard(activations));
+        return checkpoint + best + kept + (use.Zero == 0 ? EstimateReplica(activations) : EstimateShard(activations));
+    }
+
+    // Autocast's copies of the weights stay until the backward pass, unless ZeRO 3 frees them with their layer.
+    private double CountCastWeights(bool keepsCopies)
+    {
+        if (!use.IsMixed) return 0;
+        if (use.Zero == 3) return layers.Max(static layer => layer.Trained + layer.Recast);
+        if (use.RecomputesActivations) return 0;
+        return keepsCopies ? recast : trained + recast;
     }
 
     private double CountTrainedBytes(LayerWeights layer) =>

@@ -1,5 +1,3 @@
-using Skein.Workloads.Pretrained;
-
 namespace Skein.Workloads.Pretraining;
 
 /// <summary>
@@ -30,9 +28,8 @@ internal static class PretrainingRecipe
 
     /// <summary>Returns a workload with the recipes for its model and its training split.</summary>
     /// <param name="workload">The workload, fitted to its data.</param>
-    /// <param name="model">Its model.</param>
     /// <param name="tokens">The budget; null for whole epochs.</param>
-    public static Workload Apply(Workload workload, PretrainedModel model, long? tokens)
+    public static Workload Apply(Workload workload, long? tokens)
     {
         JobSize size = workload.Size with { Tokens = tokens };
         return workload with
@@ -41,7 +38,7 @@ internal static class PretrainingRecipe
             EstimateMemory = use =>
                 workload.EstimateMemory!(use.HasFullBatches ? use : use with { Samples = (int)Math.Min(use.Samples, size.Samples) }),
             Defaults = Choose(size).Classic.Settings,
-            Recipes = (_, job) => Choose(job) with { SplitsExactly = !model.Config.Shape.HasDropout },
+            Recipes = (_, job) => Choose(job) with { SplitsExactly = true },
         };
     }
 

@@ -78,7 +78,7 @@ internal sealed class PretrainingTask : FineTuningTask
 
         Workload Fit(Workload workload, DataReport report, TrainingData splits)
         {
-            workload = PretrainingRecipe.Apply(Rename(workload, model, context, options), model, request.Tokens);
+            workload = PretrainingRecipe.Apply(Rename(workload, model, context, options), request.Tokens);
             notices.AddRange(PretrainingRecipe.NoteRepetitions(workload));
             report = new([.. report.Lines, DescribeSize(model)], [.. report.Notices, .. notices]);
             return workload.WithData(report, _ => splits);

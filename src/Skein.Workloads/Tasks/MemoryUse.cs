@@ -8,9 +8,6 @@ namespace Skein.Workloads.Tasks;
 /// <param name="OptimizerStates">The optimizer's values for each trained parameter: 2 for Adam.</param>
 internal sealed record MemoryUse(int Samples, int MicroBatches, int OptimizerStates)
 {
-    /// <summary>The environment variable that replaces a host's memory limit.</summary>
-    public const string LimitVariable = "SKEIN_TRAIN_MEMORY";
-
     /// <summary>The most samples in a forward pass.</summary>
     public int MicroBatch => ((Samples - 1) / MicroBatches) + 1;
 
@@ -46,6 +43,12 @@ internal sealed record MemoryUse(int Samples, int MicroBatches, int OptimizerSta
 
     /// <summary>Whether the estimate is of a GPU's tensors, rather than of a whole process.</summary>
     public bool IsOnGpu { get; init; }
+
+    /// <summary>The bytes of that GPU; null if they are unknown.</summary>
+    public long? GpuCapacity { get; init; }
+
+    /// <summary>A shorter context than the job's; null for its own.</summary>
+    public int? Context { get; init; }
 
     /// <summary>Whether the optimizer is Muon, which keeps only one state for the hidden matrices.</summary>
     public bool UsesMuon { get; init; }

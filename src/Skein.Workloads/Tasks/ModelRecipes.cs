@@ -5,7 +5,7 @@ namespace Skein.Workloads.Tasks;
 /// <param name="Muon">The recipe that new jobs prefer; null if the model has none.</param>
 internal sealed record ModelRecipes(Recipe Classic, Recipe? Muon = null)
 {
-    /// <summary>Whether the model learns the same from any micro-batches, up to rounding. Dropout and batch norm rule that out.</summary>
+    /// <summary>Whether micro-batches change only the rounding and dropout's random masks. Batch norm rules that out.</summary>
     public bool SplitsExactly { get; init; }
 
     /// <summary>Null if the batches do not grow, or already suit the data.</summary>

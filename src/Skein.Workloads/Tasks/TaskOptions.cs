@@ -150,10 +150,6 @@ internal sealed record TaskOptions
     [JsonIgnore]
     public (int Local, int Total) Workers { get; init; } = (1, 1);
 
-    /// <summary>Whether the workers train on GPUs.</summary>
-    [JsonIgnore]
-    public bool IsOnGpu { get; init; }
-
     /// <summary>Whether the strategy needs all batches to have the same shape.</summary>
     public bool NeedsFixedShapes { get; init; }
 

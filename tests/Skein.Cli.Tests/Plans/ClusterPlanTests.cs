@@ -65,11 +65,12 @@ public sealed class ClusterPlanTests : IDisposable
 
         PlanPrediction chosen = Assert.Single(Rank(new(job), 8 * Gibibyte));
         PlanPrediction given = Assert.Single(Rank(new(job with { GradientAccumulation = 2 }), 8 * Gibibyte));
+        PlanPrediction roomy = Assert.Single(Rank(new(job with { GradientAccumulation = 2 }), 8000 * Gibibyte));
 
         Assert.InRange(chosen.MemoryBytes, 4 * Gibibyte, 8 * Gibibyte);
-        Assert.Equal(2, given.Plan.MicroBatches);
+        Assert.Equal((2, true), (given.Plan.MicroBatches, given.Plan.Recomputes));
         // Each of 2,048 sequences keeps over ten vectors of 768 values for 64 tokens in over ten layers.
-        Assert.InRange(given.MemoryBytes, 2048.0 * 10 * 768 * 64 * 10 * sizeof(float), double.MaxValue);
+        Assert.InRange(roomy.MemoryBytes, 2048.0 * 10 * 768 * 64 * 10 * sizeof(float), double.MaxValue);
     }
 
     [Fact]

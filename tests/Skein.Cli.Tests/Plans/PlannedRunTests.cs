@@ -189,22 +189,21 @@ public sealed class PlannedRunTests : IDisposable
     }
 
     [Theory]
-    [InlineData("PretrainingTask", true)]
-    [InlineData("LanguageModelTask", true)]
-    [InlineData("LanguageFineTuningTask", true)]
-    [InlineData("ImageClassificationTask", true)]
-    [InlineData("DetectionTask", true)]
-    [InlineData("SegmentationTask", true)]
-    [InlineData("TableNetworkTask", true)]
-    [InlineData("TextClassificationTask", false)]
-    public async Task A_recorded_micro_batch_applies_only_where_it_keeps_the_losses(string task, bool isSplit)
+    [InlineData("PretrainingTask")]
+    [InlineData("LanguageModelTask")]
+    [InlineData("LanguageFineTuningTask")]
+    [InlineData("ImageClassificationTask")]
+    [InlineData("DetectionTask")]
+    [InlineData("SegmentationTask")]
+    [InlineData("TableNetworkTask")]
+    public async Task A_recorded_micro_batch_keeps_the_losses(string task)
     {
         JobSpec job = CreateJob(task) with { BatchSize = 6, MaxSteps = 2 };
         TrainSummary whole = await NewTaskTests.TrainAsync(job);
 
         TrainSummary split = await NewTaskTests.TrainAsync(job with { Resolved = "micro-batch=2" });
 
-        Assert.Equal((1, isSplit ? 3 : 1), (whole.TrainingPlan!.GradientAccumulation, split.TrainingPlan!.GradientAccumulation));
+        Assert.Equal((1, 3), (whole.TrainingPlan!.GradientAccumulation, split.TrainingPlan!.GradientAccumulation));
         Assert.Equal(whole.LossHistory[1], split.LossHistory[1], 1e-4 * whole.LossHistory[1]);
     }
 

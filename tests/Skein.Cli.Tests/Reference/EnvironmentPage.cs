@@ -20,6 +20,10 @@ internal static class EnvironmentPage
                 The memory that a job [may use](../scale/storage.md) on each machine, such as `32GiB`. Skein refuses a job that certainly
                 needs more. The default is the memory of the machine or container.
                 """),
+            new("SKEIN_GPU_MEMORY", """
+                The memory that each worker may use on its GPU, such as `20GiB`. Skein sizes the micro-batches for it, and refuses a
+                transformer whose estimate exceeds it. The default is the memory that is free when the job starts.
+                """),
             new("SKEIN_DATA_MEMORY", """
                 The size of a table's encoded rows above which they are streamed from disk, such as `2GiB`. It also limits the memory for
                 decoded images.
