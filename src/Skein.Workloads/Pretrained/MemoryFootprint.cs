@@ -1,6 +1,7 @@
 using System.IO.Enumeration;
 using Skein.Training;
 using Skein.Training.Kernels.Attention;
+using Skein.Training.Kernels.CrossEntropy;
 using Skein.Training.Kernels.Products;
 using Skein.Training.Planning;
 using Skein.Training.Strategies.Pipeline;
@@ -15,9 +16,6 @@ internal sealed class MemoryFootprint(PretrainedModel model, int tokens)
 {
     // .NET with LibTorch, and the logits of one chunk of the loss in their three forms.
     private const double Runtime = 310e6, LossChunk = 400e6;
-
-    // In bfloat16 on a GPU, a chunk has up to so many bytes of logits, and up to this share of the card.
-    private const double GpuLossChunk = 1 << 30, GpuLossShare = 1.0 / 32;
 
     // The tokenizer's tables.
     private const double BytesPerToken = 800;
@@ -83,13 +81,10 @@ internal sealed class MemoryFootprint(PretrainedModel model, int tokens)
         return peak + (use.IsOnGpu ? 0 : Runtime + (BytesPerToken * shape.Vocabulary));
     }
 
-    private static double EstimateLossChunk(double float32Logits, MemoryUse use)
-    {
-        double composed = Math.Min(3 * float32Logits, LossChunk);
-        if (use is not ({ IsOnGpu: true } and ({ IsBFloat16: true } or { AutocastType: ScalarType.BFloat16 }))) return composed;
-        double limit = Math.Min(GpuLossChunk, (GpuLossShare * use.GpuCapacity) ?? GpuLossChunk);
-        return Math.Max(composed, Math.Min(float32Logits / 2, limit));
-    }
+    // A GPU may lack the fused loss, and then keeps twice the bytes of float32 logits.
+    private static double EstimateLossChunk(double logitBytes, MemoryUse use) => use.IsOnGpu
+        ? Math.Min(2 * logitBytes, CrossEntropyOperator.CountChunkBytes(use.GpuCapacity))
+        : Math.Min(3 * logitBytes, LossChunk);
 
     private static double CountInFlight(MemoryUse use, int stages, int stage) => use.Schedule is { } schedule
         ? ActivationMemory.MaxInFlight(schedule, stages, stage, use.MicroBatches).Average()

@@ -34,7 +34,8 @@ internal sealed class WeightMemory(LayerWeights[] layers, MemoryUse use)
     /// <summary>Returns the peak, given that of the activations.</summary>
     public double EstimatePeak(double activations)
     {
-        bool keepsCopies = use is { IsOnGpu: true, AutocastType: ScalarType.BFloat16, Zero: 0 };
+        // A whole model keeps its RoundedWeights for the whole fit.
+        bool keepsCopies = use is { IsOnGpu: true, AutocastType: ScalarType.BFloat16, Zero: 0 } && use.Mesh.WorldSize == replicas;
         double kept = keepsCopies ? sizeof(ushort) * trained : 0;
         activations += sizeof(ushort) * CountCastWeights(keepsCopies);
         bool hasCopy = use is { SavesCheckpoints: true, IsOnGpu: false };
