@@ -8,6 +8,7 @@ using Skein.Training.LibTorch.Platforms;
 using Skein.Training.LibTorch.Probes;
 using Skein.Training.Models;
 using Skein.Training.Optimizers;
+using Skein.Training.Strategies.Sharded;
 using Skein.Workloads.Trees.Federated;
 using TorchSharp;
 
@@ -98,6 +99,11 @@ internal sealed record Patch(string Name, Action Probe)
         {
             Purpose = "reports the errors of those two kernels",
             Fallback = "an error in their operators does not name its cause",
+        },
+        new(CastKernel.Probe)
+        {
+            Purpose = "frees autocast's copies of the weights under ZeRO stage 3",
+            Fallback = "ZeRO stage 3 refuses mixed precision",
         },
         new(TorchScript.Probe)
         {

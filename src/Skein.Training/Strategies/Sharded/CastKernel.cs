@@ -1,5 +1,6 @@
 using System.Runtime.InteropServices;
 using Skein.Core;
+using Skein.Training.LibTorch.Probes;
 using TorchSharp;
 using static TorchSharp.torch;
 
@@ -20,10 +21,32 @@ internal static unsafe class CastKernel
     private static OperatorKernels[] registered = [];
     private static int users;
 
-    /// <summary>Registers the kernel until the result is disposed; null if this build of LibTorch does not allow it.</summary>
-    public static IDisposable? Register()
+    public static PatchProbe Probe { get; } = new("cast-kernel", Test);
+
+    /// <summary>Registers the kernel until the result is disposed.</summary>
+    /// <exception cref="NotSupportedException">The <see cref="Probe"/> has failed.</exception>
+    public static IDisposable Register()
     {
-        if (!OperatorKernels.AreSupported || !LockedTensor.IsSupported) return null;
+        Probe.Require("ZeRO stage 3 in mixed precision");
+        return Acquire();
+    }
+
+    private static void Test()
+    {
+        OperatorKernels.Probe.Require("a kernel in C#");
+        Tensor source = full([2], 1.5, float64, CPU, requires_grad: true);
+        using Tensor locked = LockedTensor.Like(source, "refused by a probe");
+        using IDisposable kernel = Acquire();
+        Tensor narrow = source.to(float32);
+        bool isCast = narrow is { dtype: ScalarType.Float32, requires_grad: true } && narrow[0].ToDouble() == 1.5;
+        bool isCopied = BorrowedTensor.StorageAddress(source.to(float64, copy: true)) != BorrowedTensor.StorageAddress(source);
+        PatchProbe.Expect(isCast && isCopied, "the arguments of a cast have an unknown layout");
+        string? error = PatchProbe.FindError(() => locked.to(float32).neg());
+        PatchProbe.Expect(error is not null, "a failed cast gives no error");
+    }
+
+    private static OnDispose Acquire()
+    {
         lock (Gate)
         {
             if (users++ > 0) return new OnDispose(Release);

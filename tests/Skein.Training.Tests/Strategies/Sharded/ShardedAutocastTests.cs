@@ -62,12 +62,11 @@ public sealed class ShardedAutocastTests
         using DisposeScope scope = NewDisposeScope();
         // The numbers stand for float64 and channels-last.
         using var script = jit.compile("def cast(x: Tensor) -> Tensor:\n    return x.to(7, False, False, 2)\n");
-        using IDisposable? kernel = CastKernel.Register();
+        using IDisposable kernel = CastKernel.Register();
         Tensor values = tensor([1.5f, -2.5f], requires_grad: true);
 
         (values.to(float64) * 3).sum().backward();
 
-        Assert.NotNull(kernel);
         Assert.Equal([3f, 3f], values.grad!.data<float>());
         Assert.Equal([1L, -2L], values.to(int64).data<long>());
         Assert.Equal([24L, 1, 8, 2], ((Tensor)script.invoke("cast", zeros(1, 2, 3, 4))).stride());
