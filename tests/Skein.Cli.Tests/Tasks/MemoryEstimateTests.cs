@@ -36,9 +36,9 @@ public sealed partial class MemoryEstimateTests : IDisposable
     [InlineData(2, 1024, "8GiB", "", 601, 616)]
     [InlineData(1, 1024, "8GiB", "", 601, 616)]
     [InlineData(2, 560, "8GiB", "", 560, 560)]
-    [InlineData(2, 1024, "100MiB", "", 512, 512)]
+    [InlineData(2, 1024, "100MiB", "", 601, 616)]
     [InlineData(2, 1024, "8GiB", "defaults=released", 512, 512)]
-    public void A_fine_tune_fits_its_context_to_the_examples_within_the_model_and_the_memory(
+    public void A_fine_tune_fits_its_context_to_the_examples_within_the_model_whatever_the_memory(
         int oneLongIn, int modelContext, string memory, string resolved, int min, int max)
     {
         string model = Directory.CreateDirectory(Path.Combine(folder, "base")).FullName;
