@@ -1,5 +1,6 @@
 using System.Text.Json.Nodes;
 using Skein.Training;
+using Skein.Training.Kernels.Convolutions;
 using Skein.Training.LibTorch;
 using Skein.Workloads.Models;
 

@@ -1,4 +1,4 @@
-using Skein.Training.Data;
+using Skein.Training.Kernels.Convolutions;
 using static TorchSharp.torch;
 
 namespace Skein.Workloads.Tests;

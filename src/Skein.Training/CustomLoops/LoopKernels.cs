@@ -1,6 +1,7 @@
 using System.Reflection;
 using Skein.Training.CustomLoops.Review;
 using Skein.Training.Kernels.Attention;
+using Skein.Training.Kernels.Convolutions;
 using Skein.Training.Kernels.Noise;
 using Skein.Training.Kernels.Products;
 using static TorchSharp.torch;

@@ -93,7 +93,7 @@ internal abstract class GraphOperator
             }
 
             foreach (Tensor? gradient in handedOver) gradient?.MoveToOuterDisposeScope();
-            return [.. handedOver!, null!];
+            return [.. (Tensor[])handedOver!, null!];
         }
 
         private static Tensor?[] ComputeGradients(autograd.AutogradContext context, Call call, List<Tensor> given)

@@ -1,4 +1,5 @@
 using Skein.Training.CustomLoops;
+using Skein.Training.Kernels.Convolutions;
 using Skein.Training.Models;
 using TorchSharp.Modules;
 using static Skein.Training.Tests.LoopKit;

@@ -1,6 +1,6 @@
 using static TorchSharp.torch;
 
-namespace Skein.Training.Data;
+namespace Skein.Training.Kernels.Convolutions;
 
 /// <summary>Converts image tensors to the channels-last memory format.</summary>
 internal static class ImageLayout

@@ -1,10 +1,9 @@
-using Skein.Training.Data;
 using TorchSharp;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 using Layer = TorchSharp.torch.nn.Module<TorchSharp.torch.Tensor, TorchSharp.torch.Tensor>;
 
-namespace Skein.Training.CustomLoops;
+namespace Skein.Training.Kernels.Convolutions;
 
 /// <summary>
 /// Consecutive layers of a <see cref="Sequential"/>, from a convolution to a pooling layer, that train in the channels-last layout. Hooks
