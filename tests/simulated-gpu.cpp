@@ -68,8 +68,15 @@ std::atomic<bool> keepsFreed;
 // Above 0 inside an operator, whose copies to and from the CPU are the simulation's own.
 thread_local int depth = 0;
 
+// Skein checks each of its kernels once, on a thread of its own. That work belongs to no step.
+bool IsChecking() {
+  char thread[16] = "";
+  pthread_getname_np(pthread_self(), thread, sizeof thread);
+  return std::string_view(thread).find("Skein kernel") == 0;
+}
+
 void Count(Counter counter, int device, const std::string& what) {
-  if (depth > 0) return;
+  if (depth > 0 || IsChecking()) return;
   counts[device][counter]++;
   static const char* path = std::getenv("SIMULATED_GPU_LOG");
   static FILE* log = path == nullptr ? nullptr : std::fopen(path, "a");

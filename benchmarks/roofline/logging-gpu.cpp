@@ -50,12 +50,6 @@ void RunAndLog(const c10::OperatorHandle& op, torch::jit::Stack* stack);
 namespace {
 using Values = std::vector<c10::IValue>;
 
-bool IsChecking() {
-  char thread[16] = "";
-  pthread_getname_np(pthread_self(), thread, sizeof thread);
-  return std::string_view(thread).find("Skein kernel") == 0;
-}
-
 void Append(const std::string& line) {
   static FILE* log = std::fopen(std::getenv("ROOFLINE_LOG"), "a");
   std::fprintf(log, "%s\n", line.c_str());
