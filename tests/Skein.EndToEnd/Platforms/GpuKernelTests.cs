@@ -82,7 +82,7 @@ public sealed class GpuKernelTests : IDisposable
         Assert.InRange(expected[^1], 0, 0.95 * expected[0]);
         Assert.DoesNotContain(process.Errors, static line => line.Contains("slower operators", StringComparison.Ordinal));
         if (!File.Exists(log)) return;
-        // A kernel's check launches it at most four times.
+        // Each of the six steps launches every kernel.
         string[] launches = [.. File.ReadLines(log).Where(static line => line.StartsWith("0 launch ", StringComparison.Ordinal))];
         Assert.All(
             Kernels.Concat(Split(kernels)),
