@@ -68,7 +68,8 @@ std::atomic<bool> keepsFreed;
 // Above 0 inside an operator, whose copies to and from the CPU are the simulation's own.
 thread_local int depth = 0;
 
-// Skein checks each of its kernels once, on a thread of its own. That work belongs to no step.
+// Skein checks each of its kernels once, on a thread of its own. That work belongs to no step, and its megabyte or two would
+// outweigh the tests' models, so neither is counted.
 bool IsChecking() {
   char thread[16] = "";
   pthread_getname_np(pthread_self(), thread, sizeof thread);
@@ -97,12 +98,12 @@ struct Access {
 
 struct Block {
   void* host;
-  size_t bytes;
+  size_t bytes, counted;
   DeviceIndex device;
 
   static void Free(void* context) {
     std::unique_ptr<Block> block(static_cast<Block*>(context));
-    counts[block->device][BytesInUse] -= block->bytes;
+    counts[block->device][BytesInUse] -= block->counted;
     // TorchSharp waits for the finalizers when a device is full. They must not wait for another rank's stream, which waits for that rank,
     // so their blocks are left as they are.
     char thread[16] = "";
@@ -126,18 +127,20 @@ void CountPeak(long bytes) {
 
 struct DeviceMemory final : c10::DeviceAllocator {
   DataPtr allocate(size_t bytes) override {
+    size_t counted = IsChecking() ? 0 : bytes;
     long number = ++counts[currentDevice][Allocations], full = fullAt[currentDevice];
     static const char* capacity = std::getenv("SIMULATED_GPU_BYTES");
-    bool fits = (full == 0 || number < full) && (capacity == nullptr || counts[currentDevice][BytesInUse] + bytes <= std::stoul(capacity));
+    bool hasRoom = capacity == nullptr || counts[currentDevice][BytesInUse] + counted <= std::stoul(capacity);
+    bool fits = hasRoom && (full == 0 || number < full);
     TORCH_CHECK_WITH(OutOfMemoryError, bytes == 0 || fits, "CUDA out of memory. Tried to allocate ", bytes, " bytes.",
                      capacity == nullptr ? "" : c10::str(" The GPU has a total capacity of ", capacity, " bytes."));
-    long inUse = counts[currentDevice][BytesInUse] += bytes;
+    long inUse = counts[currentDevice][BytesInUse] += counted;
     CountPeak(inUse);
     if (inUse > counts[currentDevice][ReservedBytes]) counts[currentDevice][ReservedBytes] = inUse;
-    counts[currentDevice][TotalBytes] += bytes;
+    counts[currentDevice][TotalBytes] += counted;
     void* host = c10::alloc_cpu(bytes);
     void* address = host == nullptr ? nullptr : reinterpret_cast<void*>(reinterpret_cast<uintptr_t>(host) | DeviceBit);
-    return {address, new Block{host, bytes, currentDevice}, &Block::Free, Device(kCUDA, currentDevice)};
+    return {address, new Block{host, bytes, counted, currentDevice}, &Block::Free, Device(kCUDA, currentDevice)};
   }
 
   void copy_data(void* to, const void* from, size_t bytes) const override { std::memcpy(HostAddress(to), HostAddress(from), bytes); }

@@ -112,8 +112,10 @@ public sealed class GpuTests : IDisposable
         Assert.Equal(await EvaluateAsync("{second}"), trained, Tolerance);
         Assert.Equal(await EvaluateAsync("{first}"), summary.GetProperty("initial_metrics").GetProperty(metric).GetDouble(), Tolerance);
 
+        // A language model is tested in its job's precision.
         async Task<double> EvaluateAsync(string run) =>
-            (await JsonAsync($"evaluate {run} {other}")).GetProperty("metrics").GetProperty(metric).GetDouble();
+            (await JsonAsync($"evaluate {run} {other}{(metric == "loss" ? " --device cuda --precision bf16-mixed" : "")}"))
+            .GetProperty("metrics").GetProperty(metric).GetDouble();
     }
 
     [Fact]
@@ -235,6 +237,7 @@ public sealed class GpuTests : IDisposable
         await TrainingResult.OfAsync(process);
         string[] step = ThirdStep();
         (int waits, int launches) = CountsOf(step);
+        TestContext.Current.TestOutputHelper!.WriteLine($"{launches} launches");
         Assert.Equal(0, waits);
         Assert.InRange(launches, 7, maxLaunches);
         Assert.Equal(
@@ -278,7 +281,7 @@ public sealed class GpuTests : IDisposable
     }
 
     [Theory]
-    [InlineData(1_000, "--model")]
+    [InlineData(10_000, "--model")]
     [InlineData(12_000_000, "--batch-size")]
     public async Task Full_gpu_ends_the_command_with_a_remedy(int bytes, string remedy)
     {

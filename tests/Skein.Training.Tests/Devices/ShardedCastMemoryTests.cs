@@ -1,3 +1,4 @@
+using Skein.Collectives;
 using Skein.Training.Data;
 using Skein.Training.Tests.Sharding;
 using static TorchSharp.torch;
@@ -37,7 +38,7 @@ public sealed class ShardedCastMemoryTests
                 () => TrainAsync("linear", MixedPrecision.BFloat16, layers: 3, _ => gpu.FillAfter(room)));
             gpu.FillAfter(-1);
 
-            if (error is not null) Assert.Contains("cuda:0 ran out of memory", error.Message, StringComparison.Ordinal);
+            Assert.Contains("cuda:0 ran out of memory", error?.Message, StringComparison.Ordinal);
         }
     }
 
@@ -48,6 +49,8 @@ public sealed class ShardedCastMemoryTests
         GC.WaitForPendingFinalizers();
         long[] peaks = await RankThreads.Run(Ranks, async group =>
         {
+            // A rank that fails leaves, as its process would.
+            await using ProcessGroup leaving = group;
             var gpu = new SimulatedGpu(group.Rank);
             long before = gpu.ResetPeak();
             using nn.Module<Tensor, Tensor> model = CastLayer.Stack(use, layers, Width);
