@@ -16,6 +16,10 @@ namespace Skein.Training.Models;
 /// </remarks>
 internal static class BackwardNotice
 {
+    // The engine has taken this gradient when the next notice is reached. Its dispose scope would keep it until the end of the pass.
+    [ThreadStatic]
+    private static Tensor? handedOver;
+
     /// <summary>The same tensor for the rest of the forward pass.</summary>
     /// <param name="tensor">Needs a gradient.</param>
     /// <param name="reached">Called in the backward pass, where an exception would end the process: must not throw.</param>
@@ -25,13 +29,19 @@ internal static class BackwardNotice
     /// <param name="tensor">Needs a gradient.</param>
     /// <param name="reached">Gets the tensor's gradient.</param>
     public static Tensor At(Tensor tensor, Action<Tensor> reached) =>
-        ChunkedCrossEntropy.IsRunning ? tensor : Identity.apply(tensor, reached);
+        ChunkedCrossEntropy.IsRunning ? tensor : UndefinedGradient.Apply<Identity>(tensor, reached);
 
     /// <summary>Like <see cref="At(Tensor, Action)"/>, and makes the pass continue to an earlier notice that nothing else uses.</summary>
     /// <param name="tensor">Needs a gradient.</param>
     /// <param name="earlier">The result of an earlier notice, which gets a gradient of zeros.</param>
     /// <param name="reached">Must not throw.</param>
-    public static Tensor Before(Tensor tensor, Tensor earlier, Action reached) => Joining.apply(tensor, earlier, reached);
+    public static Tensor Before(Tensor tensor, Tensor earlier, Action reached) => UndefinedGradient.Apply<Joining>(tensor, earlier, reached);
+
+    private static Tensor HandOver(autograd.AutogradContext context, Tensor gradient)
+    {
+        handedOver?.Dispose();
+        return handedOver = UndefinedGradient.Materialize(context, gradient);
+    }
 
     private sealed class Joining : autograd.SingleTensorFunction<Joining>
     {
@@ -44,6 +54,7 @@ internal static class BackwardNotice
             var earlier = (Tensor)vars[1];
             ctx.save_data(Reached, vars[2]);
             ctx.save_data(Earlier, new TensorKind(earlier.shape, earlier.dtype, earlier.device));
+            UndefinedGradient.Prepare(ctx, (Tensor)vars[0]);
             return ((Tensor)vars[0]).detach();
         }
 
@@ -52,7 +63,7 @@ internal static class BackwardNotice
             ((Action)ctx.get_data(Reached))();
             var earlier = (TensorKind)ctx.get_data(Earlier);
             using Tensor zero = zeros([], earlier.Type, earlier.Device);
-            return [grad_output, zero.expand(earlier.Shape), null!];
+            return [HandOver(ctx, grad_output), zero.expand(earlier.Shape), null!];
         }
 
         private sealed record TensorKind(long[] Shape, ScalarType Type, Device Device);
@@ -67,14 +78,16 @@ internal static class BackwardNotice
         public override Tensor forward(autograd.AutogradContext ctx, params object[] vars)
         {
             ctx.save_data(Reached, vars[1]);
+            UndefinedGradient.Prepare(ctx, (Tensor)vars[0]);
             // Not a view, which the next layer could not change in place.
             return ((Tensor)vars[0]).detach();
         }
 
         public override List<Tensor> backward(autograd.AutogradContext ctx, Tensor grad_output)
         {
-            ((Action<Tensor>)ctx.get_data(Reached))(grad_output);
-            return [grad_output, null!];
+            Tensor gradient = HandOver(ctx, grad_output);
+            ((Action<Tensor>)ctx.get_data(Reached))(gradient);
+            return [gradient, null!];
         }
     }
 }

@@ -61,11 +61,21 @@ internal sealed class RecomputedCall
     {
         recompute = again;
         needsGradient = Array.ConvertAll(inputs, static input => input.requires_grad);
-        List<Tensor> outputs = Recomputation.apply([this, first, pass.Anchor.Input, .. inputs]);
+        // After the forward pass, TorchSharp creates an unused tensor like each output, which on a GPU would double the stored bytes.
+        DisposeScope? unused = null;
+        List<Tensor> outputs = Recomputation.apply([this, (Func<List<Tensor>>)RunFirst, pass.Anchor.Input, .. inputs]);
+        using (unused) unused!.MoveToOuter(outputs);
         if (!isChecked) return outputs;
         check.CheckFields(layer);
         sample = RecomputationCheck.Sample(outputs);
         return outputs;
+
+        List<Tensor> RunFirst()
+        {
+            List<Tensor> results = first();
+            unused = NewDisposeScope();
+            return results;
+        }
     }
 
     /// <summary>Returns the error for a layer that has modified its input.</summary>

@@ -1,3 +1,4 @@
+using TorchSharp;
 using static TorchSharp.torch;
 
 namespace Skein.Training.Models;
@@ -8,6 +9,15 @@ namespace Skein.Training.Models;
 /// </summary>
 internal static class UndefinedGradient
 {
+    /// <summary>
+    /// Applies a function that calls <see cref="Prepare"/>, and frees TorchSharp's tensor at once: it is as large as the output.
+    /// </summary>
+    public static Tensor Apply<TFunction>(params object[] arguments) where TFunction : autograd.SingleTensorFunction<TFunction>, new()
+    {
+        using DisposeScope scope = NewDisposeScope();
+        return autograd.SingleTensorFunction<TFunction>.apply(arguments).MoveToOuterDisposeScope();
+    }
+
     /// <summary>Call it in the forward pass, with a tensor like each output.</summary>
     public static void Prepare(autograd.AutogradContext context, params ReadOnlySpan<Tensor> outputs)
     {

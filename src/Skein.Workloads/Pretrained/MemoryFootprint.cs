@@ -81,10 +81,13 @@ internal sealed class MemoryFootprint(PretrainedModel model, int tokens)
         return peak + (use.IsOnGpu ? 0 : Runtime + (BytesPerToken * shape.Vocabulary));
     }
 
-    // A GPU may lack the fused loss, and then keeps twice the bytes of float32 logits.
-    private static double EstimateLossChunk(double logitBytes, MemoryUse use) => use.IsOnGpu
-        ? Math.Min(2 * logitBytes, CrossEntropyOperator.CountChunkBytes(use.GpuCapacity))
-        : Math.Min(3 * logitBytes, LossChunk);
+    private static double EstimateLossChunk(double logitBytes, MemoryUse use)
+    {
+        if (!use.IsOnGpu) return Math.Min(3 * logitBytes, LossChunk);
+        // The fused loss overwrites the logits with their gradient. It lacks float16, which keeps float32 probabilities beside both.
+        double copies = use.AutocastType == ScalarType.Float16 ? 2 : use.IsMixed || use.IsBFloat16 ? 0.5 : 1;
+        return Math.Min(copies * logitBytes, CrossEntropyOperator.CountChunkBytes(use.GpuCapacity));
+    }
 
     private static double CountInFlight(MemoryUse use, int stages, int stage) => use.Schedule is { } schedule
         ? ActivationMemory.MaxInFlight(schedule, stages, stage, use.MicroBatches).Average()
@@ -141,16 +144,32 @@ internal sealed class MemoryFootprint(PretrainedModel model, int tokens)
         return sizeof(float) * Math.Min(largest, HalfLinear.BlockElements);
     }
 
+    // The size of a block's activations for one token, in float32 values.
+    private double CountStoredFloats(MemoryUse use, int length)
+    {
+        int ranks = use.Mesh[MeshShape.Tensor];
+        double queries = shape.Heads * shape.HeadWidth;
+        bool isBFloat16OnGpu = use.IsOnGpu && (use.IsBFloat16 || use.AutocastType == ScalarType.BFloat16);
+        if (isBFloat16OnGpu && shape is { IsGated: true, Normalization: Normalization.RootMeanSquare, AttentionDropout: 0 })
+        {
+            // The fused kernels keep only their inputs, and all of those but the residual stream have 16 bits.
+            double projected = (queries + (shape.KeyValueHeads * shape.HeadWidth)) * (shape.NormalizesQueries ? 1.5 : 1);
+            int widths = (use.IsBFloat16 ? 2 : 3) + (shape.NormalizesOutputs ? 1 : 0);
+            return (widths * shape.Width) + ((projected + (1.5 * shape.InnerWidth)) / ranks);
+        }
+
+        double scores = (shape.AttentionDropout > 0 ? 3.0 : CausalAttention.IsShort(length) ? 1 : 0) * shape.Heads * length;
+        double block = (4.0 * shape.Width) + (((5 * queries) + ((shape.IsGated ? 4.0 : 2.0) * shape.InnerWidth) + scores) / ranks);
+        // On a CPU, bfloat16 saves little here, since norms, adapters and attention keep float32 copies.
+        return use.IsOnGpu && (use.IsBFloat16 || use.IsMixed) ? (block / 2) + (2 * shape.Width) : block;
+    }
+
     private double EstimateActivations(MemoryUse use, int blocks, double inFlight, bool hasHead)
     {
         int ranks = use.Mesh[MeshShape.Tensor];
         int length = use.Context ?? tokens;
         double positions = (double)use.MicroBatch * length;
-        double scores = (shape.AttentionDropout > 0 ? 3.0 : CausalAttention.IsShort(length) ? 1 : 0) * shape.Heads * length;
-        double divided = (5.0 * shape.Heads * shape.HeadWidth) + ((shape.IsGated ? 4.0 : 2.0) * shape.InnerWidth) + scores;
-        double block = (4.0 * shape.Width) + (divided / ranks);
-        // On a CPU, bfloat16 saves little here, since norms, adapters and attention keep float32 copies.
-        if (use.IsOnGpu && (use.IsBFloat16 || use.IsMixed)) block = (block / 2) + (2 * shape.Width);
+        double block = CountStoredFloats(use, length);
         double narrowing = use.IsBFloat16 ? 0.5 : 1;
         double bytes = sizeof(float) * positions;
         double stored = bytes * blocks * inFlight * (use.RecomputesActivations ? narrowing * shape.Width : block);

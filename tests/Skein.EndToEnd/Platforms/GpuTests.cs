@@ -94,8 +94,11 @@ public sealed class GpuTests : IDisposable
     [InlineData("{topics} --target topic", "{bert}", "sharded")]
     [InlineData("{topics} --target topic", "{bert}", "pipeline")]
     [InlineData("{topics} --target topic", "{bert}", "tensor")]
-    [InlineData("{texts}", "{llama3} --lora 2", "pipeline")]
-    public async Task Divided_models_get_the_scores_of_their_saved_folders(string data, string model, string strategy)
+    [InlineData("{texts}", "{llama3} --lora 2", "pipeline --precision fp32")]
+    // A language model is tested in its job's precision, which is bf16-mixed by default.
+    [InlineData("{texts}", "{llama3} --lora 2", "pipeline", 10 * Tolerance)]
+    public async Task Divided_models_get_the_scores_of_their_saved_folders(
+        string data, string model, string strategy, double tolerance = Tolerance)
     {
         string file = data.Split()[0];
         string[] lines = File.ReadAllLines(Expand(file)[0]);
@@ -109,13 +112,11 @@ public sealed class GpuTests : IDisposable
 
         string metric = model == "{bert}" ? "auc" : "loss";
         double trained = metric == "loss" ? LossOf(summary) : summary.GetProperty("test_metrics").GetProperty(metric).GetDouble();
-        Assert.Equal(await EvaluateAsync("{second}"), trained, Tolerance);
-        Assert.Equal(await EvaluateAsync("{first}"), summary.GetProperty("initial_metrics").GetProperty(metric).GetDouble(), Tolerance);
+        Assert.Equal(await EvaluateAsync("{second}"), trained, tolerance);
+        Assert.Equal(await EvaluateAsync("{first}"), summary.GetProperty("initial_metrics").GetProperty(metric).GetDouble(), tolerance);
 
-        // A language model is tested in its job's precision.
         async Task<double> EvaluateAsync(string run) =>
-            (await JsonAsync($"evaluate {run} {other}{(metric == "loss" ? " --device cuda --precision bf16-mixed" : "")}"))
-            .GetProperty("metrics").GetProperty(metric).GetDouble();
+            (await JsonAsync($"evaluate {run} {other}")).GetProperty("metrics").GetProperty(metric).GetDouble();
     }
 
     [Fact]
