@@ -86,7 +86,9 @@ internal sealed class MemoryFootprint(PretrainedModel model, int tokens)
         if (!use.IsOnGpu) return Math.Min(3 * logitBytes, LossChunk);
         // The fused loss overwrites the logits with their gradient. It lacks float16, which keeps float32 probabilities beside both.
         double copies = use.AutocastType == ScalarType.Float16 ? 2 : use.IsMixed || use.IsBFloat16 ? 0.5 : 1;
-        return Math.Min(copies * logitBytes, CrossEntropyOperator.CountChunkBytes(use.GpuCapacity));
+        double chunk = Math.Min(copies * logitBytes, CrossEntropyOperator.CountChunkBytes(use.GpuCapacity));
+        // TorchSharp briefly holds a tensor like the output of MixedLinear.
+        return use.AutocastType == ScalarType.BFloat16 ? 2 * chunk : chunk;
     }
 
     private static double CountInFlight(MemoryUse use, int stages, int stage) => use.Schedule is { } schedule
