@@ -159,7 +159,8 @@ def list_floor(job: Job, tokens: int, step: list[Kernel]) -> list[Kernel]:
 def report(name: str, libtorch: Path) -> None:
     job = JOBS[name]
     # The first update also creates the optimizer's state.
-    calls = [step for step in record_steps(job, libtorch) if any("adam" in call.get("kernel", call.get("name", "")) for call in step)][2]
+    steps = record_steps(job, libtorch)
+    calls = [step for step in steps if any("adam" in str(call.get("kernel") or call["name"]) for call in step)][2]
     tokens = calls[0]["arguments"][2][2]["shape"][0]
     step = [price(call) for call in calls]
     total = sum(kernel.milliseconds for kernel in step)

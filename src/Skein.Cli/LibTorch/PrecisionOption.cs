@@ -23,6 +23,7 @@ internal static class PrecisionOption
     /// <summary>Refuses the option, for a model of another kind.</summary>
     public static void Refuse(ParseResult parsed)
     {
-        if (parsed.GetValue(Option) is not null) throw new UsageException($"{Option.Name} applies only to a language model and a file of texts");
+        if (parsed.GetValue(Option) is null) return;
+        throw new UsageException($"{Option.Name} applies only to a language model and a file of texts");
     }
 }

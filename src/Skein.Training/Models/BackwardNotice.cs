@@ -35,7 +35,8 @@ internal static class BackwardNotice
     /// <param name="tensor">Needs a gradient.</param>
     /// <param name="earlier">The result of an earlier notice, which gets a gradient of zeros.</param>
     /// <param name="reached">Must not throw.</param>
-    public static Tensor Before(Tensor tensor, Tensor earlier, Action reached) => UndefinedGradient.Apply<Joining>(tensor, earlier, reached);
+    public static Tensor Before(Tensor tensor, Tensor earlier, Action reached) =>
+        UndefinedGradient.Apply<Joining>(tensor, earlier, reached);
 
     private static Tensor HandOver(autograd.AutogradContext context, Tensor gradient)
     {

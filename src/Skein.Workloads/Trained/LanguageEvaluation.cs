@@ -48,7 +48,8 @@ internal sealed record LanguageEvaluation(int Sequences, long Tokens, double Los
     }
 
     /// <summary>Evaluates a built-in model on a text, which is cut into windows as in training.</summary>
-    internal static LanguageEvaluation OfBuiltIn(string path, string data, PredictionOptions options, Device device, WeightDtype? dtype = null)
+    internal static LanguageEvaluation OfBuiltIn(
+        string path, string data, PredictionOptions options, Device device, WeightDtype? dtype = null)
     {
         var model = LanguageModelFolder.Open(path);
         LanguageOptions language = LanguageModel.OptionsOf(ModelFolder.Describe(path)) with { TextFile = data };
