@@ -2,6 +2,7 @@ using System.Reflection;
 using Skein.Core.Memory;
 using Skein.Training;
 using Skein.Training.Kernels;
+using Skein.Training.Kernels.Attention;
 using Skein.Training.Models;
 using TorchSharp;
 
@@ -61,6 +62,7 @@ internal sealed class ModuleRunner : IDisposable
         Tensor[] declared = [.. copies, .. state.Select(static one => one.Tensor)];
         Tensor[] detached = [.. declared.Select(static tensor => tensor.detach())];
         using IDisposable unfused = FusedOperator.ExcludeGpus();
+        using IDisposable masked = SlidingWindow.BeginTrace();
         using var tracer = new JitTracer();
         foreach ((Tensor tensor, Tensor alias) in declared.Zip(detached)) tracer.Declare(tensor, alias);
 

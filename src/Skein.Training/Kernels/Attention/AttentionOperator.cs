@@ -54,7 +54,7 @@ internal readonly record struct AttentionOperator(SlidingWindow? Window, double 
 
     private Tensor AttendInRows(Tensor queries, Tensor keys, Tensor values)
     {
-        if (Window is null || queries.size(1) <= Window.Size) return ApplyMasked(queries, keys, values, visible: null);
+        if (Window is null) return ApplyMasked(queries, keys, values, visible: null);
         using DisposeScope scope = NewDisposeScope();
         return Window.Attend(queries, keys, values, ApplyMasked).MoveToOuterDisposeScope();
     }

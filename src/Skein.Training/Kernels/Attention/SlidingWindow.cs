@@ -10,6 +10,9 @@ namespace Skein.Training.Kernels.Attention;
 /// <param name="size">The number of tokens that a query sees, including its own.</param>
 internal sealed class SlidingWindow(int size) : IDisposable
 {
+    [ThreadStatic]
+    private static bool isTraced;
+
     private readonly Lock gate = new();
 
     // No buffer of a module, which would be saved with the model.
@@ -17,14 +20,26 @@ internal sealed class SlidingWindow(int size) : IDisposable
 
     public int Size => size;
 
-    /// <summary>Attends over more tokens than the window has. The tensors belong to the current dispose scope.</summary>
+    /// <summary>
+    /// Makes this thread's windows use one [t, t] mask until the result is disposed. A trace must hold for every length, but the blocks
+    /// depend on it.
+    /// </summary>
+    public static IDisposable BeginTrace()
+    {
+        isTraced = true;
+        return new Core.OnDispose(static () => isTraced = false);
+    }
+
+    /// <summary>Lets each token attend to its window. The tensors belong to the current dispose scope.</summary>
     /// <param name="queries">[n, t, heads, d].</param>
     /// <param name="keys">[n, t, key heads, d].</param>
     /// <param name="values">Like the keys.</param>
-    /// <param name="attend">Maps such tensors and an additive mask, or null for a causal one, to [n, t, w].</param>
+    /// <param name="attend">Maps such tensors and a mask, or null for a causal one, to [n, t, w].</param>
     public Tensor Attend(Tensor queries, Tensor keys, Tensor values, Func<Tensor, Tensor, Tensor, Tensor?, Tensor> attend)
     {
-        long rest = queries.size(1) - size;
+        long length = queries.size(1), rest = length - size;
+        if (isTraced) return attend(queries, keys, values, ones(length, length, ScalarType.Bool, queries.device).tril().triu(1 - size));
+        if (rest <= 0) return attend(queries, keys, values, null);
         long block = Math.Min(size, rest);
         long blocks = (rest + block - 1) / block;
         long padding = (blocks * block) - rest;
