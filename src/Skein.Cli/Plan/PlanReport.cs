@@ -75,6 +75,11 @@ internal sealed record PlanReport(
         foreach (string line in Printing.Columns([.. Headers, .. shown.Select(ListCells)])) writer.WriteLine(line);
         string recomputed = shown.Any(static row => row.ActivationCheckpointing) ? "; r with --activation-checkpointing" : "";
         writer.WriteLine($"memory and MB sent are per worker{recomputed}{(shown.All(static row => row.Fits) ? "" : "; * does not fit")}");
+        if (shown.Any(row => row is { Fits: true, Schedule: not null } && row.StepSeconds < Plans[0].StepSeconds))
+        {
+            writer.WriteLine("pipelines rank lower than their times, which tend to be too optimistic");
+        }
+
         if (!all && Plans.Count > ShownPlans) writer.WriteLine($"and {Plans.Count - ShownPlans} more; use --verbose to see all");
         foreach (ImpossibleRow row in Impossible ?? [])
         {

@@ -69,7 +69,8 @@ internal static class PlanSyntax
 
         if (spec.Device == "cuda" && (parsed.GetResult(Memory) is null || parsed.GetResult(Check) is not null))
         {
-            throw new UsageException($"skein plan --device cuda uses no GPU: pass {Memory.Name} with the size of one, and no {Check.Name}");
+            string remedy = parsed.GetResult(Check) is null ? $"pass one GPU's size, as in {Memory.Name} 80GiB" : $"remove {Check.Name}";
+            throw new UsageException($"skein plan does not use a GPU when it plans for GPUs: {remedy}");
         }
 
         int workers = planner.Spec.Workers!.Value;

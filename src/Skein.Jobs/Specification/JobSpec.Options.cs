@@ -144,7 +144,7 @@ public sealed partial record JobSpec
 
     /// <summary>Trains Skein's layers with LibTorch's ordinary operators, which are slower but have second derivatives.</summary>
     [JobOption(
-        HelpGroup.Training, Effect.Layout, "--unfused", "Train without Skein's fused operators, for a loss that needs second derivatives")]
+        HelpGroup.Training, Effect.Layout, "--unfused", "Train without Skein's fused kernels, as a loss with second derivatives needs")]
     public bool Unfused { get; init; }
 
     /// <summary>Device to train on: cpu or cuda.</summary>

@@ -8,7 +8,8 @@ namespace Skein.Workloads.Tasks;
 internal static class ModelPlacement
 {
     private const string Remedy =
-        "the model's weights do not fit; free the GPU, choose a smaller --model, or load a pretrained one with --precision bf16";
+        "the model's weights do not fit; free the GPU, pass --device cpu, train a smaller --model, or load a float32 language model "
+        + "with --precision bf16";
 
     /// <exception cref="DeviceOutOfMemoryException">Its parameters do not fit.</exception>
     public static T MoveTo<T>(this T model, Device device)
