@@ -126,7 +126,7 @@ public sealed record Workload
     internal Func<MemoryUse, double>? EstimateMemory { get; init; }
 
     /// <summary>The sizes behind <see cref="EstimateMemory"/>; null without it.</summary>
-    internal Pretrained.MemoryFootprint? Footprint { get; init; }
+    internal ITransformerFootprint? Footprint { get; init; }
 
     /// <summary>Implements <see cref="TaskData.EstimateMemory"/>, or adds the data to <see cref="EstimateMemory"/>.</summary>
     internal Func<MemoryUse, MemoryNeed?>? EstimateHostMemory { get; init; }

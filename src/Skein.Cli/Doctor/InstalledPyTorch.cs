@@ -24,7 +24,8 @@ internal sealed partial record InstalledPyTorch(string Folder, Version? Version)
         List<string> folders = package is null ? [] : [Path.Combine(package, "lib")];
         if (Environment.GetEnvironmentVariable("CONDA_PREFIX") is { Length: > 0 } conda)
         {
-            folders.Add(Path.Combine(conda, OperatingSystem.IsWindows() ? @"Library\bin" : "lib"));
+            // Windows uses the second.
+            folders.AddRange(Path.Combine(conda, "lib"), Path.Combine(conda, "Library", "bin"));
         }
 
         return folders.Select(Open).OfType<InstalledPyTorch>().MaxBy(static found => LibTorchVersions.Accepts(found.Version));

@@ -1,7 +1,6 @@
 using Skein.Jobs.Workers;
 using Skein.Training.LibTorch;
 using Skein.Training.Planning;
-using Skein.Workloads.Pretrained;
 
 namespace Skein.Jobs.Planning;
 

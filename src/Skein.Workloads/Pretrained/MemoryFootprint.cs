@@ -12,7 +12,7 @@ namespace Skein.Workloads.Pretrained;
 /// <summary>Estimates the peak memory of fine-tuning from a model's configuration, without LibTorch.</summary>
 /// <param name="model">The model.</param>
 /// <param name="tokens">The length of the longest sequence.</param>
-internal sealed class MemoryFootprint(PretrainedModel model, int tokens)
+internal sealed class MemoryFootprint(PretrainedModel model, int tokens) : ITransformerFootprint
 {
     // .NET with LibTorch, and the logits of one chunk of the loss in their three forms.
     private const double Runtime = 310e6, LossChunk = 400e6;
@@ -28,16 +28,13 @@ internal sealed class MemoryFootprint(PretrainedModel model, int tokens)
     private readonly MappedModule[][] layers =
         [.. model.Modules(model.Config.Shape).GroupBy(static module => module.Own.Split('.')[1], static (_, all) => all.ToArray())];
 
-    /// <summary>The length of the longest sequence.</summary>
     public int Tokens => tokens;
 
     /// <summary>The tokens of a usual prompt. A context that is no longer leaves nothing to learn.</summary>
     public int PromptTokens { get; init; }
 
-    /// <summary>Returns the weights of the embeddings, of each block, and of the head.</summary>
     public LayerWeights[] WeighLayers(MemoryUse use) => Array.ConvertAll(layers, modules => Weigh(modules, use));
 
-    /// <summary>Returns the longest shorter context that fits, and keeps some of a usual answer; null if there is none.</summary>
     public int? FindContext(Func<int, bool> fits)
     {
         const int Step = FineTuning.PreparedSequences.ContextStep;

@@ -3,6 +3,7 @@ using Skein.Core.Notices;
 using Skein.Training.Kernels;
 using Skein.Training.Kernels.Cuda;
 using Skein.Training.Kernels.Norms;
+using Skein.Training.LibTorch.Cuda;
 using Skein.Training.Tests.Devices;
 using static TorchSharp.torch;
 

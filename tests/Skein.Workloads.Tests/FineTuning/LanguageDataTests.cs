@@ -1,3 +1,4 @@
+using System.Text.RegularExpressions;
 using Apache.Arrow;
 using Apache.Arrow.Ipc;
 using Apache.Arrow.Types;
@@ -208,7 +209,8 @@ public sealed class LanguageDataTests : IDisposable
 
         IEnumerable<string> expected = Enumerable.Range(0, 40).Select(row => plain.Train.Gather([(long)row], CPU)).Select(static one =>
             string.Concat(Values(one.Features).Zip(Values(one.Labels)).Select(static (pair, at) => $"{at}:{pair.First}>{pair.Second} ")));
-        Assert.Equal(expected.Order(), found.Where(static example => example != "0:0>-100 ").Order());
+        // A row's padding counts its positions like one more example.
+        Assert.Equal(expected.Order(), found.Where(static example => !Regex.IsMatch(example, @"^(\d+:0>-100 )+$")).Order());
         Assert.Equal(32, labels.shape[1]);
         Assert.InRange(found.Count - 40, 0, 31);
 

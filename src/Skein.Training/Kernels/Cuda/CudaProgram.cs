@@ -1,4 +1,5 @@
 using System.Collections.Concurrent;
+using Skein.Training.LibTorch.Cuda;
 using static TorchSharp.torch;
 
 namespace Skein.Training.Kernels.Cuda;

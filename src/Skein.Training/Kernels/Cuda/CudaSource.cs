@@ -1,6 +1,7 @@
 using System.Security.Cryptography;
 using System.Text;
 using Skein.Core.Files;
+using Skein.Training.LibTorch.Cuda;
 
 namespace Skein.Training.Kernels.Cuda;
 

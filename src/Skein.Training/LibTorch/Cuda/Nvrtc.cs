@@ -1,9 +1,8 @@
 using System.Runtime.InteropServices;
 using System.Runtime.InteropServices.Marshalling;
 using System.Text;
-using Skein.Training.LibTorch.Cuda;
 
-namespace Skein.Training.Kernels.Cuda;
+namespace Skein.Training.LibTorch.Cuda;
 
 /// <summary>NVIDIA's run-time compiler, which every CUDA build of LibTorch brings along. Thread-safe.</summary>
 internal sealed unsafe class Nvrtc(nint library)
