@@ -33,7 +33,8 @@ def find_libtorch() -> str:
     package = importlib.util.find_spec("torch")
     if package is None or package.origin is None:
         raise SystemExit("This Python has no PyTorch: run the trial with one that has, or set SKEIN_LIBTORCH.")
-    return str(Path(package.origin).with_name("lib"))
+    # conda's package has only links to the libraries, which find their dependencies beside their targets.
+    return str((Path(package.origin).with_name("lib") / "libtorch.so").resolve().parent)
 
 
 def kill(process: subprocess.Popen[str]) -> None:
