@@ -73,16 +73,16 @@ internal sealed record CudaProblem(string Cause, string Remedy)
     /// <param name="build">How to get a CUDA build; null to advise a download.</param>
     internal static CudaProblem Describe(
         bool isCudaBuild, bool hasDriver, string? visible, string? build) => (isCudaBuild, hasDriver) switch
-    {
-        (false, false) => new(
-            "no NVIDIA driver and no CUDA build of LibTorch were found", $"{InstallDriver}; then {build ?? AdviseBuild()}"),
-        (false, true) => new("the NVIDIA driver is installed, but no CUDA build of LibTorch is loaded", build ?? AdviseBuild()),
-        (true, _) when visible is not null => new(
-            $"LibTorch is a CUDA build, but finds no GPU with CUDA_VISIBLE_DEVICES='{visible}'",
-            "set that variable to GPUs that nvidia-smi -L lists"),
-        (true, false) => new("LibTorch is a CUDA build, but no NVIDIA driver was found", InstallDriver),
-        (true, true) => new("LibTorch is a CUDA build, but finds no GPU", "check that nvidia-smi lists a GPU and CUDA 12.8 or later"),
-    };
+        {
+            (false, false) => new(
+                "no NVIDIA driver and no CUDA build of LibTorch were found", $"{InstallDriver}; then {build ?? AdviseBuild()}"),
+            (false, true) => new("the NVIDIA driver is installed, but no CUDA build of LibTorch is loaded", build ?? AdviseBuild()),
+            (true, _) when visible is not null => new(
+                $"LibTorch is a CUDA build, but finds no GPU with CUDA_VISIBLE_DEVICES='{visible}'",
+                "set that variable to GPUs that nvidia-smi -L lists"),
+            (true, false) => new("LibTorch is a CUDA build, but no NVIDIA driver was found", InstallDriver),
+            (true, true) => new("LibTorch is a CUDA build, but finds no GPU", "check that nvidia-smi lists a GPU and CUDA 12.8 or later"),
+        };
 
     private static string AdviseBuild(string cuda = "12.8")
     {

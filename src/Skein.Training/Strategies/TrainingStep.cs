@@ -4,7 +4,6 @@ using Skein.Training.LibTorch.Cuda;
 using Skein.Training.Optimizers;
 using Skein.Training.Strategies;
 using Skein.Training.Strategies.GlobalBatch;
-using TorchSharp;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
