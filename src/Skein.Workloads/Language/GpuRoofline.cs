@@ -55,9 +55,10 @@ internal sealed class GpuRoofline(GptConfiguration shape, double tokens, MemoryU
         TensorCollective backward = forward with { InBackward = true };
         double headWeights = shape.Encoder is null ? (double)shape.Vocabulary * shape.Width : 0;
         LayerProfile embeddings = CreateLayer(weights: 0, attention: 0, kernels: 1) with { Collectives = [forward] };
-        LayerProfile block = CreateLayer(CountBlockWeights(), TimeAttention(), BlockKernels)
-            with
-        { Collectives = [forward, forward, backward, backward] };
+        LayerProfile block = CreateLayer(CountBlockWeights(), TimeAttention(), BlockKernels) with
+        {
+            Collectives = [forward, forward, backward, backward],
+        };
         LayerProfile head = CreateLayer(headWeights, attention: 0, kernels: 1) with { Collectives = [backward] };
         LayerProfile[] layers = [embeddings, .. Enumerable.Repeat(block, parameters.Length - 2), head];
         return new()
