@@ -82,7 +82,12 @@ internal sealed class MemoryFootprint(PretrainedModel model, int tokens) : ITran
     {
         if (!use.IsOnGpu) return Math.Min(3 * logitBytes, LossChunk);
         // The fused loss overwrites the logits with their gradient. It lacks float16, which keeps float32 probabilities beside both.
-        double copies = use.AutocastType == ScalarType.Float16 ? 2 : use.IsMixed || use.IsBFloat16 ? 0.5 : 1;
+        double copies = use switch
+        {
+            { AutocastType: ScalarType.Float16 } => 2,
+            { IsMixed: true } or { IsBFloat16: true } => 0.5,
+            _ => 1,
+        };
         double chunk = Math.Min(copies * logitBytes, CrossEntropyOperator.CountChunkBytes(use.GpuCapacity));
         // TorchSharp briefly holds a tensor like the output of MixedLinear.
         return use.AutocastType == ScalarType.BFloat16 ? 2 * chunk : chunk;
@@ -153,7 +158,8 @@ internal sealed class MemoryFootprint(PretrainedModel model, int tokens) : ITran
         {
             // The fused kernels keep only their inputs, and all of those but the residual stream have 16 bits.
             double projected = (queries + (shape.KeyValueHeads * shape.HeadWidth)) * (shape.NormalizesQueries ? 1.5 : 1);
-            int widths = (use.IsBFloat16 ? 2 : 3) + (shape.NormalizesOutputs ? 1 : 0);
+            int widths = use.IsBFloat16 ? 2 : 3;
+            if (shape.NormalizesOutputs) widths++;
             return (widths * shape.Width) + ((projected + (1.5 * shape.InnerWidth)) / ranks);
         }
 
